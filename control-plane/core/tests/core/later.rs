@@ -87,15 +87,20 @@ fn five_rare_requests_show_a_total_failure_and_one_its_end() {
 }
 
 #[test]
-fn vanished_denials_are_harm_unless_their_client_has_left() {
-    for (pause_ms, expected) in [(1_000, vec![Harm::Admissions]), (2_000, vec![])] {
+fn uniform_answers_are_harm_unless_the_other_client_has_left() {
+    for (remaining, pause_ms, expected) in [
+        (200, 1_000, vec![Harm::Admissions]),
+        (200, 2_000, vec![]),
+        (401, 1_000, vec![Harm::Rejections]),
+        (401, 2_000, vec![]),
+    ] {
         let mut group = Group::new(0);
         for status in [200, 401].repeat(120) {
             group.serve(1_000, answer(status));
         }
         group.change();
         for _ in 0..120 {
-            group.serve(pause_ms, answer(200));
+            group.serve(pause_ms, answer(remaining));
         }
         assert_eq!(group.list_harms(), expected);
     }

@@ -59,14 +59,18 @@ impl LaterWatches {
         self.paused_until = Timestamp::default();
     }
 
-    /// A watch keeps its former routes if `found` has none for it.
+    /// A watch keeps its former routes if `found` has none for it. It gains none either: what a
+    /// plugin does where it is configured later is not due to its release.
     pub fn set_routes(&mut self, found: &RouteSets, ledger: &mut RouteLedger) {
         let former_count = self.sets.len();
         self.sets.retain(|key, _| self.ends.contains_key(key));
         let mut has_changed = self.sets.len() != former_count;
         for key in self.ends.keys() {
             if let Some(Ok(set)) = found.get(key)
-                && self.sets.get(key).is_none_or(|own| !Arc::ptr_eq(own, set))
+                && self
+                    .sets
+                    .get(key)
+                    .is_none_or(|own| !Arc::ptr_eq(own, set) && set.route_count <= own.route_count)
             {
                 has_changed = true;
                 self.has_news |= self.sets.insert(key.clone(), set.clone()).is_none();

@@ -32,6 +32,8 @@ use super::websockets::Websocket;
 const TIMEOUT: &str = "100s";
 /// The default of `max_old_generations`: at this many old worker sets, an ordinary change waits.
 const MAX_OLD_WORKER_SETS: usize = 4;
+/// A new configuration denies the wrong keys of the checks, which succeeded until then.
+const ACCEPT_DENIALS: &str = "--accept=4xx";
 /// Enough requests for kctl to see that a node has traffic.
 const WARM_UP_REQUESTS: u64 = 40;
 /// The options with which a release is checked on traffic, but not rehearsed.
@@ -480,14 +482,14 @@ impl User {
     }
 
     fn set_config(&mut self, route: Route, value: &str) {
-        self.try_config(route, value, SUCCESS);
+        self.try_config(route, &[value, ACCEPT_DENIALS], SUCCESS);
     }
 
-    fn try_config(&mut self, route: Route, value: &str, expected_code: i32) {
+    fn try_config(&mut self, route: Route, args: &[&str], expected_code: i32) {
         let plugin = route.plugin().as_str();
         let route = route.as_str();
         self.kctl(
-            &["config", "set", plugin, value, "--route", route, "-y"],
+            &[&["config", "set", plugin], args, &["--route", route, "-y"]].concat(),
             expected_code,
         );
     }
@@ -509,7 +511,10 @@ impl User {
         let path = path.to_str().unwrap();
         let diff = [&["diff", "-f", path, "--exit-code"], options].concat();
         self.kctl_at_once(&diff, FINDINGS);
-        self.kctl(&[&["apply", "-f", path, "-y"], options].concat(), SUCCESS);
+        self.kctl(
+            &[&["apply", "-f", path, "-y", ACCEPT_DENIALS], options].concat(),
+            SUCCESS,
+        );
         self.kctl_at_once(&diff, SUCCESS);
     }
 

@@ -239,7 +239,14 @@ impl<'a> Rise<'a> {
 fn are_successes_lost(before: RouteCounts, since: RouteCounts, scale: f64) -> bool {
     let expected = f64::from(before.successes) * scale;
     let lost = expected - f64::from(since.successes) - f64::from(since.server_errors);
-    let added = f64::from(since.client_errors) - f64::from(before.client_errors) * scale;
+    let usual = f64::from(before.client_errors) * scale;
+    let added = f64::from(since.client_errors) - usual;
+    // If a good client leaves, the share of the wrong keys rises, but not their number.
+    let are_rejections_new = added >= REMNANT * f64::from(since.client_errors);
+    let explains_loss = since.successes == 0 || 2.0 * added >= lost;
+    if !are_rejections_new || !explains_loss || added < 3.0 * find_deviation(usual, scale) {
+        return false;
+    }
     let has_same_clients = 2.0 * lost >= added;
     let deviations = lost / find_deviation(expected, scale);
     if lost >= (1.0 - REMNANT) * expected {

@@ -21,14 +21,18 @@ impl User {
         let clients = self.start_valid_clients(before);
         clients.wait_for_more_requests(WARM_UP_REQUESTS);
         let value = format!("key={}", before.new_harmful_key(THROWING_KEY));
-        self.try_config(Route::Left, &value, OPERATION_FAILED);
+        self.try_config(Route::Left, &[&value], OPERATION_FAILED);
     }
 
     /// Changes the key that clients use, and accepts that they are locked out.
     pub(super) fn deny_and_accept(&mut self, before: &Model) {
         let clients = self.start_valid_clients(before);
         clients.wait_for_more_requests(STEADY_REQUESTS);
-        self.set_config(Route::Left, &format!("key={}", before.new_key()));
+        self.try_config(
+            Route::Left,
+            &[&format!("key={}", before.new_key())],
+            SUCCESS,
+        );
 
         let status = self.gateway.status();
         checks::assert_fixes_parse(&status);

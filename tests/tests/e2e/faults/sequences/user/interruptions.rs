@@ -22,7 +22,13 @@ impl User {
             (before.new_neighbours_file(), None)
         };
         let path = self.write_apply_file(&file);
-        let mut args = vec!["apply", "-f", path.to_str().unwrap(), "-y"];
+        let mut args = vec![
+            "apply",
+            "-f",
+            path.to_str().unwrap(),
+            "-y",
+            super::ACCEPT_DENIALS,
+        ];
         args.extend(option);
         self.interrupt(&args);
     }

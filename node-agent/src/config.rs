@@ -80,6 +80,9 @@ pub struct Config {
     /// Set for a command with `--local` that only reads; see [`AgentPolicy::is_passive`].
     #[serde(skip)]
     pub is_passive: bool,
+    /// The agent runs inside a command with `--local`.
+    #[serde(skip)]
+    pub ends_with_command: bool,
 }
 
 /// PEM files with this node's certificate, in place of one that the cluster issues.
@@ -278,6 +281,7 @@ impl Config {
             heal: self.drift == Drift::Heal,
             drains: self.hooks.is_some(),
             is_passive: self.is_passive,
+            ends_with_command: self.ends_with_command,
             max_old_sets: self
                 .kong
                 .max_old_generations

@@ -276,7 +276,7 @@ pub mod control_message {
         WatchRoutes(super::WatchRoutes),
     }
 }
-/// The changes in progress whose routes the agent reports. Replaces the former list. Sent from feature level 5, at the
+/// The changes whose routes the agent reports. Replaces the former list. Sent from feature level 5, at the
 /// start of a session and whenever it changes, before the spec.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WatchRoutes {
@@ -293,6 +293,9 @@ pub struct RouteSelector {
     pub plugin: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "3")]
     pub scopes: ::prost::alloc::vec::Vec<RouteScope>,
+    /// Set once the change has ended: for this long, its routes are part of the LaterReport. From feature level 6.
+    #[prost(uint64, optional, tag = "4")]
+    pub later_ms: ::core::option::Option<u64>,
 }
 /// The routes of one plugin configuration. Without a route and a service, these are all routes.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -780,6 +783,9 @@ pub struct TrafficReport {
     /// The agent counts a request before it learns the status, from a buffered log or from metrics.
     #[prost(bool, tag = "13")]
     pub are_statuses_delayed: bool,
+    /// The agent watches the routes of a change after its end.
+    #[prost(bool, tag = "14")]
+    pub watches_later: bool,
 }
 /// What the agent cannot see of requests. Each field has the cause.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -808,6 +814,38 @@ pub struct RouteReport {
     pub all: ::prost::alloc::vec::Vec<RouteSpan>,
     #[prost(message, repeated, tag = "2")]
     pub watches: ::prost::alloc::vec::Vec<WatchedRoutes>,
+    #[prost(message, optional, tag = "13")]
+    pub later: ::core::option::Option<LaterReport>,
+}
+/// What a node reports in the minutes after changes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LaterReport {
+    /// At most 24: routes and pools that may be harmed, and then sparse ones.
+    #[prost(message, repeated, tag = "1")]
+    pub trails: ::prost::alloc::vec::Vec<RouteTrail>,
+    /// The recent answers of all routes that are not suspected, without times of day.
+    #[prost(message, optional, tag = "2")]
+    pub usual: ::core::option::Option<RouteSpan>,
+    /// The watches whose routes have next to none of the node's present 5xx.
+    #[prost(string, repeated, tag = "3")]
+    pub spared: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Many minutes of the answers of a route or pool.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RouteTrail {
+    #[prost(fixed64, tag = "1")]
+    pub key: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub series: ::prost::alloc::vec::Vec<RouteSpan>,
+    /// Such as "route pay". Like `watches`, it is empty unless harm is suspected.
+    #[prost(string, tag = "3")]
+    pub name: ::prost::alloc::string::String,
+    /// The watches that select it.
+    #[prost(string, repeated, tag = "4")]
+    pub watches: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// While it denied requests, the same changes had routes with successes.
+    #[prost(bool, tag = "5")]
+    pub has_open_neighbour: bool,
 }
 /// The traffic of the routes that one change affects.
 #[derive(Clone, PartialEq, ::prost::Message)]

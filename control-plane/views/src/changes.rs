@@ -145,7 +145,7 @@ impl ViewSources<'_> {
     fn is_undoable(&self, group: &Group, change: &Change, effects: &[&Effect<'_>]) -> bool {
         let mut lasting = effects
             .iter()
-            .filter(|effect| effect.undone_by.is_none() && !only_adopts(effect))
+            .filter(|effect| effect.undone_by.is_none() && !effect.only_adopts())
             .peekable();
         let has_anything_to_undo = lasting.peek().is_some() || change.next_step().is_some();
         self.state.feature_level >= Level::SIX
@@ -229,16 +229,6 @@ impl ViewSources<'_> {
             ));
         }
         missing
-    }
-}
-
-fn only_adopts(effect: &Effect<'_>) -> bool {
-    match effect.part {
-        Part::Configs(revision) => revision
-            .edits
-            .as_ref()
-            .is_some_and(|edits| edits.only_adopts),
-        Part::Release(_) => false,
     }
 }
 

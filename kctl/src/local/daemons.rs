@@ -123,6 +123,7 @@ impl Daemons {
         let config = Config {
             control_plane: vec![url],
             is_passive: request.effect != Effect::Changes,
+            ends_with_command: true,
             ..config
         };
         let kong_config = config.kong()?;

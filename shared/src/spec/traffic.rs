@@ -63,6 +63,9 @@ pub struct TrafficReport {
     /// The agent counts a request before it learns the status, from a buffered log or from metrics.
     #[serde(default)]
     pub are_statuses_delayed: bool,
+    /// The agent watches the routes of a change after its end. Not so with `--local`, or before 0.5.0.
+    #[serde(default)]
+    pub watches_later: bool,
 }
 
 /// What the agent cannot see of requests. Each field has the cause, such as "the access log has no

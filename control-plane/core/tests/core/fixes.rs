@@ -58,6 +58,8 @@ fn write(world: &mut World, plugins: &[&str], service: &str, reverts: Option<u32
                 .map(|plugin| ((*plugin).to_owned(), edits.clone()))
                 .collect(),
             values: plain.set,
+            variable_fields: Default::default(),
+            only_adopts: false,
         }),
         reverts,
         ..plain

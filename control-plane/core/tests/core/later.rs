@@ -87,6 +87,21 @@ fn five_rare_requests_show_a_total_failure_and_one_its_end() {
 }
 
 #[test]
+fn five_rare_requests_show_that_a_closed_route_has_opened() {
+    for seed in 0..200 {
+        let mut group = Group::new(seed);
+        for _ in 0..4 + seed % 7 {
+            group.serve(RARE_PAUSE_MS, answer(401));
+        }
+        group.change();
+        for _ in 0..5 {
+            group.serve(RARE_PAUSE_MS, answer(200));
+        }
+        assert_eq!(group.list_harms(), [Harm::Admissions], "seed {seed}");
+    }
+}
+
+#[test]
 fn uniform_answers_are_harm_unless_the_other_client_has_left() {
     for (remaining, pause_ms, expected) in [
         (200, 1_000, vec![Harm::Admissions]),

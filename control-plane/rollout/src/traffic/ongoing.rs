@@ -61,7 +61,7 @@ pub fn list<'a>(
         .collect()
 }
 
-/// Whether the plugin throws on the node. It may be one that comes with Kong.
+/// Whether the plugin throws on the node. It may be a bundled plugin.
 pub fn is_throwing(
     state: &ClusterState,
     fleet: &Fleet,

@@ -95,6 +95,8 @@ pub struct AgentPolicy {
     pub drains: bool,
     /// The agent changes Kong only during an operation, and to finish a rollback.
     pub is_passive: bool,
+    /// The agent runs inside a command with `--local`.
+    pub ends_with_command: bool,
     /// A change waits while the workers of this many earlier reloads still finish their requests.
     pub max_old_sets: usize,
 }
@@ -106,6 +108,7 @@ impl Default for AgentPolicy {
             heal: true,
             drains: false,
             is_passive: false,
+            ends_with_command: false,
             max_old_sets: 4,
         }
     }

@@ -154,6 +154,7 @@ impl Recorder {
                 .any(|plugin| !plugin.operation.is_empty())
         });
         self.drains_for_changes = observed.policy.drains;
+        self.draft.watches_later = !observed.policy.ends_with_command;
 
         let new_watches = self.update_watches(spec, observed, now);
         // These notes were needed only to start the watches of the last reload.

@@ -63,7 +63,7 @@ message! {
 }
 
 message! {
-    RouteTrail { series, name, watches }
+    RouteTrail { series, name, watches, has_open_neighbour }
     to_wire(trail) { key: 0 }
     from_wire(proto) {}
 }

@@ -69,7 +69,7 @@ entry!(WatchTask { plugin: PluginName, probes: Vec<Probe> });
 message! {
     TrafficReport {
         busy, interrupts, unreadable, errors, watches, logged, last_crash, config_delay_ms, routes,
-        blind_spots, are_statuses_delayed,
+        blind_spots, are_statuses_delayed, watches_later,
     }
     to_wire(report) { until_ms: report.timeline.until.0, slices: report.timeline.slices.to_wire() }
     from_wire(proto) {

@@ -69,6 +69,18 @@ impl Trail {
         self.spans.iter().map(|span| span.counts).sum()
     }
 
+    /// Whether this route had successes in the time in which `other` denied requests.
+    pub fn has_served_during_denials_of(&self, other: &Self) -> bool {
+        let mut denials = other.spans.iter().filter(|span| span.counts.denials > 0);
+        let Some(oldest) = denials.next() else {
+            return false;
+        };
+        let newest = denials.next_back().unwrap_or(oldest);
+        self.spans.iter().any(|span| {
+            span.counts.successes > 0 && span.first < newest.last && span.last > oldest.first
+        })
+    }
+
     pub fn is_sparse(&self) -> bool {
         (1..=FEW_ANSWERS).contains(&self.sum().answers())
     }
@@ -111,11 +123,9 @@ impl Trail {
 
 /// On a sparse route any error is a hint, because its past may lie on other nodes.
 fn hints_at_harm(kind: usize, since: Share, before: Share) -> bool {
-    match kind {
-        ADMISSIONS => false,
-        _ if kind < STATUS_SHARES => since.hits > 0,
-        _ => before.total > 0 && before.hits == 0 && since.hits > 0 && since.hits == since.total,
-    }
+    let is_error = kind != ADMISSIONS && kind < STATUS_SHARES;
+    let has_flipped = before.total > 0 && before.hits == 0 && since.hits == since.total;
+    since.hits > 0 && (is_error || has_flipped)
 }
 
 fn rate_rise(since: Share, before: Share) -> Option<u64> {

@@ -42,6 +42,9 @@ pub struct RouteTrail {
     pub name: String,
     /// The watches that select it, whether their changes have ended or not.
     pub watches: BTreeSet<String>,
+    /// While it denied requests, the same changes had routes with successes. So if it denied
+    /// everybody, that was probably intended.
+    pub has_open_neighbour: bool,
 }
 
 impl RouteTrail {
@@ -121,7 +124,19 @@ impl Trails {
         for (_, key) in ranked.into_iter().take(MAX_LISTED_TRAILS) {
             let trail = &self.by_key[&key];
             let listed = if suspects.contains(&key) {
-                describe_suspect(key, trail, sets, &suspects)
+                let suspect = describe_suspect(key, trail, sets, &suspects);
+                let mut neighbours = suspect
+                    .watches
+                    .iter()
+                    .flat_map(|watch| sets[watch.as_str()].members.keys())
+                    .filter(|route| !suspects.contains(route))
+                    .filter_map(|route| self.by_key.get(route));
+                let has_open_neighbour =
+                    neighbours.any(|neighbour| neighbour.has_served_during_denials_of(trail));
+                RouteTrail {
+                    has_open_neighbour,
+                    ..suspect
+                }
             } else {
                 RouteTrail {
                     series: trail.summarize(),

@@ -83,6 +83,7 @@ pub fn list_lasting<'a>(effects: &[Effect<'a>]) -> Vec<Effect<'a>> {
     effects
         .iter()
         .filter(|effect| effect.undone_by.is_none() && !effect.cancels_any(effects))
+        .filter(|effect| !effect.only_adopts())
         .copied()
         .collect()
 }
@@ -121,6 +122,17 @@ fn list_own<'a>(state: &'a ClusterState, group: &'a Group, change: &'a Change) -
 }
 
 impl<'a> Effect<'a> {
+    /// Whether kctl only took configurations over. That changes nothing for clients, and has no undo.
+    pub fn only_adopts(&self) -> bool {
+        match self.part {
+            Part::Configs(revision) => revision
+                .edits
+                .as_ref()
+                .is_some_and(|edits| edits.only_adopts),
+            Part::Release(_) => false,
+        }
+    }
+
     /// `None` for a release, and for a revision from below feature level 6.
     pub fn edits(&self) -> Option<&'a PluginEdits> {
         match self.part {

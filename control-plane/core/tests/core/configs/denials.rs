@@ -76,6 +76,8 @@ fn edit(number: u32, configs: &[(&str, Option<RouteKey>)]) -> ConfigRevision {
         edits: Some(Edits {
             by_plugin,
             values: Digest::of(b""),
+            variable_fields: Default::default(),
+            only_adopts: false,
         }),
         watch: Some(watch),
         ..revision(number)

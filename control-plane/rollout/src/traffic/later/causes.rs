@@ -69,6 +69,9 @@ pub(super) fn list<'a>(
         });
         is_watched |= recent.has_passed();
         let own = history.list_own(recent.part);
+        if own.iter().any(Effect::only_adopts) {
+            continue;
+        }
         let lasting = own.iter().filter(|effect| effect.undone_by.is_none());
         causes.push(Cause {
             recent: *recent,

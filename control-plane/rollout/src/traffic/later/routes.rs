@@ -197,8 +197,10 @@ fn judge<'a>(
     }
     spans.retain(|span| !changes.iter().any(|cause| cause.voids(span)));
 
+    let has_open_neighbour = trails.iter().any(|trail| trail.has_open_neighbour);
     let harms = find_turns(&spans, usual, now)
         .into_iter()
+        .filter(|turn| has_open_neighbour || !turn.opens_closed_route)
         .filter_map(|mut turn| {
             let cause = causes::blame(&changes, &turn)?;
             turn.figures = format!("on {}, {}", trails.first()?.name, turn.figures);

@@ -32,6 +32,8 @@ pub(super) struct RouteCoverage<'a> {
     omits_routes: bool,
     /// Some node has had requests without counting them by route.
     has_blind_node: bool,
+    /// Some agent watches the routes after the change.
+    is_watched_later: bool,
     has_findings: bool,
     /// Some finding needs more requests.
     has_suspicion: bool,
@@ -78,6 +80,7 @@ impl<'a> RouteCoverage<'a> {
         self.route_count = self.route_count.max(watched.route_count);
         self.certain_total += watched.total.since(start);
         self.omits_routes |= watched.omits_routes;
+        self.is_watched_later |= routes.report.watches_later;
         self.protocol_gaps.add_node(routes, start);
 
         self.may_lack_requests |= routes.report.are_statuses_delayed;
@@ -135,14 +138,19 @@ impl<'a> RouteCoverage<'a> {
         Exposure::Routes(counts)
     }
 
-    /// Says that the leader goes on judging the routes, if the watch has left something open.
+    /// Says whether the leader goes on judging the routes, if the watch has left something open.
     pub fn describe_later_watch(&self, state: &ClusterState) -> Option<String> {
-        if state.feature_level < Level::SIX || self.has_blind_node {
+        let is_complete = self.visited.len() >= self.route_count as usize && !self.has_suspicion;
+        if is_complete || self.has_blind_node {
             return None;
         }
-        let has_unvisited_route = self.visited.len() < self.route_count as usize;
-        (has_unvisited_route || self.has_suspicion)
-            .then(|| format!("still watching {} for 10 minutes", self.name_routes()))
+        Some(
+            if self.is_watched_later && state.feature_level >= Level::SIX {
+                format!("still watching {} for 10 minutes", self.name_routes())
+            } else {
+                "not watched afterwards".to_owned()
+            },
+        )
     }
 
     pub fn has_certain_requests(&self) -> bool {

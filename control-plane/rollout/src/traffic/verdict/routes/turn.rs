@@ -40,6 +40,8 @@ pub struct Turn {
     pub began: RangeInclusive<Timestamp>,
     /// The last sign of the harm.
     pub latest_at: Timestamp,
+    /// The route denied everybody before. The turn may then be a fix.
+    pub opens_closed_route: bool,
     pub figures: String,
 }
 
@@ -125,6 +127,8 @@ impl<'a> Rise<'a> {
         let usual_share = others.hits as f64 / others.total.max(BORROWED_ANSWERS) as f64;
         let lent_share = match self.symptom {
             Symptom::ServerErrors => usual_share,
+            // That other routes admit clients does not make this one do so.
+            Symptom::Admissions => 0.0,
             _ => usual_share.min(MAX_BORROWED_SHARE),
         };
         let borrowed_hits = lent_share.max(self.before.ratio()) * BORROWED_ANSWERS as f64;
@@ -199,6 +203,8 @@ impl<'a> Rise<'a> {
             harm,
             began: last_usual_at..=at.plus_ms(doubt_ms),
             latest_at,
+            opens_closed_route: harm == Harm::Admissions
+                && invert(self.before).ratio() >= DENIES_EVERYBODY,
             figures: self.describe(),
         })
     }
@@ -214,7 +220,7 @@ impl<'a> Rise<'a> {
                 oldest.total > 0
                     && subtract(denials, oldest).exceeds(oldest, DRASTIC, Significance::Strong)
             });
-        !had_risen && denials.ratio() < DENIES_EVERYBODY
+        !had_risen
     }
 
     fn describe(&self) -> String {

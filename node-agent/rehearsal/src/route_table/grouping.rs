@@ -119,6 +119,9 @@ fn derive_shared_key(member: &Member, host: Host) -> RouteKey {
 fn hash_hidden_tests(member: &Member, host: Host) -> Option<u64> {
     let hidden_host = match host {
         Host::Logged => None,
+        Host::Unknown if member.ranked.rule.ignores_host_case => {
+            member.host_id.map(|id| hash(&format!("lower {id}")))
+        }
         Host::Unknown => member.host_id,
     };
     match (hidden_host, member.ranked.hidden_tests) {

@@ -96,7 +96,10 @@ impl Rewrite {
                 let any_host = Test::Contains(String::new());
                 copy.rewritten.host = true;
                 copy.rule.host = Some(host.clone().map_or(any_host, Test::Equals));
-                json!(original.rule.host.as_ref().map(describe))
+                json!([
+                    original.rule.host.as_ref().map(describe),
+                    original.rule.ignores_host_case
+                ])
             }
             Self::Method(method) if !original.rewritten.method => {
                 copy.rewritten.method = true;

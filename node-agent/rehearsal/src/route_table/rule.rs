@@ -68,6 +68,8 @@ impl Methods {
 pub struct Rule {
     pub methods: Methods,
     pub host: Option<Test>,
+    /// The test of the host also accepts capitals.
+    pub ignores_host_case: bool,
     pub path: Vec<Test>,
     /// The path must fail these tests.
     pub excluded_paths: Vec<Test>,
@@ -79,6 +81,7 @@ impl Rule {
     const ALWAYS: Self = Self {
         methods: Methods::ALL,
         host: None,
+        ignores_host_case: false,
         path: Vec::new(),
         excluded_paths: Vec::new(),
         has_hidden_tests: false,
@@ -111,7 +114,10 @@ impl Rule {
                 rule.host = Some(Test::Contains(text.to_ascii_lowercase()));
                 rule.has_hidden_tests = true;
             }
-            (Field::Host, ..) => rule.host = Some(test.clone()),
+            (Field::Host, ..) => {
+                rule.host = Some(test.clone());
+                rule.ignores_host_case = matches!(case, Case::Lower);
+            }
             (Field::Path, Case::Original, _) => rule.path = vec![test.clone()],
             _ => rule.has_hidden_tests = true,
         }
@@ -142,6 +148,7 @@ impl Rule {
         Self {
             methods: self.methods.intersection(other.methods),
             host: self.host.as_ref().or(other.host.as_ref()).cloned(),
+            ignores_host_case: self.ignores_host_case || other.ignores_host_case,
             path: [&self.path[..], &other.path].concat(),
             excluded_paths: [&self.excluded_paths[..], &other.excluded_paths].concat(),
             has_hidden_tests: self.has_hidden_tests || other.has_hidden_tests || has_two_hosts,

@@ -203,6 +203,25 @@ fn expressions_rank_by_priority() {
 }
 
 #[test]
+fn the_calculation_of_priorities_decides() {
+    let stores = open(&[json!({"routes": [
+        {"name": "item", "paths": [r"~/items/\d+", "/a"]},
+        {"name": "longer", "paths": ["/a/b"]},
+        {"name": "writes", "paths": ["/"], "methods": ["PUT"]},
+    ]})]);
+    for (calculation, of_item, of_prefix) in [
+        (Calculation::ByRoute, "item", "item"),
+        (Calculation::ByPath, "item", "longer"),
+        (Calculation::Strict, "item or writes", "longer"),
+    ] {
+        assert_routes(
+            read(&stores, Router::Compatible(calculation)),
+            &[("PUT /items/1", of_item), ("GET /a/b", of_prefix)],
+        );
+    }
+}
+
+#[test]
 fn patterns_that_begin_alike_are_told_apart() {
     let routes: Value = (0..12)
         .map(|n| json!({"name": format!("r{n}"), "paths": [format!(r"/(v1|v2)/\w+/r{n}s?$")]}))

@@ -14,7 +14,9 @@ const LENGTH_MASK: u64 = (1 << REGEX_PRIORITY_OFFSET) - 1;
 const MAX_HEADERS: u16 = 255;
 
 pub fn surely_exceeds(rank: &Rank, rival: &Rank, calculation: Calculation) -> bool {
-    let has_higher_priority = calculate(rank) > calculate(rival);
+    let has_higher_priority = calculate(rank)
+        .zip(calculate(rival))
+        .is_some_and(|(priority, other)| priority > other);
     match calculation {
         Calculation::ByRoute | Calculation::ByPath => has_higher_priority,
         // Its source is not public, so a route must win in both orders.
@@ -22,16 +24,17 @@ pub fn surely_exceeds(rank: &Rank, rival: &Rank, calculation: Calculation) -> bo
     }
 }
 
-fn calculate(rank: &Rank) -> u64 {
+/// `None` if the priority is unpredictable.
+fn calculate(rank: &Rank) -> Option<u64> {
     let matchers = match rank {
-        Rank::Expression { priority } => return EXPRESSION_BITS | priority,
+        Rank::Expression { priority } => return Some(EXPRESSION_BITS | priority),
         Rank::Matchers(matchers) => matchers,
     };
-    let kinds = shift_like_kong(matchers.count_kinds().into(), KINDS_OFFSET);
+    let kinds = shift_like_kong(matchers.count_kinds().into(), KINDS_OFFSET)?;
     let headers = shift_like_kong(
         matchers.header_count.min(MAX_HEADERS).into(),
         HEADERS_OFFSET,
-    );
+    )?;
     let hosts = if matchers.counts_as_plain_host() {
         PLAIN_HOSTS_BIT
     } else {
@@ -40,17 +43,19 @@ fn calculate(rank: &Rank) -> u64 {
     let path = match matchers.path {
         PathRank::Prefix { length } => length as u64 & LENGTH_MASK,
         PathRank::Regex { priority } => {
-            REGEX_BIT | shift_like_kong(priority, REGEX_PRIORITY_OFFSET)
+            REGEX_BIT | shift_like_kong(priority, REGEX_PRIORITY_OFFSET)?
         }
     };
-    kinds | headers | hosts | path
+    Some(kinds | headers | hosts | path)
 }
 
-/// Kong means to shift in 64 bits, but LuaJIT does it in 32 and extends the sign. So a plain host
-/// and a regular expression outweigh up to three kinds of matchers. Four kinds or a negative
-/// `regex_priority` outweigh even an expression.
-fn shift_like_kong(value: i64, offset: u32) -> u64 {
-    i64::from((value as i32).wrapping_shl(offset)) as u64
+/// Kong means to shift in 64 bits, but LuaJIT does it in 32. So a plain host and a regular
+/// expression outweigh more kinds of matchers.
+///
+/// `None` for a negative result, as with four kinds or a negative `regex_priority`. Its conversion
+/// to an unsigned number is undefined in LuaJIT.
+fn shift_like_kong(value: i64, offset: u32) -> Option<u64> {
+    u64::try_from((value as i32).wrapping_shl(offset)).ok()
 }
 
 fn exceeds_as_documented(rank: &Rank, rival: &Rank) -> bool {

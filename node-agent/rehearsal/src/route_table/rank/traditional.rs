@@ -29,9 +29,9 @@ pub(super) fn surely_exceeds(route: &Matchers, rival: &Matchers, has_same_host: 
         return category > rival_category && !route.has(SNIS_BIT);
     }
     let is_listed_by_host = has_same_host || (route.has_plain_hosts && !rival.has_port);
-    let has_other_regex = weigh(rival).has_regex && weigh(route).has_regex;
+    let are_both_regexes = weigh(rival).has_regex && weigh(route).has_regex;
     let is_listed_by_path =
-        !rival.has_promoted_path && (has_other_regex || route.path >= rival.path);
+        !rival.has_promoted_path && (are_both_regexes || route.path >= rival.path);
     weigh(route) > weigh(rival) && is_listed_by_host && is_listed_by_path
 }
 

@@ -360,6 +360,7 @@ impl Agent {
             .keys()
             .map(|plugin| (plugin.clone(), watch.clone()));
         TrafficReport {
+            watches_later: true,
             watches: watches.collect(),
             timeline: self.timeline.clone(),
             routes: self.route_report(),

@@ -82,6 +82,15 @@ pub struct Pool {
     pub members: Vec<RouteKey>,
 }
 
+impl Pool {
+    /// Turns the key of a route into that of its *candidate pool*, and back. That pool adds the
+    /// requests that may have been the route's. A log can be in doubt about failed requests only,
+    /// and their own key has no past to compare with.
+    pub fn flip_candidate_key(key: RouteKey) -> RouteKey {
+        !key
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouteLabel {
     /// The route's name or id. For several routes: "orders or shop", "orders or 7 others".

@@ -76,12 +76,12 @@ impl Pools {
 
         let mut pools = Self::default();
         for (config, routes_by_plugins) in configs {
-            let by_config = combine(routes_by_plugins.values().flatten());
+            let by_config = derive_key(routes_by_plugins.values().flatten());
             pools.names.insert(by_config, row::printable(&config.place));
             for keys in routes_by_plugins.values() {
                 let membership = Membership {
                     by_config,
-                    by_plugins: combine(keys),
+                    by_plugins: derive_key(keys),
                 };
                 pools
                     .memberships
@@ -147,8 +147,32 @@ impl Pools {
     }
 }
 
+/// Counts the requests of the shared `key` also with each of its `parts` that is in `set`.
+pub(super) fn enrol_with_candidates(set: &mut RouteSet, key: RouteKey, parts: &[RouteKey]) {
+    for part in parts {
+        if let Some(label) = set.members.get(part) {
+            let create = || Pool {
+                name: format!("route {}", label.name),
+                members: vec![*part],
+            };
+            set.pools
+                .entry(Pool::flip_candidate_key(*part))
+                .or_insert_with(create)
+                .members
+                .push(key);
+        }
+    }
+}
+
+fn derive_key<'a>(routes: impl IntoIterator<Item = &'a RouteKey>) -> RouteKey {
+    // The plain sum may be the key that counts these routes if a log cannot tell them apart.
+    combine(routes).rotate_left(1)
+}
+
 /// The key of the pool for requests that may belong to any of `pools`.
 fn mix(pools: &BTreeSet<RouteKey>) -> RouteKey {
-    // The plain sum of several pools would be the key of the pool that has all their routes.
-    combine(pools).wrapping_add(pools.len().saturating_sub(1) as u64)
+    match pools.first() {
+        Some(only) if pools.len() == 1 => *only,
+        _ => derive_key(pools),
+    }
 }

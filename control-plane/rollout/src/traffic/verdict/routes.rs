@@ -22,7 +22,7 @@ pub mod turn;
 
 use std::ops::Range;
 
-use kctl_shared::routes::{RouteCounts, RouteKey, RouteReport, Series, Span, WatchedRoutes};
+use kctl_shared::routes::{Pool, RouteCounts, RouteKey, RouteReport, Series, Span, WatchedRoutes};
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::{Counts, Slice, Timeline};
 use kctl_shared::traffic::TrafficReport;
@@ -55,7 +55,7 @@ pub struct NodeRoutes<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
     Route(RouteKey),
-    /// Routes that run the same code; see [`kctl_shared::routes::Pool`].
+    /// Routes that run the same code; see [`Pool`].
     Pool(RouteKey),
     /// All routes of the change.
     Total,
@@ -128,7 +128,11 @@ impl<'a> NodeRoutes<'a> {
     pub fn series(&self, subject: Subject) -> Option<&'a Series> {
         match subject {
             Subject::Route(key) => Some(&self.watched.listed.get(&key)?.series),
-            Subject::Pool(key) => Some(&self.watched.pools.get(&key)?.series),
+            Subject::Pool(key) => match self.watched.pools.get(&key) {
+                Some(pool) => Some(&pool.series),
+                // A node has no candidate pool for a route until it is in doubt about a request.
+                None => self.series(Subject::Route(Pool::flip_candidate_key(key))),
+            },
             Subject::Total => Some(&self.watched.total),
             Subject::Node => Some(self.all),
         }

@@ -81,7 +81,7 @@ fn five_rare_requests_show_a_total_failure_and_one_its_end() {
             }
             assert_eq!(group.list_harms(), [harm], "seed {seed}");
             group.serve(RARE_PAUSE_MS, answer(200));
-            assert!(group.list_harms().is_empty(), "seed {seed}");
+            assert_eq!(group.list_harms(), [], "seed {seed}");
         }
     }
 }

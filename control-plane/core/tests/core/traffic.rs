@@ -273,7 +273,7 @@ fn resuming_accepts_the_harm_with_and_without_the_fields_of_level_five() {
 
         world.resume().unwrap();
         world.run(200);
-        assert_eq!(world.phase(), Phase::Progressing);
+        assert_eq!(world.phase(), Phase::Succeeded);
     }
 }
 

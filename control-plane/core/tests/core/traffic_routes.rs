@@ -139,7 +139,7 @@ fn a_later_wave_waits_for_routes_that_were_idle_on_the_first_node() {
 fn the_summary_claims_only_what_was_seen() {
     let mut ambiguous = route("orders or shop", &[200], &[200]);
     ambiguous.label.is_certain = false;
-    let mut rare_denials = [200; 25];
+    let mut rare_denials = [200; 35];
     rare_denials[10] = 401;
     for (first_route, claim, names_probe) in [
         (

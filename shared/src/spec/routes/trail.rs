@@ -124,7 +124,7 @@ impl Trail {
 /// On a sparse route any error is a hint, because its past may lie on other nodes.
 fn hints_at_harm(kind: usize, since: Share, before: Share) -> bool {
     let is_error = kind != ADMISSIONS && kind < STATUS_SHARES;
-    let has_flipped = before.total > 0 && before.hits == 0 && since.hits == since.total;
+    let has_flipped = before.total > 0 && before.hits == 0 && 2 * since.hits >= since.total;
     since.hits > 0 && (is_error || has_flipped)
 }
 

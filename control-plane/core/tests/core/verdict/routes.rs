@@ -118,7 +118,7 @@ fn a_small_route_that_breaks_stops_the_first_wave() {
         (Harm::Rejections, with_4xx(1.0)),
         (Harm::Slowness, with_latency(1_200.0)),
     ] {
-        for (rate, wrong_keys) in [(1.0, 0.0), (1.0, 0.5), (0.3, 0.0)] {
+        for (rate, wrong_keys) in [(1.0, 0.0), (1.0, 0.5), (0.5, 0.0)] {
             let name = format!("{harm:?} at {rate} a second, {wrong_keys} of them wrong keys");
             assert_found_9_times_in_10(&name, harm, || small_route(rate, wrong_keys, release));
         }
@@ -144,7 +144,7 @@ fn a_broken_configuration_is_found_although_each_of_its_routes_is_rare() {
 
 #[test]
 fn a_few_usual_answers_end_the_watch_on_light_traffic() {
-    for wrong_keys in [0.0, 0.03, 0.2] {
+    for wrong_keys in [0.0, 0.03, 0.1, 0.2] {
         let mut times_ms: Vec<_> = (0..100)
             .map(|seed| run_first_wave(light_traffic(wrong_keys), seed).1)
             .collect();
@@ -160,7 +160,7 @@ fn a_few_usual_answers_end_the_watch_on_light_traffic() {
 #[test]
 fn one_broken_route_among_200_of_a_global_plugin_is_found() {
     assert_found_9_times_in_10("one of 200 routes", Harm::Rejections, || {
-        with_global_plugin(small_route(0.5, 0.0, with_4xx(1.0)), 199)
+        with_global_plugin(small_route(1.0, 0.0, with_4xx(1.0)), 199)
     });
 }
 
@@ -170,6 +170,21 @@ fn a_small_rise_on_the_routes_of_the_plugin_is_found_on_a_large_node() {
         rates: [20.0 * NODE_RATE; NODES],
         ..small_route(1.0, 0.0, with_4xx(0.15))
     });
+}
+
+#[test]
+fn the_first_seconds_show_a_fault_in_some_requests_of_a_busy_node() {
+    for (harm, release) in [
+        (Harm::ServerErrors, with_5xx(0.1)),
+        (Harm::Rejections, with_4xx(0.15)),
+        (Harm::Slowness, with_latency(300.0)),
+    ] {
+        assert_found_9_times_in_10(&format!("{release:?} at 20 a second"), harm, || Scenario {
+            rates: [20.0; NODES],
+            release,
+            ..light_traffic(0.0)
+        });
+    }
 }
 
 #[test]

@@ -209,29 +209,41 @@ pub fn judge_routes(change: RouteChange<'_>) -> Vec<Finding> {
     let comparisons = count_comparisons(change);
 
     let mut findings = Vec::new();
+    let mut explained_denials = 0;
     for (key, route) in listed {
         for finding in rise::find_rises(change, Subject::Route(*key), comparisons) {
+            if finding.harm == Harm::Admissions && finding.certainty == Certainty::Explained {
+                explained_denials += count_former_denials(change, Subject::Route(*key));
+            }
             findings.push(locate(finding, &format!("route {}", route.label.name)));
         }
     }
 
-    findings.extend(judge_pools(change, &findings));
+    findings.extend(judge_pools(change, explained_denials));
     findings.extend(judge_total(change, comparisons));
     // For the whole node, this tests only latency. Its statuses are judged elsewhere.
     findings.extend(rise::find_rises(change, Subject::Node, comparisons));
     findings
 }
 
-fn judge_pools(change: RouteChange<'_>, on_routes: &[Finding]) -> Vec<Finding> {
+fn count_former_denials(change: RouteChange<'_>, subject: Subject) -> u64 {
+    change
+        .node
+        .measure_past(subject, change.at, change.reverted)
+        .denials
+        .into()
+}
+
+/// A fix for one route makes denials vanish from its pool too. The fixed routes had
+/// `explained_denials` before the change.
+fn judge_pools(change: RouteChange<'_>, explained_denials: u64) -> Vec<Finding> {
     let pools = &change.node.watched.pools;
-    // A fix for one route makes denials vanish from its pool too.
-    let is_route_fixed = on_routes.iter().any(|finding| {
-        finding.harm == Harm::Admissions && finding.certainty == Certainty::Explained
-    });
     let mut findings = Vec::new();
     for (key, pool) in pools {
         for mut finding in rise::find_rises(change, Subject::Pool(*key), pools.len() as u64) {
-            if is_route_fixed && finding.harm == Harm::Admissions {
+            if finding.harm == Harm::Admissions
+                && 2 * explained_denials > count_former_denials(change, Subject::Pool(*key))
+            {
                 finding.certainty = Certainty::Explained;
             }
             findings.push(locate(finding, &pool.label.name));

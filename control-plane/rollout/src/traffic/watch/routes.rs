@@ -28,7 +28,7 @@ const SAMPLE_MS: u64 = 2_500;
 const DUE_MS: u64 = 3_500;
 /// The same for their successes, and for their denials. The loss of rarer ones could not be proved
 /// within a watch.
-const KIND_DUE_MS: u64 = 6_000;
+const KIND_DUE_MS: u64 = 4_500;
 /// After an unusual answer, the watch also waits for requests that come only this often. Three of
 /// them can still prove harm.
 const UNUSUAL_DUE_MS: u64 = 10_000;
@@ -195,9 +195,9 @@ impl RouteWatch<'_> {
             finding.harm == harm
                 && match finding.certainty {
                     Certainty::Clear => true,
-                    // Errors may be explained on one route and not on another, which gets time to
-                    // raise a suspicion. Denials that vanish are explained by the change itself.
-                    Certainty::Explained => harm == Harm::Admissions || self.watched_ms >= WATCH_MS,
+                    // The explanation may not hold for another route, so give that time to raise a
+                    // suspicion.
+                    Certainty::Explained => self.watched_ms >= WATCH_MS,
                     Certainty::Suspected => false,
                 }
         };

@@ -45,8 +45,9 @@ pub(super) fn is_slow_now(change: Change<'_>, baseline: &Baseline) -> bool {
     if baseline.is_slow(measure_last_since_change(change, LATEST_WINDOW_MS)) {
         return true;
     }
-    // A single reading may miss a queue that the whole window shows.
-    has_warm_window(change) && baseline.is_slow(change.node.last(WINDOW_MS))
+    // A single reading may miss a queue that a longer window shows.
+    let warm_ms = change.node.until.since(change.at.plus_ms(WARM_UP_MS));
+    warm_ms >= WINDOW_MS / 2 && baseline.is_slow(change.node.last(warm_ms.min(WINDOW_MS)))
 }
 
 /// Whether a whole window has passed since the warm-up.

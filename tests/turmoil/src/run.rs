@@ -301,6 +301,7 @@ fn add_agent(sim: &mut Sim<'_>, name: &str, root: &Path, world: &SharedWorld) {
             ephemeral: false,
             is_supervised: false,
             is_passive: false,
+            ends_with_command: false,
             forget_after: Duration::ZERO,
         };
         let gateway = Arc::new(Kong {

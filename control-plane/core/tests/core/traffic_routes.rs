@@ -179,7 +179,7 @@ fn the_summary_claims_only_what_was_seen() {
         ),
         (
             idle_route(),
-            "; still watching its 2 routes for 10 minutes",
+            "; still watching the routes for 10 minutes",
             true,
         ),
         (ambiguous, "cannot tell whether it applies to ", true),

@@ -143,6 +143,19 @@ fn a_broken_configuration_is_found_although_each_of_its_routes_is_rare() {
 }
 
 #[test]
+fn one_request_a_second_on_two_nodes_together_shows_a_total_failure() {
+    for (harm, release) in [
+        (Harm::ServerErrors, with_5xx(1.0)),
+        (Harm::Rejections, with_4xx(1.0)),
+    ] {
+        assert_found_9_times_in_10(&format!("{harm:?} on two nodes"), harm, || Scenario {
+            rates: [NODE_RATE, NODE_RATE, 0.0],
+            ..on_five_routes(small_route(0.5, 0.0, release))
+        });
+    }
+}
+
+#[test]
 fn a_few_usual_answers_end_the_watch_on_light_traffic() {
     for wrong_keys in [0.0, 0.03, 0.1, 0.2] {
         let mut times_ms: Vec<_> = (0..100)

@@ -146,7 +146,7 @@ impl<'a> RouteCoverage<'a> {
         }
         Some(
             if self.is_watched_later && state.feature_level >= Level::SIX {
-                format!("still watching {} for 10 minutes", self.name_routes())
+                "still watching the routes for 10 minutes".to_owned()
             } else {
                 "not watched afterwards".to_owned()
             },
@@ -266,7 +266,9 @@ impl<'a> RouteCoverage<'a> {
         let since = self.certain_total;
         let errors = u64::from(since.client_errors) + u64::from(since.server_errors);
         let before: RouteCounts = self.certain_routes().map(|route| route.before).sum();
-        let has_new_errors = self.certain_routes().any(VisitedRoute::has_new_errors);
+        let has_new_errors = self
+            .certain_routes()
+            .any(|route| route.has_new_errors(before));
         Some(if before.answers() == 0 {
             format!("{errors} with 4xx or 5xx, none before to compare with")
         } else if has_new_errors || self.have_errors_risen(before) {
@@ -315,10 +317,12 @@ impl<'a> RouteCoverage<'a> {
 
 impl VisitedRoute<'_> {
     /// Whether it has 5xx, or at least a quarter (`DRASTIC`) of 4xx, and had none before.
-    fn has_new_errors(&self) -> bool {
+    fn has_new_errors(&self, all_before: RouteCounts) -> bool {
+        // Where other routes get wrong keys, one of them may well be the first on a rare route.
+        let is_stray = self.since.client_errors == 1 && all_before.client_errors > 0;
         let rejections = Share::new(self.since.client_errors.into(), self.since.answers());
         (self.before.server_errors == 0 && self.since.server_errors > 0)
-            || (self.before.client_errors == 0 && rejections.ratio() >= DRASTIC)
+            || (self.before.client_errors == 0 && rejections.ratio() >= DRASTIC && !is_stray)
     }
 
     fn has_improved(&self) -> bool {

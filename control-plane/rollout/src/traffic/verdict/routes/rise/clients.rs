@@ -83,7 +83,7 @@ impl Evidence<'_> {
 
     /// Whether peers denied at least half the share that this node did, and still deny some. If
     /// they deny more now, the reload may have sent a denied client to them.
-    fn do_peers_deny(&self) -> bool {
+    pub(super) fn do_peers_deny(&self) -> bool {
         let own_before = denial_share(self.before.counts);
         let peers_before = denial_share(self.peers_before);
         let peers_since = denial_share(self.peers_since);

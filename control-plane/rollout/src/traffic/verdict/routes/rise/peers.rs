@@ -26,6 +26,9 @@ use crate::traffic::verdict::shares::{self, PEER_GRACE_MS};
 
 /// The highest p-value at which the node counts as worse than its peers.
 const PEER_CHANCE: f64 = 5e-3;
+/// It is also worse if a symptom has hit all of this many requests, and spared that many on peers.
+const MIN_TOTAL_HITS: u64 = 4;
+const MIN_USUAL_ON_PEERS: u64 = 2;
 /// Peers that seldom serve a route get this long to show an outage of its upstream.
 const RARE_PEER_GRACE_MS: u64 = 25_000;
 /// The node's answers wait at most this long for those of a peer with a buffered log.
@@ -129,7 +132,32 @@ impl<'a> Evidence<'a> {
         if may_be_outage && !is_omitted_by_all {
             return false;
         }
-        self.is_total_failure_after_grace(sample)
+        self.is_total_and_refuted_by_peers(sample) || self.is_total_failure_after_grace(sample)
+    }
+
+    /// A common cause that hits every request here would do so on the peers too. So a few of their
+    /// usual answers rule it out, if they came while the symptom lasted.
+    fn is_total_and_refuted_by_peers(&self, sample: RouteCounts) -> bool {
+        let on_node = self.share(sample);
+        let Some(oldest) = self.spans.first() else {
+            return false;
+        };
+        let node = self.change.node;
+        let age_ms = node.report.timeline.until.since(oldest.first);
+        let meanwhile = RouteChange {
+            from: node.measured_at.minus_ms(age_ms),
+            ..self.change
+        };
+        let on_peers = self.share(sum_since(meanwhile, self.subject, self.symptom));
+        let are_peers_as_usual = match self.symptom {
+            Symptom::ServerErrors | Symptom::Rejections => self.share(self.peers_since).hits == 0,
+            Symptom::Admissions => self.do_peers_deny(),
+            Symptom::Slow { .. } => false,
+        };
+        on_node.hits == on_node.total
+            && on_node.hits >= MIN_TOTAL_HITS
+            && on_peers.total - on_peers.hits >= MIN_USUAL_ON_PEERS
+            && are_peers_as_usual
     }
 
     fn differs_from_peers_beyond_chance(&self, sample: RouteCounts) -> bool {

@@ -57,7 +57,9 @@ impl WatchProgress {
     }
 
     fn needs_more_traffic(self) -> bool {
-        let limit_ms = if self.length == WatchLength::Full && !self.counts_by_route {
+        // Until its load balancer sends requests again, a drained node is idle to a `RouteWatch`.
+        let are_routes_watched = self.counts_by_route && self.requests != Some(0);
+        let limit_ms = if self.length == WatchLength::Full && !are_routes_watched {
             WATCH_MS
         } else {
             BRIEF_WATCH_MS

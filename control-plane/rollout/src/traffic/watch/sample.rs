@@ -32,8 +32,8 @@ impl WatchedNode<'_> {
         if routes.report.busy {
             return true;
         }
-        // An answer is recent if it came after the change, and within the last `WATCH_MS`.
-        let cutoff = routes.node_time(self.changed_at.max(now.minus_ms(WATCH_MS)));
+        // Answers before the change count too, because light traffic may pause just then.
+        let cutoff = routes.node_time(now.minus_ms(WATCH_MS));
         let has_recent_answer = routes
             .all
             .spans
@@ -52,14 +52,12 @@ impl WatchedNode<'_> {
 
     /// For how long the node has served the change. That begins with an answer, because a drained
     /// node gets no requests.
-    fn measure_served_ms(&self) -> u64 {
+    fn measure_served_ms(&self) -> Option<u64> {
         let (_, spans) = self
             .routes
             .all
             .split_at(self.routes.node_time(self.served_at));
-        spans
-            .first()
-            .map_or(0, |span| self.measure_age_ms(span.first))
+        spans.first().map(|span| self.measure_age_ms(span.first))
     }
 
     fn measure_age_ms(&self, node_time: Timestamp) -> u64 {
@@ -78,7 +76,7 @@ pub(super) struct Sample {
     pub since_change: RouteCounts,
     /// The longest time for which one node of the subject has served the change.
     pub served_ms: u64,
-    /// The time since the latest answer.
+    /// The time since the latest answer, or since a node began to serve the change if that is later.
     pub silent_ms: u64,
     promised_per_minute: u64,
 }
@@ -104,14 +102,18 @@ impl Sample {
                 continue;
             };
             sample.served += node.sum_since(subject, node.served_at);
-            sample.served_ms = sample.served_ms.max(node.measure_served_ms());
+            let served_ms = node.measure_served_ms();
+            sample.served_ms = sample.served_ms.max(served_ms.unwrap_or_default());
             let is_earlier = index >= nodes.len();
             if is_earlier {
                 continue;
             }
 
             sample.since_change += node.sum_since(subject, node.changed_at);
-            sample.silent_ms = sample.silent_ms.min(node.measure_age_ms(latest.last));
+            sample.silent_ms = sample
+                .silent_ms
+                .min(node.measure_age_ms(latest.last))
+                .min(served_ms.unwrap_or(u64::MAX));
             if past_count < MAX_PASTS {
                 past_count += 1;
                 sample.before += node

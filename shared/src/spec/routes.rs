@@ -83,9 +83,9 @@ pub struct Pool {
 }
 
 impl Pool {
-    /// Turns the key of a route into that of its *candidate pool*, and back. That pool adds the
-    /// requests that may have been the route's. A log can be in doubt about failed requests only,
-    /// and their own key has no past to compare with.
+    /// Turns the key of a route or a pool into that of its *candidate pool*, and back. That pool
+    /// adds the requests that may have been theirs. A log can be in doubt about failed requests
+    /// only, and their own key has no past to compare with.
     pub fn flip_candidate_key(key: RouteKey) -> RouteKey {
         !key
     }

@@ -145,22 +145,36 @@ impl Pools {
             }
         }
     }
+
+    /// Counts the requests of the shared `key` also with each of its `parts` that is in `set`, and
+    /// with the pools of their configurations.
+    pub fn enrol_with_candidates(&self, set: &mut RouteSet, key: RouteKey, parts: &[RouteKey]) {
+        let find_config = |member: &RouteKey| Some(self.memberships.get(member)?.by_config);
+        let other_configs: BTreeSet<RouteKey> = parts
+            .iter()
+            .filter_map(find_config)
+            .filter(|config| Some(*config) != find_config(&key))
+            .collect();
+        for candidate in parts.iter().chain(&other_configs) {
+            let pool_key = Pool::flip_candidate_key(*candidate);
+            if let Some(pool) = set.pools.get_mut(&pool_key) {
+                pool.members.push(key);
+            } else if let Some(mut pool) = copy_as_pool(set, *candidate) {
+                pool.members.push(key);
+                set.pools.insert(pool_key, pool);
+            }
+        }
+    }
 }
 
-/// Counts the requests of the shared `key` also with each of its `parts` that is in `set`.
-pub(super) fn enrol_with_candidates(set: &mut RouteSet, key: RouteKey, parts: &[RouteKey]) {
-    for part in parts {
-        if let Some(label) = set.members.get(part) {
-            let create = || Pool {
-                name: format!("route {}", label.name),
-                members: vec![*part],
-            };
-            set.pools
-                .entry(Pool::flip_candidate_key(*part))
-                .or_insert_with(create)
-                .members
-                .push(key);
-        }
+/// `key` is that of a route or a pool.
+fn copy_as_pool(set: &RouteSet, key: RouteKey) -> Option<Pool> {
+    match set.members.get(&key) {
+        Some(label) => Some(Pool {
+            name: format!("route {}", label.name),
+            members: vec![key],
+        }),
+        None => set.pools.get(&key).cloned(),
     }
 }
 

@@ -12,7 +12,7 @@ use kctl_shared::routes::{RouteKey, RouteLabel, RouteSelector, RouteSet};
 
 use super::RouteTable;
 use super::effects::{Effect, Effects, PluginScopes};
-use super::pools::{Pools, enrol_with_candidates};
+use super::pools::Pools;
 use crate::entities::row;
 
 /// The keys of one table that a change affects.
@@ -119,7 +119,8 @@ impl Selection {
                 self.pools
                     .define_shared_key(combination.key, &combination.parts);
                 self.pools.enrol(set, combination.key);
-                enrol_with_candidates(set, combination.key, &combination.parts);
+                self.pools
+                    .enrol_with_candidates(set, combination.key, &combination.parts);
             }
         }
         self.seen_combinations = combinations.len();

@@ -125,6 +125,31 @@ fn routes_are_pooled_by_their_configuration_and_their_other_plugins() {
 }
 
 #[test]
+fn an_error_page_counts_with_the_configuration_of_its_route() {
+    let routes = ["pay", "refund"]
+        .map(|name| json!({"name": name, "paths": [format!("/{name}")], "methods": ["POST"]}));
+    let (mut table, mut selection) = select_plugin(&[json!({
+        "services": [{"name": "shop", "plugins": [{"name": "mine"}], "routes": routes}],
+        "routes": [{"name": "rest", "paths": ["/"]}],
+    })]);
+    let error_page = LoggedRequest {
+        method: Some(b"GET".as_slice()),
+        method_source: MethodSource::Variable,
+        host: None,
+        target: b"/pay",
+        status: Some(502),
+    };
+    let key = table.attribute(&error_page).unwrap().key;
+    let set = selection.update(&table, &BTreeSet::new());
+    let pools = set
+        .pools
+        .values()
+        .filter(|pool| pool.members.contains(&key));
+    let names: BTreeSet<_> = pools.map(|pool| pool.name.as_str()).collect();
+    assert_eq!(Vec::from_iter(names), ["route pay", "service shop"]);
+}
+
+#[test]
 fn only_routes_that_surely_lose_are_dropped() {
     let table = build(json!([
         {"name": "rest", "paths": ["/"]},

@@ -128,11 +128,16 @@ impl<'a> NodeRoutes<'a> {
     pub fn series(&self, subject: Subject) -> Option<&'a Series> {
         match subject {
             Subject::Route(key) => Some(&self.watched.listed.get(&key)?.series),
-            Subject::Pool(key) => match self.watched.pools.get(&key) {
-                Some(pool) => Some(&pool.series),
-                // A node has no candidate pool for a route until it is in doubt about a request.
-                None => self.series(Subject::Route(Pool::flip_candidate_key(key))),
-            },
+            Subject::Pool(key) => {
+                let WatchedRoutes { pools, listed, .. } = self.watched;
+                // A node has no candidate pool until it is in doubt about a request.
+                let original = Pool::flip_candidate_key(key);
+                let traffic = pools
+                    .get(&key)
+                    .or_else(|| pools.get(&original))
+                    .or_else(|| listed.get(&original))?;
+                Some(&traffic.series)
+            }
             Subject::Total => Some(&self.watched.total),
             Subject::Node => Some(self.all),
         }

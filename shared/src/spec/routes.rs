@@ -129,7 +129,7 @@ pub struct WatchedRoutes {
     pub total: Series,
     /// Routes that have had requests: those whose answers changed most, and then the busiest.
     pub listed: BTreeMap<RouteKey, RouteTraffic>,
-    /// The same for each [`Pool`]. Their labels have only a name. Empty from agents before 0.5.0.
+    /// The same for each [`Pool`], which is certain if a member is. Empty from agents before 0.5.0.
     #[serde(default)]
     pub pools: BTreeMap<RouteKey, RouteTraffic>,
     /// More routes or pools have had requests than are listed.

@@ -13,7 +13,7 @@ use rustc_hash::FxHashMap;
 use super::series::Grid;
 use super::trails::{self, LaterReport, Trails, WatchedSets};
 use super::{
-    RouteCounts, RouteKey, RouteLabel, RouteSet, RouteTraffic, Series, Span, WatchedRoutes,
+    Pool, RouteCounts, RouteKey, RouteLabel, RouteSet, RouteTraffic, Series, Span, WatchedRoutes,
 };
 use crate::time::Timestamp;
 use sums::ChangeSums;
@@ -191,10 +191,7 @@ impl RouteLedger {
             Some((key, traffic))
         });
         let pools = pool_choice.keys.into_iter().filter_map(|key| {
-            let label = RouteLabel {
-                name: set.pools.get(&key)?.name.clone(),
-                ..RouteLabel::default()
-            };
+            let label = label_pool(set, key)?;
             let series = sums.pools.get(&key)?.clone();
             Some((key, RouteTraffic { label, series }))
         });
@@ -209,6 +206,18 @@ impl RouteLedger {
             ..WatchedRoutes::default()
         }
     }
+}
+
+fn label_pool(set: &RouteSet, key: RouteKey) -> Option<RouteLabel> {
+    let pool = set.pools.get(&key)?;
+    let mut members = pool.members.iter().filter_map(|key| set.members.get(key));
+    let candidate = set.members.get(&Pool::flip_candidate_key(key));
+    Some(RouteLabel {
+        name: pool.name.clone(),
+        is_certain: members.any(|route| route.is_certain),
+        is_pooled: candidate.is_some_and(|route| route.is_pooled),
+        ..RouteLabel::default()
+    })
 }
 
 #[cfg(test)]

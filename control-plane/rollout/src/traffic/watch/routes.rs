@@ -23,6 +23,8 @@ use crate::traffic::verdict::routes::{MIN_ROUTE_ANSWERS, Subject, list_likely_ha
 
 /// The first seconds of rule 3.
 const SAMPLE_MS: u64 = 2_500;
+/// The same where a success refutes nothing, because it may be another consumer's or route's.
+const UNCERTAIN_SAMPLE_MS: u64 = 6_000;
 /// Requests are *due* if they come at least this often. That includes one request a second, spread
 /// over three nodes.
 const DUE_MS: u64 = 3_500;
@@ -77,7 +79,11 @@ impl RouteWatch<'_> {
             if self.is_unusual(&sample, total.before) {
                 return Some(Need::Proof);
             }
-            needs_more |= self.lacks_sample(&sample, MIN_ROUTE_ANSWERS);
+            needs_more |= if label.is_certain {
+                self.lacks_sample(&sample, MIN_ROUTE_ANSWERS)
+            } else {
+                self.lacks_uncertain_sample(&sample)
+            };
             // A route that shares its code with no other is a pool of its own.
             if !label.is_pooled && (self.lacks_success(&sample) || self.lacks_denial(&sample)) {
                 places.insert(match subject {
@@ -140,6 +146,12 @@ impl RouteWatch<'_> {
     fn lacks_sample(&self, sample: &Sample, size: u64) -> bool {
         sample.served_ms < SAMPLE_MS
             && sample.served.answers() < size
+            && self.is_coming(sample, DUE_MS)
+    }
+
+    fn lacks_uncertain_sample(&self, sample: &Sample) -> bool {
+        sample.served_ms < UNCERTAIN_SAMPLE_MS
+            && sample.served.answers() < WATCH_REQUESTS
             && self.is_coming(sample, DUE_MS)
     }
 

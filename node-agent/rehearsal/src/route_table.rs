@@ -52,6 +52,8 @@ pub use selection::Selection;
 
 /// Most candidates for one request, because each is compared with all others.
 const MAX_CANDIDATES: usize = 64;
+/// Most routes of a cohort that is split, because each gets a pool in the reports.
+const MAX_SPLIT_ROUTES: usize = 8;
 
 #[derive(Debug, Default)]
 pub struct RouteTable {
@@ -164,7 +166,8 @@ impl RouteTable {
         if self.candidates.is_empty() {
             return Err(Miss::NoRoute);
         }
-        let Some(key) = self.choose_key() else {
+        let may_be_rewritten = is_guess || self.candidates.iter().any(|found| found.is_rewritten);
+        let Some(key) = self.choose_key(may_be_rewritten) else {
             self.mark_crowded(&path);
             return Err(Miss::TooManyRoutes);
         };
@@ -186,11 +189,17 @@ impl RouteTable {
     }
 
     /// Returns the key of the winners among `candidates`; `None` beyond the table's limits.
-    fn choose_key(&mut self) -> Option<RouteKey> {
+    fn choose_key(&mut self, may_be_rewritten: bool) -> Option<RouteKey> {
         if self.candidates.len() > MAX_CANDIDATES {
             return None;
         }
         self.collect_winners();
+        if may_be_rewritten {
+            self.split_small_cohorts();
+        }
+        // A route with several paths can be a candidate several times.
+        self.winners.sort_unstable();
+        self.winners.dedup();
         match self.winners.as_slice() {
             [] => None,
             [only] => Some(*only),
@@ -209,9 +218,20 @@ impl RouteTable {
                 self.winners.push(candidate.cohort.key);
             }
         }
-        // A route with several paths can be a candidate several times.
-        self.winners.sort_unstable();
-        self.winners.dedup();
+    }
+
+    /// A request that is denied before the rewrite counts for its route alone. Only a combination
+    /// is pooled with its routes, so that such denials can be compared with the former successes.
+    fn split_small_cohorts(&mut self) {
+        for key in std::mem::take(&mut self.winners) {
+            match self.cohorts.get(&key) {
+                Some(positions) if positions.len() <= MAX_SPLIT_ROUTES => {
+                    let routes = self.keys_at(positions);
+                    self.winners.extend(routes);
+                }
+                _ => self.winners.push(key),
+            }
+        }
     }
 
     fn mark_crowded(&mut self, path: &str) {

@@ -160,13 +160,24 @@ impl RouteTable {
 
         self.collect_candidates(&request);
         let is_guess = self.candidates.is_empty() && logged.has_route();
+        // A catch-all route also fits a host that an unknown plugin has set on another route.
+        let doubts_host = request.host.is_some() && self.has_only_catch_alls();
         if is_guess {
             self.collect_candidates(&request.keep_only_original_values());
+        } else if doubts_host {
+            self.collect_candidates(&Request {
+                host: None,
+                ..request
+            });
+            if self.candidates.len() > MAX_CANDIDATES {
+                self.collect_candidates(&request);
+            }
         }
         if self.candidates.is_empty() {
             return Err(Miss::NoRoute);
         }
-        let may_be_rewritten = is_guess || self.candidates.iter().any(|found| found.is_rewritten);
+        let may_be_rewritten =
+            is_guess || doubts_host || self.candidates.iter().any(|found| found.is_rewritten);
         let Some(key) = self.choose_key(may_be_rewritten) else {
             self.mark_crowded(&path);
             return Err(Miss::TooManyRoutes);
@@ -176,6 +187,10 @@ impl RouteTable {
             is_tentative: !self.candidates.iter().any(Candidate::surely_matches),
             is_guess,
         })
+    }
+
+    fn has_only_catch_alls(&self) -> bool {
+        !self.candidates.is_empty() && self.candidates.iter().all(|found| found.is_catch_all)
     }
 
     /// Fills `candidates`, and stops once they exceed the limit.

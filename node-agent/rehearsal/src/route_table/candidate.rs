@@ -26,6 +26,8 @@ pub struct Candidate {
     pub host_id: Option<u64>,
     /// It matches if a plugin has replaced the client's host or method.
     pub is_rewritten: bool,
+    /// It matches every host and path.
+    pub is_catch_all: bool,
 }
 
 impl Candidate {

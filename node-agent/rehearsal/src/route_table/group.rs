@@ -28,6 +28,7 @@ pub struct Group {
     /// Its only test of the URL is a prefix of the path. The index of paths has checked that
     /// already, so `url_tests` need not be read.
     tests_only_prefix: bool,
+    is_catch_all: bool,
     url_tests: Box<UrlTests>,
 }
 
@@ -45,12 +46,14 @@ impl Group {
     pub(super) fn new(id: u64, ranked: &RankedRule, all_routes: Cohort, hosts: Hosts) -> Self {
         let rule = &ranked.rule;
         let has_one_prefix = matches!(rule.path[..], [Test::Prefix(_)]);
+        let is_root = |test: &Test| matches!(test, Test::Prefix(text) if text == "/");
         Self {
             methods: rule.methods,
             rank: ranked.rank,
             rewritten: ranked.rewritten,
             all_routes,
             tests_only_prefix: has_one_prefix && rule.excluded_paths.is_empty() && hosts.is_empty(),
+            is_catch_all: hosts.is_empty() && rule.path.iter().all(is_root),
             url_tests: Box::new(UrlTests {
                 group_id: id,
                 path: rule.path.as_slice().into(),
@@ -108,6 +111,7 @@ impl Group {
                 visible_match: method_and_path.and(host_match),
                 host_id,
                 is_rewritten: self.rewritten.is_any(),
+                is_catch_all: self.is_catch_all,
             });
         };
         match request.host {

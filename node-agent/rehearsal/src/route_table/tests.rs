@@ -206,6 +206,22 @@ fn hosts_decide_where_the_log_has_them() {
 }
 
 #[test]
+fn a_catch_all_shares_requests_whose_host_a_plugin_may_have_set() {
+    let table = build(json!([
+        {"name": "shop", "hosts": ["a.test"], "paths": ["/shop"]},
+        {"name": "rest", "paths": ["/"]},
+    ]));
+    assert_routes(
+        table,
+        &[
+            ("GET /shop inner", "shop or rest"),
+            ("GET /shop a.test", "shop"),
+            ("GET /docs inner", "rest"),
+        ],
+    );
+}
+
+#[test]
 fn expressions_rank_by_priority() {
     let stores = open(&[json!({"routes": [
         {"name": "rest", "paths": ["/"]},

@@ -63,6 +63,21 @@ impl Share {
         }
     }
 
+    /// The share of the other answers.
+    #[must_use]
+    pub fn invert(self) -> Self {
+        Self::new(self.total.saturating_sub(self.hits), self.total)
+    }
+
+    /// This sample without a `part` of it.
+    #[must_use]
+    pub fn subtract(self, part: Self) -> Self {
+        Self::new(
+            self.hits.saturating_sub(part.hits),
+            self.total.saturating_sub(part.total),
+        )
+    }
+
     /// From 0 to 1; 0 for an empty sample.
     pub fn ratio(self) -> f64 {
         self.hits as f64 / self.total.max(1) as f64

@@ -1,4 +1,7 @@
 //! Derives the *later watches*: the routes of a change stay watched for ten minutes after its end.
+//!
+//! A *watch* asks an agent to report on the routes of one *part* of a change. A part is an operation
+//! on a plugin, or a revision of configurations.
 
 use kctl_core::state::changes::effects::Part;
 use kctl_core::state::changes::progress;

@@ -47,6 +47,7 @@ pub(super) struct Incident<'a> {
 /// What the traffic of routes says about changes, by the keys of their watches.
 pub(super) enum RouteClue<'a> {
     None,
+    /// The harm is on the routes of this change, and began after it.
     Blames(String),
     /// The harm is on other routes than theirs.
     Spares(&'a BTreeSet<String>),
@@ -58,18 +59,25 @@ impl<'a> ViewSources<'a> {
         group: &'a GroupName,
         problem: &Problem,
     ) -> Option<Incident<'a>> {
-        let errors: Vec<_> = self
-            .state
+        match problem {
+            Problem::Errors(plugin) => self.merge_errors(self.list_ongoing_errors(group), plugin),
+            Problem::Harm(code) => self
+                .find_errors_behind(group, code)
+                .or_else(|| self.merge_harm(group, code)),
+        }
+    }
+
+    fn list_ongoing_errors(&self, group: &'a GroupName) -> Vec<Series<'a>> {
+        self.state
             .nodes_of(group)
             .flat_map(|(node, _)| ongoing::list(self.state, self.fleet, node, self.now))
-            .collect();
-        let plugin = match problem {
-            Problem::Errors(plugin) => plugin.as_str(),
-            Problem::Harm(code) => match self.find_plugin_behind(code, &errors) {
-                Some(plugin) => plugin,
-                None => return self.merge_harm(group, code),
-            },
-        };
+            .collect()
+    }
+
+    /// The uncaught errors that explain the harm with this code.
+    fn find_errors_behind(&self, group: &'a GroupName, code: &Code) -> Option<Incident<'a>> {
+        let errors = self.list_ongoing_errors(group);
+        let plugin = self.find_plugin_behind(code, &errors)?;
         self.merge_errors(errors, plugin)
     }
 
@@ -79,8 +87,7 @@ impl<'a> ViewSources<'a> {
         harm: &RouteHarm<'a>,
     ) -> Option<Incident<'a>> {
         // Uncaught errors name their plugin, which says more than a route.
-        let of_nodes = self.find_incident(group, &Problem::Harm(harm.turn.harm.code()));
-        if let Some(incident) = of_nodes.filter(|incident| incident.plugin.is_some()) {
+        if let Some(incident) = self.find_errors_behind(group, &harm.turn.harm.code()) {
             return Some(incident);
         }
         let node = *harm.nodes.first()?;

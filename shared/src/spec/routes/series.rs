@@ -40,6 +40,10 @@ pub struct Span {
 }
 
 impl Span {
+    pub fn middle(&self) -> Timestamp {
+        self.first.plus_ms(self.last.since(self.first) / 2)
+    }
+
     pub(super) fn absorb(&mut self, other: &Self) {
         self.first = self.first.min(other.first);
         self.last = self.last.max(other.last);

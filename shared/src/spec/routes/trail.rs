@@ -1,21 +1,102 @@
-//! Keeps many minutes of a route's answers in a few spans.
+//! Keeps many minutes of a route's responses (*answers*) in a few spans: its *trail*.
 //!
-//! The spans of the ledger merge by age, which blurs when an old harm began. Those of a *trail*
-//! merge by likeness, so the moments at which the answers changed stay sharp.
+//! A [`Span`] counts the answers of a stretch of time. The spans of a [`Series`] merge by age, which
+//! blurs when an old harm began. A trail's spans merge by likeness, so the moments at which the
+//! answers changed stay sharp.
+//!
+//! The agent only *suspects* a trail, to choose what it reports. The leader decides what is harm.
 
-use super::{RouteCounts, Series, Span};
+use super::{RouteCounts, Series, Span, TIME_BOUNDS_MS};
 use crate::statistics::Share;
 use crate::time::Timestamp;
 
 const TRAIL_SPANS: usize = 12;
+/// The newest span, and one for all others.
+const SUMMARY_SPANS: usize = 2;
 /// Covers the minutes after a change, its rollout, and its past.
 const KEPT_MS: u64 = 1_200_000;
-/// Of equally alike spans, the shortest merge. A length of this much weighs like one odd answer.
+/// Of equally alike spans, the shortest merge. This length weighs like one answer of another kind.
 const MS_PER_ODD_ANSWER: f64 = 1_200_000.0;
-/// With at most this many answers, a node cannot tell alone what is usual on a route.
+/// Times always vary. In a merge they weigh less, or they would crowd a change of statuses out.
+const WEIGHT_OF_TIMES: f64 = 0.2;
+/// A trail with at most this many answers is *sparse*: one node cannot tell what is usual on it.
 const FEW_ANSWERS: u64 = 24;
-/// A rise of a share is unusual if it reaches one of these pairs of size and G statistic.
-const UNUSUAL_RISES: [(f64, f64); 2] = [(0.2, 8.0), (0.04, 20.0)];
+/// A share has risen if it reaches one of these. A small rise needs more evidence.
+const RISE_THRESHOLDS: [Threshold; 2] = [
+    Threshold {
+        rise: 0.2,
+        g_statistic: 8.0,
+    },
+    Threshold {
+        rise: 0.04,
+        g_statistic: 20.0,
+    },
+];
+
+struct Threshold {
+    rise: f64,
+    /// See [`Share::g_statistic`].
+    g_statistic: f64,
+}
+
+/// Ordered from weak to strong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Suspicion {
+    /// A sparse trail has answers that may be harm.
+    Hint,
+    /// The share of such answers has risen.
+    Rise { g_statistic: u64 },
+}
+
+/// A kind of answers whose rise may be harm.
+#[derive(Clone, Copy)]
+enum Kind {
+    /// Any answer but 401 or 403.
+    Admissions,
+    ClientErrors,
+    OwnErrors,
+    /// At least as slow as `TIME_BOUNDS_MS[bound]`.
+    Slow {
+        bound: usize,
+    },
+}
+
+impl Kind {
+    fn list_all() -> impl Iterator<Item = Self> {
+        let statuses = [Self::Admissions, Self::ClientErrors, Self::OwnErrors];
+        let times = (0..TIME_BOUNDS_MS.len()).map(|bound| Self::Slow { bound });
+        statuses.into_iter().chain(times)
+    }
+
+    #[inline]
+    fn share_in(self, counts: &RouteCounts) -> Share {
+        let answers = counts.answers();
+        match self {
+            Self::Admissions => Share::new(counts.denials.into(), answers).invert(),
+            Self::ClientErrors => Share::new(counts.client_errors.into(), answers),
+            Self::OwnErrors => Share::new(counts.own_errors().into(), answers),
+            Self::Slow { bound } => Share::new(counts.slower[bound].into(), counts.timed.into()),
+        }
+    }
+
+    /// On a sparse trail any error is a hint, because the route's past may lie on other nodes.
+    fn hints_at_harm(self, since: Share, before: Share) -> bool {
+        match self {
+            Self::ClientErrors | Self::OwnErrors => since.hits > 0,
+            Self::Admissions | Self::Slow { .. } => {
+                let is_new = before.total > 0 && before.hits == 0 && since.hits > 0;
+                is_new && since.hits >= since.invert().hits
+            }
+        }
+    }
+
+    fn weight(self) -> f64 {
+        match self {
+            Self::Slow { .. } => WEIGHT_OF_TIMES,
+            _ => 1.0,
+        }
+    }
+}
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Trail {
@@ -85,24 +166,24 @@ impl Trail {
         (1..=FEW_ANSWERS).contains(&self.sum().answers())
     }
 
-    /// Higher for a clearer turn for the worse; `None` if nothing hints at one.
-    pub fn rate_suspicion(&self) -> Option<u64> {
-        let all = list_shares(self.sum());
+    /// Compares the answers before each span with the rest, and returns the strongest suspicion.
+    pub fn rate_suspicion(&self) -> Option<Suspicion> {
+        let all = self.sum();
         let is_sparse = self.is_sparse();
-        let mut clearest: Option<u64> = None;
+        let mut strongest = None;
         let mut newest = RouteCounts::default();
         for span in self.spans.iter().rev() {
             newest += span.counts;
-            for (kind, since) in list_shares(newest).into_iter().enumerate() {
-                let before = Share::new(
-                    all[kind].hits.saturating_sub(since.hits),
-                    all[kind].total.saturating_sub(since.total),
-                );
-                let is_hint = is_sparse && hints_at_harm(kind, since, before);
-                clearest = clearest.max(rate_rise(since, before).or(is_hint.then_some(0)));
+            for kind in Kind::list_all() {
+                let since = kind.share_in(&newest);
+                let before = kind.share_in(&all).subtract(since);
+                strongest = rate_rise(since, before).max(strongest);
+                if is_sparse && kind.hints_at_harm(since, before) {
+                    strongest = strongest.max(Some(Suspicion::Hint));
+                }
             }
         }
-        clearest
+        strongest
     }
 
     pub fn to_series(&self) -> Series {
@@ -111,65 +192,38 @@ impl Trail {
         }
     }
 
-    /// Two spans at most, for a trail whose answers are all alike.
+    /// A short series, for a trail whose answers are all alike.
     pub fn summarize(&self) -> Series {
         let mut trail = self.clone();
-        while trail.spans.len() > 2 {
+        while trail.spans.len() > SUMMARY_SPANS {
             trail.merge_most_alike();
         }
         Series { spans: trail.spans }
     }
 }
 
-/// On a sparse route any error is a hint, because its past may lie on other nodes.
-fn hints_at_harm(kind: usize, since: Share, before: Share) -> bool {
-    let is_error = kind != ADMISSIONS && kind < STATUS_SHARES;
-    let has_flipped = before.total > 0 && before.hits == 0 && 2 * since.hits >= since.total;
-    since.hits > 0 && (is_error || has_flipped)
-}
-
-fn rate_rise(since: Share, before: Share) -> Option<u64> {
+fn rate_rise(since: Share, before: Share) -> Option<Suspicion> {
     if since.hits == 0 || before.total == 0 {
         return None;
     }
-    UNUSUAL_RISES
-        .iter()
-        .any(|(size, g)| since.rise_over(before) >= *size && since.g_statistic(before) >= *g)
-        .then(|| since.g_statistic(before) as u64)
-}
-
-/// The place in [`list_shares`] of the answers that are no denials.
-const ADMISSIONS: usize = 0;
-const STATUS_SHARES: usize = 3;
-
-/// The shares whose rise may be harm.
-fn list_shares(counts: RouteCounts) -> [Share; STATUS_SHARES + super::TIME_BOUNDS_MS.len()] {
-    let answers = counts.answers();
-    let statuses: [u64; STATUS_SHARES] = [
-        answers.saturating_sub(counts.denials.into()),
-        counts.client_errors.into(),
-        counts.own_errors().into(),
-    ];
-    std::array::from_fn(|kind| match statuses.get(kind) {
-        Some(hits) => Share::new(*hits, answers),
-        None => Share::new(
-            counts.slower[kind - STATUS_SHARES].into(),
-            counts.timed.into(),
-        ),
+    let has_risen = RISE_THRESHOLDS.iter().any(|threshold| {
+        since.rise_over(before) >= threshold.rise
+            && since.g_statistic(before) >= threshold.g_statistic
+    });
+    has_risen.then(|| Suspicion::Rise {
+        g_statistic: since.g_statistic(before) as u64,
     })
 }
 
-/// How much a merge of two spans would blur, in odd answers. This is Ward's criterion.
+/// About how many answers a merge of two spans would mix with answers of another kind. This is
+/// Ward's criterion for clusters.
 fn measure_loss(older: &Span, newer: &Span) -> f64 {
-    let shares = list_shares(older.counts)
-        .into_iter()
-        .zip(list_shares(newer.counts));
     let mut distance = 0.0;
-    for (kind, (a, b)) in shares.enumerate() {
-        if a.hits + b.hits > 0 {
-            // Times vary all the while, and must not crowd a change of statuses out.
-            let weight = if kind < STATUS_SHARES { 1.0 } else { 0.2 };
-            distance += weight * (a.ratio() - b.ratio()).powi(2);
+    for kind in Kind::list_all() {
+        let before = kind.share_in(&older.counts);
+        let after = kind.share_in(&newer.counts);
+        if before.hits + after.hits > 0 {
+            distance += kind.weight() * after.rise_over(before).powi(2);
         }
     }
     let older_count = older.counts.answers() as f64;

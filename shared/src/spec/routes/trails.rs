@@ -1,6 +1,9 @@
 //! Keeps a [`Trail`] for each route and pool of the changes that have ended, and reports on them.
 //!
-//! A route has one trail, however many changes affect it.
+//! A *trail* has many minutes of responses (*answers*). A route has one, however many changes affect
+//! it. A *pool* sums the routes that share a configuration. A *watch* is the leader's request for
+//! the routes of one change. A trail is *suspected* if it may show harm, and *sparse* if it has too
+//! few answers to tell.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,9 +17,9 @@ use crate::time::Timestamp;
 
 /// Most trails in a report.
 pub const MAX_LISTED_TRAILS: usize = 24;
-/// 5xx are located over this time.
+/// [`list_spared`] looks at the 5xx of this time.
 const RECENT_MS: u64 = 30_000;
-/// Rarer 5xx are not worth locating.
+/// It looks only if more than one in this many answers is a 5xx.
 const LOCATED_ONE_IN: u64 = 200;
 /// A change is spared if its routes have fewer than one in this many of the 5xx.
 const SPARED_ONE_IN: u64 = 10;
@@ -131,8 +134,9 @@ impl Trails {
                     .flat_map(|watch| sets[watch.as_str()].members.keys())
                     .filter(|route| !suspects.contains(route))
                     .filter_map(|route| self.by_key.get(route));
-                let has_open_neighbour =
-                    neighbours.any(|neighbour| neighbour.has_served_during_denials_of(trail));
+                // Without denials, the search would visit thousands of routes in vain.
+                let has_open_neighbour = trail.sum().denials > 0
+                    && neighbours.any(|neighbour| neighbour.has_served_during_denials_of(trail));
                 RouteTrail {
                     has_open_neighbour,
                     ..suspect
@@ -152,6 +156,7 @@ impl Trails {
     }
 }
 
+/// Names the route or pool, and lists the watches that select it.
 fn describe_suspect(
     key: RouteKey,
     trail: &Trail,
@@ -177,7 +182,8 @@ fn describe_suspect(
         let selected = routes
             .iter()
             .filter(|route| set.members.contains_key(*route));
-        if 2 * selected.count() >= routes.len() {
+        let selects_half = selected.count() >= routes.len().div_ceil(2);
+        if selects_half {
             listed.watches.insert((*watch).to_owned());
         }
     }

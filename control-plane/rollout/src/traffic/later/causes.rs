@@ -1,4 +1,8 @@
 //! Decides which recent change is to blame for a turn on a route, if any.
+//!
+//! A *turn* is the moment at which the route's responses (*answers*) got worse. A *part* of a change
+//! is an operation or a revision of configurations. Its *effects* are what it did to each plugin.
+//! Agents name a part by the key of its *watch*.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,6 +25,7 @@ const BLUR_MS: u64 = 1_000;
 /// A recent operation or revision, and what has become of it.
 pub(super) struct Cause<'a> {
     pub recent: RecentPart<'a>,
+    /// The key of its watch.
     key: String,
     /// The plugins for which it is in effect.
     plugins: BTreeSet<&'a str>,
@@ -101,6 +106,7 @@ fn find_start(part: Part<'_>) -> Timestamp {
     part.began_at()
 }
 
+/// The changes of one group.
 struct History<'a> {
     state: &'a ClusterState,
     group: &'a Group,
@@ -118,6 +124,7 @@ impl<'a> History<'a> {
             .collect()
     }
 
+    /// Since when all requests meet the part.
     fn find_arrival(&self, part: Part<'_>) -> Option<Timestamp> {
         match part {
             Part::Release(operation) => operation.finished_at,
@@ -125,6 +132,7 @@ impl<'a> History<'a> {
         }
     }
 
+    /// `own` has the effects of `part`. A part that was rolled back has none.
     fn find_fate(&self, part: Part<'a>, own: &[Effect<'a>]) -> Fate {
         match own.iter().find(|effect| effect.undone_by.is_none()) {
             Some(undo) if undo.is_undo() => {
@@ -177,8 +185,10 @@ impl Cause<'_> {
 
     /// Whether the span is from a time that was taken back, and so says nothing about the present.
     pub fn voids(&self, span: &Span) -> bool {
-        let middle = span.first.plus_ms(span.last.since(span.first) / 2);
-        matches!(self.fate, Fate::Reverted { at } if self.began_at <= middle && span.last <= at.plus_ms(BLUR_MS))
+        let Fate::Reverted { at } = self.fate else {
+            return false;
+        };
+        self.began_at <= span.middle() && span.last <= at.plus_ms(BLUR_MS)
     }
 
     /// Whether a person may have made the change for this very effect.
@@ -202,6 +212,24 @@ impl Cause<'_> {
         }
     }
 
+    /// Whether the route gave a usual answer with this change.
+    fn is_cleared(&self, turn: &Turn) -> bool {
+        self.served_at.is_some_and(|at| at < *turn.began.start())
+    }
+
+    /// Whether it has changed the plugin of `cause` since the last harm. The next request will tell.
+    fn may_have_fixed(&self, cause: &Self, turn: &Turn) -> bool {
+        self.began_at > cause.began_at
+            && self.shares_plugin_with(cause)
+            && self
+                .served_at
+                .is_some_and(|at| turn.latest_at <= at.plus_ms(BLUR_MS))
+    }
+
+    fn shares_plugin_with(&self, other: &Self) -> bool {
+        !self.plugins.is_disjoint(&other.plugins)
+    }
+
     /// Whether its own watch has found this harm.
     fn is_known_for(&self, harm: Harm) -> bool {
         let Part::Configs(revision) = self.recent.part else {
@@ -214,8 +242,28 @@ impl Cause<'_> {
     }
 }
 
-/// Finds the last of a route's changes before the turn, unless the turn is no problem.
+/// Finds the last of a route's `changes` before the turn, unless the turn is no problem.
 pub(super) fn blame<'c, 'a>(changes: &[&'c Cause<'a>], turn: &Turn) -> Option<&'c Cause<'a>> {
+    let mut suspects = list_in_effect(changes, turn);
+    let last = *suspects.last()?;
+    suspects.retain(|other| other.key == last.key || !other.is_cleared(turn));
+    if suspects.iter().any(|other| other.may_intend(turn.harm)) {
+        return None;
+    }
+    let cause = suspects
+        .into_iter()
+        .find(|other| other.is_known_for(turn.harm))
+        .unwrap_or(last);
+
+    let may_be_fixed = changes
+        .iter()
+        .any(|later| later.may_have_fixed(cause, turn));
+    let is_cure = matches!(cause.fate, Fate::Undo { is_cure: true, .. });
+    (cause.recent.has_passed() && !is_cure && !may_be_fixed).then_some(cause)
+}
+
+/// Lists the `changes` that began before the turn and are still in effect.
+fn list_in_effect<'c, 'a>(changes: &[&'c Cause<'a>], turn: &Turn) -> Vec<&'c Cause<'a>> {
     let mut earlier = changes.to_vec();
     earlier.retain(|cause| cause.is_watched && cause.began_at <= turn.began.end().plus_ms(BLUR_MS));
     let last_lasting = earlier
@@ -228,31 +276,5 @@ pub(super) fn blame<'c, 'a>(changes: &[&'c Cause<'a>], turn: &Turn) -> Option<&'
         // A change and its undo cancel out, and leave the change before them.
         Fate::Undo { of, .. } => last_lasting.is_none_or(|at| of <= at),
     });
-    let mut cause = *earlier.last()?;
-
-    // No usual answer has cleared these changes, so any of them may be the cause.
-    earlier.retain(|other| {
-        other.key == cause.key || other.served_at.is_none_or(|at| at >= *turn.began.start())
-    });
-    if earlier.iter().any(|other| other.may_intend(turn.harm)) {
-        return None;
-    }
-    if let Some(known) = earlier
-        .iter()
-        .copied()
-        .find(|other| other.is_known_for(turn.harm))
-    {
-        cause = known;
-    }
-
-    // A later change of the same plugin may be the fix. The next request will tell.
-    let may_be_fixed = changes.iter().any(|later| {
-        later.began_at > cause.began_at
-            && !later.plugins.is_disjoint(&cause.plugins)
-            && later
-                .served_at
-                .is_some_and(|at| turn.latest_at <= at.plus_ms(BLUR_MS))
-    });
-    let is_cure = matches!(cause.fate, Fate::Undo { is_cure: true, .. });
-    (cause.recent.has_passed() && !is_cure && !may_be_fixed).then_some(cause)
+    earlier
 }

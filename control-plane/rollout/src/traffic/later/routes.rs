@@ -1,5 +1,9 @@
 //! Finds harm on the routes of the changes of the last ten minutes.
 //!
+//! Agents report a *trail*, many minutes of responses (*answers*), for each route on which they
+//! *suspect* harm. A *pool*, the sum of routes that share a configuration, counts like a route. A
+//! *turn* is the moment at which the answers got worse. It is harm if a change is to blame for it.
+//!
 //! A rare route has too few answers on any one node, so a group's nodes are judged together. That
 //! reads all their reports: ask once for a group, not for each node.
 
@@ -152,6 +156,7 @@ pub fn find_denials(
     denials
 }
 
+/// Collects the trails of each route that enough nodes suspect.
 fn list_suspected<'a>(reports: &[(&'a LaterReport, NodeTraffic<'a>)]) -> Vec<Listings<'a>> {
     let mut suspicions = BTreeMap::<RouteKey, usize>::new();
     for (key, trail) in reports.iter().flat_map(|(report, _)| &report.trails) {

@@ -1,5 +1,8 @@
-//! The watches of changes that have ended. The leader does not wait for them, so they leave the
-//! agent's pace alone. They end by the agent's clock.
+//! Keeps the *later watches*: the leader's requests to report on the routes of changes that have
+//! ended.
+//!
+//! The leader does not wait for them, so the agent samples and reports no faster than usual. They
+//! end by the agent's clock. The *gateway*, the agent's driver for Kong, looks their routes up.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,11 +18,14 @@ const MANY_ROUTES_PAUSE_MS: u64 = 2_500;
 
 #[derive(Debug, Default)]
 pub(super) struct LaterWatches {
+    /// When each watch ends, by its key.
     ends: BTreeMap<String, Timestamp>,
     /// The routes of the watches, as far as they are known.
     sets: BTreeMap<String, Arc<RouteSet>>,
     report: Option<LaterReport>,
+    /// Until then, `report` is reused.
     paused_until: Timestamp,
+    /// The watches have changed since `report`.
     has_news: bool,
 }
 

@@ -69,7 +69,17 @@ impl Symptom {
     /// Words the answers since the change, those before it, and those on other nodes.
     pub fn describe(self, since: RouteCounts, before: RouteCounts, peers: RouteCounts) -> String {
         let symptom = self.raise_time_bound(since);
-        let kind = match symptom {
+        describe_rise(
+            &symptom.name_quoted_answers(),
+            symptom.quoted_share(since),
+            symptom.quoted_share(before),
+            symptom.quoted_share(peers),
+        )
+    }
+
+    /// Names the answers that [`Self::quoted_share`] counts.
+    pub fn name_quoted_answers(self) -> String {
+        match self {
             Self::ServerErrors => "5xx".to_owned(),
             Self::Rejections => "4xx".to_owned(),
             Self::Admissions => "401 or 403".to_owned(),
@@ -77,13 +87,7 @@ impl Symptom {
                 "slower than {}",
                 format_latency(TIME_BOUNDS_MS[bound].into())
             ),
-        };
-        describe_rise(
-            &kind,
-            symptom.quoted_share(since),
-            symptom.quoted_share(before),
-            symptom.quoted_share(peers),
-        )
+        }
     }
 
     /// For slowness, takes the highest bound that all slow answers in `counts` reach. The message
@@ -107,7 +111,7 @@ impl Symptom {
     fn quoted_share(self, counts: RouteCounts) -> Share {
         let share = self.share_in(counts);
         match self {
-            Self::Admissions => Share::new(share.total - share.hits, share.total),
+            Self::Admissions => share.invert(),
             _ => share,
         }
     }

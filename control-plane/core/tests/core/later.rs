@@ -55,8 +55,10 @@ impl Group {
             .iter()
             .flat_map(|node| node.report_later(&sets).trails.into_values());
         let spans: Vec<_> = trails.flat_map(|trail| trail.series.spans).collect();
-        let turns = find_turns(&spans, RouteCounts::default(), self.now);
-        turns.iter().map(|turn| turn.harm).collect()
+        let turns = find_turns(&spans, &[], RouteCounts::default(), self.now);
+        // These are a problem only if they begin with a release.
+        let harms = turns.iter().map(|turn| turn.harm);
+        harms.filter(|harm| *harm != Harm::UpstreamErrors).collect()
     }
 }
 

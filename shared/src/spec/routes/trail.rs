@@ -55,6 +55,7 @@ enum Kind {
     Admissions,
     ClientErrors,
     OwnErrors,
+    UpstreamErrors,
     /// At least as slow as `TIME_BOUNDS_MS[bound]`.
     Slow {
         bound: usize,
@@ -63,7 +64,12 @@ enum Kind {
 
 impl Kind {
     fn list_all() -> impl Iterator<Item = Self> {
-        let statuses = [Self::Admissions, Self::ClientErrors, Self::OwnErrors];
+        let statuses = [
+            Self::Admissions,
+            Self::ClientErrors,
+            Self::OwnErrors,
+            Self::UpstreamErrors,
+        ];
         let times = (0..TIME_BOUNDS_MS.len()).map(|bound| Self::Slow { bound });
         statuses.into_iter().chain(times)
     }
@@ -75,6 +81,7 @@ impl Kind {
             Self::Admissions => Share::new(counts.denials.into(), answers).invert(),
             Self::ClientErrors => Share::new(counts.client_errors.into(), answers),
             Self::OwnErrors => Share::new(counts.own_errors().into(), answers),
+            Self::UpstreamErrors => Share::new(counts.upstream_errors.into(), answers),
             Self::Slow { bound } => Share::new(counts.slower[bound].into(), counts.timed.into()),
         }
     }
@@ -82,7 +89,7 @@ impl Kind {
     /// On a sparse trail any error is a hint, because the route's past may lie on other nodes.
     fn hints_at_harm(self, since: Share, before: Share) -> bool {
         match self {
-            Self::ClientErrors | Self::OwnErrors => since.hits > 0,
+            Self::ClientErrors | Self::OwnErrors | Self::UpstreamErrors => since.hits > 0,
             Self::Admissions | Self::Slow { .. } => {
                 let is_new = before.total > 0 && before.hits == 0 && since.hits > 0;
                 is_new && since.hits >= since.invert().hits

@@ -21,6 +21,8 @@ use crate::traffic::verdict::routes::turn::Turn;
 
 /// Logs and samples date an answer no more exactly than this.
 const BLUR_MS: u64 = 1_000;
+/// A rollout does not wait for a route with such pauses between its requests.
+const RARE_PAUSE_MS: u64 = 3_500;
 
 /// A recent operation or revision, and what has become of it.
 pub(super) struct Cause<'a> {
@@ -226,6 +228,27 @@ impl Cause<'_> {
                 .is_some_and(|at| turn.latest_at <= at.plus_ms(BLUR_MS))
     }
 
+    /// Whether it undoes one of the recent `changes`. It then only restores the route's past.
+    fn undoes_any(&self, changes: &[&Self]) -> bool {
+        let Fate::Undo { of, .. } = self.fate else {
+            return false;
+        };
+        changes
+            .iter()
+            .any(|change| change.recent.part.began_at() == of)
+    }
+
+    /// Whether it is a release that may send a rare route to a wrong upstream. On a busier route,
+    /// the rollout has told that from an outage, by the nodes that did not have the release yet.
+    fn may_misdirect(&self, turn: &Turn) -> bool {
+        let Part::Release(operation) = self.recent.part else {
+            return false;
+        };
+        let is_new_code = operation.kind != OperationKind::Remove && self.fate == Fate::Lasts;
+        let is_rare = turn.began.end().since(*turn.began.start()) >= RARE_PAUSE_MS;
+        is_new_code && is_rare && !self.is_cleared(turn)
+    }
+
     fn shares_plugin_with(&self, other: &Self) -> bool {
         !self.plugins.is_disjoint(&other.plugins)
     }
@@ -246,20 +269,42 @@ impl Cause<'_> {
 pub(super) fn blame<'c, 'a>(changes: &[&'c Cause<'a>], turn: &Turn) -> Option<&'c Cause<'a>> {
     let mut suspects = list_in_effect(changes, turn);
     let last = *suspects.last()?;
-    suspects.retain(|other| other.key == last.key || !other.is_cleared(turn));
+    suspects.retain(|other| {
+        other.key == last.key || !(other.is_cleared(turn) || other.undoes_any(changes))
+    });
     if suspects.iter().any(|other| other.may_intend(turn.harm)) {
         return None;
     }
-    let cause = suspects
-        .into_iter()
-        .find(|other| other.is_known_for(turn.harm))
-        .unwrap_or(last);
+    let mut suspects = suspects.into_iter();
+    let cause = match turn.harm {
+        Harm::UpstreamErrors => suspects.rfind(|other| other.may_misdirect(turn))?,
+        harm => suspects
+            .find(|other| other.is_known_for(harm))
+            .unwrap_or(last),
+    };
 
     let may_be_fixed = changes
         .iter()
         .any(|later| later.may_have_fixed(cause, turn));
     let is_cure = matches!(cause.fate, Fate::Undo { is_cure: true, .. });
     (cause.recent.has_passed() && !is_cure && !may_be_fixed).then_some(cause)
+}
+
+/// Finds when the plugin of the route's last release was configured there, if that is the first of
+/// its `changes`. Denials that began then are the plugin's job, not a lock-out that a release ends.
+pub(super) fn find_first_configuration(changes: &[&Cause<'_>]) -> Option<Timestamp> {
+    let mut lasting = changes.to_vec();
+    lasting.retain(|cause| cause.is_watched && cause.fate == Fate::Lasts);
+    let release = lasting
+        .iter()
+        .rfind(|cause| matches!(cause.recent.part, Part::Release(_)))?;
+    let first = lasting
+        .iter()
+        .find(|cause| cause.shares_plugin_with(release))?;
+    match first.recent.part {
+        Part::Configs(_) => first.served_at,
+        Part::Release(_) => None,
+    }
 }
 
 /// Lists the `changes` that began before the turn and are still in effect.

@@ -21,7 +21,7 @@ use crate::fleet::Fleet;
 use crate::route_watches::recent;
 use crate::traffic::node_traffic::NodeTraffic;
 use crate::traffic::verdict::finding::Harm;
-use crate::traffic::verdict::routes::turn::{Turn, find_turns};
+use crate::traffic::verdict::routes::turn::{Gap, Turn, find_turns};
 
 /// More nodes add nothing to the verdict on a route.
 const MAX_SUMMED_NODES: usize = 16;
@@ -95,10 +95,22 @@ pub fn find_in_group<'a>(
         .map(|(report, _)| report.usual)
         .sum();
 
-    let mut found: Vec<_> = routes
-        .iter()
-        .flat_map(|listings| judge(listings, &causes, usual, now))
-        .collect();
+    let mut found: Vec<RouteHarm<'a>> = Vec::new();
+    let mut has_outage = false;
+    for listings in &routes {
+        let verdict = judge(listings, &causes, usual, now);
+        found.extend(verdict.harms);
+        has_outage |= verdict.has_outage;
+    }
+    if has_outage {
+        // The same outage may have hit a rare route before its first request after a release.
+        found.retain(|harm| harm.turn.harm != Harm::UpstreamErrors);
+    }
+    merge_routes(found)
+}
+
+/// Keeps the earliest harm of each kind and part, with the nodes of all.
+fn merge_routes<'a>(mut found: Vec<RouteHarm<'a>>) -> Vec<RouteHarm<'a>> {
     found.sort_by_key(|harm| *harm.turn.began.end());
     let mut harms: Vec<RouteHarm<'a>> = Vec::new();
     for harm in found {
@@ -175,12 +187,20 @@ fn list_suspected<'a>(reports: &[(&'a LaterReport, NodeTraffic<'a>)]) -> Vec<Lis
     routes
 }
 
+/// What the turns on one route mean.
+#[derive(Default)]
+struct Verdict<'a> {
+    harms: Vec<RouteHarm<'a>>,
+    /// Its upstream fails, and no change is to blame.
+    has_outage: bool,
+}
+
 fn judge<'a>(
     listings: &[(NodeTraffic<'a>, &'a RouteTrail)],
     causes: &[Cause<'a>],
     usual: RouteCounts,
     now: Timestamp,
-) -> Vec<RouteHarm<'a>> {
+) -> Verdict<'a> {
     let suspecting = || listings.iter().filter(|(_, trail)| trail.is_suspected());
     let trails: Vec<_> = suspecting()
         .take(MAX_SUMMED_NODES)
@@ -192,31 +212,77 @@ fn judge<'a>(
         .filter(|cause| cause.may_touch(&watches))
         .collect();
 
-    let mut spans = Vec::new();
-    for (traffic, trail) in listings.iter().take(MAX_SUMMED_NODES) {
-        spans.extend(trail.series.spans.iter().map(|span| Span {
-            first: traffic.uncapped_leader_time(span.first),
-            last: traffic.uncapped_leader_time(span.last),
-            counts: span.counts,
-        }));
-    }
-    spans.retain(|span| !changes.iter().any(|cause| cause.voids(span)));
-
     let has_open_neighbour = trails.iter().any(|trail| trail.has_open_neighbour);
-    let harms = find_turns(&spans, usual, now)
-        .into_iter()
-        .filter(|turn| has_open_neighbour || !turn.opens_closed_route)
-        .filter_map(|mut turn| {
-            let cause = causes::blame(&changes, &turn)?;
-            turn.figures = format!("on {}, {}", trails.first()?.name, turn.figures);
-            Some(RouteHarm {
-                group: cause.recent.group,
-                part: cause.recent.part,
-                turn,
-                nodes: suspecting().map(|(traffic, _)| traffic.node).collect(),
-            })
+    let mut turns = list_turns(listings, &changes, usual, now);
+    turns.retain(|turn| has_open_neighbour || !turn.opens_closed_route);
+
+    let name = trails.first().map_or("", |trail| trail.name.as_str());
+    let mut verdict = Verdict::default();
+    for mut turn in turns {
+        let Some(cause) = causes::blame(&changes, &turn) else {
+            verdict.has_outage |= turn.harm == Harm::UpstreamErrors;
+            continue;
+        };
+        turn.figures = format!("on {name}, {}", turn.figures);
+        verdict.harms.push(RouteHarm {
+            group: cause.recent.group,
+            part: cause.recent.part,
+            turn,
+            nodes: suspecting().map(|(traffic, _)| traffic.node).collect(),
         });
-    harms.collect()
+    }
+    verdict
+}
+
+fn list_turns(
+    listings: &[(NodeTraffic<'_>, &RouteTrail)],
+    changes: &[&Cause<'_>],
+    usual: RouteCounts,
+    now: Timestamp,
+) -> Vec<Turn> {
+    let (mut spans, gaps) = collect_spans(listings, changes);
+    let mut turns = find_turns(&spans, &gaps, usual, now);
+    // The time before the route had the plugin would hide that its denials have vanished.
+    if let Some(configured_at) = causes::find_first_configuration(changes) {
+        spans.retain(|span| span.middle() >= configured_at);
+        let opening = find_turns(&spans, &gaps, usual, now)
+            .into_iter()
+            .find(|turn| turn.harm == Harm::Admissions && !turn.opens_closed_route);
+        turns.extend(opening);
+    }
+    turns
+}
+
+/// Puts the nodes' spans on the leader's clock. The spans of reverted `changes` become gaps.
+fn collect_spans(
+    listings: &[(NodeTraffic<'_>, &RouteTrail)],
+    changes: &[&Cause<'_>],
+) -> (Vec<Span>, Vec<Gap>) {
+    let node_count = listings.len().min(MAX_SUMMED_NODES);
+    let mut spans = Vec::new();
+    let mut gaps = Vec::new();
+    for (traffic, trail) in &listings[..node_count] {
+        let mut previous_end: Option<Timestamp> = None;
+        for reported in &trail.series.spans {
+            let span = Span {
+                first: traffic.uncapped_leader_time(reported.first),
+                last: traffic.uncapped_leader_time(reported.last),
+                counts: reported.counts,
+            };
+            if changes.iter().any(|cause| cause.voids(&span)) {
+                let covered_ms = span.last.since(previous_end.unwrap_or(span.first));
+                gaps.push(Gap {
+                    end: span.last,
+                    // Each node adds its own gaps for the same time.
+                    length_ms: covered_ms / node_count as u64,
+                });
+            } else {
+                spans.push(span);
+            }
+            previous_end = Some(span.last);
+        }
+    }
+    (spans, gaps)
 }
 
 /// The watches that most nodes name. For a pool they differ, because each node suspects other routes.

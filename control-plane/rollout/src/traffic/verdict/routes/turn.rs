@@ -44,6 +44,8 @@ const STRICTEST_CHANCE: f64 = 1e-9;
 const LOOSEST_CHANCE: f64 = 1e-4;
 /// A harm that has become milder goes on while its share is this far above the usual one.
 const MILD_RISE: f64 = DRASTIC / 2.0;
+/// Errors of upstreams count from this share. A wrong target fails every request.
+const TOTAL_FAILURE: f64 = 0.9;
 /// A release may be the fix for a route that denied this share.
 const DENIES_EVERYBODY: f64 = 0.95;
 
@@ -59,9 +61,23 @@ pub struct Turn {
     pub figures: String,
 }
 
+/// A time whose answers are left out of the spans. It must not lower the route's rate of requests.
+#[derive(Clone, Copy, Debug)]
+pub struct Gap {
+    pub end: Timestamp,
+    pub length_ms: u64,
+}
+
+/// The time from `start` to `end` without the gaps; at least 1.
+fn measure_covered_ms(start: Timestamp, end: Timestamp, gaps: &[Gap]) -> u64 {
+    let enclosed = gaps.iter().filter(|gap| start < gap.end && gap.end <= end);
+    let omitted_ms: u64 = enclosed.map(|gap| gap.length_ms).sum();
+    end.since(start).saturating_sub(omitted_ms).max(1)
+}
+
 /// Finds at most one turn for each kind of harm. `spans` may overlap, and `usual` has the answers of
 /// other routes.
-pub fn find_turns(spans: &[Span], usual: RouteCounts, now: Timestamp) -> Vec<Turn> {
+pub fn find_turns(spans: &[Span], gaps: &[Gap], usual: RouteCounts, now: Timestamp) -> Vec<Turn> {
     let splits = Split::list(spans);
     let turns = Harm::ALL.into_iter().filter_map(|harm| {
         let clearest = splits
@@ -71,7 +87,7 @@ pub fn find_turns(spans: &[Span], usual: RouteCounts, now: Timestamp) -> Vec<Tur
         if !clearest.is_significant(usual) || clearest.has_ended(&splits) {
             return None;
         }
-        clearest.judge(spans, &splits, now)
+        clearest.judge(spans, gaps, &splits, now)
     });
     turns.collect()
 }
@@ -80,6 +96,7 @@ pub fn find_turns(spans: &[Span], usual: RouteCounts, now: Timestamp) -> Vec<Tur
 fn count_hits(harm: Harm, symptom: Symptom, counts: RouteCounts) -> Share {
     match harm {
         Harm::ServerErrors => Share::new(counts.own_errors().into(), counts.answers()),
+        Harm::UpstreamErrors => Share::new(counts.upstream_errors.into(), counts.answers()),
         _ => symptom.share_in(counts),
     }
 }
@@ -98,11 +115,11 @@ struct Rise<'a> {
 impl<'a> Rise<'a> {
     fn find(split: &'a Split, harm: Harm) -> Option<Self> {
         let symptom = match harm {
-            Harm::ServerErrors => Symptom::ServerErrors,
+            Harm::ServerErrors | Harm::UpstreamErrors => Symptom::ServerErrors,
             Harm::Rejections => Symptom::Rejections,
             Harm::Admissions => Symptom::Admissions,
             Harm::Slowness => Symptom::find_slowness(split.before, split.since)?,
-            Harm::Crashes | Harm::Throws | Harm::UpstreamErrors => return None,
+            Harm::Crashes | Harm::Throws => return None,
         };
         let before = count_hits(harm, symptom, split.before);
         let since = count_hits(harm, symptom, split.since);
@@ -158,7 +175,13 @@ impl<'a> Rise<'a> {
     }
 
     /// Returns the turn if the rise has lasted, still goes on, and harms clients.
-    fn judge(&self, spans: &[Span], splits: &[Split], now: Timestamp) -> Option<Turn> {
+    fn judge(
+        &self,
+        spans: &[Span],
+        gaps: &[Gap],
+        splits: &[Split],
+        now: Timestamp,
+    ) -> Option<Turn> {
         let Split { at, before, since } = *self.split;
         let harmed = spans
             .iter()
@@ -171,8 +194,8 @@ impl<'a> Rise<'a> {
             return None;
         }
 
-        let before_ms = at.since(splits.first()?.at).max(1);
-        let since_ms = duration_ms + pause_ms;
+        let before_ms = measure_covered_ms(splits.first()?.at, at, gaps);
+        let since_ms = measure_covered_ms(at, latest_at, gaps) + pause_ms;
         let rates = Rates {
             before,
             since,
@@ -200,6 +223,7 @@ impl<'a> Rise<'a> {
     fn is_harmful(&self, rates: &Rates, splits: &[Split]) -> bool {
         let is_drastic = self.since.rise_over(self.before) >= DRASTIC;
         match self.harm {
+            Harm::UpstreamErrors => is_drastic && self.since.ratio() >= TOTAL_FAILURE,
             Harm::Rejections => is_drastic && rates.are_successes_lost(),
             Harm::Admissions => !self.had_denials_risen(splits) && rates.are_denied_served(),
             Harm::Slowness => {
@@ -227,6 +251,7 @@ impl<'a> Rise<'a> {
 
     fn describe(&self) -> String {
         let kind = match self.harm {
+            Harm::UpstreamErrors => "5xx of an upstream".to_owned(),
             Harm::Admissions => "not denied".to_owned(),
             _ => self.symptom.name_quoted_answers(),
         };

@@ -26,7 +26,7 @@ pub use counts::{RouteCounts, TIME_BOUNDS_MS};
 pub use ledger::RouteLedger;
 pub use protocol::RouteProtocol;
 pub use series::{MAX_SPANS, Series, Span};
-pub use trails::{LaterReport, MAX_LISTED_TRAILS, RouteTrail, WatchedSets};
+pub use trails::{LaterReport, MAX_LISTED_TRAILS, MAX_OVERTIME_MS, RouteTrail, WatchedSets};
 
 /// Most routes that a report lists for one change, and most pools.
 pub const MAX_LISTED_ROUTES: usize = 64;

@@ -2,6 +2,11 @@
 //!
 //! A *watch* asks an agent to report on the routes of one *part* of a change. A part is an operation
 //! on a plugin, or a revision of configurations.
+//!
+//! A problem must not vanish while its route is broken. So an agent keeps a watch in *overtime*
+//! while one of its routes is worse than before, and the leader does while the agent reports that.
+
+use std::collections::BTreeSet;
 
 use kctl_core::state::changes::effects::Part;
 use kctl_core::state::changes::progress;
@@ -9,19 +14,20 @@ use kctl_core::state::model::{ClusterState, Group};
 use kctl_core::state::operation::{OperationKind, Phase, TrafficCheck};
 use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::routes::ROUTE_WATCH_MS;
+use kctl_shared::routes::{MAX_OVERTIME_MS, ROUTE_WATCH_MS};
 use kctl_shared::time::Timestamp;
 
 use super::{Subject, WatchedChange, find_applier_or_substitute, may_be_in_cluster, part_key};
 use crate::fleet::Fleet;
 use crate::traffic::later::AFTER_CHANGE_MS;
+use crate::traffic::later::routes::find_report;
 
 /// An operation or a revision that reaches a node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RecentPart<'a> {
     pub group: &'a GroupName,
     pub part: Part<'a>,
-    /// When its later watch ends; `None` while it is in progress.
+    /// When its later watch ends, without overtime; `None` while it is in progress.
     pub watched_until: Option<Timestamp>,
 }
 
@@ -49,8 +55,14 @@ pub fn list_watches<'a>(
     node: &NodeId,
     now: Timestamp,
 ) -> Vec<WatchedChange<'a>> {
+    let suspected: BTreeSet<&str> = find_report(fleet, node)
+        .into_iter()
+        .flat_map(|report| report.trails.values())
+        .flat_map(|trail| &trail.watches)
+        .map(String::as_str)
+        .collect();
     // An unchecked or failed change is watched only so that an earlier one is not blamed for it.
-    let parts = list_parts(state, fleet, node, now)
+    let parts = list_parts(state, fleet, node, &suspected, now)
         .into_iter()
         .skip_while(|recent| !recent.has_passed());
     let watches = parts.filter_map(|recent| {
@@ -70,11 +82,13 @@ pub fn list_watches<'a>(
     watches.collect()
 }
 
-/// Lists the parts that are in progress or ended lately, oldest first.
+/// Lists the parts that are in progress or ended lately, oldest first. The watches with the
+/// `suspected` keys may be in overtime.
 pub(crate) fn list_parts<'a>(
     state: &'a ClusterState,
     fleet: &Fleet,
     node: &NodeId,
+    suspected: &BTreeSet<&str>,
     now: Timestamp,
 ) -> Vec<RecentPart<'a>> {
     if state.feature_level < Level::SIX {
@@ -93,7 +107,14 @@ pub(crate) fn list_parts<'a>(
             let reaches_node = is_own_group
                 || find_writer(group, part)
                     .is_some_and(|writer| may_be_in_cluster(fleet, writer, cluster));
-            if reaches_node && watched_until.is_none_or(|until| now < until) {
+            let is_in_overtime = |until: Timestamp| {
+                now.since(until) < MAX_OVERTIME_MS
+                    && !suspected.is_empty()
+                    && suspected.contains(part_key(name, part).as_str())
+            };
+            if reaches_node
+                && watched_until.is_none_or(|until| now < until || is_in_overtime(until))
+            {
                 parts.push(RecentPart {
                     group: name,
                     part,

@@ -6,7 +6,7 @@
 //!
 //! The agent only *suspects* a trail, to choose what it reports. The leader decides what is harm.
 
-use super::{RouteCounts, Series, Span, TIME_BOUNDS_MS};
+use super::{MAX_OVERTIME_MS, RouteCounts, Series, Span, TIME_BOUNDS_MS};
 use crate::statistics::Share;
 use crate::time::Timestamp;
 
@@ -130,10 +130,23 @@ impl Trail {
             return;
         }
         self.spans.insert(index, span);
-        self.spans.retain(|own| span.last.since(own.last) < KEPT_MS);
+        self.drop_old_spans(span.last);
         if self.spans.len() > TRAIL_SPANS {
             self.merge_most_alike();
         }
+    }
+
+    fn drop_old_spans(&mut self, now: Timestamp) {
+        if self.spans.iter().all(|span| now.since(span.last) < KEPT_MS) {
+            return;
+        }
+        // Without its past, a lasting harm would look usual.
+        let kept_ms = if self.has_rise() {
+            KEPT_MS + MAX_OVERTIME_MS
+        } else {
+            KEPT_MS
+        };
+        self.spans.retain(|span| now.since(span.last) < kept_ms);
     }
 
     fn merge_most_alike(&mut self) {
@@ -191,6 +204,10 @@ impl Trail {
             }
         }
         strongest
+    }
+
+    pub fn has_rise(&self) -> bool {
+        matches!(self.rate_suspicion(), Some(Suspicion::Rise { .. }))
     }
 
     pub fn to_series(&self) -> Series {

@@ -17,6 +17,8 @@ use crate::time::Timestamp;
 
 /// Most trails in a report.
 pub const MAX_LISTED_TRAILS: usize = 24;
+/// A watch goes on for at most this long after its end, while one of its routes may be harmed.
+pub const MAX_OVERTIME_MS: u64 = 3_600_000;
 /// [`list_spared`] looks at the 5xx of this time.
 const RECENT_MS: u64 = 30_000;
 /// It looks only if more than one in this many answers is a 5xx.
@@ -53,6 +55,11 @@ pub struct RouteTrail {
 impl RouteTrail {
     pub fn is_suspected(&self) -> bool {
         !self.watches.is_empty()
+    }
+
+    /// Whether the answers of this node alone have clearly become worse.
+    pub fn has_rise(&self) -> bool {
+        Trail::of(self.series.spans.clone()).has_rise()
     }
 }
 

@@ -287,7 +287,11 @@ pub(super) fn blame<'c, 'a>(changes: &[&'c Cause<'a>], turn: &Turn) -> Option<&'
         .iter()
         .any(|later| later.may_have_fixed(cause, turn));
     let is_cure = matches!(cause.fate, Fate::Undo { is_cure: true, .. });
-    (cause.recent.has_passed() && !is_cure && !may_be_fixed).then_some(cause)
+    let began_in_time = cause
+        .recent
+        .watched_until
+        .is_some_and(|until| *turn.began.end() < until);
+    (cause.recent.has_passed() && began_in_time && !is_cure && !may_be_fixed).then_some(cause)
 }
 
 /// Finds when the plugin of the route's last release was configured there, if that is the first of

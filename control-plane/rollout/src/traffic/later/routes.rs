@@ -1,4 +1,4 @@
-//! Finds harm on the routes of the changes of the last ten minutes.
+//! Finds harm that began on the routes of a change within ten minutes after it.
 //!
 //! Agents report a *trail*, many minutes of responses (*answers*), for each route on which they
 //! *suspect* harm. A *pool*, the sum of routes that share a configuration, counts like a route. A
@@ -87,7 +87,18 @@ pub fn find_in_group<'a>(
     let Some((traffic, _)) = routes.iter().flatten().next() else {
         return Vec::new();
     };
-    let parts = recent::list_parts(state, fleet, traffic.node, now);
+    let suspected: BTreeSet<&str> = routes
+        .iter()
+        .flat_map(|listings| {
+            listings
+                .iter()
+                .filter(|(_, trail)| trail.is_suspected())
+                .take(MAX_SUMMED_NODES)
+        })
+        .flat_map(|(_, trail)| &trail.watches)
+        .map(String::as_str)
+        .collect();
+    let parts = recent::list_parts(state, fleet, traffic.node, &suspected, now);
     let causes = causes::list(state, &parts, traffic.report.config_delay_ms, now);
     let usual: RouteCounts = reports
         .iter()

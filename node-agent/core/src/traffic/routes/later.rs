@@ -4,10 +4,12 @@
 //! The leader does not wait for them, so the agent samples and reports no faster than usual. They
 //! end by the agent's clock. The *gateway*, the agent's driver for Kong, looks their routes up.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kctl_shared::routes::{LaterReport, RouteLedger, RouteSet, RouteWatches, WatchedSets};
+use kctl_shared::routes::{
+    LaterReport, MAX_OVERTIME_MS, RouteLedger, RouteSet, RouteWatches, WatchedSets,
+};
 use kctl_shared::time::Timestamp;
 
 use super::MANY_ROUTES;
@@ -20,6 +22,8 @@ const MANY_ROUTES_PAUSE_MS: u64 = 2_500;
 pub(super) struct LaterWatches {
     /// When each watch ends, by its key.
     ends: BTreeMap<String, Timestamp>,
+    /// The watches that outlast their end, because one of their routes has become worse.
+    prolonged: BTreeSet<String>,
     /// The routes of the watches, as far as they are known.
     sets: BTreeMap<String, Arc<RouteSet>>,
     report: Option<LaterReport>,
@@ -49,10 +53,18 @@ impl LaterWatches {
 
     /// Ends the watches whose time is over, and takes them out of `selectors`.
     pub fn expire(&mut self, selectors: &mut RouteWatches, now: Timestamp) {
-        for (key, _) in self.ends.iter().filter(|(_, end)| **end <= now) {
-            selectors.remove(key);
-        }
-        self.ends.retain(|_, end| *end > now);
+        self.ends.retain(|key, end| {
+            let overtime_ms = if self.prolonged.contains(key) {
+                MAX_OVERTIME_MS
+            } else {
+                0
+            };
+            let goes_on = now < end.plus_ms(overtime_ms);
+            if !goes_on {
+                selectors.remove(key);
+            }
+            goes_on
+        });
         self.has_news |= self.ends.is_empty() && self.report.is_some();
     }
 
@@ -106,10 +118,14 @@ impl LaterWatches {
     ) -> Option<LaterReport> {
         if self.ends.is_empty() {
             self.report = None;
+            self.prolonged.clear();
         } else if self.has_news || now >= self.paused_until {
             let mut sets = self.list_sets();
             sets.extend(in_progress);
-            self.report = Some(ledger.report_later(&sets));
+            let report = ledger.report_later(&sets);
+            let worse = report.trails.values().filter(|trail| trail.has_rise());
+            self.prolonged = worse.flat_map(|trail| &trail.watches).cloned().collect();
+            self.report = Some(report);
             if self
                 .sets
                 .values()

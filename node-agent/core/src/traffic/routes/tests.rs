@@ -177,3 +177,27 @@ fn a_watch_after_a_change_keeps_its_selector_is_not_awaited_and_ends_by_time() {
     assert!(recorder.routes.list_wanted().is_empty());
     assert_eq!(report(&mut recorder, 62_000), RouteReport::default());
 }
+
+#[test]
+fn a_watch_after_a_change_goes_on_while_its_route_is_worse() {
+    let answers = |status| [status; 20].map(|status| answer(status, 1, None));
+    let mut recorder = start_watching();
+    recorder.record(sample(1, &answers(200)), Timestamp(2_000));
+    let selector = RouteSelector {
+        later_ms: Some(60_000),
+        ..RouteSelector::default()
+    };
+    recorder
+        .routes
+        .watch([(KEY.into(), selector)].into(), Timestamp(2_000));
+    recorder.record(sample(1, &answers(500)), Timestamp(9_000));
+    assert!(report(&mut recorder, 9_000).later.is_some());
+
+    let end = Timestamp(62_000);
+    recorder.routes.advance(end);
+    assert!(recorder.routes.list_wanted().contains_key(KEY));
+    recorder
+        .routes
+        .advance(end.plus_ms(kctl_shared::routes::MAX_OVERTIME_MS));
+    assert!(recorder.routes.list_wanted().is_empty());
+}

@@ -61,6 +61,8 @@ fn denials_outlast_an_edit_of_another_field() {
     };
     let mut gateway = Gateway::new();
     gateway.change(update(1, "key_names"), DENIES_SHOP);
+    // The agent restarts, so only the recorded denials are left.
+    gateway.ledger = RouteLedger::default();
     gateway.serve(660, DENIES_SHOP);
     gateway.change(update(2, "hide_credentials"), DENIES_SHOP);
     assert_eq!(gateway.list_fixes(), ["kctl undo 1"]);

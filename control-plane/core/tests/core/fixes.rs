@@ -1,16 +1,21 @@
 //! Tests which fix `kctl status` suggests for a problem. Each test edits the reports that the leader
 //! has. The plugin `golden` is installed by change 1, and upgraded by change 2.
 
+#[path = "fixes/routes.rs"]
+mod routes;
+
 use kctl_admission::change::plan_undo;
 use kctl_core::state::Command;
 use kctl_core::state::configs::{
     ConfigRevision, Edit, Edits, PluginEdits, RevisionWatch, WatchOutcome,
 };
+use kctl_core::state::migrations::{AppliedMigration, Progress};
 use kctl_shared::codes::Code;
 use kctl_shared::level::Level;
 use kctl_shared::proto::v1::{AttentionView, UndoChangeRequest};
 use kctl_shared::reach::Reach;
 use kctl_shared::routes::RouteScope;
+use kctl_shared::spec::migration::Migration;
 use kctl_shared::timeline::{Counts, SLICE_MS, Slice};
 use kctl_shared::traffic::LuaError;
 
@@ -259,6 +264,36 @@ fn a_forgotten_change_or_a_pruned_release_gets_another_command() {
     let former = world.history()[0].release;
     world.state.releases.remove(&former);
     assert_eq!(find_fix(&world), "kctl history --plugin golden");
+}
+
+#[test]
+fn no_undo_is_suggested_across_a_teardown_that_has_run() {
+    let mut world = upgrade();
+    throw(&mut world, 0, "golden");
+    let operation = world.operation().clone();
+    let due = Progress::Due(operation.id.clone());
+    for (has_teardown, progress, expected) in [
+        (false, Progress::Finished, "kctl undo 2"),
+        (true, Progress::Pending, "kctl undo 2"),
+        // No node reports that the teardown still waits.
+        (true, due, "kctl history --plugin golden"),
+        (true, Progress::Finished, "kctl history --plugin golden"),
+    ] {
+        let applied = AppliedMigration {
+            migration: Migration {
+                name: "001_drop_column".into(),
+                content: operation.release,
+                has_teardown,
+            },
+            version: "2.0.0".into(),
+            progress,
+        };
+        let record = world.state.groups.get_mut(&group()).unwrap();
+        record
+            .migrations
+            .insert(operation.plugin.clone(), vec![applied]);
+        assert_eq!(find_fix(&world), expected);
+    }
 }
 
 #[test]

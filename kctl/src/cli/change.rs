@@ -169,7 +169,7 @@ pub struct WatchArgs {
 
 #[derive(Clone, Copy, Debug, Args)]
 pub struct WatchLimitArgs {
-    /// Limit each wait for traffic, from 0s to 10m; all checks stay on. Default: the group's
+    /// Limit each wait for traffic, from 0s to 10m; the other checks stay on. Default: the group's
     /// setting, or 30s.
     #[arg(
         long = "max-watch",

@@ -145,10 +145,12 @@ fn list_ends<'a>(state: &'a ClusterState, group: &'a Group) -> Vec<(Part<'a>, Op
             && !watch.scopes.is_empty()
         {
             // The state does not say when a watch ended, so allow for a long one.
-            let ended_at = watch
-                .written_at
-                .unwrap_or(revision.at)
-                .plus_ms(ROUTE_WATCH_MS);
+            let ended_at = watch.written_at.unwrap_or(revision.at).plus_ms(
+                watch
+                    .max_watch_ms
+                    .or(group.max_watch_ms)
+                    .unwrap_or(ROUTE_WATCH_MS),
+            );
             let has_ended = !open.contains(&revision.number);
             ends.push((Part::Configs(revision), has_ended.then_some(ended_at)));
         }

@@ -307,12 +307,12 @@ impl<'a> OpenWatch<'a> {
             .iter()
             .flat_map(|node| &node.findings)
             .any(Finding::awaits_node);
-        if is_harm_suspected {
-            return Some(Need::Proof);
-        }
         let has_seen_enough =
             self.has_watched_long_enough(nodes, served_at) || self.has_enough_requests(served_at);
-        (!has_seen_enough).then_some(Need::Requests)
+        if !has_seen_enough {
+            return Some(Need::Requests);
+        }
+        is_harm_suspected.then_some(Need::Proof)
     }
 
     /// Whether the reports of all busy nodes reach to the end of the watch.

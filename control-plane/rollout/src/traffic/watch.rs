@@ -50,10 +50,10 @@ pub struct WatchProgress {
 impl WatchProgress {
     /// Returns what the wave still waits for on this node.
     pub fn find_need(self, is_harm_suspected: bool) -> Option<Need> {
-        if is_harm_suspected && self.can_be_extended() {
-            return Some(Need::Proof);
+        if self.needs_more_traffic() {
+            return Some(Need::Requests);
         }
-        self.needs_more_traffic().then_some(Need::Requests)
+        (is_harm_suspected && self.can_be_extended()).then_some(Need::Proof)
     }
 
     fn needs_more_traffic(self) -> bool {

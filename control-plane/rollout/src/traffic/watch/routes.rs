@@ -17,7 +17,7 @@ use kctl_shared::time::Timestamp;
 use kctl_shared::traffic::{WATCH_MS, WATCH_REQUESTS};
 
 use super::sample::{Sample, WatchedNode};
-use super::{Need, WatchLength};
+use super::{BRIEF_WATCH_MS, Need, WatchLength};
 use crate::traffic::verdict::finding::{Certainty, Finding, Harm};
 use crate::traffic::verdict::routes::{MIN_ROUTE_ANSWERS, Subject, list_likely_harms};
 
@@ -36,6 +36,10 @@ const KIND_DUE_MS: u64 = 4_500;
 const UNUSUAL_DUE_MS: u64 = 10_000;
 /// The watch gives up on routes that have been silent for this long.
 const MAX_SILENCE_MS: u64 = 8_000;
+
+/// Each route and pool is looked up on every node, which would take long in a large fleet. Harm on
+/// further routes still raises a suspicion.
+const MAX_SUBJECTS: usize = 256;
 
 /// The watch of a change's routes. Times are on the leader's clock.
 #[derive(Debug)]
@@ -59,16 +63,8 @@ impl RouteWatch<'_> {
         if !self.nodes.iter().any(|node| node.has_traffic(self.now)) {
             return None;
         }
-        let is_suspected =
-            |finding: &&Finding| finding.awaits_route() && self.relevant.contains(&finding.harm);
-        if self.findings.iter().any(is_suspected) {
-            return Some(Need::Proof);
-        }
-
         let total = self.collect(Subject::Total);
-        if self.is_unusual(&total, total.before) {
-            return Some(Need::Proof);
-        }
+        let mut needs_proof = self.is_harm_suspected() || self.is_unusual(&total, total.before);
         let mut needs_more = self.nodes.iter().any(|node| self.awaits_statuses(node))
             || self.lacks_success(&total)
             || self.lacks_sample(&total, self.choose_total_sample_size())
@@ -76,26 +72,36 @@ impl RouteWatch<'_> {
         let mut places = BTreeSet::new();
         for (subject, label) in self.list_routes_and_pools() {
             let sample = self.collect(subject);
-            if self.is_unusual(&sample, total.before) {
-                return Some(Need::Proof);
-            }
-            needs_more |= if label.is_certain {
+            needs_proof |= self.is_unusual(&sample, total.before);
+            let lacks_sample = if label.is_certain {
                 self.lacks_sample(&sample, MIN_ROUTE_ANSWERS)
             } else {
                 self.lacks_uncertain_sample(&sample)
             };
             // A route that shares its code with no other is a pool of its own.
-            if !label.is_pooled && (self.lacks_success(&sample) || self.lacks_denial(&sample)) {
+            if label.is_pooled {
+                needs_more |= lacks_sample;
+            } else if lacks_sample || self.lacks_success(&sample) || self.lacks_denial(&sample) {
                 places.insert(match subject {
                     Subject::Route(_) => format!("route {}", label.name),
                     _ => label.name.clone(),
                 });
             }
         }
-        if places.is_empty() {
-            return needs_more.then_some(Need::Requests);
+
+        if needs_proof && self.watched_ms >= BRIEF_WATCH_MS {
+            Some(Need::Proof)
+        } else if places.is_empty() {
+            (needs_more || needs_proof).then_some(Need::Requests)
+        } else {
+            Some(Need::RequestsOn(places.into_iter().collect()))
         }
-        Some(Need::RequestsOn(places.into_iter().collect()))
+    }
+
+    fn is_harm_suspected(&self) -> bool {
+        self.findings
+            .iter()
+            .any(|finding| finding.awaits_route() && self.relevant.contains(&finding.harm))
     }
 
     fn collect(&self, subject: Subject) -> Sample {
@@ -110,6 +116,9 @@ impl RouteWatch<'_> {
             }
             for (key, pool) in &node.routes.watched.pools {
                 subjects.insert(Subject::Pool(*key), &pool.label);
+            }
+            if subjects.len() >= MAX_SUBJECTS {
+                break;
             }
         }
         subjects

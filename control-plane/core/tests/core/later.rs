@@ -104,6 +104,19 @@ fn five_rare_requests_show_that_a_closed_route_has_opened() {
 }
 
 #[test]
+fn denied_clients_that_retry_are_no_bot() {
+    let mut group = Group::new(0);
+    for _ in 0..8 {
+        group.serve(RARE_PAUSE_MS, answer(200));
+    }
+    group.change();
+    for _ in 0..180 {
+        group.serve(1_000, answer(403));
+    }
+    assert_eq!(group.list_harms(), [Harm::Rejections]);
+}
+
+#[test]
 fn uniform_answers_are_harm_unless_the_other_client_has_left() {
     for (remaining, pause_ms, expected) in [
         (200, 1_000, vec![Harm::Admissions]),

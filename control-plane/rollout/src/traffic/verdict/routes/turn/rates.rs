@@ -11,6 +11,8 @@ const REMNANT: f64 = 0.25;
 const MIN_NEW_PART: f64 = 0.25;
 /// One kind of responses replaces another if loss and gain differ by at most this factor.
 const MAX_MISMATCH: f64 = 2.0;
+/// A time without any success is no chance if it is at most this likely.
+const OVERDUE_CHANCE: f64 = 0.01;
 
 // The standard deviations by which a number must differ from its prediction.
 const NEW_REJECTIONS_DEVIATIONS: f64 = 3.0;
@@ -47,7 +49,8 @@ impl Rates {
         let deviations = lost / self.find_deviation(expected);
         if lost >= (1.0 - REMNANT) * expected {
             // Clients that retry look like a bot, so then the loss has to be beyond chance.
-            (has_same_clients && since.successes == 0) || deviations >= TOTAL_LOSS_DEVIATIONS
+            let is_total = since.successes == 0 && (has_same_clients || self.is_success_overdue());
+            is_total || deviations >= TOTAL_LOSS_DEVIATIONS
         } else {
             has_same_clients && deviations >= PARTIAL_LOSS_DEVIATIONS
         }
@@ -61,6 +64,13 @@ impl Rates {
         f64::from(self.since.denials) <= REMNANT * denials
             && (denials / MAX_MISMATCH..=denials * MAX_MISMATCH).contains(&gained)
             && gained >= NEW_SUCCESSES_DEVIATIONS * self.find_deviation(expected)
+    }
+
+    /// Whether chance would hardly put all successes into the time of `before`. Unlike a number of
+    /// deviations, this also works for a past with only a few.
+    fn is_success_overdue(&self) -> bool {
+        let part_before = 1.0 / (1.0 + self.time_ratio);
+        part_before.powf(self.before.successes.into()) <= OVERDUE_CHANCE
     }
 
     fn predict(&self, count_before: u32) -> f64 {

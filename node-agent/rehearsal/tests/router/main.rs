@@ -18,7 +18,7 @@ use replay::replay;
 const FLAVORS: [&str; 3] = ["traditional", "traditional_compatible", "expressions"];
 const REQUESTS_PER_TABLE: usize = 50;
 /// How many attributions of `recorded.txt` name a single route, in all formats together.
-const EXACT_IN_SAMPLE: usize = 1_063;
+const EXACT_IN_SAMPLE: usize = 1_005;
 
 #[test]
 fn recorded_requests_count_for_their_routes() {

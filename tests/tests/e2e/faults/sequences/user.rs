@@ -396,7 +396,9 @@ impl User {
                 | ["plugin", "install" | "remove" | "undo", ..]
                 | ["config", "set" | "delete" | "undo", ..]
         );
-        if !has_option || expected_code != SUCCESS {
+        // A retry must have the options of the interrupted command.
+        let is_retry = args.contains(&"--request-id");
+        if !has_option || is_retry || expected_code != SUCCESS {
             return &[];
         }
         match self.model.changes.len() % 4 {

@@ -91,6 +91,7 @@ impl User {
         self.execute(command, &before);
         self.last_command = Some(command);
 
+        self.wait_for_unmanaged_default(&before);
         checks::assert_served(&self.gateway, &self.model);
         assert!(
             self.websockets.iter().flatten().all(Websocket::echoes),
@@ -113,6 +114,23 @@ impl User {
         }
         checks::assert_commands_parse(&self.output);
         checks::assert_idle(&self.gateway, &self.model, !self.websockets.is_empty());
+    }
+
+    /// A documented limit: in hybrid mode, an upgrade does not wait until data planes have the
+    /// default of a new field in a configuration that kctl does not manage.
+    fn wait_for_unmanaged_default(&self, before: &Model) {
+        let gains_field =
+            before.release().is_some() && !before.has_extra() && self.model.has_extra();
+        if self.gateway.setup.store == Store::Hybrid
+            && gains_field
+            && self.model.config(Route::ByHand).is_some()
+        {
+            until("the data plane to get the default", || {
+                checks::find_wrong_answer(&self.gateway, &self.model)
+                    .is_none()
+                    .then_some(())
+            });
+        }
     }
 
     /// Checks that an install waits while the websockets keep too many old workers alive, and then
@@ -539,7 +557,18 @@ impl User {
 
     fn start_clients(&self) -> Clients {
         let clients = match self.gateway.setup.language {
-            Language::Lua => Clients::start(self.gateway.proxies()),
+            Language::Lua => {
+                // Without a key, these clients would look like a lock-out by the last change.
+                let key = self
+                    .model
+                    .config(Route::Busy)
+                    .map_or("none", |config| &config.key);
+                Clients::start_with_headers(
+                    self.gateway.proxies(),
+                    &format!("/{}", Route::Busy),
+                    &format!("X-Key: {key}\r\n"),
+                )
+            }
             Language::Go => go::start_clients(self.gateway.proxies()),
         };
         until("traffic", || {

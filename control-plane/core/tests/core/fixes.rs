@@ -319,6 +319,18 @@ fn the_error_of_a_bundled_plugin_outlasts_an_unrelated_undo_and_ends_with_its_re
 }
 
 #[test]
+fn errors_end_with_an_undo_that_kong_serves_late() {
+    let mut world = upgrade();
+    configure(&mut world, "golden", "shop");
+    write(&mut world, &["golden"], "shop", Some(1));
+    pass_seconds(&mut world, 2);
+    throw(&mut world, 0, "golden");
+    assert_eq!(list_problems(&world, Code::PLUGIN_THROWS).len(), 1);
+    pass_seconds(&mut world, 9);
+    assert_eq!(list_problems(&world, Code::PLUGIN_THROWS), []);
+}
+
+#[test]
 fn a_rise_of_5xx_is_blamed_on_the_change_before_it() {
     let failures = Counts {
         requests: 20,

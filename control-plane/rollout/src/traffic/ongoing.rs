@@ -20,6 +20,9 @@ const REPORT_INTERVAL_MS: u64 = 8_000;
 /// New workers that have not had an error for this long count as free of it.
 const CLEAN_AFTER_RELOAD_MS: u64 = 1_000;
 
+/// An overloaded Kong serves a configuration up to this much later than its settings say.
+pub(super) const MAX_LATENESS_MS: u64 = 5_000;
+
 /// A series of one error. Its times are on the leader's clock, if the agent reports a timeline.
 #[derive(Clone, Copy, Debug)]
 pub struct Series<'a> {
@@ -128,7 +131,8 @@ impl<'a> Series<'a> {
 
     fn is_ended_by(&self, configs: &Configs, revision: &ConfigRevision, now: Timestamp) -> bool {
         let served_at = find_served_at(revision, self.config_delay_ms);
-        if revision.applied.is_none() || served_at.unwrap_or(revision.at) < self.first_at {
+        let surely_served_at = served_at.map_or(revision.at, |at| at.plus_ms(MAX_LATENESS_MS));
+        if revision.applied.is_none() || surely_served_at < self.first_at {
             return false;
         }
         let edits_plugin = configs
@@ -139,14 +143,15 @@ impl<'a> Series<'a> {
             .is_some_and(|former| former.harm().is_some() && former.at <= self.first_at);
         let is_related = edits_plugin || follows_cause;
         let is_quiet_since_served = served_at.is_some_and(|at| self.latest_at <= at && at <= now);
-        if is_related && revision.is_undo() && is_quiet_since_served {
+        let has_stayed_quiet = now.since(self.latest_at.max(revision.at)) > REPORT_INTERVAL_MS;
+        let has_ended_late = has_stayed_quiet && self.latest_at <= surely_served_at;
+        if is_related && revision.is_undo() && (is_quiet_since_served || has_ended_late) {
             return true;
         }
 
         // Another plugin's configuration explains the silence only if errors came right up to it.
         let has_interrupted_series =
             self.first_at < self.latest_at && revision.at <= self.latest_at;
-        let has_stayed_quiet = now.since(self.latest_at.max(revision.at)) > REPORT_INTERVAL_MS;
         self.first_at < revision.at && has_stayed_quiet && (is_related || has_interrupted_series)
     }
 

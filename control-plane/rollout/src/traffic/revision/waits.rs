@@ -15,14 +15,13 @@ use crate::fleet::Liveness;
 use crate::propagation::{check_propagation, wait_for_workers};
 use crate::traffic::judged_node::{JudgedNode, find_need_on_routes};
 use crate::traffic::node_traffic::NodeTraffic;
+use crate::traffic::ongoing::MAX_LATENESS_MS;
 use crate::traffic::verdict::finding::{Finding, Harm};
 use crate::traffic::watch::{BRIEF_WATCH_MS, Need, WatchLength, WatchTime};
 use crate::waiting::WaitingOn;
 
 /// A watch waits at most this long for a node's database.
 const MAX_OUTAGE_MS: u64 = 300_000;
-/// An undo waits at most this long for errors to end, because they may have another cause.
-const MAX_LATENESS_MS: u64 = 5_000;
 /// Errors have ended after this long without one.
 const ERROR_FREE_MS: u64 = 1_000;
 

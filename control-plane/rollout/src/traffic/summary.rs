@@ -120,7 +120,11 @@ pub(super) fn describe_group_change(
     };
     let requests = describe_all_requests(total.requests, &clauses);
     let has_readable_log = unreadable_logs.len() < nodes.len();
+    let has_busy_node = nodes.iter().any(|node| node.traffic.report.busy);
     clauses.push(match total.lua_errors {
+        0 if total.requests == 0 && has_busy_node => {
+            "the watch ended before the next request".to_owned()
+        }
         0 if total.requests == 0 => protocols::describe_silence(nodes).to_owned(),
         // Without a readable error log, a count of 0 does not show that there were no errors.
         0 if !has_readable_log => requests,

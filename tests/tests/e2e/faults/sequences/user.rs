@@ -416,7 +416,9 @@ impl User {
         );
         // A retry must have the options of the interrupted command.
         let is_retry = args.contains(&"--request-id");
-        if !has_option || is_retry || expected_code != SUCCESS {
+        // The watch must have time to find a lock-out.
+        let may_lock_out = args.starts_with(&["config", "set"]) && !args.contains(&ACCEPT_DENIALS);
+        if !has_option || is_retry || may_lock_out || expected_code != SUCCESS {
             return &[];
         }
         match self.model.changes.len() % 4 {

@@ -28,9 +28,6 @@ const UNCERTAIN_SAMPLE_MS: u64 = 6_000;
 /// Requests are *due* if they come at least this often. That includes one request a second, spread
 /// over three nodes.
 const DUE_MS: u64 = 3_500;
-/// The same for their successes, and for their denials. The loss of rarer ones could not be proved
-/// within a watch.
-const KIND_DUE_MS: u64 = 4_500;
 /// After an unusual answer, the watch also waits for requests that come only this often. Three of
 /// them can still prove harm.
 const UNUSUAL_DUE_MS: u64 = 10_000;
@@ -180,13 +177,13 @@ impl RouteWatch<'_> {
         } else {
             Harm::Rejections
         };
-        sample.is_kind_due_within(sample.before.successes, KIND_DUE_MS) && self.is_undecided(harm)
+        sample.is_kind_frequent(sample.before.successes) && self.is_undecided(harm)
     }
 
     fn lacks_denial(&self, sample: &Sample) -> bool {
         sample.served.denials == 0
             && u64::from(sample.before.denials) >= MIN_ROUTE_ANSWERS
-            && sample.is_kind_due_within(sample.before.denials, KIND_DUE_MS)
+            && sample.is_kind_frequent(sample.before.denials)
             && self.is_coming(sample, DUE_MS)
             && self.is_undecided(Harm::Admissions)
     }

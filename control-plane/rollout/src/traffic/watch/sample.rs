@@ -13,6 +13,10 @@ use crate::traffic::verdict::routes::{NodeRoutes, Subject};
 /// The pasts of more nodes cost time, and add nothing to a forecast.
 const MAX_PASTS: usize = 16;
 const MINUTE_MS: u64 = 60_000;
+/// A kind of answers is *frequent* if it has this share, or comes this often. The loss of a rarer
+/// kind could not be proved within a watch.
+const FREQUENT_SHARE: f64 = 0.4;
+const FREQUENT_PAUSE_MS: u64 = 4_500;
 
 /// A node that has the change. Times are on the leader's clock.
 #[derive(Clone, Debug)]
@@ -131,10 +135,10 @@ impl Sample {
         self.count_promised(pause_ms) >= 1.0
     }
 
-    /// The same for a kind of answers, of which the past has `count_before`.
-    pub fn is_kind_due_within(&self, count_before: u32, pause_ms: u64) -> bool {
+    /// Whether a kind of answers, of which the past has `count_before`, is worth waiting for.
+    pub fn is_kind_frequent(&self, count_before: u32) -> bool {
         let share = f64::from(count_before) / self.before.answers().max(1) as f64;
-        share * self.count_promised(pause_ms) >= 1.0
+        share >= FREQUENT_SHARE || share * self.count_promised(FREQUENT_PAUSE_MS) >= 1.0
     }
 
     fn count_promised(&self, ms: u64) -> f64 {

@@ -33,7 +33,7 @@ impl ViewSources<'_> {
         warnings
     }
 
-    /// Names a minor gap in the access logs of the operation's nodes; empty if there is none.
+    /// Names a minor gap in the access logs of the operation's nodes; empty without such a gap.
     pub fn describe_log_gap(&self, operation: &Operation) -> String {
         let nodes = list_awaited_nodes(operation);
         self.describe_blind_nodes(operation, &nodes).note

@@ -14,13 +14,14 @@ use kctl_core::state::model::{ClusterState, Group};
 use kctl_core::state::operation::{OperationKind, Phase, TrafficCheck};
 use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::routes::{MAX_OVERTIME_MS, ROUTE_WATCH_MS};
+use kctl_shared::routes::MAX_OVERTIME_MS;
 use kctl_shared::time::Timestamp;
 
 use super::{Subject, WatchedChange, find_applier_or_substitute, may_be_in_cluster, part_key};
 use crate::fleet::Fleet;
 use crate::traffic::later::AFTER_CHANGE_MS;
 use crate::traffic::later::routes::find_report;
+use crate::traffic::watch::choose_limit_ms;
 
 /// An operation or a revision that reaches a node.
 #[derive(Clone, Copy, Debug)]
@@ -145,12 +146,8 @@ fn list_ends<'a>(state: &'a ClusterState, group: &'a Group) -> Vec<(Part<'a>, Op
             && !watch.scopes.is_empty()
         {
             // The state does not say when a watch ended, so allow for a long one.
-            let ended_at = watch.written_at.unwrap_or(revision.at).plus_ms(
-                watch
-                    .max_watch_ms
-                    .or(group.max_watch_ms)
-                    .unwrap_or(ROUTE_WATCH_MS),
-            );
+            let limit_ms = choose_limit_ms(watch.max_watch_ms, Some(group));
+            let ended_at = watch.written_at.unwrap_or(revision.at).plus_ms(limit_ms);
             let has_ended = !open.contains(&revision.number);
             ends.push((Part::Configs(revision), has_ended.then_some(ended_at)));
         }

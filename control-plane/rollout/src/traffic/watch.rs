@@ -18,6 +18,7 @@ use kctl_shared::traffic::{WATCH_MS, WATCH_REQUESTS};
 pub(super) use forecast::predict_requests;
 pub use need::Need;
 pub(super) use need::WatchTime;
+pub(crate) use need::choose_limit_ms;
 pub use routes::RouteWatch;
 pub use sample::WatchedNode;
 

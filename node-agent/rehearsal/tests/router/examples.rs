@@ -9,7 +9,8 @@ const WITH_VARIABLES: &str = "$request_method $request_uri $host";
 fn assert_exact(log: &str, flavor: &str, lines: &[&str]) {
     let tallies = replay(&format!("kong 3 9 {flavor} seed 0\n{}", lines.join("\n")));
     let tally = &tallies[log];
-    assert!(tally.shared == 0 && tally.wrong.is_empty(), "{tally}");
+    assert_eq!(tally.shared, 0, "{tally}");
+    assert!(tally.wrong.is_empty(), "{tally}");
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! What a watch waits for and for how long at most, and the line that tells the user.
 
-use kctl_core::state::model::ClusterState;
+use kctl_core::state::model::{ClusterState, Group};
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::name::{GroupName, NodeId};
@@ -21,6 +21,12 @@ pub enum Need {
     Proof,
 }
 
+/// Chooses the longest time of a watch. The change's `max_watch_ms` takes precedence over the group's.
+pub(crate) fn choose_limit_ms(max_watch_ms: Option<u64>, group: Option<&Group>) -> u64 {
+    let of_group = group.and_then(|group| group.max_watch_ms);
+    max_watch_ms.or(of_group).unwrap_or(ROUTE_WATCH_MS)
+}
+
 /// The time that a watch has.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::traffic) struct WatchTime {
@@ -30,7 +36,6 @@ pub(in crate::traffic) struct WatchTime {
 }
 
 impl WatchTime {
-    /// The change's `max_watch_ms` takes precedence over the group's.
     pub fn new(
         state: &ClusterState,
         group: &GroupName,
@@ -38,8 +43,7 @@ impl WatchTime {
         started_at: Timestamp,
         now: Timestamp,
     ) -> Self {
-        let of_group = state.groups.get(group).and_then(|group| group.max_watch_ms);
-        let limit_ms = max_watch_ms.or(of_group).unwrap_or(ROUTE_WATCH_MS);
+        let limit_ms = choose_limit_ms(max_watch_ms, state.groups.get(group));
         Self {
             started_at,
             now,

@@ -136,7 +136,7 @@ impl RouteWatch<'_> {
         }
     }
 
-    /// A report with too many routes omits the smallest. They may lack answers whatever the total.
+    /// A report with too many routes omits the smallest. Then no total shows that each had answers.
     fn choose_total_sample_size(&self) -> u64 {
         if self
             .nodes

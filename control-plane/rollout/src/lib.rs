@@ -235,8 +235,12 @@ impl<'a> PlanningRound<'a> {
 
         // Failures come before progress, so that a failing operation passes no barrier and
         // dispatches no more nodes.
-        if let Some(stop) =
-            on_failure::plan_stop(self, step).or_else(|| traffic::wave::plan_stop(self, step))
+        if let Some(stop) = on_failure::plan_stop(self, step) {
+            return Some(stop);
+        }
+        let judged = traffic::wave::JudgedWaves::of(self, step);
+        if let Some(judged) = &judged
+            && let Some(stop) = traffic::wave::plan_stop(self, judged, step)
         {
             return Some(stop);
         }
@@ -252,7 +256,7 @@ impl<'a> PlanningRound<'a> {
             return Some(command);
         }
         if !step.has_open_nodes() {
-            return self.plan_barrier(step);
+            return self.plan_barrier(step, judged);
         }
         self.plan_dispatch(step, &mut busy_nodes.reloading)
     }
@@ -277,7 +281,11 @@ impl<'a> PlanningRound<'a> {
 
     /// Passes the barrier, once all nodes have their verdict and nothing else is in the way.
     /// A *gate* is a check that may also propose a command of its own, such as a pause.
-    fn plan_barrier(&mut self, step: &Step) -> Option<Command> {
+    fn plan_barrier(
+        &mut self,
+        step: &Step,
+        judged: Option<traffic::wave::JudgedWaves<'a>>,
+    ) -> Option<Command> {
         // The automatic checks come first, because `gate::evaluate` below may ask a person to
         // approve the wave.
         let removal_waits = barrier::check_removal_barrier(self, step);
@@ -295,7 +303,7 @@ impl<'a> PlanningRound<'a> {
         // or if traffic is still being watched.
         let missing_evidence = ephemeral::check_nodes_remain(self)
             .or_else(|| clones::check_operation(self))
-            .or_else(|| traffic::wave::check_watches(self, step));
+            .or_else(|| traffic::wave::check_watches(self, judged, step));
         if let Some(waiting) = missing_evidence {
             return self.wait(waiting);
         }

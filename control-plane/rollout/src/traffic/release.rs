@@ -143,11 +143,14 @@ impl<'a> ReleaseTraffic<'a> {
     }
 
     /// Turns the gravest clear harm that `is_relevant` and not accepted into the node's failure.
-    pub fn find_failure(&self, node: &NodeId, is_relevant: fn(Harm) -> bool) -> Option<Failure> {
-        let Finding { harm, figures, .. } =
-            self.judge(node)?.findings.into_iter().find(|finding| {
-                finding.is_clear() && is_relevant(finding.harm) && !self.is_accepted(finding.harm)
-            })?;
+    pub(super) fn find_failure(
+        &self,
+        node: &JudgedNode<'_>,
+        is_relevant: fn(Harm) -> bool,
+    ) -> Option<Failure> {
+        let Finding { harm, figures, .. } = node.findings.iter().find(|finding| {
+            finding.is_clear() && is_relevant(finding.harm) && !self.is_accepted(finding.harm)
+        })?;
 
         let Operation {
             plugin,
@@ -155,9 +158,10 @@ impl<'a> ReleaseTraffic<'a> {
             release,
             ..
         } = self.operation;
-        let ChangedNode { traffic, loaded_at } = self.changed.get(node)?;
-        let log_quote = traffic.quote_log(*loaded_at, |line| line.release == Some(*release));
-        let hint = match accept_option_for(harm) {
+        let log_quote = node
+            .traffic
+            .quote_log(node.changed_at, |line| line.release == Some(*release));
+        let hint = match accept_option_for(*harm) {
             Some(option) => format!("; if that is intended, add --accept {}", option.as_str()),
             None => String::new(),
         };

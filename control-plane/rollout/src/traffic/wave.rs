@@ -17,6 +17,7 @@
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
 mod failures;
+mod judged;
 mod plugin_use;
 
 use kctl_core::state::batch;
@@ -39,13 +40,18 @@ use crate::round::PlanningRound;
 use crate::waiting::WaitingOn;
 
 pub(crate) use self::failures::plan_stop;
+pub(crate) use self::judged::JudgedWaves;
 pub(super) use self::plugin_use::is_plugin_in_use;
 
 /// Returns why the barrier after `step` waits for traffic, if it does.
-pub(crate) fn check_watches(round: &PlanningRound<'_>, step: &Step) -> Option<WaitingOn> {
+pub(crate) fn check_watches(
+    round: &PlanningRound<'_>,
+    judged: Option<JudgedWaves<'_>>,
+    step: &Step,
+) -> Option<WaitingOn> {
     // The first check applies only to the waves of a removal, and the others only to the rest.
     removal::check_watch_after_wave(round, step)
-        .or_else(|| check_own_watches(round, step))
+        .or_else(|| check_own_watches(round, judged?, step))
         .or_else(|| check_sibling_watches(round, step))
 }
 
@@ -66,10 +72,14 @@ fn check_sibling_watches(round: &PlanningRound<'_>, step: &Step) -> Option<Waiti
             waiting: Vec::new(),
             ..*round
         };
-        if let Some(waiting) = check_own_watches(&sibling_round, sibling_step) {
+        let Some(judged) = JudgedWaves::of(&sibling_round, sibling_step) else {
+            continue;
+        };
+        let is_failing = plan_stop(&sibling_round, &judged, sibling_step).is_some();
+        if let Some(waiting) = check_own_watches(&sibling_round, judged, sibling_step) {
             return Some(waiting);
         }
-        if plan_stop(&sibling_round, sibling_step).is_some() {
+        if is_failing {
             let message = format!(
                 "{} is changed by the same command and fails",
                 sibling.plugin
@@ -81,18 +91,22 @@ fn check_sibling_watches(round: &PlanningRound<'_>, step: &Step) -> Option<Waiti
 }
 
 /// Returns the wait for a node of the wave, or for requests on the plugin's routes.
-fn check_own_watches(round: &PlanningRound<'_>, wave: &Step) -> Option<WaitingOn> {
+fn check_own_watches<'a>(
+    round: &'a PlanningRound<'a>,
+    judged: JudgedWaves<'a>,
+    wave: &Step,
+) -> Option<WaitingOn> {
     let operation = round.operation;
     // A user can end the wait with `kctl operation promote`.
     let is_promoted = operation.interventions.promoted == Some(operation.cursor);
-    if !is_watched_wave(round, wave) || operation.policy.traffic == TrafficCheck::Off || is_promoted
-    {
+    if operation.policy.traffic == TrafficCheck::Off || is_promoted {
         return None;
     }
 
+    let JudgedWaves { traffic, mut nodes } = judged;
     let wave_watch = WaveWatch {
         round,
-        traffic: ReleaseTraffic::of_round(round),
+        traffic,
         length: choose_watch_length(round),
         is_plugin_in_use: is_plugin_in_use(round),
     };
@@ -106,7 +120,10 @@ fn check_own_watches(round: &PlanningRound<'_>, wave: &Step) -> Option<WaitingOn
         }
         let started_at = find_watch_start(round, node, entry);
         let time = WatchTime::of_operation(round, started_at);
-        let judged = wave_watch.traffic.judge(node);
+        // If harm is only reported, the node has not been judged yet.
+        let judged = nodes
+            .remove(node)
+            .or_else(|| wave_watch.traffic.judge(node));
         if let Some(need) = wave_watch.find_need_on_node(node, entry, judged.as_ref(), time) {
             waits.push((need, node, time));
         }

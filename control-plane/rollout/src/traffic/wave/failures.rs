@@ -16,29 +16,28 @@ use kctl_shared::name::NodeId;
 use kctl_shared::spec::Failure;
 use kctl_shared::traffic::Watch;
 
-use super::{is_enforced, is_watched_wave, passed_waves, reported_watch};
+use super::{JudgedWaves, is_enforced, passed_waves, reported_watch};
 use crate::round::PlanningRound;
 use crate::traffic::lua_errors;
-use crate::traffic::release::ReleaseTraffic;
 use crate::traffic::verdict::finding::Harm;
 use crate::{older_releases, on_failure};
 
 /// Plans the reaction to harm and to failed probes, if there are any.
-pub(crate) fn plan_stop(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
-    if !is_watched_wave(round, step) {
-        return None;
-    }
-    let traffic = ReleaseTraffic::of_round(round);
-    fail_unverified_nodes(round, &traffic, step)
-        .or_else(|| fail_verified_nodes(round, &traffic, step))
-        .or_else(|| fail_for_earlier_wave(round, &traffic))
+pub(crate) fn plan_stop(
+    round: &PlanningRound<'_>,
+    judged: &JudgedWaves<'_>,
+    step: &Step,
+) -> Option<Command> {
+    fail_unverified_nodes(round, judged, step)
+        .or_else(|| fail_verified_nodes(round, judged, step))
+        .or_else(|| fail_for_earlier_wave(round, judged))
 }
 
 /// Fails nodes whose workers crash or hang, without waiting for a proof that may never come.
 /// Such nodes are still *acting*, so the command that records (*settles*) their results fails them.
 fn fail_unverified_nodes(
     round: &PlanningRound<'_>,
-    traffic: &ReleaseTraffic<'_>,
+    judged: &JudgedWaves<'_>,
     wave: &Step,
 ) -> Option<Command> {
     if !is_enforced(round) {
@@ -46,7 +45,7 @@ fn fail_unverified_nodes(
     }
     let verdicts = wave.acting_nodes().filter_map(|node| {
         let failure =
-            traffic.find_failure(node, |harm| matches!(harm, Harm::Crashes | Harm::Slowness))?;
+            judged.find_failure(node, |harm| matches!(harm, Harm::Crashes | Harm::Slowness))?;
         Some((node.clone(), Verdict::Failed(failure)))
     });
     settle_command(round.state, round.operation, verdicts.collect())
@@ -55,10 +54,10 @@ fn fail_unverified_nodes(
 /// Fails nodes of the current wave that had been verified, and now show harm or a failed probe.
 fn fail_verified_nodes(
     round: &PlanningRound<'_>,
-    traffic: &ReleaseTraffic<'_>,
+    judged: &JudgedWaves<'_>,
     wave: &Step,
 ) -> Option<Command> {
-    let failures = find_failures(round, traffic, wave);
+    let failures = find_failures(round, judged, wave);
     if failures.is_empty() {
         return None;
     }
@@ -67,12 +66,9 @@ fn fail_verified_nodes(
 
 /// Fails the operation as a whole if a passed wave now has too many failures. Its nodes cannot fail
 /// one by one, because the results of a passed wave are final.
-fn fail_for_earlier_wave(
-    round: &PlanningRound<'_>,
-    traffic: &ReleaseTraffic<'_>,
-) -> Option<Command> {
+fn fail_for_earlier_wave(round: &PlanningRound<'_>, judged: &JudgedWaves<'_>) -> Option<Command> {
     let policy = &round.operation.policy;
-    let (node, failure) = find_excess_failure(round, traffic)?;
+    let (node, failure) = find_excess_failure(round, judged)?;
 
     // A person who resumed the operation after such a pause has accepted the harm.
     if was_paused_for(round.operation, &node, &failure.code)
@@ -91,10 +87,10 @@ fn fail_for_earlier_wave(
 /// Returns one new failure of the first passed wave that has more failures than the policy allows.
 fn find_excess_failure(
     round: &PlanningRound<'_>,
-    traffic: &ReleaseTraffic<'_>,
+    judged: &JudgedWaves<'_>,
 ) -> Option<(NodeId, Failure)> {
     for wave in passed_waves(round.operation) {
-        let mut new_failures = find_failures(round, traffic, wave);
+        let mut new_failures = find_failures(round, judged, wave);
         let total = new_failures.len() + wave.failed_nodes().count();
         if total > round.operation.policy.max_failures && !new_failures.is_empty() {
             return new_failures.pop_first();
@@ -116,19 +112,17 @@ fn was_paused_for(operation: &Operation, node: &NodeId, code: &Code) -> bool {
 /// Finds the verified nodes of a wave on which the release does harm, or a probe has failed.
 fn find_failures(
     round: &PlanningRound<'_>,
-    traffic: &ReleaseTraffic<'_>,
+    judged: &JudgedWaves<'_>,
     wave: &Step,
 ) -> BTreeMap<NodeId, Failure> {
     wave.verified_nodes()
-        .filter_map(|(node, entry)| {
-            Some((node.clone(), find_failure(round, traffic, node, entry)?))
-        })
+        .filter_map(|(node, entry)| Some((node.clone(), find_failure(round, judged, node, entry)?)))
         .collect()
 }
 
 fn find_failure(
     round: &PlanningRound<'_>,
-    traffic: &ReleaseTraffic<'_>,
+    judged: &JudgedWaves<'_>,
     node: &NodeId,
     entry: &NodeStep,
 ) -> Option<Failure> {
@@ -137,7 +131,7 @@ fn find_failure(
         // On a verified node, every kind of harm counts.
         let harm = watch
             .and_then(|watch| find_new_error(round, watch))
-            .or_else(|| traffic.find_failure(node, |_| true));
+            .or_else(|| judged.find_failure(node, |_| true));
         if harm.is_some() {
             return harm;
         }

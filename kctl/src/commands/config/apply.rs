@@ -120,7 +120,7 @@ fn restore_files(saved: &SavedPlan, args: &ApplyArgs) -> Files {
     let may_list_plugins = saved.is_forecast();
     Files {
         request: saved.request.clone(),
-        env_values: saved.env_values.clone(),
+        env_values: saved.env_values.merge_with_environment(),
         show_env_values: args.files.show_env_values,
         failure_note: UNCHANGED,
         lists_plugins: may_list_plugins,

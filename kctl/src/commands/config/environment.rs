@@ -69,6 +69,25 @@ impl EnvValues {
             .collect()
     }
 
+    /// The texts that a saved plan contains anyway. Its file must not reveal others, such as decK's
+    /// token. Unlike [`Self::list_used_in`], this includes names, old values and short texts.
+    pub fn select_for_plan(&self, request: &ConfigsRequest, changes: &[ConfigChange]) -> Self {
+        let plan = serde_json::json!([request, changes]).to_string();
+        let mut texts = self.0.clone();
+        texts.retain(|text| {
+            let in_name = escape_for_json(text);
+            // The values of configurations are JSON within JSON.
+            let in_value = escape_for_json(&in_name);
+            plan.contains(&in_name) || plan.contains(&in_value)
+        });
+        Self(texts)
+    }
+
+    /// These texts, and the values of this process's `DECK_` variables.
+    pub fn merge_with_environment(&self) -> Self {
+        Self(&self.0 | &Self::without_files().0)
+    }
+
     /// Adds every scalar inside `value`.
     fn add_scalars(&mut self, value: &Value) {
         match value {
@@ -144,11 +163,41 @@ impl EnvValues {
     }
 }
 
+fn escape_for_json(text: &str) -> String {
+    let quoted = Value::from(text).to_string();
+    quoted[1..quoted.len() - 1].to_owned()
+}
+
 #[cfg(test)]
 mod tests {
+    use kctl_shared::proto::v1::PluginConfig;
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_plan_keeps_only_the_texts_that_it_contains() {
+        let config = PluginConfig {
+            config: json!({"host": "db-eu", "password": "pa\"ss"}).to_string(),
+            ..PluginConfig::default()
+        };
+        let request = ConfigsRequest {
+            configs: vec![config],
+            ..ConfigsRequest::default()
+        };
+        let change = ConfigChange {
+            scope: "consumer partner".to_owned(),
+            ..ConfigChange::default()
+        };
+        let values = EnvValues::new(["eu", "pa\"ss", "partner", "t0ken"].map(str::to_owned));
+
+        let kept = values.select_for_plan(&request, &[change]);
+
+        assert_eq!(
+            kept.mask_json(&json!(["db-eu", "pa\"ss", "partner", "t0ken"])),
+            json!(["db-****", "****", "****", "t0ken"])
+        );
+    }
 
     #[test]
     fn a_value_is_masked_in_every_form_that_yaml_gives_it() {

@@ -201,7 +201,9 @@ pub fn save(path: &Path, files: &Files, plugin_changes: &PluginChanges, plan: &P
         changes: plan.changes.clone(),
         deferred: plan.deferred.clone(),
         request: files.request.clone(),
-        env_values: files.env_values.clone(),
+        env_values: files
+            .env_values
+            .select_for_plan(&files.request, &plan.changes),
         plugins: SavedPlugins {
             installed: names
                 .map(|name| (name.clone(), find_installed_digest(plugin_changes, name)))

@@ -222,6 +222,7 @@ fn plans_mask_values_from_the_environment() {
             cluster
                 .command(args)
                 .env("DECK_X", value)
+                .env("DECK_KONNECT_TOKEN", "unused-token")
                 .output()
                 .unwrap()
                 .stdout,
@@ -237,6 +238,7 @@ fn plans_mask_values_from_the_environment() {
         assert!(out.contains("x-****"), "{out}");
         assert!(!out.contains("hush"), "{out}");
     }
+    assert!(!fs::read_to_string(&plan).unwrap().contains("unused-token"));
     assert!(
         stdout_with_env("hush-2", &["diff", "-f", &file, "--show-env-values"]).contains("x-hush-2")
     );

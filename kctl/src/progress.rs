@@ -247,7 +247,7 @@ async fn watch(
             let Ok(message) = tokio::time::timeout(TICK, stream.message()).await else {
                 if let Some(view) = &last_view {
                     display.show_long_waits(view, &label);
-                    display.show_limit_hint(view, &mut limit_hint);
+                    display.show_limit_hint(client, view, &mut limit_hint).await;
                 }
                 continue;
             };
@@ -258,7 +258,9 @@ async fn watch(
 
             adapt_wait_messages(&mut view);
             display.update(&view, &label);
-            display.show_limit_hint(&view, &mut limit_hint);
+            display
+                .show_limit_hint(client, &view, &mut limit_hint)
+                .await;
             display.print_new_findings(&view, &label, &mut shown_findings);
             if until(&view) {
                 display.finish();
@@ -326,8 +328,8 @@ impl ProgressMode<'_> {
         }
     }
 
-    fn show_limit_hint(&self, view: &OperationView, hint: &mut LimitHint) {
-        let Some(text) = hint.take_if_due(&view.waiting_on) else {
+    async fn show_limit_hint(&self, client: &Client, view: &OperationView, hint: &mut LimitHint) {
+        let Some(text) = hint.take_if_due(client, &view.waiting_on).await else {
             return;
         };
         match self {

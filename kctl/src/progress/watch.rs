@@ -5,14 +5,22 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kctl_shared::codes::Code;
+use kctl_shared::level::Level;
 use kctl_shared::proto::v1::WaitingOn;
 use tokio::time::Instant;
+
+use crate::cli::WatchLimitArgs;
+use crate::client::Client;
 
 /// Each node and each plugin of a step may begin the same wait at a time of its own.
 const MAX_LINES_PER_WAIT: usize = 4;
 /// A healthy watch is shorter, and needs no advice.
 const LONG_WATCH: Duration = Duration::from_secs(8);
-const LIMIT_HINT: &str = "note: --max-watch DURATION limits this wait, and keeps the other checks";
+const LIMIT_HINT: &str =
+    "note: next time, --max-watch DURATION can limit this wait; the other checks stay on";
+
+/// Whether this command may still print [`LIMIT_HINT`].
+static IS_HINT_ALLOWED: AtomicBool = AtomicBool::new(false);
 
 pub(super) fn is_part_of_watch(wait: &WaitingOn) -> bool {
     wait.reason == Code::PROPAGATION || wait.reason == Code::WATCHING_TRAFFIC
@@ -47,8 +55,16 @@ pub struct LimitHint {
 }
 
 impl LimitHint {
-    pub fn take_if_due(&mut self, waits: &[WaitingOn]) -> Option<&'static str> {
-        static WAS_TAKEN: AtomicBool = AtomicBool::new(false);
+    /// For the commands that have the option. Others, such as `operation resume`, print no hint.
+    pub fn allow_unless_limited(args: WatchLimitArgs) {
+        IS_HINT_ALLOWED.store(args.max_watch_ms.is_none(), Ordering::Relaxed);
+    }
+
+    pub async fn take_if_due(
+        &mut self,
+        client: &Client,
+        waits: &[WaitingOn],
+    ) -> Option<&'static str> {
         if !waits
             .iter()
             .any(|wait| wait.reason == Code::WATCHING_TRAFFIC)
@@ -57,7 +73,10 @@ impl LimitHint {
             return None;
         }
         let start = self.waiting_since.get_or_insert_with(Instant::now);
-        let is_due = start.elapsed() >= LONG_WATCH && !WAS_TAKEN.swap(true, Ordering::Relaxed);
-        is_due.then_some(LIMIT_HINT)
+        if start.elapsed() < LONG_WATCH || !IS_HINT_ALLOWED.swap(false, Ordering::Relaxed) {
+            return None;
+        }
+        let support = Box::pin(client.require_level(Level::SIX, "--max-watch")).await;
+        support.is_ok().then_some(LIMIT_HINT)
     }
 }

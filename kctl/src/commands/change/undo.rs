@@ -19,12 +19,13 @@ use crate::commands::plugin::change::choose_request_id;
 use crate::confirmation;
 use crate::fail::{CliError, Outcome};
 use crate::output::{adapt_suggestions, fold, merge_facts, note};
-use crate::progress::{show_plan, show_warnings};
+use crate::progress::{LimitHint, show_plan, show_warnings};
 
 /// Giving up the request cancels the undo. A very short `--timeout` is only meant to stop watching.
 const MIN_PLANNING_TIME: Duration = Duration::from_secs(2);
 
 pub(crate) async fn run(ctx: &CommandContext, args: ChangeUndoArgs) -> Outcome {
+    LimitHint::allow_unless_limited(args.limit);
     let flow = &args.flow;
     let mut request = UndoChangeRequest {
         request_id: choose_request_id(&flow.request_id)?,

@@ -177,7 +177,7 @@ async fn wait_for_newest_revision(
             return Ok(revisions);
         }
 
-        progress.print_wait_of(&newest);
+        progress.print_wait_of(ctx, &newest).await;
 
         if deadline.is_some_and(|deadline| Instant::now() > deadline) {
             let history = SuggestedCommand::new("config history").group(group);
@@ -198,7 +198,7 @@ struct WaitPrinter {
 }
 
 impl WaitPrinter {
-    fn print_wait_of(&mut self, revision: &ConfigRevisionView) {
+    async fn print_wait_of(&mut self, ctx: &CommandContext, revision: &ConfigRevisionView) {
         let Some(wait) = &revision.waiting else {
             return;
         };
@@ -215,7 +215,8 @@ impl WaitPrinter {
                 if self.throttle.should_print_update(only_stage, wait) {
                     note!("… {}", wait.message);
                 }
-                if let Some(hint) = self.limit_hint.take_if_due(revision.waiting.as_slice()) {
+                let waits = revision.waiting.as_slice();
+                if let Some(hint) = self.limit_hint.take_if_due(&ctx.client, waits).await {
                     eprintln!("{hint}");
                 }
             }

@@ -102,7 +102,7 @@ pub(crate) async fn build_policy(
     })
 }
 
-/// Returns `--max-watch` in milliseconds.
+/// Returns `--max-watch` in milliseconds. Without the option, a long watch will suggest it.
 ///
 /// # Errors
 /// `FEATURE_LEVEL` if an older leader would ignore the option.
@@ -113,6 +113,7 @@ pub(crate) async fn read_max_watch(
     if args.max_watch_ms.is_some() {
         ctx.client.require_level(Level::SIX, "--max-watch").await?;
     }
+    progress::LimitHint::allow_unless_limited(args);
     Ok(args.max_watch_ms)
 }
 

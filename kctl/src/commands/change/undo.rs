@@ -16,9 +16,10 @@ use crate::command_context::CommandContext;
 use crate::commands::config::environment::EnvValues;
 use crate::commands::config::report::join_lines;
 use crate::commands::plugin::change::choose_request_id;
+use crate::commands::plugin::summary::list_traffic_lines;
 use crate::confirmation;
 use crate::fail::{CliError, Outcome};
-use crate::output::{adapt_suggestions, fold, merge_facts, note};
+use crate::output::{adapt_suggestions, fold, note};
 use crate::progress::{LimitHint, show_plan, show_warnings};
 
 /// Giving up the request cancels the undo. A very short `--timeout` is only meant to stop watching.
@@ -158,17 +159,7 @@ fn describe_success(followed: &Followed) -> String {
     if let Some(undo) = change.suggest_undo() {
         heading += &adapt_suggestions(&format!("   undo: {undo}"));
     }
-    let checks = followed
-        .operations
-        .iter()
-        .filter(|view| !view.checked.is_empty())
-        .map(|view| {
-            (
-                format!("Traffic: {}.", view.checked),
-                view.plugins.join(" "),
-            )
-        });
-    let checks = merge_facts(checks, followed.operations.len());
+    let checks = list_traffic_lines(&followed.operations);
 
     let mut lines = vec![heading];
     lines.extend(

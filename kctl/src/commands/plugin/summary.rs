@@ -1,6 +1,6 @@
 //! Formats the result of an operation on a plugin: the last lines that a command prints.
 
-use crate::output::{group_by_key, merge_facts, prefix_lines};
+mod traffic;
 
 use std::collections::BTreeSet;
 
@@ -10,16 +10,15 @@ use kctl_shared::plural;
 use kctl_shared::proto::v1::OperationView;
 use kctl_shared::rehearsal_text;
 
+use crate::output::{group_by_key, merge_facts, prefix_lines};
+pub use traffic::list_traffic_lines;
+
 /// An operation that has succeeded, and the leader's note about it.
 pub type Success<'a> = (&'a OperationView, &'a str);
 
 /// The line about what was checked on traffic.
 pub fn describe_traffic_check(view: &OperationView) -> String {
-    if view.checked.is_empty() {
-        String::new()
-    } else {
-        format!("  Traffic: {}.\n", view.checked)
-    }
+    prefix_lines("  ", list_traffic_lines([view]))
 }
 
 /// The result of an install. `note` says what the user has to do before the plugin can be used.
@@ -69,51 +68,10 @@ pub fn describe_details(results: &[Success<'_>]) -> String {
             .chain(list_skipped_checks(view));
         facts.extend(own_facts.map(|fact| (fact, plugin.clone())));
     }
-    facts.extend(list_traffic_facts(results));
     // Plugins with the same fact share one line.
-    prefix_lines("  ", merge_facts(facts, results.len()))
-}
-
-/// Returns what was checked on traffic, as pairs of a sentence and a plugin. Clauses that plugins
-/// have in common get a sentence of their own, so that they are printed only once:
-///
-/// ```text
-/// checked:  "A; B; C" for gate, and "A; B" for guard
-/// result:   "Traffic: A; B." for gate and guard, and "Traffic: C." for gate
-/// ```
-fn list_traffic_facts(results: &[Success<'_>]) -> Vec<(String, String)> {
-    let mut clauses = Vec::new();
-    for (view, _) in results {
-        let plugin = view.plugins.join(" ");
-        clauses.extend(split_clauses(&view.checked).map(|clause| (clause, plugin.clone())));
-    }
-    let plugins_by_clause = group_by_key(clauses);
-    let clauses_by_plugins = group_by_key(
-        plugins_by_clause
-            .into_iter()
-            .map(|(clause, plugins)| (plugins, clause)),
-    );
-
-    let mut facts = Vec::new();
-    for (plugins, clauses) in clauses_by_plugins {
-        let fact = format!("Traffic: {}.", clauses.join("; "));
-        facts.extend(plugins.into_iter().map(|plugin| (fact.clone(), plugin)));
-    }
-    facts
-}
-
-/// Splits a sentence at the semicolons outside of parentheses.
-fn split_clauses(sentence: &str) -> impl Iterator<Item = &str> {
-    let mut depth = 0;
-    let ends_clause = move |character: char| {
-        match character {
-            '(' => depth += 1,
-            ')' => depth -= 1,
-            _ => {}
-        }
-        character == ';' && depth == 0
-    };
-    sentence.split_terminator(ends_clause).map(str::trim_start)
+    let mut lines = merge_facts(facts, results.len());
+    lines.extend(list_traffic_lines(results.iter().map(|(view, _)| *view)));
+    prefix_lines("  ", lines)
 }
 
 /// What the user can or must do next.

@@ -366,6 +366,14 @@ fn harm_stops_at_the_first_node_unless_it_is_accepted() {
 }
 
 #[test]
+fn a_rollback_says_that_it_counts_the_statuses_of_all_routes() {
+    let mut world = install_with_answers(client_errors(10), Policy::default());
+    world.finish();
+    let sentence = summary::latest(world.operation());
+    assert!(sentence.ends_with(", counting all routes"), "{sentence}");
+}
+
+#[test]
 fn suspected_harm_extends_the_watch_until_a_silent_peer_drops_out() {
     let mut world = World::new(1, NODES);
     world.policy = Policy {

@@ -153,8 +153,8 @@ fn describe_all_requests(requests: u64, route_clauses: &[String]) -> String {
     format!("{}{scope}", count(requests, "request"))
 }
 
-/// Describes all the harm that a release did until it was rolled back, such as "88 answers with 5xx
-/// in 4.4 s on kong-1". Returns `None` if the rollback had another cause.
+/// Describes what clients got until a harmful release was rolled back, such as "88 errors in 4.4 s
+/// on kong-1". Returns `None` if the rollback had another cause.
 fn describe_rollback(round: &PlanningRound<'_>) -> Option<String> {
     let operation = round.operation;
     let code = &operation.error.as_ref()?.code;
@@ -182,8 +182,15 @@ fn describe_rollback(round: &PlanningRound<'_>) -> Option<String> {
 
     let harm = quantify_harm(code, total, release_errors)?;
     let nodes: Vec<_> = changed_nodes.keys().map(|node| node.as_str()).collect();
+    // Statuses are counted for whole nodes, so they include the usual errors of other routes.
+    let counts_statuses = [Harm::ServerErrors.code(), Harm::Rejections.code()].contains(code);
+    let scope = if counts_statuses {
+        ", counting all routes"
+    } else {
+        ""
+    };
     Some(format!(
-        "{harm} in {} on {}",
+        "{harm} in {} on {}{scope}",
         format_latency(longest_ms),
         join_names(&nodes)
     ))

@@ -122,8 +122,9 @@ impl Sampler {
         master: i32,
         history_bytes: u64,
     ) {
-        let mut open_logs =
-            Vec::from_iter(self.stream_proxy.take().and_then(StreamProxy::into_file));
+        let former = self.stream_proxy.take();
+        let long_connection_at = former.as_ref().and_then(|proxy| proxy.long_connection_at);
+        let mut open_logs = Vec::from_iter(former.and_then(StreamProxy::into_file));
         let Some(listeners) = StreamListeners::of(|key| prepared.get(key)) else {
             return;
         };
@@ -131,7 +132,10 @@ impl Sampler {
         let is_readable = |name: &str| is_live_log(&locate(name), &open_logs, master);
         let choice = access_log::choose_stream_log(prefix, |key| prepared.get(key), is_readable);
         let open = |name: &str| reuse_or_open(&mut open_logs, &locate(name), history_bytes);
-        self.stream_proxy = Some(StreamProxy::new(listeners, choice, open));
+        let mut proxy = StreamProxy::new(listeners, choice, open);
+        // Each reload reopens the logs, and the watch that follows must know of long connections.
+        proxy.long_connection_at = long_connection_at;
+        self.stream_proxy = Some(proxy);
     }
 
     /// Removes all log files from the sampler, so that the caller can reuse or close them.

@@ -23,7 +23,7 @@ pub(super) struct StreamProxy {
     log: Result<AccessLog, NoLog>,
     listeners: StreamListeners,
     /// When the log last showed a long connection.
-    long_connection_at: Option<Timestamp>,
+    pub long_connection_at: Option<Timestamp>,
 }
 
 /// The connections that were logged since the previous sample.

@@ -7,6 +7,8 @@
 //! | [`planner`] | Chooses routes and requests from these entities |
 //! | [`plan`] | Its result: a declarative configuration, and the requests |
 //! | [`run`] | What one Kong did with these requests |
+//! | [`stubs`] | What the upstream and the services of plugins answer |
+//! | [`explore`] | Varies the requests and these answers, guided by what the plugin read and ran |
 //! | [`compare`] | Turns the runs of both releases into a report |
 //! | [`route_table`] | Attributes real requests to routes, for the checks on traffic |
 //! | `matching` | The model of Kong's routers, for the planner and the route table |
@@ -16,8 +18,10 @@
 
 pub mod compare;
 pub mod entities;
+pub mod explore;
 mod matching;
 pub mod plan;
 pub mod planner;
 pub mod route_table;
 pub mod run;
+pub mod stubs;

@@ -3,7 +3,8 @@
 //! secrets, and never leaves the node.
 //!
 //! There are two kinds of request: kctl *generates* some for each distinct configuration of a
-//! plugin, and the user may add *probes* with `--probe`.
+//! plugin, and the user may add *probes* with `--probe`. While the Kongs run, [`crate::explore`]
+//! appends *variants* of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,18 +13,29 @@ use kctl_shared::probe::Probe;
 use kctl_shared::rehearsal::Gap;
 use serde_json::Value;
 
+use crate::stubs::StubAnswers;
+
 #[derive(Clone, Debug, Default)]
 pub struct Plan {
     /// A flat declarative configuration: each kind of entity is a list at the top.
     pub document: Value,
     /// The document's routes, by id.
     pub routes: BTreeMap<String, Route>,
-    /// Probes come last.
+    /// In the order of sending: generated requests, probes, and then variants.
     pub requests: Vec<Request>,
     /// An entry for each plugin that is upgraded.
     pub coverage: BTreeMap<PluginName, Coverage>,
     /// Further values that a report must not quote, such as those of Kong's variables.
     pub secrets: Vec<String>,
+    /// The ports of the node's proxy, for the commands that repeat a request.
+    pub proxy_ports: ProxyPorts,
+}
+
+/// `None` stands for Kong's default.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ProxyPorts {
+    pub http: Option<u16>,
+    pub https: Option<u16>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -32,6 +44,11 @@ pub struct Route {
     pub label: String,
     /// All plugins that apply to it on the real gateway, even if the document leaves them out.
     pub plugins: BTreeSet<String>,
+    /// The plugins that the document leaves out, although other plugins could read their results.
+    /// Each has its priority, if kctl knows it.
+    pub left_out: BTreeMap<String, Option<i64>>,
+    /// The document has another rule for this route, which lacks the captures of the real one.
+    pub has_lost_captures: bool,
 }
 
 /// How many configurations one plugin has, and which of them the plan leaves out.
@@ -54,6 +71,20 @@ pub struct Request {
     pub body: String,
     /// Kong treats it as if it had arrived over TLS.
     pub is_https: bool,
+    /// The credentials in `head` that are valid only in the rehearsal's Kongs.
+    pub credentials: Vec<InventedCredential>,
+    pub stubs: StubAnswers,
+    /// `None` for a request of the planner.
+    pub variant: Option<crate::explore::Variant>,
+}
+
+/// A credential that takes a request past one of Kong's own plugins for authentication.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InventedCredential {
+    /// Such as `key-auth`.
+    pub plugin: String,
+    /// The headers or arguments that carry it.
+    pub inputs: Vec<crate::run::Input>,
 }
 
 impl Request {
@@ -77,7 +108,7 @@ impl Request {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// kctl made it up, without credentials.
+    /// kctl made it up.
     Generated(Sample),
     /// The user gave it. Kong's router finds its route.
     Probe,

@@ -22,6 +22,64 @@ pub struct Run {
     /// By the request's position in the plan, one for each time that it was sent. A run that ends
     /// early lacks requests.
     pub exchanges: BTreeMap<usize, Vec<Exchange>>,
+    /// The Lua files of each tested plugin, by their names for people, such as `handler.lua`. A
+    /// plugin whose lines are not measured has no entry.
+    pub sources: BTreeMap<String, BTreeMap<String, SourceFile>>,
+    /// The lines that ran outside of requests, also while modules loaded.
+    pub background_lines: Lines,
+    /// Why the run lacks requests, if it does.
+    pub early_end: Option<EarlyEnd>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EarlyEnd {
+    TimeLimit,
+    HangOrCrash,
+}
+
+/// Numbers of lines, from 1, by plugin and file as in [`Run::sources`].
+pub type Lines = BTreeMap<String, BTreeMap<String, BTreeSet<u32>>>;
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct SourceFile {
+    pub text: String,
+    /// The lines that can run.
+    pub code_lines: BTreeSet<u32>,
+    /// The strings and numbers that the code uses as values. Names of fields and globals are none.
+    pub constants: Vec<Constant>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Constant {
+    pub text: String,
+    pub line: u32,
+}
+
+/// Something that a tested plugin has read, and that a rehearsal can vary. Names of headers are in
+/// lower case. The name of a nested field has dots.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[serde(tag = "kind", content = "name", rename_all = "snake_case")]
+pub enum Input {
+    Method,
+    Path,
+    Header(String),
+    /// All headers at once.
+    Headers,
+    Argument(String),
+    /// The whole query.
+    Arguments,
+    Cookie(String),
+    Body,
+    BodyField(String),
+    UpstreamStatus,
+    UpstreamHeader(String),
+    UpstreamBody,
+    UpstreamField(String),
+    /// The plugin has tried to connect to a service.
+    Service,
+    ServiceField(String),
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -41,6 +99,10 @@ pub struct Exchange {
     /// `None` if no route matched, or if the worker could not tell any more.
     pub route_id: Option<String>,
     pub calls: Vec<Call>,
+    /// What the tested plugins read, in the order of the first reading.
+    pub inputs: Vec<Input>,
+    /// The lines of the tested plugins that ran.
+    pub lines: Lines,
     /// Kong's error log meanwhile, and the output of plugin servers.
     pub log: String,
     /// Set if another plugin than the tested one answered the request.
@@ -99,7 +161,8 @@ pub struct Call {
     pub error: Option<String>,
     /// With an error: the texts in the plugin's configuration, including values from vaults.
     pub secrets: Vec<String>,
-    pub need: Option<Need>,
+    /// What the call used before it returned, answered or threw.
+    pub needs: BTreeSet<Need>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -118,23 +181,47 @@ pub enum Phase {
     Log,
 }
 
-/// Something that a plugin asked for, and that a rehearsal does not have.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+/// Something that a plugin used, and that a rehearsal lacks or invents.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Need {
+    /// The seal refused a socket.
     Network,
+    /// A TCP connection, which the stub for services took or refused.
+    Service,
     Database,
     /// Write access outside the scratch prefix.
     Files,
+    /// The status of the upstream's answer.
+    UpstreamStatus,
+    /// The headers or the body of the upstream's answer.
+    UpstreamAnswer,
+    /// The data of the authenticated consumer or credential.
+    Consumer,
+    /// The facts of a TLS handshake.
+    Handshake,
+    /// The captures of the route's path.
+    Captures,
+    /// Finding no value where another plugin may leave one: in `kong.ctx.shared`, or in a header of
+    /// the response.
+    SharedValue,
+    /// An environment variable that the node's Kong has, and a scratch Kong must not inherit.
+    Variable,
 }
 
 impl Need {
     /// Continues "the plugin needs".
     pub fn describe(self) -> &'static str {
         match self {
-            Self::Network => "the network",
+            Self::Network | Self::Service => "the network",
             Self::Database => "Kong's database",
             Self::Files => "the node's files or sockets",
+            Self::UpstreamStatus | Self::UpstreamAnswer => "the real upstream",
+            Self::Consumer => "a real consumer",
+            Self::Handshake => "a TLS handshake",
+            Self::Captures => "the captures of the route",
+            Self::SharedValue => "a value from another plugin",
+            Self::Variable => "a variable of the node's Kong",
         }
     }
 }

@@ -26,6 +26,9 @@ pub struct IntendedEffects {
     pub rejections: bool,
     /// Requests may exceed the rehearsal's time limit.
     pub slower: bool,
+    /// No finding of the rehearsal stops the upgrade.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub findings: bool,
 }
 
 /// The result for one plugin. It has names, but no values of headers, bodies or configurations.
@@ -42,6 +45,35 @@ pub struct RehearsalReport {
     pub omitted: u32,
     /// What was not rehearsed; at most [`Self::MAX_GAPS`].
     pub gaps: Vec<Gap>,
+    /// `None` if they were not measured: for a plugin in Go, or by an older agent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changed_lines: Option<ChangedLines>,
+    /// The time limit ended the rehearsal, so another one may find more.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_cut_short: bool,
+}
+
+/// The lines of code that the new release adds or changes, and which of them ran.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangedLines {
+    pub total: u32,
+    pub ran: u32,
+    /// The others, in at most [`Self::MAX_RANGES`] ranges.
+    pub not_run: Vec<LineRange>,
+}
+
+impl ChangedLines {
+    pub const MAX_RANGES: usize = 30;
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LineRange {
+    /// Such as `handler.lua`.
+    pub file: String,
+    pub first: u32,
+    pub last: u32,
+    /// How many changed lines of code it has.
+    pub count: u32,
 }
 
 impl RehearsalReport {
@@ -82,6 +114,13 @@ pub struct Difference {
     pub change: String,
     /// How many other requests show the same change.
     pub repeats: u32,
+    /// The invented parts on which it may depend. Each continues "if", as in `the upstream answers
+    /// 404 without a body`. A difference without any is certain.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub assumptions: Vec<String>,
+    /// A shell command that sends the request; empty if it concerns no single request.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub command: String,
 }
 
 impl fmt::Display for Difference {

@@ -142,6 +142,9 @@ fn configure_generator() -> tonic_prost_build::Builder {
         ".kctl.v1.RevisionView.pruned",
         ".kctl.v1.OperationView.change",
         ".kctl.v1.StatusView.changes",
+        ".kctl.v1.RehearsalView.is_cut_short",
+        ".kctl.v1.DifferenceView.assumptions",
+        ".kctl.v1.DifferenceView.command",
     ] {
         config = config.field_attribute(field, "#[serde(default)]");
     }

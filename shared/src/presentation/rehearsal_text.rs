@@ -4,71 +4,23 @@
 //! upgrade. A *difference* is a request that they treat differently, and a *gap* is a part that
 //! could not be rehearsed.
 
+mod findings;
+mod lines;
+mod summary;
+#[cfg(test)]
+mod tests;
+mod view;
+
 use std::collections::BTreeSet;
 
 use crate::codes::Code;
 use crate::name::PluginName;
-use crate::plural;
-use crate::proto::v1::{OperationView, RehearsalView};
+use crate::proto::v1::OperationView;
 use crate::rehearsal::{DifferenceKind, RehearsalReport, Severity};
 use crate::spec::Failure;
 
-/// A line for each difference and each gap, such as `✖ route pay, GET: 401 → 200`.
-pub fn list_findings(operation: &OperationView) -> Vec<String> {
-    let Some(rehearsal) = &operation.rehearsal else {
-        return Vec::new();
-    };
-    let mut lines = Vec::new();
-    for difference in &rehearsal.differences {
-        let mark = match Severity::parse(&difference.severity) {
-            Some(Severity::Failure) => "✖",
-            // A severity that this kctl does not know is shown as a warning.
-            Some(Severity::Warning) | None => "▲",
-            Some(Severity::Note) => "~",
-        };
-        lines.push(format!("{mark} {}", difference.message));
-    }
-    if rehearsal.omitted > 0 {
-        lines.push(format!(
-            "~ and {}",
-            plural::count(rehearsal.omitted, "more difference")
-        ));
-    }
-    lines.extend(
-        rehearsal
-            .gaps
-            .iter()
-            .map(|gap| format!("– {}", gap.message)),
-    );
-    lines
-}
-
-/// A sentence such as `Rehearsed 3 of 4 configurations: 1 difference.` Returns `None` without a
-/// result, and for an unused plugin.
-pub fn summarize(operation: &OperationView) -> Option<String> {
-    let rehearsal = operation.rehearsal.as_ref()?;
-    let RehearsalView {
-        configurations,
-        rehearsed,
-        ..
-    } = *rehearsal;
-    let differences = rehearsal.differences.len() + rehearsal.omitted as usize;
-    if rehearsed == 0 && differences == 0 {
-        if let Some(gap) = rehearsal.gaps.first() {
-            return Some(format!("Not rehearsed, because {}.", gap.reason));
-        }
-        if configurations == 0 {
-            return None;
-        }
-    }
-
-    let total = plural::count(configurations, "configuration");
-    let result = match differences {
-        0 => "no differences".to_owned(),
-        count => plural::count(count, "difference"),
-    };
-    Some(format!("Rehearsed {rehearsed} of {total}: {result}."))
-}
+pub use self::findings::{Finding, PROMPT, list_findings, list_findings_of};
+pub use self::summary::{describe_outcome, describe_warnings, qualify_success, summarize};
 
 /// The failure with which the report stops the upgrade, if it does.
 pub fn describe_failure(plugin: &PluginName, report: &RehearsalReport) -> Option<Failure> {
@@ -93,9 +45,9 @@ pub fn advise_on_failures(operations: &[OperationView]) -> String {
 }
 
 /// `accept_values` has an item for each failure: the value of `--accept` that allows it, or `None`
-/// if no value does.
+/// if only `rehearsal` does.
 fn advise(accept_values: impl Iterator<Item = Option<&'static str>>) -> String {
-    // `--accept` helps only if it covers every failure, so a single `None` makes this `None`.
+    // These values help only if they cover every failure, so a single `None` makes this `None`.
     let effects: Option<BTreeSet<_>> = accept_values.collect();
     let how_to_proceed = match effects {
         Some(effects) => {
@@ -104,7 +56,7 @@ fn advise(accept_values: impl Iterator<Item = Option<&'static str>>) -> String {
                 Vec::from_iter(effects).join(",")
             )
         }
-        None => "To install it anyway, add --no-traffic-check".to_owned(),
+        None => "To install it anyway, add --accept rehearsal".to_owned(),
     };
     format!("{how_to_proceed}; to reproduce it: kctl plugin try PATH")
 }

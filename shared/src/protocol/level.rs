@@ -30,7 +30,8 @@ impl Level {
     /// upgrades are rehearsed; releases have options and data files for their servers, and compiled
     /// modules beside the plugin.
     pub const FIVE: Self = Self(5);
-    /// 0.5.0: operations and revisions belong to changes, whose steps the leader starts.
+    /// 0.5.0: operations and revisions belong to changes, whose steps the leader starts; reports of
+    /// rehearsals have changed lines, assumptions and commands.
     pub const SIX: Self = Self(6);
     /// The highest level of this build.
     pub const SUPPORTED: Self = Self::SIX;

@@ -3,6 +3,8 @@
 //! A rehearsal sends the same requests through the former and the new release of a plugin, in
 //! temporary Kongs without a network. One node of a group runs it before any node reloads.
 
+mod levels;
+
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -129,12 +131,25 @@ impl fmt::Display for Difference {
         if !self.request.is_empty() {
             write!(f, ", {}", self.request)?;
         }
-        write!(f, ": {}", self.change)?;
+        write!(
+            f,
+            ": {}{}",
+            self.change,
+            describe_assumptions(&self.assumptions)
+        )?;
         if self.repeats > 0 {
             write!(f, " (and {} more like it)", self.repeats)?;
         }
         Ok(())
     }
+}
+
+/// The end of a sentence, such as `, if the upstream answers 404`; empty without assumptions.
+pub(crate) fn describe_assumptions(assumptions: &[String]) -> String {
+    if assumptions.is_empty() {
+        return String::new();
+    }
+    format!(", if {}", assumptions.join(" and "))
 }
 
 word_enum! {

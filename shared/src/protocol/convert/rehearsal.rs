@@ -11,16 +11,22 @@ use crate::fault::Fault;
 use crate::name::PluginName;
 use crate::proto::agent as pb;
 use crate::rehearsal::{
-    Difference, DifferenceKind, Gap, IntendedEffects, RehearsalReport, RehearsalTask, Severity,
+    ChangedLines, Difference, DifferenceKind, Gap, IntendedEffects, LineRange, RehearsalReport,
+    RehearsalTask, Severity,
 };
 
 /// Enough for a Lua error with its file and line.
 const MAX_TEXT_CHARS: usize = 500;
+/// A command has to fit into one line of a plan in Markdown.
+const MAX_COMMAND_CHARS: usize = 900;
+/// More than a reader takes in from one line.
+const MAX_ASSUMPTIONS: usize = 8;
 
 message!(IntendedEffects {
     open,
     rejections,
-    slower
+    slower,
+    findings
 });
 
 message! {
@@ -36,12 +42,24 @@ entry!(RehearsalTask {
 });
 
 message! {
-    RehearsalReport { configurations, rehearsed, omitted }
+    RehearsalReport { configurations, rehearsed, omitted, changed_lines, is_cut_short }
     to_wire(report) { differences: report.differences.to_wire(), gaps: report.gaps.to_wire() }
     from_wire(proto) {
         differences: read_first(proto.differences, Self::MAX_DIFFERENCES)?,
         gaps: read_first(proto.gaps, Self::MAX_GAPS)?,
     }
+}
+
+message! {
+    ChangedLines { total, ran }
+    to_wire(lines) { not_run: lines.not_run.to_wire() }
+    from_wire(proto) { not_run: read_first(proto.not_run, Self::MAX_RANGES)? }
+}
+
+message! {
+    LineRange { first, last, count }
+    to_wire(range) { file: range.file.clone() }
+    from_wire(proto) { file: sanitize_line(&proto.file) }
 }
 
 message! {
@@ -52,6 +70,8 @@ message! {
         place: difference.place.clone(),
         request: difference.request.clone(),
         change: difference.change.clone(),
+        assumptions: difference.assumptions.clone(),
+        command: difference.command.clone(),
     }
     from_wire(proto) {
         // A newer agent may send an unknown severity or kind. Fall back to a known one, so that its
@@ -61,6 +81,8 @@ message! {
         place: sanitize_line(&proto.place),
         request: sanitize_line(&proto.request),
         change: sanitize_line(&proto.change),
+        assumptions: read_assumptions(&proto.assumptions),
+        command: read_command(proto.command),
     }
 }
 
@@ -82,6 +104,23 @@ impl Wire<pb::Gap> for Gap {
 
 fn read_first<P, T: Wire<P>>(items: Vec<P>, limit: usize) -> Result<Vec<T>, Fault> {
     items.into_iter().take(limit).map(T::from_wire).collect()
+}
+
+fn read_assumptions(assumptions: &[String]) -> Vec<String> {
+    assumptions
+        .iter()
+        .take(MAX_ASSUMPTIONS)
+        .map(|assumption| sanitize_line(assumption))
+        .collect()
+}
+
+/// Drops a command that breaks a limit. A shortened command would send another request.
+fn read_command(command: String) -> String {
+    if command.chars().count() > MAX_COMMAND_CHARS || command.contains(char::is_control) {
+        String::new()
+    } else {
+        command
+    }
 }
 
 fn sanitize_line(text: &str) -> String {

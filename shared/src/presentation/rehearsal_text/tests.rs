@@ -1,0 +1,112 @@
+//! Tests what people read of a report, also below feature level 6.
+
+use super::{describe_outcome, describe_warnings, list_findings_of};
+use crate::level::Level;
+use crate::proto::v1::RehearsalView;
+use crate::rehearsal::{
+    ChangedLines, Difference, DifferenceKind, LineRange, RehearsalReport, Severity,
+};
+
+fn build_range(file: &str, first: u32, last: u32) -> LineRange {
+    LineRange {
+        file: file.into(),
+        first,
+        last,
+        count: last - first + 1,
+    }
+}
+
+fn build_report() -> RehearsalReport {
+    let error = Difference {
+        severity: Severity::Warning,
+        kind: DifferenceKind::Error,
+        place: "route pay".into(),
+        request: "GET".into(),
+        change: "404 → 500".into(),
+        repeats: 0,
+        assumptions: vec!["the upstream answers 404".into()],
+        command: "curl localhost:8000/pay".into(),
+    };
+    let not_run = vec![
+        build_range("handler.lua", 12, 14),
+        build_range("handler.lua", 30, 30),
+        build_range("migrations/001.lua", 7, 7),
+    ];
+    RehearsalReport {
+        differences: vec![error],
+        changed_lines: Some(ChangedLines {
+            total: 17,
+            ran: 10,
+            not_run,
+        }),
+        is_cut_short: true,
+        ..RehearsalReport::default()
+    }
+}
+
+fn render_findings(report: &RehearsalReport) -> Vec<String> {
+    let findings = list_findings_of(&RehearsalView::from(report));
+    findings.iter().map(ToString::to_string).collect()
+}
+
+#[test]
+fn findings_have_assumptions_commands_and_the_lines_that_did_not_run() {
+    assert_eq!(
+        render_findings(&build_report()),
+        [
+            "▲ route pay, GET: 404 → 500, if the upstream answers 404\n    \
+             $ curl localhost:8000/pay",
+            "– changed lines not run: handler.lua:12-14, 30; \
+             if a request reaches them, add it with --probe",
+            "– changed lines not run: migrations/001.lua:7; no request through the proxy runs them",
+            "– and 2 more changed lines not run",
+        ]
+    );
+}
+
+#[test]
+fn the_outcome_names_errors_lines_and_an_early_end() {
+    assert_eq!(
+        describe_outcome(&RehearsalView::from(&build_report())),
+        "1 difference (▲ 1 error); ran 10 of 17 changed lines; cut short by its time limit"
+    );
+}
+
+#[test]
+fn no_differences_never_stands_alone() {
+    for (changed_lines, share) in [
+        (None, "changed lines were not measured"),
+        (Some(ChangedLines::default()), "no line of code changed"),
+    ] {
+        let report = RehearsalReport {
+            changed_lines,
+            ..RehearsalReport::default()
+        };
+        let outcome = describe_outcome(&RehearsalView::from(&report));
+        assert_eq!(outcome, format!("no differences; {share}"));
+    }
+}
+
+#[test]
+fn an_error_stands_in_the_headline_and_a_denial_does_not() {
+    let mut report = build_report();
+    assert_eq!(
+        describe_warnings([&RehearsalView::from(&report)]).unwrap(),
+        "the rehearsal warns of 1 error, if the upstream answers 404"
+    );
+    report.differences[0].kind = DifferenceKind::Denied;
+    assert_eq!(describe_warnings([&RehearsalView::from(&report)]), None);
+}
+
+#[test]
+fn at_level_five_the_text_keeps_assumptions_and_the_early_end() {
+    let report = build_report().at_level(Level::FIVE);
+    assert_eq!(report.level(), Level::FIVE);
+    assert_eq!(
+        render_findings(&report),
+        [
+            "▲ route pay, GET: 404 → 500, if the upstream answers 404",
+            "– further requests: not rehearsed, because the time limit cut the rehearsal short",
+        ]
+    );
+}

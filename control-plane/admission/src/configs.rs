@@ -18,13 +18,14 @@ use kctl_shared::spec::{KongState, Stage};
 use kctl_shared::suggestion::SuggestedCommand;
 use kctl_views::ViewSources;
 
-use crate::policy::parse_accepted;
+use crate::policy::{parse_accepted, reject_accepted_rehearsal};
 
 const USE_KONGPLUGIN: &str = "with the ingress controller, configure plugins in a KongPlugin or \
     KongClusterPlugin: kubectl explain kongplugin";
 
 /// Parses `--accept`. Its other effects are valid too, but never a problem of a configuration.
 pub fn accepts_denials(accept: &[String]) -> Result<bool, Fault> {
+    reject_accepted_rehearsal(accept, "a change of configurations")?;
     Ok(parse_accepted(accept)?.contains(&Accepted::Rejections))
 }
 

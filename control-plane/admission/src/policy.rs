@@ -44,18 +44,29 @@ pub(super) fn validate(
     Ok(policy)
 }
 
-/// Parses `--accept`: the kinds of worse traffic that do not fail the rollout.
+/// Parses `--accept`: the effects and findings that do not fail the rollout.
 pub(crate) fn parse_accepted(requested: &[String]) -> Result<BTreeSet<Accepted>, Fault> {
     let unknown = |text| {
         invalid(
             format!("{text:?} is nothing that a rollout can accept"),
-            "--accept 4xx, slower or open",
+            "--accept 4xx, slower, open or rehearsal",
         )
     };
     requested
         .iter()
         .map(|text| Accepted::parse(text).ok_or_else(|| unknown(text)))
         .collect()
+}
+
+/// Rejects `--accept rehearsal` for a `change` that is never rehearsed, such as "a removal".
+pub(crate) fn reject_accepted_rehearsal(accept: &[String], change: &str) -> Result<(), Fault> {
+    if parse_accepted(accept)?.contains(&Accepted::Rehearsal) {
+        return Err(invalid(
+            format!("{change} is not rehearsed, so it has no findings to accept"),
+            "leave --accept rehearsal out",
+        ));
+    }
+    Ok(())
 }
 
 /// Builds the policy of an operation on `node_count` nodes. An empty or zero field means its
@@ -66,6 +77,9 @@ pub(super) fn resolve(
     node_count: usize,
 ) -> Result<Policy, Fault> {
     let policy = policy.unwrap_or_default();
+    if kind == OperationKind::Remove {
+        reject_accepted_rehearsal(&policy.accept, "a removal")?;
+    }
     let waves = resolve_waves(policy.waves, policy.canary, node_count)?;
     let parallel = if policy.max_parallel.is_empty() {
         waves::DEFAULT_MAX_PARALLEL
@@ -247,6 +261,16 @@ mod tests {
         let canary = canary.unwrap();
         assert_eq!(canary.waves[0], "25%");
         assert_eq!(canary.pause_after, [1].into());
+    }
+
+    #[test]
+    fn a_removal_cannot_accept_a_rehearsal() {
+        let requested = v1::RolloutPolicy {
+            accept: vec!["rehearsal".into()],
+            ..Default::default()
+        };
+        let fault = resolve(OperationKind::Remove, Some(requested), 8).unwrap_err();
+        assert_eq!(fault.code, Code::INVALID_ROLLOUT);
     }
 
     #[test]

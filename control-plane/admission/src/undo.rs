@@ -22,6 +22,7 @@ use kctl_shared::suggestion::SuggestedCommand;
 use kctl_views::ViewSources;
 
 use crate::install::install_revision;
+use crate::policy::reject_accepted_rehearsal;
 use crate::{Decision, hybrid, recognize_retry, request};
 
 pub use self::obstacle::{Obstacle, obstacle_to_undo};
@@ -38,6 +39,9 @@ pub fn undo(sources: ViewSources<'_>, request: &v1::UndoRequest) -> Result<Decis
         return Ok(decision);
     }
 
+    if let Some(policy) = &request.policy {
+        reject_accepted_rehearsal(&policy.accept, "an undo")?;
+    }
     let plugin = request::parse_plugin(&request.plugin)?;
     let group = request::parse_group(&request.group)?;
     let record = state.groups.get(&group).cloned().unwrap_or_default();

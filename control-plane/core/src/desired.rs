@@ -272,6 +272,7 @@ fn rehearsal_task(operation: &Operation, node: &NodeId, grant: Grant) -> Option<
             open: policy.accept.contains(&Accepted::Open),
             rejections: policy.accept.contains(&Accepted::Rejections),
             slower: policy.accept.contains(&Accepted::Slower),
+            findings: policy.accept.contains(&Accepted::Rehearsal),
         },
     })
 }

@@ -11,6 +11,7 @@ use kctl_shared::name::NodeId;
 use kctl_shared::spec::Failure;
 
 use super::fleet::GRACE_MS;
+use super::rehearsal::reword_failure;
 use super::round::PlanningRound;
 use super::{database, ephemeral, runbook};
 
@@ -27,7 +28,7 @@ pub(crate) fn plan_stop(round: &PlanningRound<'_>, step: &Step) -> Option<Comman
         return Some(pause_or_roll_back(
             round,
             reaction,
-            failure.clone(),
+            reword_failure(operation, failure),
             Some(node),
         ));
     }

@@ -93,6 +93,18 @@ pub(super) fn plan_rollback(round: &PlanningRound<'_>, step: &Step) -> Option<Co
     ))
 }
 
+/// Words the failure of a rehearsal from the stored report, because an older agent advises turning
+/// off the checks on traffic. Returns other failures unchanged.
+pub(super) fn reword_failure(operation: &Operation, failure: &Failure) -> Failure {
+    if failure.code == Code::REHEARSAL_FAILED
+        && let Some(report) = operation.rehearsal.as_ref().and_then(Rehearsal::report)
+        && let Some(reworded) = describe_failure(&operation.plugin, report)
+    {
+        return reworded;
+    }
+    failure.clone()
+}
+
 /// Aborts a dry run under a hold, because it would lock its plugin for as long as that lasts.
 pub(super) fn plan_abort_of_held_dry_run(
     round: &PlanningRound<'_>,
@@ -219,6 +231,6 @@ fn conclude_command(
         operation: round.operation.id.clone(),
         step: round.operation.cursor,
         rehearser: rehearser.cloned(),
-        report,
+        report: report.at_level(round.state.feature_level),
     }
 }

@@ -3,7 +3,6 @@
 use kctl_core::state::operation::{Operation, Rehearsal};
 use kctl_rollout::rehearsal::{OLDER_MEMBER, began_before_members_could_rehearse};
 use kctl_shared::proto::v1;
-use kctl_shared::rehearsal::{Difference, Gap};
 
 use crate::ViewSources;
 
@@ -26,39 +25,9 @@ fn build_view(rehearsal: &Rehearsal) -> v1::RehearsalView {
         .rehearser()
         .map(|rehearser| rehearser.node.to_string())
         .unwrap_or_default();
-    let Some(report) = rehearsal.report() else {
-        return v1::RehearsalView {
-            node,
-            ..Default::default()
-        };
-    };
-    v1::RehearsalView {
-        finished: true,
-        node,
-        configurations: report.configurations,
-        rehearsed: report.rehearsed,
-        differences: report.differences.iter().map(difference_view).collect(),
-        omitted: report.omitted,
-        gaps: report.gaps.iter().map(gap_view).collect(),
-    }
-}
-
-fn difference_view(difference: &Difference) -> v1::DifferenceView {
-    v1::DifferenceView {
-        severity: difference.severity.into(),
-        kind: difference.kind.into(),
-        place: difference.place.clone(),
-        request: difference.request.clone(),
-        change: difference.change.clone(),
-        repeats: difference.repeats,
-        message: difference.to_string(),
-    }
-}
-
-fn gap_view(gap: &Gap) -> v1::GapView {
-    v1::GapView {
-        place: gap.place.clone(),
-        reason: gap.reason.clone(),
-        message: gap.to_string(),
-    }
+    let result = rehearsal
+        .report()
+        .map(v1::RehearsalView::from)
+        .unwrap_or_default();
+    v1::RehearsalView { node, ..result }
 }

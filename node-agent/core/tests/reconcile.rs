@@ -957,6 +957,8 @@ fn a_plugin_that_fails_a_shared_rehearsal_is_not_tried_alone() {
         request: "GET".into(),
         change: "200 → 500".into(),
         repeats: 0,
+        assumptions: Vec::new(),
+        command: String::new(),
     });
     node.attempts
         .record_failed_rehearsals(&plugins, &[(plugin("alpha"), report)].into());

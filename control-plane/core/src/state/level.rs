@@ -68,6 +68,7 @@ impl Command {
             Self::ChangeNode { change, .. } => level_of_node_change(change),
             Self::ChangeGroup { change, .. } => level_of_group_change(change),
             Self::RaiseFeatureLevel { level } => *level,
+            Self::ConcludeRehearsal { report, .. } => report.level(),
             Self::SetConfigs { revision, .. } if revision.edits.is_some() => Level::SIX,
             Self::SetConfigs { revision, .. } => match &revision.watch {
                 None => Level::TWO,
@@ -102,9 +103,7 @@ impl Command {
             Self::StartChange { .. } | Self::AdvanceChange { .. } | Self::AcceptDenials { .. } => {
                 Level::SIX
             }
-            Self::AssignRehearsal { .. }
-            | Self::ConcludeRehearsal { .. }
-            | Self::PruneReleases { .. } => Level::FIVE,
+            Self::AssignRehearsal { .. } | Self::PruneReleases { .. } => Level::FIVE,
             Self::ConcludeWatch { .. } => Level::FOUR,
             Self::ChangeSealingKey { .. } => Level::THREE,
             Self::AssignConfigApplier { .. }
@@ -157,7 +156,10 @@ fn level_of_operation(operation: &Operation) -> Level {
         || policy.accept.contains(&Accepted::Open);
     // For example a fix or an undo, instead of an ordinary change.
     let has_special_purpose = !policy.purpose.is_change();
-    if operation.migrations.is_some() || policy.max_watch_ms.is_some() {
+    if operation.migrations.is_some()
+        || policy.max_watch_ms.is_some()
+        || policy.accept.contains(&Accepted::Rehearsal)
+    {
         Level::SIX
     } else if has_special_purpose || involves_rehearsal || policy.drops_values {
         Level::FIVE

@@ -6,7 +6,7 @@ use kctl_core::state::ephemeral::boot_spec;
 use kctl_core::state::maintenance::{GroupChange, NodeChange};
 use kctl_core::state::model::Release;
 use kctl_core::state::operation::{
-    Intervention, OnFailure, Phase, Rehearsal, StepKind, TrafficCheck,
+    Accepted, Intervention, OnFailure, Phase, Rehearsal, StepKind, TrafficCheck,
 };
 use kctl_core::state::target::Target;
 use kctl_rollout::rehearsal::choose_node;
@@ -15,7 +15,7 @@ use kctl_shared::digest::Digest;
 use kctl_shared::level::Level;
 use kctl_shared::name::NodeId;
 use kctl_shared::proto::agent as pb;
-use kctl_shared::rehearsal::{Difference, DifferenceKind, RehearsalReport, Severity};
+use kctl_shared::rehearsal::{ChangedLines, Difference, DifferenceKind, RehearsalReport, Severity};
 use kctl_shared::spec::{KongFacts, KongRole, KongState, NodeSpec};
 
 use crate::people::ActionCounts;
@@ -42,6 +42,8 @@ fn failed() -> RehearsalReport {
         request: "GET".into(),
         change: "401 → 200".into(),
         repeats: 0,
+        assumptions: Vec::new(),
+        command: String::new(),
     };
     RehearsalReport {
         differences: vec![opened],
@@ -198,6 +200,48 @@ fn with_older_agents_the_report_says_why_nothing_was_rehearsed() {
 
     let operation = Box::new(world.operation().clone());
     assert_eq!(Command::StartOperation { operation }.level(), Level::FIVE);
+}
+
+#[test]
+fn only_a_current_agent_rehearses_if_the_findings_are_accepted() {
+    let mut world = world_that_finds(1, &passed());
+    for n in 1..NODES {
+        world.fleet.reports.get_mut(&node(n)).unwrap().build.level = Some(Level::FIVE);
+    }
+    world.policy.accept = [Accepted::Rehearsal].into();
+    assert_eq!(upgrade_until_assigned(&mut world), node(0));
+    let spec = node_spec(&world.state, &node(0));
+    assert!(spec.rehearsals.values().any(|task| task.intended.findings));
+
+    let operation = Box::new(world.operation().clone());
+    assert_eq!(Command::StartOperation { operation }.level(), Level::SIX);
+}
+
+#[test]
+fn an_older_agent_cannot_stop_an_upgrade_whose_findings_are_accepted() {
+    let mut world = world_that_finds(1, &failed());
+    for report in world.fleet.reports.values_mut() {
+        report.build.level = Some(Level::FIVE);
+    }
+    world.policy.accept = [Accepted::Rehearsal].into();
+    world.install("2.0.0");
+    world.finish();
+    world.assert_running_everywhere("2.0.0");
+}
+
+#[test]
+fn the_stored_report_has_only_the_fields_that_all_members_know() {
+    let measured = RehearsalReport {
+        changed_lines: Some(ChangedLines::default()),
+        ..passed()
+    };
+    for (level, stored) in [(Level::FIVE, passed()), (Level::SIX, measured.clone())] {
+        let mut world = world_that_finds(1, &measured);
+        world.state.feature_level = level;
+        world.install("2.0.0");
+        world.run_until("the first wave", has_reloaded);
+        assert_eq!(rehearsal(&world).report(), Some(&stored));
+    }
 }
 
 #[test]

@@ -5,7 +5,7 @@
 //! *siblings*. They should all rehearse on one node.
 
 use kctl_core::state::model::ClusterState;
-use kctl_core::state::operation::{Operation, Rehearsal};
+use kctl_core::state::operation::{Accepted, Operation, Rehearsal};
 use kctl_shared::level::Level;
 use kctl_shared::name::NodeId;
 use kctl_shared::spec::{KongFacts, KongRole, NodeStatus};
@@ -15,6 +15,8 @@ use crate::fleet::Fleet;
 
 /// The feature level from which an agent can rehearse.
 const MIN_AGENT_LEVEL: Level = Level::FIVE;
+/// The level from which an agent varies its requests, and obeys `--accept rehearsal`.
+const EXPLORING_AGENT_LEVEL: Level = Level::SIX;
 
 /// Why a node cannot rehearse. The further down, the closer the node is to being able.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,12 +63,15 @@ struct Rank {
     /// How many rehearsals of the batch went to another node, or cannot run on this one.
     rehearsals_elsewhere: usize,
     suitability: Suitability,
+    /// An older agent finds less. `false` ranks first.
+    has_older_agent: bool,
     /// Some preflight of the batch would start no scratch Kong here. `false` ranks first.
     needs_extra_scratch_kong: bool,
 }
 
 impl Rank {
     fn of(
+        fleet: &Fleet,
         node: &NodeId,
         status: &NodeStatus,
         operation: &Operation,
@@ -79,6 +84,7 @@ impl Rank {
                 .filter(|sibling| rehearses_elsewhere(sibling, node, status))
                 .count(),
             suitability: Suitability::of(&status.kong),
+            has_older_agent: fleet.level(node) < Some(EXPLORING_AGENT_LEVEL),
             needs_extra_scratch_kong: batch.any(|part| !part.needs_scratch_kong_on(node)),
         }
     }
@@ -114,7 +120,9 @@ pub fn choose_node<'a>(
     let mut candidates = Vec::new();
     for node in nodes {
         match ensure_can_rehearse(state, fleet, now, operation, node) {
-            Ok(status) => candidates.push((Rank::of(node, status, operation, siblings), node)),
+            Ok(status) => {
+                candidates.push((Rank::of(fleet, node, status, operation, siblings), node))
+            }
             Err(obstacle) => closest = closest.max(obstacle),
         }
     }
@@ -137,8 +145,14 @@ fn ensure_can_rehearse<'a>(
     if !runs_former_release(operation, status) {
         return Err(Obstacle::OtherRelease);
     }
+    // An older agent would fail its preflight for a finding that the user has accepted.
+    let min_level = if operation.policy.accept.contains(&Accepted::Rehearsal) {
+        EXPLORING_AGENT_LEVEL
+    } else {
+        MIN_AGENT_LEVEL
+    };
     match fleet.level(node) {
-        Some(level) if level >= MIN_AGENT_LEVEL => Ok(status),
+        Some(level) if level >= min_level => Ok(status),
         _ => Err(Obstacle::OldAgent),
     }
 }

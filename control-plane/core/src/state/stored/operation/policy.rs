@@ -88,6 +88,8 @@ word_enum! {
         Slower = "slower",
         /// Requests pass that the former release denied. From feature level 5.
         Open = "open",
+        /// Every finding of the rehearsal, but no effect on traffic. From feature level 6.
+        Rehearsal = "rehearsal",
     }
 }
 

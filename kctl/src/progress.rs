@@ -28,7 +28,7 @@ use kctl_shared::plural;
 use kctl_shared::proto::v1::{
     GetOperationRequest, OperationAccepted, OperationView, StepView, WaitingOn,
 };
-use kctl_shared::rehearsal_text;
+use kctl_shared::rehearsal_text::{self, Finding};
 
 use crate::cli::ProgressStyle;
 use crate::client::{Client, OperationApi};
@@ -343,7 +343,7 @@ impl ProgressMode<'_> {
         &self,
         view: &OperationView,
         label: &str,
-        shown_findings: &mut Vec<String>,
+        shown_findings: &mut Vec<Finding>,
     ) {
         // `--dry-run --rehearse` prints the findings later, as its result.
         if view.is_rehearsal_only() {
@@ -357,11 +357,11 @@ impl ProgressMode<'_> {
     }
 
     /// Prints the findings of a rehearsal. They are results, so `--progress none` shows them too.
-    fn print_findings(&self, findings: &[String], label: &str) {
+    fn print_findings(&self, findings: &[Finding], label: &str) {
         let print = || {
             HAS_SHOWN_FINDINGS.store(true, Ordering::Relaxed);
-            for line in findings {
-                note!("{label}{:14} {line}", "rehearsal");
+            for finding in findings {
+                note!("{label}{:14} {finding}", "rehearsal");
             }
         };
         match self {

@@ -3,7 +3,8 @@
 //!
 //! A sentence continues after `↪`, so quoted text never looks like a line of kctl's own. A command
 //! stays on one line if it fits, and otherwise continues after a backslash, as in a shell. So does
-//! a variable such as `KONG_PLUGINS=a,b` or a line for kong.conf, which people copy too.
+//! a variable such as `KONG_PLUGINS=a,b` or a line for kong.conf, which people copy too. A line
+//! that holds only a shell command, after `$ `, is never broken.
 //!
 //! ```text
 //! a long sentence;       kctl node hold kong-1 \       KONG_PLUGINS=bundled,\
@@ -12,6 +13,7 @@
 
 use std::ops::Range;
 
+use kctl_shared::rehearsal_text::PROMPT;
 use kctl_shared::suggestion::find_commands;
 
 /// The most characters in a line.
@@ -41,7 +43,7 @@ pub fn fold_to(text: &str, width: usize) -> String {
 }
 
 fn fold_line(line: &str, width: usize) -> String {
-    if line.chars().count() <= width {
+    if line.chars().count() <= width || line.trim_start().starts_with(PROMPT) {
         return line.to_owned();
     }
 
@@ -204,6 +206,12 @@ mod tests {
         assert!(longest_line(&folded) <= MAX_WIDTH, "{folded}");
         assert_eq!(folded.replace(" \\\n     ", ""), command);
         assert!(!folded.lines().any(has_open_quote), "{folded}");
+    }
+
+    #[test]
+    fn a_shell_command_stays_whole() {
+        let command = format!("    $ curl{}", " -H 'x-key: a b'".repeat(50));
+        assert_eq!(fold(&command), command);
     }
 
     #[test]

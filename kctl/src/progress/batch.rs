@@ -81,6 +81,7 @@ impl BatchLines {
         let mut findings = Vec::new();
         for (plugin, operation) in &mut self.by_plugin {
             for finding in rehearsal_text::list_findings(&operation.view) {
+                let finding = finding.to_string();
                 if operation.printed_findings.insert(finding.clone()) {
                     findings.push((finding, plugin.clone()));
                 }

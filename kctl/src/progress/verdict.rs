@@ -13,6 +13,7 @@ use kctl_shared::evidence;
 use kctl_shared::operation::{NodeResult, Phase, StepKind};
 use kctl_shared::operation_log::step_title;
 use kctl_shared::proto::v1::{NodeStepView, OperationView};
+use kctl_shared::rehearsal_text;
 
 use super::{HAS_SHOWN_FINDINGS, has_stopped};
 use crate::client::Client;
@@ -217,6 +218,11 @@ fn print_failures(view: &OperationView) {
             error.code,
             omit_shown_findings(view, &error.message)
         );
+    }
+    if error.code == Code::REHEARSAL_FAILED
+        && let Some(summary) = rehearsal_text::summarize(view)
+    {
+        note!("  {summary}");
     }
 }
 

@@ -20,6 +20,7 @@ use crate::rehearsal::{DifferenceKind, RehearsalReport, Severity};
 use crate::spec::Failure;
 
 pub use self::findings::{Finding, PROMPT, list_findings, list_findings_of};
+pub use self::lines::describe_lines_run;
 pub use self::summary::{describe_outcome, describe_warnings, qualify_success, summarize};
 
 /// The failure with which the report stops the upgrade, if it does.

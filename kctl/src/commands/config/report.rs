@@ -128,6 +128,10 @@ impl DiffOutput {
         }
     }
 
+    fn rehearsal_warning(&self) -> Option<&str> {
+        self.rehearsals.as_ref()?.warning.as_deref()
+    }
+
     pub fn has_differences(&self) -> bool {
         !self.changes.is_empty() || !self.installs.is_empty() || !self.removals.is_empty()
     }
@@ -147,7 +151,7 @@ impl DiffOutput {
         let rehearsed = self
             .rehearsals
             .iter_mut()
-            .flat_map(|rehearsals| &mut rehearsals.lines);
+            .flat_map(|rehearsals| rehearsals.lines.iter_mut().chain(&mut rehearsals.warning));
         for text in self.from_deck.iter_mut().chain(rehearsed) {
             *text = values.mask_text(text);
         }

@@ -65,7 +65,11 @@ pub(crate) async fn build_policy(
     if !args.probes.probe.is_empty() {
         ctx.client.require_level(Level::THREE, "--probe").await?;
     }
-    if args.accept.contains(&AcceptArg::Open) {
+    if args.accept.contains(&AcceptArg::Rehearsal) {
+        ctx.client
+            .require_level(Level::SIX, "--accept rehearsal")
+            .await?;
+    } else if args.accept.contains(&AcceptArg::Open) {
         ctx.client
             .require_level(Level::FIVE, "--accept open")
             .await?;

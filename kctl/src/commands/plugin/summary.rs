@@ -29,29 +29,34 @@ pub fn describe_install(plugin: &str, view: Option<&OperationView>, note: &str) 
     let (loaded, all) = count_loaded_nodes(view);
     let mark = if view.partial { "▲" } else { "✔" };
     format!(
-        "{mark} {} {} is loaded on {loaded}/{} (operation {}{}).\n",
+        "{mark} {} {} is loaded on {loaded}/{} (operation {}{}){}.\n",
         view.plugins.join(" "),
         view.version,
         plural::count(all, "node"),
         view.id,
         describe_duration(view),
+        rehearsal_text::qualify_success(&view.rehearsal),
     ) + &describe_details(&[(view, note)])
 }
 
 /// The result of many installs. Plugins with the same node counts share a line.
 pub fn describe_installs(installs: &[Success<'_>]) -> String {
-    let releases_with_node_counts = installs.iter().map(|(view, _)| {
-        let release = format!("{} {}", view.plugins.join(" "), view.version);
-        (count_loaded_nodes(view), release)
-    });
+    let views_with_node_counts = installs
+        .iter()
+        .map(|(view, _)| (count_loaded_nodes(view), *view));
     let mut lines = Vec::new();
-    for ((loaded, all), releases) in group_by_key(releases_with_node_counts) {
+    for ((loaded, all), views) in group_by_key(views_with_node_counts) {
+        let releases: Vec<_> = views
+            .iter()
+            .map(|view| format!("{} {}", view.plugins.join(" "), view.version))
+            .collect();
         lines.push(format!(
-            "{} {} loaded on {loaded}/{}: {}.",
+            "{} {} loaded on {loaded}/{}: {}{}.",
             plural::count(releases.len(), "plugin"),
             plural::verb(releases.len(), "are"),
             plural::count(all, "node"),
-            join_names(&releases)
+            join_names(&releases),
+            rehearsal_text::qualify_success(views.iter().flat_map(|view| &view.rehearsal)),
         ));
     }
     prefix_lines("✔ ", lines) + &describe_details(installs)
@@ -64,14 +69,22 @@ pub fn describe_details(results: &[Success<'_>]) -> String {
         let plugin = view.plugins.join(" ");
         let own_facts = advise(view, note)
             .into_iter()
-            .chain(rehearsal_text::summarize(view))
             .chain(list_skipped_checks(view));
         facts.extend(own_facts.map(|fact| (fact, plugin.clone())));
     }
     // Plugins with the same fact share one line.
     let mut lines = merge_facts(facts, results.len());
     lines.extend(list_traffic_lines(results.iter().map(|(view, _)| *view)));
+    lines.extend(merge_facts(list_rehearsal_facts(results), results.len()));
     prefix_lines("  ", lines)
+}
+
+/// Returns the summaries of the rehearsals, as pairs of a sentence and a plugin.
+fn list_rehearsal_facts(results: &[Success<'_>]) -> Vec<(String, String)> {
+    results
+        .iter()
+        .filter_map(|(view, _)| Some((rehearsal_text::summarize(view)?, view.plugins.join(" "))))
+        .collect()
 }
 
 /// What the user can or must do next.

@@ -1,7 +1,7 @@
 //! Words which changed lines of a release ran in its rehearsal.
 
 use crate::plural;
-use crate::proto::v1::{ChangedLinesView, LineRangeView};
+use crate::proto::v1::{ChangedLinesView, LineRangeView, RehearsalView};
 
 /// Kong runs these parts of a plugin for its Admin API and its database, never for a probe.
 const OUTSIDE_PROXY: [&str; 4] = ["api.lua", "daos.lua", "schema.lua", "migrations/"];
@@ -15,6 +15,21 @@ pub(super) fn describe_share(lines: Option<&ChangedLinesView>) -> String {
             format!("ran {ran} of {}", plural::count(total, "changed line"))
         }
     }
+}
+
+/// The same for several plugins together. Returns `None` without any measured change.
+pub fn describe_lines_run<'a>(
+    rehearsals: impl IntoIterator<Item = &'a RehearsalView>,
+) -> Option<String> {
+    let mut sum = ChangedLinesView::default();
+    for lines in rehearsals
+        .into_iter()
+        .flat_map(|rehearsal| &rehearsal.changed_lines)
+    {
+        sum.total = sum.total.saturating_add(lines.total);
+        sum.ran = sum.ran.saturating_add(lines.ran);
+    }
+    (sum.total > 0).then(|| describe_share(Some(&sum)))
 }
 
 /// Names the changed lines that did not run, and says whether a probe can help.

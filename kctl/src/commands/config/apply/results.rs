@@ -9,6 +9,7 @@ use kctl_shared::operation::OperationKind;
 use kctl_shared::proto::v1::{
     ChangeView, ConfigChange, ConfigHistoryRequest, OperationAccepted, OperationView,
 };
+use kctl_shared::rehearsal_text::{describe_lines_run, qualify_success};
 use serde_json::json;
 
 use crate::cli::{FlowArgs, TargetArgs};
@@ -134,6 +135,10 @@ impl<'a> Results<'a> {
     ) -> Outcome {
         answers.retain(|answer| answer.operation.is_some());
         if self.layout == Layout::EachStep {
+            // The last line of the command sums up their rehearsals.
+            let started = answers.iter().flat_map(|answer| &answer.operation);
+            self.operations
+                .extend(started.filter(|view| view.rehearsal.is_some()).cloned());
             return self.follow_and_print(answers, flow).await;
         }
         // The document needs the operations even if the command stops watching them.
@@ -225,7 +230,14 @@ impl<'a> Results<'a> {
             && self.ctx.printer.is_table()
             && let Some(undo) = change.suggest_undo()
         {
-            let line = format!("✔ Change {} is complete.   undo: {undo}\n", change.id);
+            let rehearsals = self.operations.iter().flat_map(|view| &view.rehearsal);
+            let warnings = qualify_success(rehearsals.clone());
+            let lines_run = match describe_lines_run(rehearsals) {
+                Some(share) => format!(" The rehearsal {share}."),
+                None => String::new(),
+            };
+            let id = change.id;
+            let line = format!("✔ Change {id} is complete{warnings}.{lines_run}   undo: {undo}\n");
             self.ctx.printer.print_text(&adapt_suggestions(&line))?;
         }
         Ok(())

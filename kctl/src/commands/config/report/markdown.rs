@@ -1,12 +1,13 @@
 //! A plan as a comment on a pull request.
 //!
-//! All text of users stands in one code block, where it can neither link, mention people nor embed
-//! HTML. The fence is longer than any run of backticks inside.
+//! All text of users stands in a code block or span, where it can neither link, mention people nor
+//! embed HTML. The fence is longer than any run of backticks inside.
 
 use kctl_shared::plural;
 
 use super::DiffOutput;
 use super::text::join_lines;
+use crate::output::replace_controls;
 
 /// GitHub takes 65,536 characters in a comment. The fences need some of them.
 const MAX_BYTES: usize = 60_000;
@@ -22,6 +23,8 @@ pub fn render(report: &DiffOutput) -> String {
         format!("✖ {}", plural::count(report.problems.len(), "problem"))
     } else if has_failed_rehearsal {
         "✖ the rehearsal did not pass".to_owned()
+    } else if let Some(warning) = report.rehearsal_warning() {
+        format!("{}; ▲ {}", report.summarize(), to_code_span(warning))
     } else {
         report.summarize()
     };
@@ -37,18 +40,28 @@ pub fn render(report: &DiffOutput) -> String {
     format!("**kctl plan:** {title}\n{}", to_code_block(lines))
 }
 
+fn to_code_span(text: &str) -> String {
+    // A backtick would end the span.
+    let text = replace_controls(text).replace('`', "'");
+    format!("`{}`", shorten(text))
+}
+
+fn shorten(mut line: String) -> String {
+    if let Some((end, _)) = line.char_indices().nth(MAX_LINE_CHARS) {
+        line.replace_range(end.., "…");
+    }
+    line
+}
+
 fn to_code_block(lines: Vec<String>) -> String {
     if lines.is_empty() {
         return String::new();
     }
     let mut body = String::new();
     let mut omitted = lines.len();
-    for mut line in lines {
-        if let Some((end, _)) = line.char_indices().nth(MAX_LINE_CHARS) {
-            line.replace_range(end.., "…");
-        }
+    for line in lines {
         // This replaces control characters, and adds the line break.
-        let line = join_lines(&[line]);
+        let line = join_lines(&[shorten(line)]);
         if body.len() + line.len() > MAX_BYTES {
             break;
         }
@@ -83,6 +96,11 @@ mod tests {
             block,
             "\n`````diff\na\u{fffd}````\u{fffd}@all <img>\n`````\n"
         );
+    }
+
+    #[test]
+    fn no_text_can_leave_the_code_span() {
+        assert_eq!(to_code_span("a`\n@all"), "`a'\u{fffd}@all`");
     }
 
     #[test]

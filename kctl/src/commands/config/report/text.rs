@@ -54,7 +54,10 @@ impl DiffOutput {
     }
 
     fn render_with_summary(&self, mut lines: Vec<String>) -> String {
-        lines.push(self.summarize());
+        lines.push(match self.rehearsal_warning() {
+            Some(warning) => format!("{}; ▲ {warning}", self.summarize()),
+            None => self.summarize(),
+        });
         lines.extend(self.list_notes());
         fold(&join_lines(&lines))
     }

@@ -9,7 +9,9 @@ use kctl_shared::codes::Code;
 use kctl_shared::level::Level;
 use kctl_shared::operation::Phase;
 use kctl_shared::proto::v1::{OperationView, RehearsalView};
-use kctl_shared::rehearsal_text::{advise_on_failures, list_findings, summarize};
+use kctl_shared::rehearsal_text::{
+    advise_on_failures, describe_warnings, list_findings, qualify_success, summarize,
+};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -171,6 +173,10 @@ pub struct Rehearsals {
     /// What they found, for people.
     pub lines: Vec<String>,
     pub has_failed: bool,
+    /// Their errors, hangs and openings that stop no upgrade, for the plan's headline.
+    pub warning: Option<String>,
+    #[serde(skip)]
+    results: Vec<RehearsalView>,
 }
 
 impl Rehearsals {
@@ -200,8 +206,11 @@ impl Rehearsals {
         }
         self.lines.extend(describe_errors(&views));
         self.has_failed |= verdict != Verdict::Passed;
-        self.operations
-            .extend(views.into_iter().map(|view| view.id));
+        for view in views {
+            self.operations.push(view.id);
+            self.results.extend(view.rehearsal);
+        }
+        self.warning = describe_warnings(&self.results);
         Ok(())
     }
 }
@@ -283,7 +292,10 @@ async fn rehearse(
 fn describe_result(view: &OperationView, verdict: Verdict) -> String {
     let release = format!("{} {}", view.plugins.join(" "), view.version);
     let result = match verdict {
-        Verdict::Passed => format!("✔ {release} would be rolled out"),
+        Verdict::Passed => format!(
+            "✔ {release} would be rolled out{}",
+            qualify_success(&view.rehearsal)
+        ),
         Verdict::Failed => format!("✖ {release} would not be rolled out"),
         Verdict::Interrupted => format!("✖ {release} could not be rehearsed"),
     };

@@ -35,6 +35,8 @@ pub struct Report {
     pub warnings: BTreeSet<String>,
     /// Everything that fails the trial, each once.
     pub problems: Vec<Fault>,
+    /// `--accept rehearsal` has turned problems into warnings.
+    pub has_accepted_problems: bool,
 }
 
 #[derive(Serialize)]
@@ -91,6 +93,7 @@ impl Report {
             problems: Vec::from_iter(comparison.as_ref().and_then(verdict::check_comparison)),
             comparison,
             warnings: BTreeSet::new(),
+            has_accepted_problems: false,
         };
         // `background` has the plugin's calls outside of requests, such as `init_worker`.
         report.add_problems(&verdict::find_errors(&run.background, release));
@@ -102,7 +105,16 @@ impl Report {
                 None => report.add_unsent(request, intended),
             }
         }
+        if intended.findings {
+            report.accept_problems();
+        }
         report
+    }
+
+    fn accept_problems(&mut self) {
+        self.has_accepted_problems = !self.problems.is_empty();
+        self.warnings
+            .extend(self.problems.drain(..).map(|problem| problem.message));
     }
 
     fn add_sent(
@@ -134,8 +146,9 @@ impl Report {
 
     /// Warns of what the plugin asked for and the temporary Kong lacks, such as the network.
     fn warn_of_needs(&mut self, calls: &[Call]) {
-        let needs = calls.iter().filter_map(|call| call.need);
-        self.warnings.extend(needs.map(verdict::describe_need));
+        let needs = calls.iter().flat_map(|call| &call.needs).copied();
+        self.warnings
+            .extend(needs.filter_map(verdict::describe_need));
     }
 
     /// Reports a request that was not sent, after a hang or at the time limit. That is only a

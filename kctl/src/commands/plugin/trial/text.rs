@@ -1,7 +1,10 @@
 //! Formats the report of a trial for a terminal. Pure.
 
 use kctl_shared::plural;
-use kctl_shared::rehearsal::{RehearsalReport, Severity};
+use kctl_shared::proto::v1::RehearsalView;
+use kctl_shared::rehearsal_text::{
+    PROMPT, describe_lines_run, describe_outcome, describe_warnings, list_findings_of,
+};
 
 use super::log::LogLine;
 use super::report::{Content, Report, RequestReport};
@@ -29,10 +32,11 @@ pub fn render(report: &Report, format: Format) -> String {
     for request in &report.requests {
         page.add_request(request);
     }
-    if let Some(comparison) = &report.comparison {
+    let comparison = report.comparison.as_ref().map(RehearsalView::from);
+    if let Some(comparison) = &comparison {
         page.add_comparison(comparison);
     }
-    page.add_summary(report);
+    page.add_summary(report, comparison.as_ref());
     page.text
 }
 
@@ -47,6 +51,19 @@ pub fn escape(text: &str) -> String {
         }
     }
     escaped
+}
+
+/// The end of the last line, such as `no errors; ran 2 of 3 changed lines`.
+fn describe_success(report: &Report, comparison: Option<&RehearsalView>) -> String {
+    let errors = match describe_warnings(comparison) {
+        Some(warnings) => format!("but {warnings}"),
+        None if report.has_accepted_problems => "with accepted problems".to_owned(),
+        None => "no errors".to_owned(),
+    };
+    match describe_lines_run(comparison) {
+        Some(share) => format!("{errors}; {share}"),
+        None => errors,
+    }
 }
 
 struct Page {
@@ -106,28 +123,18 @@ impl Page {
         self.add_block("log", &String::from_iter(log.iter().map(format_line)));
     }
 
-    fn add_comparison(&mut self, comparison: &RehearsalReport) {
-        if comparison.differences.is_empty() && comparison.gaps.is_empty() {
-            return self.add_line("No difference from the other release.");
-        }
-        self.add_line("Compared with the other release:");
-        for difference in &comparison.differences {
-            let symbol = match difference.severity {
-                Severity::Failure => '✖',
-                Severity::Warning => '▲',
-                Severity::Note => '~',
-            };
-            self.add_line(&format!("  {symbol} {difference}"));
-        }
-        if comparison.omitted > 0 {
-            self.add_line(&format!("  and {} more", comparison.omitted));
-        }
-        for gap in &comparison.gaps {
-            self.add_line(&format!("  ▲ {gap}"));
+    fn add_comparison(&mut self, comparison: &RehearsalView) {
+        let outcome = describe_outcome(comparison);
+        self.add_line(&format!("Compared with the other release: {outcome}."));
+        for finding in list_findings_of(comparison) {
+            self.add_line(&format!("  {}", finding.text));
+            if !finding.command.is_empty() {
+                self.add_line(&format!("    {PROMPT}{}", finding.command));
+            }
         }
     }
 
-    fn add_summary(&mut self, report: &Report) {
+    fn add_summary(&mut self, report: &Report, comparison: Option<&RehearsalView>) {
         for warning in &report.warnings {
             self.add_line(&format!("▲ {warning}"));
         }
@@ -141,8 +148,9 @@ impl Page {
             } else {
                 ""
             };
+            let result = describe_success(report, comparison);
             self.add_line(&format!(
-                "✔ {} {} on {stand_in}Kong {}: {}, no errors",
+                "✔ {} {} on {stand_in}Kong {}: {}, {result}",
                 report.plugin,
                 report.version,
                 report.kong_version,

@@ -42,7 +42,7 @@ fn describe_error(call: &Call, error: &str) -> Fault {
     let timer = if call.is_timer { "a timer of " } else { "" };
     let phase = phase_name(call.phase);
     let message = format!("{} throws in {timer}{phase}: {error}", call.plugin);
-    Fault::new(code, message).hint(call.need.map_or(FIX_HINT.into(), describe_need))
+    Fault::new(code, message).hint(describe_first_need(call).unwrap_or_else(|| FIX_HINT.to_owned()))
 }
 
 fn phase_name(phase: Phase) -> &'static str {
@@ -80,8 +80,8 @@ pub fn check_answer(
         ),
     };
     // An unmet need is the likely cause, so it replaces the hint.
-    match exchange.calls.iter().find_map(|call| call.need) {
-        Some(need) => problem.map(|problem| problem.hint(describe_need(need))),
+    match exchange.calls.iter().find_map(describe_first_need) {
+        Some(need) => problem.map(|problem| problem.hint(need)),
         None => problem,
     }
 }
@@ -114,18 +114,25 @@ pub fn check_comparison(report: &RehearsalReport) -> Option<Fault> {
     let failure = report.failures().next()?;
     let hint = match accepting_word(failure.kind) {
         Some(word) => format!("if that is intended, add --accept {word}"),
-        None => FIX_HINT.to_owned(),
+        None => "correct the plugin; if the rehearsal is wrong, add --accept rehearsal".to_owned(),
     };
     let message = escape(&format!("an upgrade would fail: {failure}"));
     Some(Fault::new(Code::REHEARSAL_FAILED, message).hint(hint))
 }
 
-pub fn describe_need(need: Need) -> String {
-    match need {
-        Need::Network => format!("the plugin needs the network; {NETWORK_HINT}"),
-        Need::Files => format!("the plugin needs this machine's files or sockets; {NETWORK_HINT}"),
-        Need::Database => "the plugin needs Kong's database, which is empty here".into(),
-    }
+fn describe_first_need(call: &Call) -> Option<String> {
+    call.needs.iter().copied().find_map(describe_need)
+}
+
+/// Returns `None` for the parts that a trial plainly invents, such as the upstream's answer.
+pub fn describe_need(need: Need) -> Option<String> {
+    let lacking = match need {
+        Need::Network | Need::Service => format!("the network; {NETWORK_HINT}"),
+        Need::Files => format!("this machine's files or sockets; {NETWORK_HINT}"),
+        Need::Database => "Kong's database, which is empty here".to_owned(),
+        _ => return None,
+    };
+    Some(format!("the plugin needs {lacking}"))
 }
 
 pub fn explain_start_error(error: StartError, release: &Staged<'_>) -> Fault {
@@ -137,7 +144,8 @@ pub fn explain_start_error(error: StartError, release: &Staged<'_>) -> Fault {
         .hint("to run the plugin anyway: kctl plugin try … --network"),
         StartError::Needs(need) => {
             let message = format!("Kong does not load {}", release.plugin());
-            Fault::new(Code::PREFLIGHT_FAILED, message).hint(describe_need(need))
+            let hint = describe_need(need).unwrap_or_else(|| FIX_HINT.to_owned());
+            Fault::new(Code::PREFLIGHT_FAILED, message).hint(hint)
         }
         StartError::Failed(failure) => explain_failure(failure, release),
     }

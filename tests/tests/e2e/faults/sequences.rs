@@ -218,6 +218,13 @@ fn a_given_priority_follows_upgrades_files_and_undos() {
 }
 
 #[test]
+fn traffic_stops_a_release_whose_rehearsal_was_accepted() {
+    assert_passes(&Script::parse(
+        "postgres local lua few-routes short-requests install set-key accept-rehearsal install",
+    ));
+}
+
+#[test]
 fn config_undo_does_not_return_to_a_value_that_threw() {
     assert_passes(&Script::parse(
         "db-less cluster lua few-routes short-requests

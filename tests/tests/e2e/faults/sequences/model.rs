@@ -366,6 +366,7 @@ impl Model {
             | Command::ApplyEmpty => is_installed,
             Command::InstallThrowing
             | Command::FailRehearsal
+            | Command::AcceptRehearsal
             | Command::DryRun
             | Command::HarmAndUndo
             | Command::DetachAndAbort => runs_on_busy_route,
@@ -436,6 +437,7 @@ impl Model {
             | Command::InstallThrowing
             | Command::InstallBroken
             | Command::FailRehearsal
+            | Command::AcceptRehearsal
             | Command::CanaryAndAbort
             | Command::UndoAndAbort
             | Command::DetachAndAbort
@@ -516,6 +518,7 @@ impl Model {
             | Command::UndoAndAbort
             | Command::DetachAndAbort
             | Command::FailRehearsal
+            | Command::AcceptRehearsal
             | Command::DryRun
             | Command::Try
             | Command::History

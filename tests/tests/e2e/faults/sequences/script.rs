@@ -157,6 +157,8 @@ word_enum! {
         UndoToHarm = "undo-to-harm",
         /// `kctl config undo` after a rescue or an automatic undo, which kctl must reject.
         UndoConfigToHarm = "undo-config-to-harm",
+        /// A throwing release passes with `--accept rehearsal`, and the check on traffic stops it.
+        AcceptRehearsal = "accept-rehearsal",
     }
 }
 

@@ -34,6 +34,8 @@ const TIMEOUT: &str = "100s";
 const MAX_OLD_WORKER_SETS: usize = 4;
 /// A new configuration denies the wrong keys of the checks, which succeeded until then.
 const ACCEPT_DENIALS: &str = "--accept=4xx";
+/// Lets a flawed release past its rehearsal, so that the checks on traffic have to find the flaw.
+const ACCEPT_REHEARSAL: &str = "--accept=rehearsal";
 /// Enough requests for kctl to see that a node has traffic.
 const WARM_UP_REQUESTS: u64 = 40;
 /// The options with which a release is checked on traffic, but not rehearsed.
@@ -159,7 +161,10 @@ impl User {
         if self.gateway.setup.connections == Connections::Short {
             return;
         }
-        let follows_rollback = self.last_command == Some(Command::InstallThrowing);
+        let follows_rollback = matches!(
+            self.last_command,
+            Some(Command::InstallThrowing | Command::AcceptRehearsal)
+        );
         let removes_plugin = Plugin::ALL.iter().any(|plugin| {
             before.running(*plugin).is_some() && self.model.running(*plugin).is_none()
         });
@@ -189,6 +194,7 @@ impl User {
             | Command::InstallWithOptions
             | Command::ChangeSchema
             | Command::InstallThrowing
+            | Command::AcceptRehearsal
             | Command::InstallBroken
             | Command::HarmAndUndo
             | Command::CanaryAndAbort
@@ -233,8 +239,12 @@ impl User {
             Command::ChangeSchema => {
                 self.install(before.new_release_with_other_schema(), &[], SUCCESS)
             }
-            Command::InstallThrowing => {
-                self.install_throwing(before.new_release_with_extra(Some(Flaw::Throws)))
+            Command::InstallThrowing => self.install_throwing(
+                before.new_release_with_extra(Some(Flaw::Throws)),
+                &UNREHEARSED,
+            ),
+            Command::AcceptRehearsal => {
+                self.install_throwing(before.new_release(Some(Flaw::Throws)), &[ACCEPT_REHEARSAL])
             }
             Command::FailRehearsal => {
                 self.assert_rehearsal_fails(before.new_release(Some(Flaw::Throws)), &[])
@@ -301,7 +311,7 @@ impl User {
             }
             Command::ApplyNeighbours => self.apply(&before.new_neighbours_file(), &[]),
             Command::ApplyMixed => self.apply(&before.new_mixed_file(), &["--prune-plugins"]),
-            Command::ApplyLatent => self.apply(&before.new_latent_file(), &[]),
+            Command::ApplyLatent => self.apply(&before.new_latent_file(), &[ACCEPT_REHEARSAL]),
             Command::InterruptApply => self.interrupt_apply(before),
             Command::SetRightKey => self.set_config(Route::Right, &key),
             Command::SetThrowingKey => self.set_throwing_key(before),
@@ -376,9 +386,14 @@ impl User {
     }
 
     /// Installs a throwing release while clients send requests, so that the install fails.
-    fn install_throwing(&mut self, release: Release) {
+    fn install_throwing(&mut self, release: Release, options: &[&str]) {
         let clients = self.start_clients();
-        self.install(release, &UNREHEARSED, OPERATION_FAILED);
+        self.install(release, options, OPERATION_FAILED);
+        assert!(
+            !self.output.contains("REHEARSAL_FAILED"),
+            "the release did not reach the check on traffic\n{}",
+            self.output
+        );
         if let [first, .., last] = clients.take_errors()[..] {
             println!("clients got errors for {:.1?}", last - first);
         }

@@ -2,7 +2,7 @@
 //! For each request, this file joins what the client and these three have seen:
 //!
 //! - The *observer*, a Lua module inside Kong. Its *trace* lists the calls of plugins.
-//! - The *stub*, a server that stands for every upstream.
+//! - The *stubs*, two servers that stand for every upstream and for the services of plugins.
 //! - The *seal*, which denies Kong the network and the node's files. A plugin that asks for them
 //!   has a *need*, and its result then says nothing about the real Kong.
 
@@ -17,13 +17,15 @@ use std::time::Duration;
 use kctl_host::seal::Seal;
 use kctl_rehearsal::plan::Request;
 use kctl_rehearsal::run::{Answer, Call, Exchange, Need, Run, UpstreamRequest};
+use kctl_rehearsal::stubs::{ServiceAnswer, StubAnswers};
 use rustix::process::Signal;
 
 use super::go_server::GoServer;
-use super::observer::{Instructions, Observer, REQUEST_LIMIT, Trace};
+use super::observer::{Control, Instructions, Observer, REQUEST_LIMIT, Trace};
 use super::stub::Stub;
 use crate::process::{ProcessTree, signal};
 use crate::scratch::Scratch;
+use crate::scratch::listeners::PROXY_SOCKET;
 
 /// How much of a log is kept for one request.
 pub const MAX_LOG_BYTES: usize = 64 << 10;
@@ -39,7 +41,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Dropping it kills all its processes.
 pub struct RehearsalKong {
     observer: Observer,
-    stub: Stub,
+    /// What the observer will apply to the next request, if that is known.
+    instructions: Option<Instructions>,
+    upstream: Stub,
+    service: Stub,
+    service_answer: ServiceAnswer,
+    /// How often `service_answer` has changed.
+    service_generation: u32,
     servers: Vec<GoServer>,
     /// The servers that asked for the network before the first request.
     server_needs: Vec<Call>,
@@ -68,6 +76,9 @@ impl RehearsalKong {
         }
         self.scratch.write(RELOAD_MARK, b"").ok()?;
         let master = ProcessTree::of(&self.scratch.prefix())?.master;
+        // The open connection leads to the old worker.
+        self.observer = Observer::connect(&self.scratch.prefix().join(PROXY_SOCKET)).ok()?;
+        self.instructions = None;
         signal(master.pid, Signal::HUP);
 
         let handover = self.wait_for_successor(self.worker?);
@@ -87,26 +98,34 @@ impl RehearsalKong {
         {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+        let control = Control::Background {
+            wants_sources: false,
+        };
         let trace = self
             .observer
-            .control(&Instructions::default(), WORKER_START_LIMIT)
+            .control(control, WORKER_START_LIMIT)
             .await
             .ok()?;
         (trace.worker != old_worker).then_some(trace.worker)
     }
 
-    /// Records Kong's plugins in `run`, and their calls outside of requests, such as `init_worker`.
+    /// Records in `run` Kong's plugins, the tested sources, and what ran outside of requests.
     pub async fn record_background(&self, run: &mut Run) {
         run.unserved_plugins.clone_from(&self.unserved_plugins);
-        let instructions = Instructions::for_background();
-        if let Ok(trace) = self.observer.control(&instructions, REQUEST_LIMIT).await {
+        let control = Control::Background {
+            wants_sources: run.sources.is_empty(),
+        };
+        if let Ok(trace) = self.observer.control(control, REQUEST_LIMIT).await {
             run.plugins = trace.plugins;
+            run.sources.extend(trace.sources);
+            run.background_lines = trace.lines;
             run.background = [trace.calls, self.server_needs.clone()].concat();
         }
     }
 
     /// Sends `request`, for which Kong does not call the plugins in `skip`.
     pub async fn send(&mut self, request: &Request, skip: &BTreeSet<String>) -> Exchange {
+        self.prepare_stubs(&request.stubs);
         let refusals_before = self.count_refusals();
         let (mut answer, trace) = self.send_and_trace(request, skip).await;
 
@@ -120,8 +139,11 @@ impl RehearsalKong {
         // and a hang or crash loses its record of a denied connection.
         let plugin = request.plugin.as_str();
         let has_lost_network_need = trace.is_none() && self.count_refusals() > refusals_before;
+        let has_lost_service_need = trace.is_none() && self.service.take_request().is_some();
         let unreported_needs = if self.seal.is_none() {
             Vec::new()
+        } else if has_lost_service_need {
+            vec![call_with_need(plugin, Need::Service)]
         } else if has_lost_network_need {
             vec![call_with_need(plugin, Need::Network)]
         } else {
@@ -132,28 +154,50 @@ impl RehearsalKong {
 
         Exchange {
             answer,
-            upstream: self.stub.take_request().map(|request| UpstreamRequest {
+            upstream: self.upstream.take_request().map(|request| UpstreamRequest {
                 address: trace.address.unwrap_or_default(),
                 ..request
             }),
             route_id: trace.route_id,
             calls: trace.calls,
+            inputs: trace.inputs,
+            lines: trace.lines,
             log,
             // The caller sets this if it retries without another plugin that has answered first.
             bypass: None,
         }
     }
 
-    /// Instructs the observer, sends the request, and fetches its trace. There is none if the
-    /// worker hangs or has crashed.
+    fn prepare_stubs(&mut self, answers: &StubAnswers) {
+        self.upstream.set_reply(&answers.upstream);
+        let _earlier = self.service.take_request();
+        if let Some(reply) = answers.service.reply() {
+            self.service.set_reply(reply);
+        }
+        if self.service_answer != answers.service {
+            self.service_answer.clone_from(&answers.service);
+            self.service_generation += 1;
+        }
+    }
+
+    async fn instruct(&self, instructions: &Instructions) -> Result<(), Answer> {
+        if self.instructions.as_ref() != Some(instructions) {
+            let control = Control::Turn { instructions };
+            self.observer.control(control, REQUEST_LIMIT).await?;
+        }
+        Ok(())
+    }
+
+    /// Instructs the observer, sends the request, and fetches its trace. A worker that hangs or has
+    /// crashed gives no trace.
     async fn send_and_trace(
-        &self,
+        &mut self,
         request: &Request,
         skip: &BTreeSet<String>,
     ) -> (Answer, Option<Trace>) {
-        let instructions = Instructions::for_request(request, skip);
-        let answer = match self.observer.control(&instructions, REQUEST_LIMIT).await {
-            Ok(_) => self.observer.send(request).await,
+        let instructions = Instructions::new(request, skip, self.service_generation);
+        let answer = match self.instruct(&instructions).await {
+            Ok(()) => self.observer.send(request).await,
             Err(answer) => answer,
         };
 
@@ -161,8 +205,13 @@ impl RehearsalKong {
             Answer::TimedOut => TRACE_LIMIT_AFTER_HANG,
             _ => REQUEST_LIMIT,
         };
-        // A control request without instructions fetches the trace of the request above.
-        match self.observer.control(&Instructions::default(), limit).await {
+        // The next request usually has the same instructions, which saves it a control request.
+        let control = Control::Turn {
+            instructions: &instructions,
+        };
+        let result = self.observer.control(control, limit).await;
+        self.instructions = result.is_ok().then_some(instructions);
+        match result {
             Ok(trace) if self.was_worker_replaced(&trace) => (Answer::Crashed, None),
             Ok(trace) => (answer, Some(trace)),
             Err(Answer::TimedOut) => (Answer::TimedOut, None),
@@ -208,7 +257,7 @@ impl RehearsalKong {
 fn call_with_need(plugin: &str, need: Need) -> Call {
     Call {
         plugin: plugin.to_owned(),
-        need: Some(need),
+        needs: BTreeSet::from([need]),
         ..Call::default()
     }
 }

@@ -1,87 +1,76 @@
 //! Talks to the temporary Kong of a rehearsal: as a client of its proxy, and to the *observer*.
 //!
 //! The observer, `observer.lua`, runs inside that Kong and records every call of a plugin. It
-//! answers *control requests*, which carry a special header. Each of them brings the
-//! [`Instructions`] for the next ordinary request, and returns the [`Trace`] of the last one.
+//! answers *control requests*, which carry a special header. Each of them brings a [`Control`], and
+//! returns a [`Trace`].
 
-use std::collections::BTreeSet;
-use std::os::fd::RawFd;
+mod source;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
 use kctl_rehearsal::plan::Request;
-use kctl_rehearsal::run::{Answer, Call, LoadedPlugin, Message};
+use kctl_rehearsal::run::{Answer, Call, Input, Lines, LoadedPlugin, Message, SourceFile};
 use reqwest::header::CONNECTION;
 use reqwest::{Client, Method, redirect};
 use serde::{Deserialize, Serialize};
 
-use super::stub::{MAX_BODY_BYTES, list_headers};
+pub use self::source::ObserverSetup;
+use super::stub::{append_bounded, list_headers};
 
-const SOURCE: &str = include_str!("observer.lua");
 const CONTROL_HEADER: &str = "Kctl-Rehearsal";
 const BASE_URL: &str = "http://localhost";
 /// A request without an answer for so long hangs.
 pub const REQUEST_LIMIT: Duration = Duration::from_secs(5);
 
-/// The table `SETUP` of `observer.lua`.
-pub struct ObserverSetup<'a> {
-    /// The Landlock rules with which Kong gives up its access to the node's files.
-    pub ruleset: Option<RawFd>,
-    /// A file that exists once the agent reloads this Kong.
-    pub reload_mark: &'a Path,
-    /// A file that grows whenever Kong is denied the network.
-    pub refusals: &'a Path,
-    /// The socket that stands for every upstream.
-    pub upstream: &'a Path,
-    /// A directory in which Kong's workers may write.
-    pub temporary: &'a Path,
-}
-
-impl ObserverSetup<'_> {
-    /// The text of the Lua module.
-    pub fn render(&self) -> String {
-        // Rust's ASCII escapes are valid in a Lua string too.
-        let quote =
-            |path: &Path| format!("'{}'", path.as_os_str().as_encoded_bytes().escape_ascii());
-        format!(
-            "local SETUP = {{ ruleset = {}, reload_mark = {}, refusals = {}, upstream = {}, \
-             temporary = {} }} {SOURCE}",
-            self.ruleset
-                .map_or("nil".into(), |ruleset| ruleset.to_string()),
-            quote(self.reload_mark),
-            quote(self.refusals),
-            quote(self.upstream),
-            quote(self.temporary),
-        )
-    }
+/// What a control request asks for.
+#[derive(Serialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub enum Control<'a> {
+    /// Returns the trace of the last request, and prepares for the next one.
+    Turn { instructions: &'a Instructions },
+    /// Returns the trace of everything outside of requests.
+    Background { wants_sources: bool },
 }
 
 /// How the observer treats the next request.
-#[derive(Default, Serialize)]
+#[derive(PartialEq, Eq, Serialize)]
 pub struct Instructions {
     /// Plugins that Kong does not call.
     skip: BTreeSet<String>,
     is_https: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     consumer_id: Option<String>,
-    /// Asks for the calls outside of requests.
-    wants_background: bool,
+    /// The headers and arguments that carry an invented credential.
+    credential_names: BTreeSet<String>,
+    /// The observer recognises the body of a stub by its length, when a plugin decodes it.
+    upstream_body_bytes: usize,
+    /// `None` if services refuse connections.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    service_body_bytes: Option<usize>,
+    /// Changes with the answer of services. Kong then drops the former answer from its cache.
+    service_generation: u32,
 }
 
 impl Instructions {
-    pub fn for_request(request: &Request, skip: &BTreeSet<String>) -> Self {
+    pub fn new(request: &Request, skip: &BTreeSet<String>, service_generation: u32) -> Self {
+        let credential_names = request
+            .credentials
+            .iter()
+            .flat_map(|credential| &credential.inputs)
+            .filter_map(|input| match input {
+                Input::Header(name) | Input::Argument(name) => Some(name.clone()),
+                _ => None,
+            });
         Self {
             skip: skip.clone(),
             is_https: request.is_https,
             consumer_id: request.consumer_id().map(str::to_owned),
-            wants_background: false,
-        }
-    }
-
-    pub fn for_background() -> Self {
-        Self {
-            wants_background: true,
-            ..Self::default()
+            credential_names: credential_names.collect(),
+            upstream_body_bytes: request.stubs.upstream.body.len(),
+            service_body_bytes: request.stubs.service.reply().map(|reply| reply.body.len()),
+            service_generation,
         }
     }
 }
@@ -98,34 +87,43 @@ pub struct Trace {
     pub calls: Vec<Call>,
     #[serde(default)]
     pub plugins: Vec<LoadedPlugin>,
+    #[serde(default)]
+    pub inputs: Vec<Input>,
+    #[serde(default)]
+    pub lines: Lines,
+    #[serde(default)]
+    pub sources: BTreeMap<String, BTreeMap<String, SourceFile>>,
 }
 
 pub struct Observer {
+    /// Opens a connection for each request, because a plugin may leave it in any state.
     client: Client,
+    /// Keeps its connection.
+    control_client: Client,
 }
 
 impl Observer {
     pub fn connect(proxy_socket: &Path) -> reqwest::Result<Self> {
-        let client = kctl_net::http::direct_client()
-            .unix_socket(proxy_socket)
-            .redirect(redirect::Policy::none())
-            // A plugin may leave a connection in any state.
-            .pool_max_idle_per_host(0)
-            .timeout(REQUEST_LIMIT)
-            .build()?;
-        Ok(Self { client })
+        let build = |idle_connections: usize| {
+            kctl_net::http::direct_client()
+                .unix_socket(proxy_socket)
+                .redirect(redirect::Policy::none())
+                .pool_max_idle_per_host(idle_connections)
+                .timeout(REQUEST_LIMIT)
+                .build()
+        };
+        Ok(Self {
+            client: build(0)?,
+            control_client: build(1)?,
+        })
     }
 
     /// Sends a control request. Fails with [`Answer::TimedOut`] or [`Answer::Broken`].
-    pub async fn control(
-        &self,
-        instructions: &Instructions,
-        limit: Duration,
-    ) -> Result<Trace, Answer> {
+    pub async fn control(&self, control: Control<'_>, limit: Duration) -> Result<Trace, Answer> {
         let request = self
-            .client
+            .control_client
             .get(BASE_URL)
-            .header(CONTROL_HEADER, serde_json::json!(instructions).to_string())
+            .header(CONTROL_HEADER, serde_json::json!(control).to_string())
             .timeout(limit);
         let response = request.send().await.map_err(to_answer)?;
         let body = response.bytes().await.map_err(to_answer)?;
@@ -152,8 +150,7 @@ impl Observer {
         let mut response = outgoing.body(request.body.clone()).send().await?;
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await? {
-            let room = MAX_BODY_BYTES - body.len();
-            body.extend_from_slice(&chunk[..chunk.len().min(room)]);
+            append_bounded(&mut body, &chunk);
         }
         Ok(Answer::Response {
             status: response.status().as_u16(),

@@ -1,4 +1,5 @@
-//! Stands for every upstream of a rehearsal. It records the request, and always answers the same.
+//! A server that stands for every upstream of a rehearsal, or for every service that plugins call.
+//! It records the request, and gives the reply that the plan has chosen.
 //!
 //! A *rehearsal* sends test requests through a new release in a temporary Kong.
 
@@ -8,85 +9,144 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
-use http_body_util::{BodyExt as _, Limited};
+use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
-use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
+use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Request, Response};
+use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use kctl_rehearsal::run::{Message, UpstreamRequest};
+use kctl_rehearsal::stubs::Reply;
 use parking_lot::Mutex;
-use tokio::net::UnixListener;
+use tokio::net::{UnixListener, UnixStream};
+use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 
 /// A rehearsal keeps hundreds of bodies in memory.
-pub const MAX_BODY_BYTES: usize = 64 << 10;
-const ANSWER: &str = r#"{"message":"Hello from the upstream"}"#;
+const MAX_BODY_BYTES: usize = 64 << 10;
+/// A plugin that waits for more than the reply gets a closed connection, and so does not hang.
+const SERVICE_CONNECTION_LIMIT: Duration = Duration::from_secs(1);
 
-type Received = Arc<Mutex<Option<UpstreamRequest>>>;
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    Upstream,
+    Service,
+}
+
+#[derive(Default)]
+struct State {
+    reply: Reply,
+    received: Option<UpstreamRequest>,
+}
+
+type SharedState = Arc<Mutex<State>>;
 
 pub struct Stub {
-    received: Received,
+    state: SharedState,
     _server: AbortOnDropHandle<()>,
 }
 
 impl Stub {
     /// `socket` must be in a private directory, because every user who gets there may connect.
     #[expect(clippy::disallowed_methods, reason = "no other user can write there")]
-    pub fn listen(socket: &Path) -> io::Result<Self> {
+    pub fn listen(socket: &Path, role: Role) -> io::Result<Self> {
         let listener = UnixListener::bind(socket)?;
         // Kong's workers may run as another user.
         fs::set_permissions(socket, Permissions::from_mode(0o666))?;
-        let received = Received::default();
-        let server = tokio::spawn(serve(listener, Arc::clone(&received)));
+        let state = SharedState::default();
+        let server = tokio::spawn(serve(listener, role, Arc::clone(&state)));
         Ok(Self {
-            received,
+            state,
             _server: AbortOnDropHandle::new(server),
         })
     }
 
+    pub fn set_reply(&self, reply: &Reply) {
+        self.state.lock().reply.clone_from(reply);
+    }
+
     /// The request that has arrived since the last call, without its address.
     pub fn take_request(&self) -> Option<UpstreamRequest> {
-        self.received.lock().take()
+        self.state.lock().received.take()
     }
 }
 
-/// Serves one connection at a time, because a rehearsal sends one request at a time.
-async fn serve(listener: UnixListener, received: Received) {
+async fn serve(listener: UnixListener, role: Role, state: SharedState) {
+    let mut connections = JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
-        let service = service_fn(|request| answer(request, Arc::clone(&received)));
-        let connection = http1::Builder::new()
-            .keep_alive(false)
-            .serve_connection(TokioIo::new(stream), service);
-        // Kong's answer to the client shows a broken request.
-        let _broken = connection.await;
+        while connections.try_join_next().is_some() {}
+        connections.spawn(serve_connection(stream, role, Arc::clone(&state)));
+    }
+}
+
+async fn serve_connection(stream: UnixStream, role: Role, state: SharedState) {
+    let service = service_fn(move |request| answer(request, Arc::clone(&state)));
+    let connection = http1::Builder::new()
+        // A plugin may send several requests on its connection.
+        .keep_alive(role == Role::Service)
+        .serve_connection(TokioIo::new(stream), service);
+    // Kong's answer to the client shows a broken request.
+    match role {
+        Role::Upstream => {
+            let _broken = connection.await;
+        }
+        Role::Service => {
+            let _broken = tokio::time::timeout(SERVICE_CONNECTION_LIMIT, connection).await;
+        }
     }
 }
 
 async fn answer(
     request: Request<Incoming>,
-    received: Received,
+    state: SharedState,
 ) -> Result<Response<String>, Infallible> {
     let (head, body) = request.into_parts();
-    let body = Limited::new(body, MAX_BODY_BYTES).collect().await;
-    *received.lock() = Some(UpstreamRequest {
+    let body = drain(body).await;
+    let mut state = state.lock();
+    state.received = Some(UpstreamRequest {
         // Only Kong knows which upstream it meant. The caller of `take_request` fills that in.
         address: String::new(),
         method: head.method.to_string(),
         path: head.uri.to_string(),
         message: Message {
             headers: list_headers(&head.headers),
-            // A body that is too large or incomplete is recorded as empty.
-            body: body.unwrap_or_default().to_bytes().into(),
+            body,
         },
     });
+    Ok(build_response(&state.reply))
+}
 
-    let mut response = Response::new(ANSWER.to_owned());
-    let json = HeaderValue::from_static("application/json");
-    response.headers_mut().insert(CONTENT_TYPE, json);
-    Ok(response)
+/// Reads the whole body, because Kong may fail on an earlier answer. Returns its beginning.
+async fn drain(mut body: Incoming) -> Vec<u8> {
+    let mut kept = Vec::new();
+    while let Some(Ok(frame)) = body.frame().await {
+        if let Some(chunk) = frame.data_ref() {
+            append_bounded(&mut kept, chunk);
+        }
+    }
+    kept
+}
+
+fn build_response(reply: &Reply) -> Response<String> {
+    let mut response = Response::new(reply.body.clone());
+    *response.status_mut() = StatusCode::from_u16(reply.status).unwrap_or_default();
+    for (name, value) in &reply.headers {
+        // Names and values may come from a plugin's code, and so be invalid.
+        if let Ok(name) = HeaderName::from_bytes(name.as_bytes())
+            && let Ok(value) = HeaderValue::from_str(value)
+        {
+            response.headers_mut().append(name, value);
+        }
+    }
+    response
+}
+
+pub fn append_bounded(body: &mut Vec<u8>, chunk: &[u8]) {
+    let room = MAX_BODY_BYTES - body.len();
+    body.extend_from_slice(&chunk[..chunk.len().min(room)]);
 }
 
 pub fn list_headers(headers: &HeaderMap) -> Vec<(String, String)> {

@@ -3,7 +3,7 @@
 //! 1. Create the *seal*, which denies Kong the network and counts these *refusals*.
 //! 2. Write the declarative file and the *observer*, a Lua module that records the calls of
 //!    plugins.
-//! 3. Start the *stub*, which stands for every upstream, and the servers of plugins in Go.
+//! 3. Start the *stubs*, which stand for upstreams and services, and the servers of plugins in Go.
 //! 4. Start Kong, and wait until the observer answers.
 //!
 //! A plugin is *unserved* if it needs a plugin server that kctl does not start. Kong runs without
@@ -17,6 +17,7 @@ use std::sync::Arc;
 use kctl_host::rights::Rights;
 use kctl_host::seal::Seal;
 use kctl_rehearsal::run::{Answer, Call, Need, Phase};
+use kctl_rehearsal::stubs::ServiceAnswer;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use serde_json::Value;
@@ -28,8 +29,8 @@ use crate::process::plugin_servers::PluginServer;
 use crate::scratch::kong::ScratchKong;
 use crate::scratch::listeners::{Entrance, PROXY_SOCKET};
 use crate::scratch::rehearsal::go_server::GoServer;
-use crate::scratch::rehearsal::observer::{Instructions, Observer, ObserverSetup};
-use crate::scratch::rehearsal::stub::Stub;
+use crate::scratch::rehearsal::observer::{Control, Observer, ObserverSetup};
+use crate::scratch::rehearsal::stub::{Role, Stub};
 use crate::scratch::rehearsal::{Confinement, Rehearser, Setup, StartError};
 use crate::scratch::settings::Settings;
 use crate::scratch::{Scratch, scratch_failure};
@@ -37,6 +38,7 @@ use crate::scratch::{Scratch, scratch_failure};
 /// The directory for the sockets of plugin servers, and for temporary files.
 const WORKERS_DIR: &str = "w";
 const UPSTREAM_SOCKET: &str = "upstream";
+const SERVICE_SOCKET: &str = "service";
 const REFUSALS_FILE: &str = "refusals";
 
 impl RehearsalKong {
@@ -97,7 +99,10 @@ impl Launch<'_> {
         directory
             .create_subdirectory_for(WORKERS_DIR, &workers_rights)
             .map_err(io_failure)?;
-        let stub = Stub::listen(&self.path(UPSTREAM_SOCKET)).map_err(io_failure)?;
+        let upstream =
+            Stub::listen(&self.path(UPSTREAM_SOCKET), Role::Upstream).map_err(io_failure)?;
+        let service =
+            Stub::listen(&self.path(SERVICE_SOCKET), Role::Service).map_err(io_failure)?;
         let servers = self.start_go_servers(&workers_rights).await?;
         kong.start(self.seal.clone()).await?;
 
@@ -106,7 +111,11 @@ impl Launch<'_> {
         let worker = self.wait_for_worker(&observer, &kong).await?;
         Ok(RehearsalKong {
             observer,
-            stub,
+            instructions: None,
+            upstream,
+            service,
+            service_answer: ServiceAnswer::default(),
+            service_generation: 0,
             server_needs: servers.iter().filter_map(find_need_at_start).collect(),
             servers,
             error_log: self
@@ -151,10 +160,14 @@ impl Launch<'_> {
     ) -> Result<ScratchConfig, Failure> {
         let observer = ObserverSetup {
             ruleset: self.seal.as_deref().map(Seal::ruleset),
+            directory: self.scratch.directory.path(),
             reload_mark: &self.path(RELOAD_MARK),
             refusals: &self.path(REFUSALS_FILE),
             upstream: &self.path(UPSTREAM_SOCKET),
+            service: &self.path(SERVICE_SOCKET),
             temporary: &self.path(WORKERS_DIR),
+            tested: &self.setup.tested,
+            withheld_variables: &settings.withheld_variables(),
         };
         // Under this name, nginx loads the observer in place of Kong's main module.
         self.scratch
@@ -185,9 +198,10 @@ impl Launch<'_> {
         kong: &ScratchKong<'_>,
     ) -> Result<Option<i32>, Failure> {
         // Ask for the calls of plugins outside of requests, such as those during the start.
-        let trace = observer
-            .control(&Instructions::for_background(), WORKER_START_LIMIT)
-            .await;
+        let control = Control::Background {
+            wants_sources: false,
+        };
+        let trace = observer.control(control, WORKER_START_LIMIT).await;
 
         // If a plugin has thrown, the rehearsal goes on and reports that. Any other error during
         // the initialization means that Kong itself has failed to start.
@@ -226,7 +240,7 @@ fn find_need_at_start(server: &GoServer) -> Option<Call> {
     server.has_asked_for_network().then(|| Call {
         plugin: server.plugin.to_string(),
         phase: Phase::Load,
-        need: Some(Need::Network),
+        needs: BTreeSet::from([Need::Network]),
         ..Call::default()
     })
 }

@@ -1,0 +1,80 @@
+-- Answers the agent's control requests. `observer.rs` has the other side.
+local cache = require "kctl.cache"
+local calls = require "kctl.calls"
+local lines = require "kctl.lines"
+local records = require "kctl.records"
+local sources = require "kctl.sources"
+-- Plugins may change the settings of the shared instance.
+local cjson = require("cjson").new()
+
+local control = {}
+
+local PAUSE_SECONDS = 0.001
+-- A timer that has not ended after so many pauses probably never ends.
+local MAX_TIMER_PAUSES = 30
+-- If each request sets such a timer, the pauses add up. So they get fewer, down to this number.
+local MIN_TIMER_PAUSES = 4
+-- nginx runs the phase `log` of an early answer only when it has the whole request.
+local MAX_LOG_PAUSES = 200
+-- Kong's own first timers connect to the plugin servers.
+local START_SECONDS = 0.005
+
+local timer_pauses = MAX_TIMER_PAUSES
+local has_started = false
+
+local function wait_until(is_done, max_pauses)
+  for _ = 1, max_pauses do
+    if is_done() then
+      return true
+    end
+    ngx.sleep(PAUSE_SECONDS)
+  end
+  return is_done()
+end
+
+local function describe_record(record)
+  wait_until(function() return not record.awaits_log end, MAX_LOG_PAUSES)
+  if not wait_until(function() return record.due_timers <= 0 end, timer_pauses) then
+    record.due_timers = 0
+    timer_pauses = math.max(timer_pauses - MIN_TIMER_PAUSES, MIN_TIMER_PAUSES)
+  end
+  lines.reset()
+  return {
+    worker = ngx.worker.pid(), route_id = record.route_id, address = record.address,
+    calls = calls.describe(record), inputs = records.unless_empty(record.inputs), lines = lines.describe(record),
+  }
+end
+
+local function describe_background(wants_sources)
+  if not has_started then
+    has_started = true
+    ngx.sleep(START_SECONDS)
+  end
+  local trace = describe_record(records.background)
+  local plugins = {}
+  for index, plugin in ipairs(kong.db.plugins:get_handlers()) do
+    plugins[index] = { name = plugin.name, version = tostring(plugin.handler.VERSION or "") }
+  end
+  trace.plugins = records.unless_empty(plugins)
+  trace.sources = wants_sources and sources.describe() or nil
+  return trace
+end
+
+local function turn(instructions)
+  local last = records.request
+  local trace = describe_record(last)
+  records.request = records.create(instructions)
+  cache.turn(last, records.request)
+  return trace
+end
+
+function control.answer(text)
+  local order = cjson.decode(text)
+  local trace = order.kind == "turn" and turn(order.instructions) or describe_background(order.wants_sources)
+  local body = cjson.encode(trace)
+  ngx.header["Content-Length"] = #body
+  ngx.print(body)
+  return ngx.exit(200)
+end
+
+return control

@@ -1,0 +1,87 @@
+-- Notes when a plugin may meet the seal's limit on files. The refusal often shows only later, and in
+-- other words than "Permission denied".
+local records = require "kctl.records"
+local spy = require "kctl.spy"
+
+local files = {}
+
+local EACCES = 13
+
+local open = io.open
+local temporary_files = 0
+local substitutes = {}
+
+function files.is_inside(path)
+  return path:find(SETUP.directory .. "/", 1, true) == 1 or path:find(ngx.config.prefix(), 1, true) == 1
+end
+
+local function note_need()
+  records.add_need("files")
+end
+
+local function note_paths(...)
+  for _, path in ipairs { ... } do
+    if type(path) == "string" and not files.is_inside(path) then
+      note_need()
+    end
+  end
+end
+
+local function create_temporary_file()
+  temporary_files = temporary_files + 1
+  local path = SETUP.temporary .. "/lua_" .. ngx.worker.pid() .. "_" .. temporary_files
+  assert(open(path, "w")):close()
+  return path
+end
+
+-- The node's Kong has another prefix and working directory. Template engines also try to open the
+-- text of a template, which is no path.
+local function may_exist_on_node(path)
+  return path:find("^[%w./_-]+$") and (path:sub(1, 1) ~= "/" or files.is_inside(path))
+end
+
+-- Gives a plugin a temporary file in place of each file that it may not write.
+local function open_or_substitute(...)
+  local path, mode = ...
+  if type(path) ~= "string" or type(mode or "r") ~= "string" then
+    return open(...)
+  end
+  if substitutes[path] then
+    note_need()
+    return open(substitutes[path], mode)
+  end
+  local file, message, code = open(path, mode)
+  if file then
+    return file
+  end
+
+  local is_writing = mode and mode:find("[wa+]")
+  if is_writing or may_exist_on_node(path) then
+    note_need()
+  end
+  if is_writing and code == EACCES then
+    substitutes[path] = create_temporary_file()
+    return open(substitutes[path], mode)
+  end
+  return nil, message, code
+end
+
+local function require_if_present(name)
+  local is_present, module = pcall(require, name)
+  return is_present and module or nil
+end
+
+function files.observe()
+  os.tmpname = create_temporary_file
+  io.open = open_or_substitute
+  spy.before(os, "rename remove", note_paths)
+  spy.before(io, "output", note_paths)
+  spy.before(io, "tmpfile", note_need)
+  spy.before(require_if_present("lfs"), "mkdir rmdir link touch lock_dir", note_paths)
+  -- The observer cannot see what another program is denied.
+  spy.before(io, "popen", note_need)
+  spy.before(os, "execute", note_need)
+  spy.before(require_if_present("ngx.pipe"), "spawn", note_need)
+end
+
+return files

@@ -1,8 +1,9 @@
-//! The blocking TCP connections behind the stand-in's `ngx.socket`. Each function returns a value
+//! The blocking connections behind the stand-in's `ngx.socket`. Each function returns a value
 //! and an error message, as is usual in Lua.
 
-use std::io::{self, Read as _, Write as _};
-use std::net::{Shutdown, TcpStream, ToSocketAddrs as _};
+use std::io::{self, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs as _};
+use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use mlua::{LuaString, Result, UserData, UserDataMethods};
@@ -13,6 +14,10 @@ use super::HostModule;
 const CHUNK_BYTES: usize = 16 << 10;
 
 pub(super) fn register(module: &HostModule<'_>) -> Result<()> {
+    module.define("connect_unix", |_, _, (path, timeout_ms): (String, u64)| {
+        let timeout = Duration::from_millis(timeout_ms);
+        Ok(value_and_error(Stream::connect_unix(&path, timeout)))
+    })?;
     module.define(
         "connect",
         |_, _, (name, port, timeout_ms): (String, u16, u64)| {
@@ -22,7 +27,11 @@ pub(super) fn register(module: &HostModule<'_>) -> Result<()> {
     )
 }
 
-struct Stream(TcpStream);
+trait Transport: Read + Write + Send + Sync {}
+
+impl<T: Read + Write + Send + Sync> Transport for T {}
+
+struct Stream(Box<dyn Transport>);
 
 impl Stream {
     fn connect(name: &str, port: u16, timeout: Duration) -> io::Result<Self> {
@@ -34,7 +43,14 @@ impl Stream {
         let stream = TcpStream::connect_timeout(&address, timeout)?;
         stream.set_read_timeout(Some(timeout))?;
         stream.set_write_timeout(Some(timeout))?;
-        Ok(Self(stream))
+        Ok(Self(Box::new(stream)))
+    }
+
+    fn connect_unix(path: &str, timeout: Duration) -> io::Result<Self> {
+        let stream = UnixStream::connect(path)?;
+        stream.set_read_timeout(Some(timeout))?;
+        stream.set_write_timeout(Some(timeout))?;
+        Ok(Self(Box::new(stream)))
     }
 }
 
@@ -54,9 +70,9 @@ impl UserData for Stream {
             };
             Ok(value_and_error(received))
         });
-        methods.add_method("close", |_, Self(stream), ()| {
-            // It fails only if the connection has ended already.
-            let _ = stream.shutdown(Shutdown::Both);
+        methods.add_method_mut("close", |_, Self(stream), ()| {
+            // Lua would drop the connection only with its garbage.
+            *stream = Box::new(io::empty());
             Ok(())
         });
     }

@@ -79,7 +79,10 @@ handlers["key-auth"] = function(handler)
     if not key then return refuse("No API key found in request") end
     local credential = kong.db.keyauth_credentials:select_by_key(key)
     if not credential then return refuse("Unauthorized") end
-    kong.client.authenticate(kong.db.consumers:select(credential.consumer), credential)
+    local consumer = kong.db.consumers:select(credential.consumer)
+    kong.client.authenticate(consumer, credential)
+    kong.service.request.set_headers { ["X-Consumer-ID"] = consumer.id, ["X-Consumer-Username"] = consumer.username,
+      ["X-Consumer-Custom-ID"] = consumer.custom_id, ["X-Credential-Identifier"] = credential.id }
   end
 end
 

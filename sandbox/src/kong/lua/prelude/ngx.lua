@@ -203,9 +203,26 @@ ngx.req = {
   end,
   set_uri = function(uri) request.get().upstream.path = uri end,
   read_body = function() request.get() end,
-  get_body_data = function() local body = request.get().body if body == "" then return nil end return body end,
-  get_body_file = function() return nil end,
-  get_post_args = function() return ngx.decode_args(request.get().body) end,
+  get_body_data = function()
+    local body = request.get().body
+    if body == "" or request.is_body_in_file() then return nil end
+    return body
+  end,
+  get_body_file = function()
+    local current = request.get()
+    if not request.is_body_in_file() then return nil end
+    if not current.body_file then
+      current.body_file = os.tmpname()
+      local file = assert(io.open(current.body_file, "wb"))
+      file:write(current.body)
+      file:close()
+    end
+    return current.body_file
+  end,
+  get_post_args = function()
+    if request.is_body_in_file() then return nil, "request body in temp file not supported" end
+    return ngx.decode_args(request.get().body)
+  end,
   set_body_data = function(body) request.get().upstream.body = body end,
   discard_body = function() end,
   set_header = function(name, value)

@@ -59,7 +59,22 @@ M.logger = logger
 
 local function args_of(r) return ngx.decode_args(r.query) end
 
-local function parse_body(r, mimetype)
+-- In Kong 3.9, a plugin may allow a body in a file, up to a size. 0 allows any size.
+local function get_raw_body(max_file_size)
+  local body = request.get().body
+  if not request.is_body_in_file() then return body end
+  if not max_file_size or host.version_num < 3009000 then
+    return nil, "request body did not fit into client body buffer, consider raising 'client_body_buffer_size'"
+  end
+  if max_file_size > 0 and #body > max_file_size then
+    return nil, string.format("request body file too big: %d > %d", #body, max_file_size)
+  end
+  return body
+end
+
+local function parse_body(r, mimetype, max_file_size)
+  local body, err = get_raw_body(max_file_size)
+  if not body then return nil, err end
   local kind = mimetype or first(r.headers["content-type"]) or ""
   if kind:find("application/json", 1, true) then
     local ok, value = pcall(host.json_decode, r.body)
@@ -151,8 +166,8 @@ function M.new(configuration)
     get_query = function() return args_of(request.get()) end,
     get_header = function(name) return first(request.get().headers[lower(name)]) end,
     get_headers = function() return ngx.req.get_headers() end,
-    get_raw_body = function() return request.get().body end,
-    get_body = function(mimetype) return parse_body(request.get(), mimetype) end,
+    get_raw_body = get_raw_body,
+    get_body = function(mimetype, _, max_file_size) return parse_body(request.get(), mimetype, max_file_size) end,
     get_start_time = function() return math.floor(request.get().start_time * 1000) end,
     get_uri_captures = function() return { named = {}, unnamed = {} } end,
   }

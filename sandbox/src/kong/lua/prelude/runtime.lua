@@ -78,7 +78,11 @@ function M.init_worker()
   local cached = {}
   local cache = {
     get = function(_, key, _, callback, ...)
-      if cached[key] == nil and callback then cached[key] = callback(...) end
+      if cached[key] == nil and callback then
+        local value, err = callback(...)
+        if err then return nil, "failed to get from node cache: " .. tostring(err) end
+        cached[key] = value
+      end
       return cached[key]
     end,
     get_bulk = function() return {} end,
@@ -345,6 +349,7 @@ end
 
 function M.log(r)
   run_phase(r, "log")
+  if r.body_file then os.remove(r.body_file) end
 end
 
 -- The Admin API ----------------------------------------------------------------------------------

@@ -1,4 +1,4 @@
--- `ngx.socket`: TCP without TLS. Unlike in nginx, a socket blocks its worker while it waits.
+-- `ngx.socket`: TCP and Unix sockets, without TLS. Unlike in nginx, a socket blocks its worker while it waits.
 local host = require "kong.standin.host"
 local request = require "kong.standin.request"
 
@@ -12,9 +12,15 @@ function Socket:settimeouts(_, _, read_milliseconds) self.timeout = read_millise
 function Socket:getreusedtimes() return 0 end
 function Socket:sslhandshake() return nil, "TLS is not part of the stand-in's sockets" end
 
-function Socket:connect(name, port)
+local function open_stream(name, port, timeout)
+  local path = tostring(name):match("^unix:(.+)$")
+  if path then return host.connect_unix(path, timeout) end
   if not tonumber(port) then return nil, "the stand-in's sockets need a port" end
-  local stream, err = host.connect(name, tonumber(port), self.timeout or DEFAULT_TIMEOUT_MS)
+  return host.connect(name, tonumber(port), timeout)
+end
+
+function Socket:connect(name, port)
+  local stream, err = open_stream(name, port, self.timeout or DEFAULT_TIMEOUT_MS)
   self.stream = stream
   self.buffer = ""
   return stream and 1, err

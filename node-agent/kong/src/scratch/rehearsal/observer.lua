@@ -67,6 +67,7 @@ if SETUP.ruleset then
   services.redirect_cosockets()
   services.redirect_luasocket()
 end
+environment.observe_getenv()
 json.observe()
 request.observe_nginx()
 response.observe_nginx()
@@ -91,6 +92,13 @@ function Observed.init()
   -- Kong's `init` has replaced the function that reads variables.
   connection.imitate_tcp()
   spy.after(getmetatable(ngx.var), "__index", note_variable)
+end
+
+function Observed.init_worker()
+  -- OpenResty's function replaces itself at its first call in a worker.
+  os.getenv("PATH")
+  environment.observe_getenv()
+  return Kong.init_worker()
 end
 
 function Observed.rewrite()

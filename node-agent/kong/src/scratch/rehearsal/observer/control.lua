@@ -18,6 +18,8 @@ local MIN_TIMER_PAUSES = 4
 local MAX_LOG_PAUSES = 200
 -- Kong's own first timers connect to the plugin servers.
 local START_SECONDS = 0.005
+-- A priority may be infinite, which JSON cannot express.
+local MAX_PRIORITY = 2 ^ 31
 
 local timer_pauses = MAX_TIMER_PAUSES
 local has_started = false
@@ -45,6 +47,14 @@ local function describe_record(record)
   }
 end
 
+local function describe_plugin(plugin)
+  local priority = math.floor(tonumber(plugin.handler.PRIORITY) or 0)
+  return {
+    name = plugin.name, version = tostring(plugin.handler.VERSION or ""),
+    priority = math.max(-MAX_PRIORITY, math.min(priority, MAX_PRIORITY)),
+  }
+end
+
 local function describe_background(wants_sources)
   if not has_started then
     has_started = true
@@ -53,7 +63,7 @@ local function describe_background(wants_sources)
   local trace = describe_record(records.background)
   local plugins = {}
   for index, plugin in ipairs(kong.db.plugins:get_handlers()) do
-    plugins[index] = { name = plugin.name, version = tostring(plugin.handler.VERSION or "") }
+    plugins[index] = describe_plugin(plugin)
   end
   trace.plugins = records.unless_empty(plugins)
   trace.sources = wants_sources and sources.describe() or nil

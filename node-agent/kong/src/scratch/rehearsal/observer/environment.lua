@@ -25,12 +25,15 @@ function environment.check_config(call)
   end
 end
 
-function environment.observe_pdk()
+function environment.observe_getenv()
   spy.before(os, "getenv", function(name)
     if SETUP.withheld_variables[name] then
       records.add_need("variable")
     end
   end)
+end
+
+function environment.observe_pdk()
   spy.before(kong.vault, "get", function(reference)
     if is_withheld_reference(reference) then
       records.add_need("variable")

@@ -1,7 +1,7 @@
 -- Records which lines of the tested plugins run.
 --
 -- LuaJIT has one hook for all coroutines, and calls it for Kong's lines too. So the hook is set only
--- while tested code is under way. Compiled code calls no hook, so the compiler is off.
+-- while tested code is under way. Compiled code calls no hook, so tested code is not compiled.
 local context = require "kctl.context"
 local records = require "kctl.records"
 local sources = require "kctl.sources"
@@ -14,11 +14,10 @@ local LINES_PER_REQUEST = 50000
 local LINES_AT_START = 1000000
 
 local getinfo = debug.getinfo
-local has_compiler = jit.status()
 local budget = LINES_AT_START
 local holders = {}
--- False for a function outside the tested files.
-local files_by_function = setmetatable({}, { __mode = "k" })
+-- The main function of each loaded file. The compiler's switch covers the functions inside it.
+local chunks = {}
 
 local function record_line(file, line)
   local call = records.get_call()
@@ -30,13 +29,31 @@ local function record_line(file, line)
   end
 end
 
-local function on_line(_, line)
-  local running = getinfo(2, "f").func
-  local file = files_by_function[running]
-  if file == nil then
-    file = sources.files[getinfo(running, "S").source] or false
-    files_by_function[running] = file
+local function switch_compiler(switch)
+  for _, chunk in pairs(chunks) do
+    switch(chunk, true)
   end
+end
+
+local function find_file(running)
+  local info = getinfo(running, "S")
+  local file = sources.files[info.source]
+  if file and info.what == "main" then
+    chunks[file] = running
+    jit.off(running, true)
+  end
+  return file or false
+end
+
+-- False for a function outside the tested files.
+local files_by_function = setmetatable({}, { __mode = "k", __index = function(self, running)
+  self[running] = find_file(running)
+  return self[running]
+end })
+
+local function on_line(_, line)
+  -- Finding the function is the costly part, and the number rules out most of Kong's lines.
+  local file = sources.line_numbers[line] and files_by_function[getinfo(2, "f").func]
   if file then
     record_line(file, line)
   end
@@ -44,9 +61,7 @@ local function on_line(_, line)
   budget = budget - 1
   if budget <= 0 then
     debug.sethook()
-    if has_compiler then
-      jit.on()
-    end
+    switch_compiler(jit.on)
   end
 end
 
@@ -54,10 +69,6 @@ end
 function lines.start(holder)
   if budget <= 0 or not next(sources.files) then
     return
-  end
-  if jit.status() then
-    jit.off()
-    jit.flush()
   end
   holders[holder] = true
   debug.sethook(on_line, "l")
@@ -88,6 +99,10 @@ end
 function lines.reset()
   debug.sethook()
   holders = {}
+  if budget <= 0 then
+    switch_compiler(jit.off)
+    jit.flush()
+  end
   budget = LINES_PER_REQUEST
 end
 

@@ -25,6 +25,10 @@ local function note_named(kind, name)
     return
   end
   records.add_input(kind, name)
+  -- The plugin that checks the credential would accept a real one too.
+  if not SETUP.tested[records.get_call().plugin] and not records.request.is_authenticated then
+    return
+  end
   for credential in pairs(records.request.credential_names) do
     if sources.normalise(credential) == sources.normalise(name) then
       records.add_need("consumer")

@@ -4,7 +4,8 @@ local bytecode = require "kctl.bytecode"
 local records = require "kctl.records"
 
 -- `files` has the results of `bytecode.analyse`, by Lua's name of the chunk: "@" and the path.
-local sources = { files = {} }
+-- `line_numbers` is the set of numbers that matter in any of them.
+local sources = { files = {}, line_numbers = {} }
 
 local MAX_DIRECTORY_DEPTH = 4
 -- No request runs the files in these directories of a plugin.
@@ -78,6 +79,11 @@ local function read_file(path)
   file.text = text
   -- By plugin, because two releases may share a library.
   file.names = {}
+  for _, by_line in ipairs { file.code_lines, file.headers } do
+    for line in pairs(by_line) do
+      sources.line_numbers[line] = true
+    end
+  end
   for _, constant in ipairs(file.constants) do
     mentioned[sources.normalise(constant.text)] = true
   end

@@ -13,6 +13,7 @@ use kctl_shared::probe::Probe;
 use kctl_shared::rehearsal::Gap;
 use serde_json::Value;
 
+use crate::run::{Input, Run};
 use crate::stubs::StubAnswers;
 
 #[derive(Clone, Debug, Default)]
@@ -29,6 +30,32 @@ pub struct Plan {
     pub secrets: Vec<String>,
     /// The ports of the node's proxy, for the commands that repeat a request.
     pub proxy_ports: ProxyPorts,
+    /// The node's `client_body_buffer_size`; `None` stands for Kong's default.
+    pub body_buffer_bytes: Option<usize>,
+    /// What the plugins have read. A command turns off curl's own headers if they are among these.
+    pub read_inputs: BTreeSet<Input>,
+}
+
+impl Plan {
+    /// Whether the request at `position` lacks credentials, and the plan has a *twin* with invented
+    /// ones. The twin gets past Kong's authentication, so this request needs no bypass.
+    pub fn has_twin(&self, position: usize) -> bool {
+        let variant = self.requests[position].variant.as_ref();
+        let base = &self.requests[variant.map_or(position, |variant| variant.base)];
+        let mut with_credentials = self
+            .requests
+            .iter()
+            .filter(|other| !other.credentials.is_empty());
+        base.credentials.is_empty() && with_credentials.any(|other| other.shares_sample_with(base))
+    }
+
+    /// Fills [`Self::read_inputs`].
+    pub fn note_inputs(&mut self, runs: [&Run; 2]) {
+        for exchange in runs.iter().flat_map(|run| run.exchanges.values().flatten()) {
+            self.read_inputs
+                .extend(exchange.bypassed().inputs.iter().cloned());
+        }
+    }
 }
 
 /// `None` stands for Kong's default.
@@ -84,7 +111,7 @@ pub struct InventedCredential {
     /// Such as `key-auth`.
     pub plugin: String,
     /// The headers or arguments that carry it.
-    pub inputs: Vec<crate::run::Input>,
+    pub inputs: Vec<Input>,
 }
 
 impl Request {
@@ -94,6 +121,16 @@ impl Request {
             Origin::Generated(sample) => Some(sample),
             Origin::Probe => None,
         }
+    }
+
+    /// Whether both were generated for the same plugin, route and consumer.
+    pub(crate) fn shares_sample_with(&self, other: &Self) -> bool {
+        let (Some(own), Some(others)) = (self.sample(), other.sample()) else {
+            return false;
+        };
+        self.plugin == other.plugin
+            && own.route_id == others.route_id
+            && own.consumer_id == others.consumer_id
     }
 
     pub fn is_probe(&self) -> bool {

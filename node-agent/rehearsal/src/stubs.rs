@@ -18,6 +18,27 @@ pub struct Reply {
     pub label: String,
 }
 
+impl Reply {
+    /// `content` continues the status in the label, as in `with HTML`.
+    pub(crate) fn new(status: u16, content_type: &str, body: &str, content: &str) -> Self {
+        Self {
+            status,
+            headers: vec![("content-type".into(), content_type.into())],
+            body: body.into(),
+            label: format!("{status} {content}"),
+        }
+    }
+
+    pub(crate) fn without_body(status: u16) -> Self {
+        Self {
+            status,
+            headers: Vec::new(),
+            body: String::new(),
+            label: format!("{status} without a body"),
+        }
+    }
+}
+
 impl Default for Reply {
     fn default() -> Self {
         Self {
@@ -42,7 +63,34 @@ pub enum ServiceAnswer {
     Agrees(Reply),
 }
 
+/// A rehearsal sends its requests in this order of the service's answers. Plugins cache answers,
+/// and a cached approval must never meet a request that counts as denied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Stage {
+    /// No connection, or an error status.
+    Refusal,
+    /// A 200 that denies. A plugin that reads only the status takes it for an approval.
+    FalseFields,
+    Approval,
+}
+
+impl Stage {
+    pub const ALL: [Self; 3] = [Self::Refusal, Self::FalseFields, Self::Approval];
+
+    pub fn successor(self) -> Option<Self> {
+        Self::ALL.into_iter().find(|stage| *stage > self)
+    }
+}
+
 impl ServiceAnswer {
+    pub fn stage(&self) -> Stage {
+        match self {
+            Self::Agrees(_) => Stage::Approval,
+            Self::Denies(reply) if reply.status == 200 => Stage::FalseFields,
+            Self::Refuses | Self::Fails(_) | Self::Denies(_) => Stage::Refusal,
+        }
+    }
+
     pub fn reply(&self) -> Option<&Reply> {
         match self {
             Self::Refuses => None,

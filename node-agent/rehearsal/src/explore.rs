@@ -1,0 +1,200 @@
+//! Varies the requests of a rehearsal, guided by what the plugins read and which lines they ran.
+//!
+//! A request of the planner is a *base*. A *variant* is a base with some *edits*, each of which
+//! sets one input. A request that shows something new becomes a *parent* of further variants.
+//!
+//! | Step | Modules |
+//! |---|---|
+//! | See what a request has shown | `observation`, `novelty`, `search` |
+//! | Collect values from the code and the configuration | `constants`, `configured`, `lua_pattern` |
+//! | List the variants of a parent | `inputs`, `choices`, `offspring`, `upstream`, `service` |
+//! | Take the most promising variant that is safe to send | `queue`, `base`, `hazards` |
+//! | Turn it into a request | `recipe`, `text`, `assemble`, `fields` |
+//! | Show a request to people | `naming`, `command` |
+
+mod assemble;
+mod base;
+mod choices;
+mod command;
+mod configured;
+mod constants;
+mod fields;
+mod hazards;
+mod inputs;
+mod lua_pattern;
+mod naming;
+mod novelty;
+mod observation;
+mod offspring;
+mod queue;
+mod recipe;
+mod search;
+mod service;
+mod text;
+mod upstream;
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+pub use self::command::write_command;
+pub use self::naming::{describe, measure};
+use self::queue::{Cost, MAX_COST, SHRINKING};
+use self::recipe::Edits;
+use self::search::Search;
+use crate::plan::{Plan, Request};
+use crate::run::Run;
+use crate::stubs::Stage;
+
+/// The most variants of one rehearsal. At 2 ms each, they take less than a second.
+pub const MAX_VARIANTS: usize = 400;
+/// If a plugin calls a service, so many variants are saved for a denial of each configuration.
+const FALSE_FIELDS_SHARE: usize = 56;
+/// And so many for the code that runs only after an approval.
+const APPROVAL_SHARE: usize = 112;
+/// The end of each stage's budget serves only to shrink the requests that differ.
+const SHRINKING_RESERVE: usize = 16;
+
+/// How a request derives from a request of the planner.
+#[derive(Clone, Debug)]
+pub struct Variant {
+    /// The position of the planner's request.
+    pub base: usize,
+    edits: Edits,
+    /// Makes its invented values unique, so that no cache has an answer for them.
+    serial: Option<usize>,
+    /// The method and path of the base. The variant's own path may have a configured value.
+    base_name: Option<String>,
+}
+
+impl Variant {
+    /// A variant that equals its base.
+    pub fn of(base: usize) -> Self {
+        Self {
+            base,
+            edits: Edits::new(),
+            serial: None,
+            base_name: None,
+        }
+    }
+}
+
+/// Chooses variants one at a time. Equal plans and runs give equal variants.
+pub struct Explorer {
+    /// One for each plugin.
+    searches: Vec<Search>,
+    stage: Stage,
+    spent: usize,
+    /// The search that waits for the result of the plan's last request.
+    waiting: Option<usize>,
+}
+
+/// Leaves out the searches, which hold secrets.
+impl fmt::Debug for Explorer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Explorer")
+            .field("stage", &self.stage)
+            .field("spent", &self.spent)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Explorer {
+    /// Starts from what both releases did with the planner's requests.
+    pub fn new(plan: &Plan, former: &Run, new: &Run) -> Self {
+        let plugins = BTreeSet::from_iter(plan.requests.iter().map(|request| &request.plugin));
+        let searches = plugins
+            .into_iter()
+            .map(|plugin| Search::start(plan, plugin, [former, new]));
+        Self {
+            searches: searches.collect(),
+            stage: Stage::Refusal,
+            spent: 0,
+            waiting: None,
+        }
+    }
+
+    /// Learns from the last variant, appends the next one to `plan`, and returns its position.
+    /// `None` ends the exploration. It is enough if one of the runs has the variants.
+    pub fn extend(&mut self, plan: &mut Plan, former: &Run, new: &Run) -> Option<usize> {
+        let repeat = self.learn(plan, [former, new]);
+        let request = repeat.or_else(|| self.choose(plan))?;
+        self.spent += 1;
+        plan.requests.push(request);
+        Some(plan.requests.len() - 1)
+    }
+
+    /// Takes the last variant out of `plan`, because even the former release hangs or crashes on
+    /// it. Similar variants are not sent.
+    pub fn withdraw(&mut self, plan: &mut Plan) {
+        self.waiting = None;
+        if let Some(request) = plan.requests.pop()
+            && let Some(variant) = &request.variant
+            && let Some(search) = self.find_search(&request)
+        {
+            search.hazards.note_breakdown(&variant.edits);
+        }
+    }
+
+    /// Notes that `request` was slow, perhaps because the plugin takes a number in it for a delay.
+    pub fn note_delay(&mut self, request: &Request) {
+        if let Some(variant) = &request.variant
+            && let Some(search) = self.find_search(request)
+        {
+            search.hazards.note_delay(&variant.edits);
+        }
+    }
+
+    fn find_search(&mut self, request: &Request) -> Option<&mut Search> {
+        let mut searches = self.searches.iter_mut();
+        searches.find(|search| search.plugin == request.plugin)
+    }
+
+    /// Returns the last request again if it has become a parent. It then meets filled caches.
+    fn learn(&mut self, plan: &Plan, runs: [&Run; 2]) -> Option<Request> {
+        let search = &mut self.searches[self.waiting.take()?];
+        let is_kept = search.learn_from_last(plan, runs);
+        let request = plan.requests.last()?;
+        (is_kept && self.spent < MAX_VARIANTS).then(|| request.clone())
+    }
+
+    fn choose(&mut self, plan: &Plan) -> Option<Request> {
+        loop {
+            if let Some(request) = self.choose_in_stage(plan) {
+                return Some(request);
+            }
+            self.stage = self.stage.successor()?;
+        }
+    }
+
+    /// The plugin with the fewest variants so far goes first.
+    fn choose_in_stage(&mut self, plan: &Plan) -> Option<Request> {
+        let max_cost = self.find_affordable_cost()?;
+        let mut turns = Vec::from_iter(0..self.searches.len());
+        turns.sort_by_key(|index| self.searches[*index].spent);
+        for index in turns {
+            if let Some(request) = self.searches[index].take(plan, self.stage, max_cost) {
+                self.waiting = Some(index);
+                return Some(request);
+            }
+        }
+        None
+    }
+
+    /// `None` if the stage has spent its budget. It leaves a share to later stages that have work.
+    fn find_affordable_cost(&self) -> Option<Cost> {
+        let has_later_work = self.searches.iter().any(Search::has_seen_service);
+        let limit = match self.stage {
+            Stage::Refusal if has_later_work => MAX_VARIANTS - FALSE_FIELDS_SHARE - APPROVAL_SHARE,
+            Stage::FalseFields => MAX_VARIANTS - APPROVAL_SHARE,
+            Stage::Refusal | Stage::Approval => MAX_VARIANTS,
+        };
+        match limit.saturating_sub(self.spent) {
+            0 => None,
+            1..=SHRINKING_RESERVE => Some(SHRINKING),
+            _ => Some(MAX_COST),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

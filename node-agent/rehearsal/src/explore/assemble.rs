@@ -1,0 +1,92 @@
+//! Applies the edits of a variant to what the client sends.
+
+use kctl_shared::probe::Probe;
+
+use super::fields::{
+    edit_arguments, edit_cookies, edit_json, escape, find_header, list_values, set_header,
+};
+use super::recipe::{Edit, Edits, FORM, JSON};
+use crate::plan::Request;
+use crate::run::Input;
+
+/// Leaves the stubs' answers unchanged.
+pub fn apply(base: &Request, edits: &Edits, serial: Option<usize>) -> Request {
+    let mut request = base.clone();
+    request.head.status = None;
+    // The body goes first, so that an edit of its content type prevails.
+    for (input, edit) in edits {
+        edit_body(&mut request, input, edit, serial);
+    }
+    for (input, edit) in edits {
+        edit_head(&mut request.head, input, edit, serial);
+    }
+    request
+}
+
+/// Returns the path and the query.
+pub fn split_target(target: &str) -> (&str, &str) {
+    target.split_once('?').unwrap_or((target, ""))
+}
+
+pub fn join_target(path: &str, query: &str) -> String {
+    if query.is_empty() {
+        path.to_owned()
+    } else {
+        format!("{path}?{query}")
+    }
+}
+
+fn edit_body(request: &mut Request, input: &Input, edit: &Edit, serial: Option<usize>) {
+    let headers = &mut request.head.headers;
+    match (input, edit) {
+        (Input::Body, Edit::Body(payload)) => {
+            request.body = payload.text.spell(serial);
+            set_header(
+                headers,
+                "content-type",
+                payload.content_type.map(String::from),
+            );
+        }
+        (Input::BodyField(name), _) if find_header(headers, "content-type") == Some(FORM) => {
+            request.body = edit_arguments(&request.body, name, edit, serial);
+        }
+        (Input::BodyField(path), _) => {
+            if request.body.is_empty() {
+                request.body = "{}".into();
+                set_header(headers, "content-type", [JSON.to_owned()]);
+            }
+            if let Some(body) = edit_json(&request.body, path, edit, serial) {
+                request.body = body;
+            }
+        }
+        _ => {}
+    }
+}
+
+fn edit_head(head: &mut Probe, input: &Input, edit: &Edit, serial: Option<usize>) {
+    let (path, query) = split_target(&head.path);
+    match (input, edit) {
+        (Input::Method, Edit::Set(text)) => head.method = text.spell(serial),
+        (Input::Path, Edit::Set(text)) => {
+            let suffix = escape(&text.spell(serial));
+            head.path = join_target(&format!("{}{suffix}", path.trim_end_matches('/')), query);
+        }
+        (Input::Path, Edit::WholePath(text)) => {
+            head.path = join_target(&escape(&text.spell(serial)), query);
+        }
+        (Input::Argument(name), _) => {
+            head.path = join_target(path, &edit_arguments(query, name, edit, serial));
+        }
+        (Input::Header(name), _) => set_header(&mut head.headers, name, list_values(edit, serial)),
+        (Input::Cookie(name), _) => {
+            let cookies = find_header(&head.headers, "cookie").unwrap_or_default();
+            let cookies = edit_cookies(cookies, name, edit, serial);
+            set_header(
+                &mut head.headers,
+                "cookie",
+                (!cookies.is_empty()).then_some(cookies),
+            );
+        }
+        _ => {}
+    }
+}

@@ -1,0 +1,185 @@
+//! A *base* is a request of the planner. Its variants must be valid HTTP, and keep its route and
+//! its invented credentials.
+
+use serde_json::Value;
+
+use super::assemble::split_target;
+use super::configured::{Configured, list_rows};
+use super::constants::is_printable;
+use super::fields::{find_header, is_same_header, read_name};
+use super::observation::Observation;
+use crate::matching::condition::Condition;
+use crate::matching::draft::Draft;
+use crate::matching::route::Route;
+use crate::plan::{Plan, Request};
+use crate::run::Input;
+
+/// The start of the headers that pin a request to its route, or instruct the observer.
+pub const OWN_HEADERS: &str = "x-kctl";
+/// These govern the connection or the framing of a message.
+const PROTOCOL_HEADERS: [&str; 9] = [
+    "connection",
+    "content-length",
+    "expect",
+    "host",
+    "keep-alive",
+    "te",
+    "trailer",
+    "transfer-encoding",
+    "upgrade",
+];
+/// nginx rejects a request that has one of these twice.
+const UNIQUE_HEADERS: [&str; 7] = [
+    "authorization",
+    "content-range",
+    "if-match",
+    "if-modified-since",
+    "if-none-match",
+    "if-range",
+    "if-unmodified-since",
+];
+/// By default, nginx takes lines of 8 KiB.
+const MAX_LINE_BYTES: usize = 8000;
+/// A longer name is data that the plugin has used as a key.
+const MAX_NAME_BYTES: usize = 64;
+
+pub struct Base {
+    pub request: Request,
+    pub configured: Configured,
+    /// The position of the request that stands in for this one if the body is varied.
+    pub with_body: usize,
+    route_id: Option<String>,
+    /// `None` if kctl's model of the router does not explain the base itself.
+    condition: Option<Condition>,
+}
+
+impl Base {
+    pub fn new(plan: &Plan, position: usize, observation: &Observation) -> Self {
+        let request = &plan.requests[position];
+        let planned_route = request.sample().map(|sample| sample.route_id.clone());
+        let route_id = planned_route.or_else(|| observation.route_id.clone());
+        let mut routes = list_rows(plan, "routes").iter();
+        let route = routes.find(|route| route["id"].as_str() == route_id.as_deref());
+        let condition = route.map(|row| Route::unchanged(row.clone()).condition());
+        Self {
+            request: request.clone(),
+            configured: Configured::find(plan, request, route.unwrap_or(&Value::Null)),
+            with_body: find_sibling_with_body(plan, request).unwrap_or(position),
+            route_id,
+            condition: condition.filter(|condition| may_match(condition, request)),
+        }
+    }
+
+    pub fn may_vary(&self, input: &Input) -> bool {
+        let credentials = &self.request.credentials;
+        if credentials
+            .iter()
+            .any(|credential| credential.inputs.contains(input))
+        {
+            return false;
+        }
+        // The planner sets headers and arguments only for the route and for credentials.
+        let is_planned = !self.request.is_probe() && self.has_value_for(input);
+        match input {
+            Input::Header(name) if name == "content-type" => true,
+            _ if is_planned => false,
+            Input::Header(name) | Input::UpstreamHeader(name) => is_free_header(name),
+            Input::Cookie(name) => is_token(name),
+            Input::Argument(name)
+            | Input::BodyField(name)
+            | Input::UpstreamField(name)
+            | Input::ServiceField(name) => is_name(name),
+            _ => true,
+        }
+    }
+
+    /// Whether it has this header, argument or cookie.
+    pub fn has_value_for(&self, input: &Input) -> bool {
+        let head = &self.request.head;
+        let (_, query) = split_target(&head.path);
+        match input {
+            Input::Header(name) => find_header(&head.headers, name).is_some(),
+            Input::Argument(name) => query.split('&').any(|pair| read_name(pair) == *name),
+            Input::Cookie(name) => {
+                let cookies = find_header(&head.headers, "cookie").unwrap_or_default();
+                cookies
+                    .split(';')
+                    .any(|pair| read_name(pair.trim()) == *name)
+            }
+            _ => false,
+        }
+    }
+
+    pub fn accepts(&self, variant: &Request) -> bool {
+        let is_head_with_body = variant.head.method == "HEAD" && !variant.body.is_empty();
+        !is_head_with_body
+            && self.accepts_target(&variant.head.path)
+            && self.accepts_headers(variant)
+            && self
+                .condition
+                .as_ref()
+                .is_none_or(|condition| may_match(condition, variant))
+    }
+
+    /// A global plugin may answer before Kong has chosen any route.
+    pub fn has_kept_route(&self, observation: &Observation) -> bool {
+        match (&self.route_id, &observation.route_id) {
+            (Some(own), Some(taken)) => own == taken,
+            (Some(_), None) => observation.is_answered,
+            (None, _) => true,
+        }
+    }
+
+    fn accepts_target(&self, target: &str) -> bool {
+        let (own_path, _) = split_target(&self.request.head.path);
+        let (path, _) = split_target(target);
+        let has_dots = path.split('/').any(|segment| matches!(segment, "." | ".."));
+        target.len() <= MAX_LINE_BYTES && path.starts_with(own_path) && !has_dots
+    }
+
+    fn accepts_headers(&self, variant: &Request) -> bool {
+        let headers = &variant.head.headers;
+        let has_duplicate = UNIQUE_HEADERS
+            .iter()
+            .any(|unique| headers.iter().filter(|(name, _)| name == unique).count() > 1);
+        let added = headers
+            .iter()
+            .filter(|header| !self.request.head.headers.contains(header));
+        let mut invented = added.chain(&variant.stubs.upstream.headers);
+        !has_duplicate
+            && invented.all(|(_, value)| value.len() <= MAX_LINE_BYTES && is_printable(value))
+    }
+}
+
+fn may_match(condition: &Condition, request: &Request) -> bool {
+    condition.may_match_any(&Draft::variants_of(&request.head))
+}
+
+fn find_sibling_with_body(plan: &Plan, request: &Request) -> Option<usize> {
+    if !request.body.is_empty() {
+        return None;
+    }
+    plan.requests.iter().position(|other| {
+        other.shares_sample_with(request)
+            && other.credentials.len() == request.credentials.len()
+            && !other.body.is_empty()
+    })
+}
+
+fn is_free_header(name: &str) -> bool {
+    let is_of_protocol = PROTOCOL_HEADERS
+        .iter()
+        .any(|other| is_same_header(other, name));
+    is_token(name) && !is_of_protocol && !name.replace('_', "-").starts_with(OWN_HEADERS)
+}
+
+fn is_name(name: &str) -> bool {
+    (1..=MAX_NAME_BYTES).contains(&name.len()) && is_printable(name)
+}
+
+pub fn is_token(name: &str) -> bool {
+    is_name(name)
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+}

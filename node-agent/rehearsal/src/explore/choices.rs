@@ -1,0 +1,262 @@
+//! Lists the edits for one input, the most telling first.
+
+use super::constants::{Ranked, extend_distinct};
+use super::inputs::is_named_by_client;
+use super::recipe::{Edit, FORM, JSON, Payload};
+use super::service::Stance;
+use super::text::{Claims, Core, Text};
+use super::upstream;
+use crate::run::Input;
+
+const METHODS: [&str; 7] = ["OPTIONS", "HEAD", "PUT", "DELETE", "PATCH", "POST", "GET"];
+/// Tried only if the code or the configuration has them.
+const RARE_METHODS: [&str; 5] = ["PURGE", "PROPFIND", "QUERY", "REPORT", "SEARCH"];
+/// Fits into nginx's buffers for headers, even if the plugin copies it into a response.
+const LARGE_VALUE_BYTES: usize = 3000;
+/// Malformed as a Lua pattern, a replacement, a format and an escape of a URL.
+const SPECIAL: &str = "a%z(+[&\"%";
+/// Numbers are small, because a plugin may take one for a delay. Addresses and names are reserved
+/// for examples.
+const FORMS: [&str; 8] = [
+    "-1",
+    "192.0.2.1",
+    ".",
+    "0.5",
+    "true",
+    "https://invented.example",
+    "192.0.2.1, 2001:db8::1",
+    "00000000-0000-4000-8000-00000000000A",
+];
+const JSON_VALUES: [&str; 6] = ["null", "{}", "true", "false", "[]", "[{}]"];
+/// Each prefix multiplies the values, so only the best few of both are combined.
+const MAX_COMBINED: usize = 3;
+const BEARER: &str = "Bearer ";
+/// Other words before a space are more often a part of a message.
+const SCHEMES: [&str; 5] = ["bearer ", "token ", "apikey ", "key ", "jwt "];
+const OBJECT: &str = r#"{"name":"example"}"#;
+const MULTIPART: &str =
+    "--x\r\nContent-Disposition: form-data; name=\"name\"\r\n\r\nexample\r\n--x--\r\n";
+const DEFAULT_BODY_BUFFER_BYTES: usize = 8 << 10;
+/// A body above a larger buffer would take too much time and memory.
+const MAX_BODY_BUFFER_BYTES: usize = 1 << 20;
+/// nginx may have read this much of a body together with the headers.
+const PREREAD_BYTES: usize = 10 << 10;
+
+/// The values for the variants of one parent.
+#[derive(Debug)]
+pub struct Choices {
+    pub constants: Ranked,
+    pub configured: Vec<Text>,
+    pub body_buffer_bytes: Option<usize>,
+}
+
+impl Choices {
+    pub fn list_edits(&self, input: &Input) -> Vec<Edit> {
+        match input {
+            Input::Method => self.list_methods(),
+            Input::Path => self.list_paths(),
+            Input::Body => self.list_bodies(),
+            Input::UpstreamStatus => upstream::list_replies(&self.constants.values)
+                .into_iter()
+                .map(Edit::Upstream)
+                .collect(),
+            Input::Service => Stance::ALL.map(Edit::Service).into(),
+            _ => interleave([
+                list_general(input),
+                self.list_words().into_iter().map(Edit::Set).collect(),
+                self.list_shaped(input),
+            ]),
+        }
+    }
+
+    pub fn list_words(&self) -> Vec<Text> {
+        interleave([self.configured.clone(), self.constants.values.clone()])
+    }
+
+    /// `text` in the form that `input` most likely needs.
+    pub fn dress(&self, input: &Input, text: &Text) -> Edit {
+        if !is_authorization(input) {
+            return Edit::Set(text.clone());
+        }
+        let scheme = self
+            .constants
+            .prefixes
+            .iter()
+            .find(|prefix| SCHEMES.contains(&prefix.to_lowercase().as_str()));
+        Edit::Set(text.after(scheme.map_or(BEARER, String::as_str)))
+    }
+
+    /// Values behind a prefix, tokens, and near misses of configured values.
+    fn list_shaped(&self, input: &Input) -> Vec<Edit> {
+        let scheme = if is_authorization(input) { BEARER } else { "" };
+        let mut prefixes = vec![scheme];
+        prefixes.extend(
+            self.constants
+                .prefixes
+                .iter()
+                .take(MAX_COMBINED)
+                .map(String::as_str),
+        );
+        let configured = Vec::from_iter(self.configured.iter().take(MAX_COMBINED).cloned());
+        let mut cores = vec![Text::from(Core::Word)];
+        cores.extend(configured.clone());
+        let prefixed = cores
+            .iter()
+            .flat_map(|core| prefixes.iter().map(move |prefix| core.after(prefix)));
+
+        let mut texts = Vec::from_iter(prefixed);
+        if matches!(
+            input,
+            Input::Header(_) | Input::Argument(_) | Input::Cookie(_)
+        ) {
+            texts = interleave([texts, list_tokens(scheme)]);
+        }
+        let mut edits = Vec::from_iter(texts.into_iter().map(Edit::Set));
+        for text in configured.into_iter().filter(|text| !text.is_number()) {
+            edits.push(self.dress(input, &text.before("x")));
+            edits.push(self.dress(input, &text.after("x")));
+            edits.push(Edit::Repeated(text));
+        }
+        edits
+    }
+
+    fn list_methods(&self) -> Vec<Edit> {
+        let words = Vec::from_iter(self.list_words().iter().map(|text| text.spell(None)));
+        let rare = RARE_METHODS
+            .into_iter()
+            .filter(|method| words.iter().any(|word| word == method));
+        METHODS
+            .into_iter()
+            .chain(rare)
+            .map(|method| Edit::Set(Text::fixed(method)))
+            .collect()
+    }
+
+    fn list_paths(&self) -> Vec<Edit> {
+        let mut paths = Vec::new();
+        let mut segments = Vec::new();
+        for text in self.list_words() {
+            let word = text.spell(None);
+            if word.starts_with('/') {
+                let forms = [text.clone(), text.before("/x"), text.before("x")];
+                paths.extend(forms.map(Edit::WholePath));
+                paths.extend([text.clone(), text.after("/x")].map(Edit::Set));
+            } else if word.starts_with('.') {
+                paths.push(Edit::Set(text.after("/x")));
+            } else if !text.is_number() {
+                segments.push(Edit::Set(text.after("/")));
+            }
+        }
+        let invented = [
+            Core::Word.into(),
+            Core::Empty.into(),
+            Text::fixed("a/0/b.json"),
+            Text::fixed(SPECIAL),
+            Text::fixed("0"),
+            Text::of_length(LARGE_VALUE_BYTES),
+        ];
+        let invented = invented.map(|text: Text| Edit::Set(text.after("/")));
+        interleave([invented.to_vec(), paths, segments])
+    }
+
+    fn list_bodies(&self) -> Vec<Edit> {
+        let padding = Text::from(Core::Padding(self.choose_large_body_bytes()));
+        let bodies = [
+            ("a JSON body", Some(JSON), Text::fixed(OBJECT)),
+            (
+                "a large body",
+                Some(JSON),
+                padding.after(r#"{"padding":""#).before(r#""}"#),
+            ),
+            ("an empty body", Some(JSON), Text::fixed("")),
+            ("malformed JSON", Some(JSON), Text::fixed(r#"{"name":"#)),
+            ("a form", Some(FORM), Text::fixed("name=example")),
+            ("a body without a content type", None, Text::fixed(OBJECT)),
+            ("a JSON array", Some(JSON), Text::fixed(r#"[{"id":1},2]"#)),
+            ("a text body", Some("text/plain"), Text::fixed("example")),
+            ("the JSON null", Some(JSON), Text::fixed("null")),
+            ("an empty JSON object", Some(JSON), Text::fixed("{}")),
+            ("a JSON number", Some(JSON), Text::fixed("0")),
+            (
+                "a charset in the content type",
+                Some("application/json; charset=utf-8"),
+                Text::fixed(OBJECT),
+            ),
+            (
+                "a multipart form",
+                Some("multipart/form-data; boundary=x"),
+                Text::fixed(MULTIPART),
+            ),
+            ("a large form", Some(FORM), padding.after("padding=")),
+        ];
+        bodies
+            .map(|(label, content_type, text)| {
+                Edit::Body(Payload {
+                    text,
+                    content_type,
+                    label,
+                })
+            })
+            .into()
+    }
+
+    /// nginx keeps a body in memory until it exceeds the buffer by a quarter.
+    fn choose_large_body_bytes(&self) -> usize {
+        let moderate = self
+            .body_buffer_bytes
+            .filter(|bytes| *bytes <= MAX_BODY_BUFFER_BYTES);
+        let buffer = moderate.unwrap_or(DEFAULT_BODY_BUFFER_BYTES);
+        buffer + buffer / 4 + PREREAD_BYTES
+    }
+}
+
+fn is_authorization(input: &Input) -> bool {
+    matches!(input, Input::Header(name) if name.ends_with("authorization"))
+}
+
+/// The edits that depend on neither the code nor the configuration.
+fn list_general(input: &Input) -> Vec<Edit> {
+    let mut edits = vec![
+        Edit::Set(Core::Word.into()),
+        Edit::Absent,
+        Edit::Repeated(Core::Word.into()),
+        Edit::Set(Core::Empty.into()),
+        Edit::Set(Text::fixed("0")),
+        Edit::Set(Text::fixed(SPECIAL)),
+    ];
+    if is_named_by_client(input) {
+        edits.push(Edit::Set(Text::of_length(LARGE_VALUE_BYTES)));
+        edits.extend(FORMS.map(|form| Edit::Set(Text::fixed(form))));
+    }
+    let other_types = match input {
+        Input::Argument(_) => vec![Edit::Valueless],
+        Input::BodyField(_) | Input::UpstreamField(_) | Input::ServiceField(_) => {
+            JSON_VALUES.map(Edit::Json).to_vec()
+        }
+        _ => Vec::new(),
+    };
+    interleave([edits, other_types])
+}
+
+fn list_tokens(scheme: &str) -> Vec<Text> {
+    let mut tokens = vec![Text::from(Core::Jwt(Claims::Usual)).after(scheme)];
+    if scheme == BEARER {
+        tokens.extend([Core::Login, Core::Word].map(|core| Text::from(core).after("Basic ")));
+        tokens.push(Text::fixed(BEARER));
+    }
+    tokens.extend(
+        [Claims::OnlyId, Claims::Expired].map(|claims| Text::from(Core::Jwt(claims)).after(scheme)),
+    );
+    tokens
+}
+
+/// Takes from the lists in turns, and drops duplicates.
+fn interleave<T: PartialEq, const N: usize>(lists: [Vec<T>; N]) -> Vec<T> {
+    let longest = lists.iter().map(Vec::len).max().unwrap_or_default();
+    let mut lists = lists.map(Vec::into_iter);
+    let mut merged = Vec::new();
+    for _ in 0..longest {
+        extend_distinct(&mut merged, lists.iter_mut().filter_map(Iterator::next));
+    }
+    merged
+}

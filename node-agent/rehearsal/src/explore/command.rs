@@ -1,0 +1,173 @@
+//! Writes the curl command that repeats a request on the node's Kong.
+//!
+//! Secrets become shell variables, and large values become `printf`. For that, the request is
+//! assembled again with *placeholders*, which survive the escaping of URLs and JSON.
+
+mod shell;
+
+use self::shell::Shell;
+use super::assemble::{self, join_target, split_target};
+use super::base::OWN_HEADERS;
+use super::fields::find_header;
+use super::recipe::Edit;
+use super::text::Core;
+use crate::plan::{Plan, Request};
+use crate::run::Input;
+
+const DEFAULT_HTTP_PORT: u16 = 8000;
+const DEFAULT_HTTPS_PORT: u16 = 8443;
+/// A report has many commands, and the cluster stores it.
+const MAX_COMMAND_BYTES: usize = 500;
+/// Linux takes no argument above 128 KiB, so a larger body goes through a pipe.
+const MAX_ARGUMENT_BYTES: usize = 100 << 10;
+
+/// Returns an empty text if the command would be too long, because a part of it would not run.
+pub fn write_command(plan: &Plan, request: &Request) -> String {
+    let mut shell = Shell::default();
+    let mut masked = mask(plan, request, &mut shell);
+    let has_only_https = plan.proxy_ports.http.is_none() && plan.proxy_ports.https.is_some();
+    masked.is_https |= has_only_https;
+    let mut words = vec!["curl".to_owned()];
+    words.extend(list_options(&masked));
+    words.push(shell.quote(&write_url(plan, &masked)));
+    for header in list_headers(plan, &masked) {
+        words.push(format!("-H {}", shell.quote(&header)));
+    }
+
+    let body = &masked.body;
+    if request.body.len() > MAX_ARGUMENT_BYTES || body.contains('\n') {
+        let escaped = body
+            .replace('\\', r"\\")
+            .replace('\r', r"\r")
+            .replace('\n', r"\n");
+        words.insert(0, format!("printf %b {} |", shell.quote(&escaped)));
+        words.push("--data-binary @-".into());
+    } else if !body.is_empty() {
+        words.push(format!("-d {}", shell.quote(body)));
+    }
+    let command = words.join(" ");
+    if command.len() > MAX_COMMAND_BYTES {
+        String::new()
+    } else {
+        command
+    }
+}
+
+fn mask(plan: &Plan, request: &Request, shell: &mut Shell) -> Request {
+    let Some(variant) = request
+        .variant
+        .as_ref()
+        .filter(|variant| !variant.edits.is_empty())
+    else {
+        return mask_base(request, shell);
+    };
+    let base = mask_base(&plan.requests[variant.base], shell);
+    let mut edits = variant.edits.clone();
+    for text in edits.values_mut().filter_map(Edit::text_mut) {
+        let placeholder = match &text.core {
+            Core::Secret { source, value } => shell.hide(source, value),
+            Core::Padding(bytes) => shell.generate_zeros(*bytes),
+            _ => continue,
+        };
+        text.core = Core::Fixed(placeholder);
+    }
+    assemble::apply(&base, &edits, variant.serial)
+}
+
+/// The values of a base come from a probe, a credential or the rule of a route.
+fn mask_base(request: &Request, shell: &mut Shell) -> Request {
+    let mut masked = request.clone();
+    let (path, query) = split_target(&request.head.path);
+    masked.head.path = join_target(path, &mask_pairs(query, '&', shell).join("&"));
+    masked
+        .head
+        .headers
+        .retain(|(name, _)| !name.starts_with(OWN_HEADERS));
+    for (name, value) in &mut masked.head.headers {
+        match name.as_str() {
+            "host" | "content-type" if !request.is_probe() => {}
+            "cookie" => *value = mask_pairs(value, ';', shell).join("; "),
+            _ if value.is_empty() => {}
+            _ => *value = shell.hide(name, value),
+        }
+    }
+    masked
+}
+
+fn mask_pairs(list: &str, separator: char, shell: &mut Shell) -> Vec<String> {
+    let pairs = list
+        .split(separator)
+        .map(str::trim)
+        .filter(|pair| !pair.is_empty());
+    pairs
+        .map(|pair| match pair.split_once('=') {
+            // A token in Base64 may end with `=`, and is then no name.
+            Some((name, value)) if !value.trim_matches('=').is_empty() => {
+                format!("{name}={}", shell.hide(name, value))
+            }
+            _ => shell.hide("value", pair),
+        })
+        .collect()
+}
+
+fn list_options(request: &Request) -> Vec<String> {
+    let implied_method = if request.body.is_empty() {
+        "GET"
+    } else {
+        "POST"
+    };
+    let mut options = vec![match request.head.method.as_str() {
+        "HEAD" => "-I".to_owned(),
+        method if method == implied_method => "-i".to_owned(),
+        method => format!("-i -X {method}"),
+    }];
+    if request.is_https {
+        // The certificate is not for localhost.
+        options.push("-k".into());
+    }
+    if request.head.path.contains(['[', ']', '{', '}']) {
+        options.push("--globoff".into());
+    }
+    options
+}
+
+fn write_url(plan: &Plan, request: &Request) -> String {
+    let ports = plan.proxy_ports;
+    let path = &request.head.path;
+    if request.is_https {
+        format!(
+            "https://localhost:{}{path}",
+            ports.https.unwrap_or(DEFAULT_HTTPS_PORT)
+        )
+    } else {
+        format!(
+            "http://localhost:{}{path}",
+            ports.http.unwrap_or(DEFAULT_HTTP_PORT)
+        )
+    }
+}
+
+/// For curl, `NAME;` sends an empty header, and `NAME:` turns off one of its own.
+fn list_headers(plan: &Plan, request: &Request) -> Vec<String> {
+    let headers = &request.head.headers;
+    let mut lines = Vec::new();
+    for (name, value) in headers {
+        match (name.as_str(), value.as_str()) {
+            ("host", "localhost") => {}
+            (_, "") => lines.push(format!("{name};")),
+            _ => lines.push(format!("{name}: {value}")),
+        }
+    }
+    let reads_agent = plan
+        .read_inputs
+        .contains(&Input::Header("user-agent".into()));
+    for (name, matters) in [
+        ("content-type", !request.body.is_empty()),
+        ("user-agent", reads_agent),
+    ] {
+        if matters && find_header(headers, name).is_none() {
+            lines.push(format!("{name}:"));
+        }
+    }
+    lines
+}

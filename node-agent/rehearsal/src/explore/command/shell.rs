@@ -1,0 +1,83 @@
+//! Quotes words for a POSIX shell, and turns the placeholders in them into expansions.
+
+/// The first placeholder. All have the same length, and no real value has these digits.
+const FIRST_PLACEHOLDER: u64 = 731_058_294_610_000;
+/// A shell has set these, and a pasted command must not send their values.
+const TAKEN_NAMES: [&str; 10] = [
+    "HOME", "HOST", "HOSTNAME", "LANG", "PATH", "PWD", "TERM", "UID", "USER", "USERNAME",
+];
+
+#[derive(Debug, Default)]
+pub struct Shell {
+    /// Each placeholder with its expansion.
+    expansions: Vec<(String, String)>,
+    /// Each variable's name without a number, with its value.
+    variables: Vec<(String, String)>,
+}
+
+impl Shell {
+    /// Returns the placeholder of a variable that is named after `source`.
+    pub fn hide(&mut self, source: &str, value: &str) -> String {
+        let name = name_variable(source);
+        let namesakes = self.variables.iter().filter(|(other, _)| *other == name);
+        let expansion = match namesakes.take_while(|(_, other)| other != value).count() {
+            0 => format!("${{{name}}}"),
+            earlier => format!("${{{name}_{}}}", earlier + 1),
+        };
+        self.variables.push((name, value.to_owned()));
+        // JSON must quote the placeholder only if it would quote the value.
+        let is_number = value.parse::<serde_json::Number>().is_ok();
+        self.add(if is_number { "" } else { "v" }, expansion)
+    }
+
+    /// Returns the placeholder for so many zeros.
+    pub fn generate_zeros(&mut self, count: usize) -> String {
+        self.add("v", format!("$(printf %0{count}d 0)"))
+    }
+
+    fn add(&mut self, prefix: &str, expansion: String) -> String {
+        let number = FIRST_PLACEHOLDER + self.expansions.len() as u64;
+        let placeholder = format!("{prefix}{number}");
+        self.expansions.push((placeholder.clone(), expansion));
+        placeholder
+    }
+
+    pub fn quote(&self, word: &str) -> String {
+        let has_placeholder = self
+            .expansions
+            .iter()
+            .any(|(placeholder, _)| word.contains(placeholder.as_str()));
+        let is_plain = word
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_./:".contains(&byte));
+        if has_placeholder && !word.contains(['"', '$', '`', '\\', '!']) {
+            self.expand(format!("\"{word}\""), "", "")
+        } else if is_plain {
+            word.to_owned()
+        } else {
+            self.expand(format!("'{}'", word.replace('\'', r"'\''")), "'\"", "\"'")
+        }
+    }
+
+    fn expand(&self, mut quoted: String, opening: &str, closing: &str) -> String {
+        for (placeholder, expansion) in &self.expansions {
+            quoted = quoted.replace(
+                placeholder.as_str(),
+                &format!("{opening}{expansion}{closing}"),
+            );
+        }
+        quoted
+    }
+}
+
+fn name_variable(source: &str) -> String {
+    let name = source
+        .to_ascii_uppercase()
+        .replace(|character: char| !character.is_ascii_alphanumeric(), "_");
+    let begins_with_letter = name.starts_with(|first: char| first.is_ascii_alphabetic());
+    if begins_with_letter && !TAKEN_NAMES.contains(&name.as_str()) {
+        name
+    } else {
+        format!("REQUEST_{name}")
+    }
+}

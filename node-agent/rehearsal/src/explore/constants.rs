@@ -1,0 +1,185 @@
+//! Collects values from the code of both releases, and ranks them by their chance to reach a
+//! changed line, or a line that has not run.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::configured::list_secrets;
+use super::lua_pattern::{invent_match, invent_prefix};
+use super::observation::Line;
+use super::text::{Core, Text};
+use crate::compare::find_changed_lines;
+use crate::plan::Plan;
+use crate::run::{Constant, Run, SourceFile};
+
+/// Longer constants are messages or templates.
+const MAX_BYTES: usize = 80;
+/// A condition is seldom further from the line that it guards.
+const NEARBY_LINES: u32 = 3;
+/// Numbers in this range may be limits on the length of a value.
+const LENGTHS: std::ops::RangeInclusive<i64> = 2..=4096;
+const MODULE_PREFIXES: [&str; 5] = ["kong.", "resty.", "cjson", "ngx.", "pl."];
+/// More than the budget lets a single parent try.
+const MAX_RANKED: usize = 60;
+
+#[derive(Debug)]
+struct Entry {
+    line: Line,
+    next_line: Option<Line>,
+    /// The part of the rank that holds for all requests; lower is better.
+    remoteness: u8,
+    values: Vec<Text>,
+    prefix: Option<String>,
+}
+
+#[derive(Debug, Default)]
+pub struct Constants {
+    entries: Vec<Entry>,
+    /// All files of both releases.
+    pub code: String,
+}
+
+/// The constants for one parent, the most promising first.
+#[derive(Debug, Default)]
+pub struct Ranked {
+    pub values: Vec<Text>,
+    /// Such as `Token `.
+    pub prefixes: Vec<String>,
+}
+
+impl Constants {
+    pub fn collect(plan: &Plan, plugin: &str, runs: [&Run; 2]) -> Self {
+        let secrets = list_secrets(plan);
+        let mut constants = Self::default();
+        let [former, new] = runs;
+        for (release, (run, other)) in [(former, new), (new, former)].into_iter().enumerate() {
+            let mut changes = find_changed_lines(other, run, plugin);
+            let files = run.sources.get(plugin).into_iter().flatten();
+            for (file, (name, source)) in files.enumerate() {
+                constants.code.push_str(&source.text);
+                // Its constants describe fields, and the configuration has their values.
+                if name.ends_with("schema.lua") {
+                    continue;
+                }
+                let changed = changes.remove(name).unwrap_or_default();
+                for constant in source
+                    .constants
+                    .iter()
+                    .filter(|constant| may_be_input(constant))
+                {
+                    let line = Line {
+                        release,
+                        file,
+                        number: constant.line,
+                    };
+                    let entry = Entry::new(&constant.text, line, source, &changed);
+                    constants.entries.push(entry.hide(&secrets));
+                }
+            }
+        }
+        // LuaJIT lists the constants of a table in any order.
+        constants
+            .entries
+            .sort_by(|one, other| (one.line, &one.values).cmp(&(other.line, &other.values)));
+        constants
+    }
+
+    /// `ran` has the lines of the parent, and `covered` those of all requests so far.
+    pub fn rank(&self, ran: &BTreeSet<Line>, covered: &BTreeSet<Line>) -> Ranked {
+        let mut entries = Vec::from_iter(&self.entries);
+        entries.sort_by_cached_key(|entry| entry.rank(ran, covered));
+        let mut ranked = Ranked::default();
+        for entry in entries {
+            extend_distinct(&mut ranked.values, entry.values.iter().cloned());
+            extend_distinct(&mut ranked.prefixes, entry.prefix.clone());
+            if ranked.values.len() >= MAX_RANKED {
+                break;
+            }
+        }
+        ranked
+    }
+}
+
+impl Entry {
+    fn new(text: &str, line: Line, source: &SourceFile, changed: &BTreeSet<u32>) -> Self {
+        let nearby = line.number.saturating_sub(NEARBY_LINES)..=line.number + NEARBY_LINES;
+        let is_changed = changed.contains(&line.number);
+        let is_near_change = changed.range(nearby).next().is_some();
+        // Most of these are statuses that the plugin sends.
+        let is_status = matches!(text.parse::<u16>(), Ok(200..=204 | 400..=504));
+        let next_number = source.code_lines.range(line.number + 1..).next();
+        Self {
+            line,
+            next_line: next_number.map(|&number| Line { number, ..line }),
+            remoteness: u8::from(!is_changed) + u8::from(!is_near_change) + 2 * u8::from(is_status),
+            values: derive_values(text, is_changed || !is_status),
+            prefix: derive_prefix(text),
+        }
+    }
+
+    /// A constant may equal a configured text, as a default does. A report must not quote it then.
+    fn hide(mut self, secrets: &BTreeMap<String, String>) -> Self {
+        for text in self.values.iter_mut().filter(|text| !text.is_number()) {
+            let value = text.spell(None);
+            if let Some(source) = secrets.get(&value).cloned() {
+                *text = Core::Secret { source, value }.into();
+            }
+        }
+        self
+    }
+
+    fn rank(&self, ran: &BTreeSet<Line>, covered: &BTreeSet<Line>) -> u8 {
+        let guards_new_line = self.next_line.is_some_and(|line| !covered.contains(&line));
+        self.remoteness + 2 * u8::from(!ran.contains(&self.line)) + u8::from(!guards_new_line)
+    }
+}
+
+pub fn extend_distinct<T: PartialEq>(list: &mut Vec<T>, items: impl IntoIterator<Item = T>) {
+    for item in items {
+        if !list.contains(&item) {
+            list.push(item);
+        }
+    }
+}
+
+fn may_be_input(constant: &Constant) -> bool {
+    let text = &constant.text;
+    let is_sentence = text.split_whitespace().count() > 2;
+    let is_module = MODULE_PREFIXES
+        .iter()
+        .any(|prefix| text.starts_with(prefix));
+    (1..=MAX_BYTES).contains(&text.len()) && is_printable(text) && !is_sentence && !is_module
+}
+
+pub fn is_printable(text: &str) -> bool {
+    text.bytes().all(|byte| matches!(byte, b' '..=b'~'))
+}
+
+fn derive_values(text: &str, may_be_limit: bool) -> Vec<Text> {
+    let mut values = Vec::from_iter(invent_match(text).filter(|example| is_printable(example)));
+    if !text.starts_with('^') {
+        values.push(text.to_owned());
+    }
+    let mut lengths = Vec::new();
+    if may_be_limit && let Ok(number) = text.parse::<i64>() {
+        values.extend([1, -1].map(|step| number.saturating_add(step).to_string()));
+        if LENGTHS.contains(&number) {
+            lengths.extend([number, number + 1].map(|bytes| Text::of_length(bytes as usize)));
+        }
+    }
+    values
+        .into_iter()
+        .map(|value| Text::from(Core::Constant(value)))
+        .chain(lengths)
+        .collect()
+}
+
+fn derive_prefix(text: &str) -> Option<String> {
+    let prefix = invent_prefix(text)
+        .or_else(|| invent_match(text))
+        .unwrap_or_else(|| text.to_owned());
+    // Many patterns allow spaces before the scheme.
+    let prefix = prefix.trim_start().to_owned();
+    let word = prefix.strip_suffix([' ', '=', ':', '-', '_', '/'])?;
+    let is_word = word.ends_with(|last: char| last.is_ascii_alphanumeric()) && !word.contains(' ');
+    (is_word && is_printable(word)).then_some(prefix)
+}

@@ -1,0 +1,127 @@
+//! Edits one named value among headers, arguments, cookies or the fields of JSON.
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use serde_json::{Value, json};
+
+use super::recipe::Edit;
+
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'_')
+    .remove(b'.')
+    .remove(b'~')
+    .remove(b'/');
+
+pub fn escape(text: &str) -> String {
+    utf8_percent_encode(text, ESCAPED).to_string()
+}
+
+/// Kong does not tell `-` from `_` in the name of a header.
+pub fn is_same_header(one: &str, other: &str) -> bool {
+    one.replace('_', "-")
+        .eq_ignore_ascii_case(&other.replace('_', "-"))
+}
+
+pub fn find_header<'a>(headers: &'a [(String, String)], name: &str) -> Option<&'a str> {
+    let (_, value) = headers
+        .iter()
+        .find(|(other, _)| is_same_header(other, name))?;
+    Some(value)
+}
+
+pub fn set_header(
+    headers: &mut Vec<(String, String)>,
+    name: &str,
+    values: impl IntoIterator<Item = String>,
+) {
+    headers.retain(|(other, _)| !is_same_header(other, name));
+    // HTTP drops the spaces around a value.
+    headers.extend(
+        values
+            .into_iter()
+            .map(|value| (name.to_owned(), value.trim().to_owned())),
+    );
+}
+
+pub fn list_values(edit: &Edit, serial: Option<usize>) -> Vec<String> {
+    match edit {
+        Edit::Set(text) => vec![text.spell(serial)],
+        Edit::Repeated(text) => vec![text.spell(serial); 2],
+        Edit::Json(json) => vec![(*json).to_owned()],
+        _ => Vec::new(),
+    }
+}
+
+/// Edits a query or a form.
+pub fn edit_arguments(query: &str, name: &str, edit: &Edit, serial: Option<usize>) -> String {
+    let mut pairs = list_other_pairs(query, '&', name);
+    for value in list_values(edit, serial) {
+        pairs.push(format!("{}={}", escape(name), escape(&value)));
+    }
+    if *edit == Edit::Valueless {
+        pairs.push(escape(name));
+    }
+    pairs.join("&")
+}
+
+pub fn edit_cookies(cookies: &str, name: &str, edit: &Edit, serial: Option<usize>) -> String {
+    let mut pairs = list_other_pairs(cookies, ';', name);
+    for value in list_values(edit, serial) {
+        pairs.push(format!("{name}={value}"));
+    }
+    pairs.join("; ")
+}
+
+fn list_other_pairs(list: &str, separator: char, name: &str) -> Vec<String> {
+    let pairs = list.split(separator).map(str::trim);
+    pairs
+        .filter(|pair| !pair.is_empty() && read_name(pair) != name)
+        .map(str::to_owned)
+        .collect()
+}
+
+/// The name in `NAME=VALUE`.
+pub fn read_name(pair: &str) -> String {
+    let name = pair.split('=').next().unwrap_or_default();
+    percent_decode_str(name).decode_utf8_lossy().into_owned()
+}
+
+/// `None` if `body` is no JSON object.
+pub fn edit_json(body: &str, path: &str, edit: &Edit, serial: Option<usize>) -> Option<String> {
+    let mut document = Value::Object(serde_json::from_str(body).ok()?);
+    let value: Option<Value> = match edit {
+        Edit::Set(text) if text.is_number() => text.spell(serial).parse().ok(),
+        Edit::Set(text) => Some(text.spell(serial).into()),
+        Edit::Repeated(_) => Some(list_values(edit, serial).into()),
+        Edit::Json(json) => json.parse().ok(),
+        _ => None,
+    };
+    set_field(&mut document, path, value);
+    Some(document.to_string())
+}
+
+/// Sets or removes the field at a path with dots, and creates the objects on the way.
+pub fn set_field(document: &mut Value, path: &str, value: Option<Value>) {
+    let (name, rest) = path.split_once('.').unwrap_or((path, ""));
+    if !rest.is_empty() {
+        set_field(enter(document, name), rest, value);
+    } else if let Some(value) = value {
+        *enter(document, name) = value;
+    } else if let Some(fields) = document.as_object_mut() {
+        fields.shift_remove(name);
+    }
+}
+
+fn enter<'a>(document: &'a mut Value, name: &str) -> &'a mut Value {
+    // Lua counts the items of a list from 1.
+    if name == "1" {
+        if document.get(0).is_none() {
+            *document = json!([null]);
+        }
+        return &mut document[0];
+    }
+    if !document.is_object() {
+        *document = json!({});
+    }
+    &mut document[name]
+}

@@ -1,0 +1,151 @@
+//! Decides whether a request has shown something new, and what its variants cost.
+//!
+//! Bases that run the same lines under the same assumptions form a *family*, and share their
+//! discoveries. So fifty like configurations are explored once.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::observation::{Divergence, Ending, Line, Observation};
+use super::queue::Cost;
+use super::recipe::{Edit, Recipe};
+use crate::plan::{Plan, Request};
+use crate::run::Input;
+use crate::stubs::Stage;
+
+/// An input costs this much more for each parent under which it was varied before.
+const REPETITION: Cost = 8;
+/// The most that repetition adds under a parent that has run new code.
+const MAX_REPETITION_IN_NEW_CODE: Cost = 2 * REPETITION;
+/// For a parent that breaks, or is large. Its variants mostly do the same, or are slow.
+const DEAD_END: Cost = 20;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Discovery {
+    /// Lines that no request has run, or fields of a service that none has read.
+    Code,
+    /// Lines, inputs or an outcome that are new only to the family.
+    Behaviour,
+}
+
+/// What sets the findings of a base apart. The lowest give the most certain findings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Footing {
+    is_bypassed: bool,
+    is_of_consumer: bool,
+    lacks_plugins: bool,
+    has_credentials: bool,
+    is_probe: bool,
+}
+
+impl Footing {
+    pub fn of(plan: &Plan, request: &Request, observation: &Observation) -> Self {
+        let route = observation
+            .route_id
+            .as_ref()
+            .and_then(|id| plan.routes.get(id));
+        Self {
+            is_bypassed: observation.is_intercepted,
+            is_of_consumer: request.consumer_id().is_some(),
+            lacks_plugins: route.is_some_and(|route| !route.left_out.is_empty()),
+            has_credentials: !request.credentials.is_empty(),
+            is_probe: request.is_probe(),
+        }
+    }
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Fact {
+    Ran(Line),
+    Read(Input),
+    Ended(Stage, [Ending; 2]),
+}
+
+#[derive(Debug, Default)]
+pub struct Novelty {
+    pub covered: BTreeSet<Line>,
+    families: BTreeMap<(Footing, BTreeSet<Line>), usize>,
+    family_of_base: BTreeMap<usize, usize>,
+    facts_of_family: BTreeMap<usize, BTreeSet<Fact>>,
+    fewest_edits: BTreeMap<Divergence, usize>,
+    /// How often an input was varied: by stage, and by whether the parent reached the upstream.
+    variations: BTreeMap<(Input, Stage, bool), usize>,
+    parents_without_new_code: BTreeMap<Stage, usize>,
+}
+
+impl Novelty {
+    pub fn add_base(&mut self, position: usize, footing: Footing, observation: &Observation) {
+        let unused = self.families.len();
+        let family = self.families.entry((footing, observation.lines.clone()));
+        self.family_of_base
+            .insert(position, *family.or_insert(unused));
+    }
+
+    pub fn record(&mut self, recipe: &Recipe, observation: &Observation) -> Option<Discovery> {
+        let family = *self.family_of_base.get(&recipe.base)?;
+        let facts = self.facts_of_family.entry(family).or_default();
+        let known_facts = facts.len();
+        facts.extend(observation.lines.iter().copied().map(Fact::Ran));
+        facts.extend(observation.inputs.iter().cloned().map(Fact::Read));
+        facts.insert(Fact::Ended(recipe.stage(), observation.endings));
+
+        if observation.lines.is_subset(&self.covered) {
+            return (facts.len() > known_facts).then_some(Discovery::Behaviour);
+        }
+        self.covered.extend(&observation.lines);
+        Some(Discovery::Code)
+    }
+
+    /// Returns whether no request with as few edits has differed in this way.
+    pub fn record_divergence(&mut self, recipe: &Recipe, divergence: &Divergence) -> bool {
+        let fewest = self
+            .fewest_edits
+            .entry(divergence.clone())
+            .or_insert(usize::MAX);
+        let is_smallest = recipe.edits.len() < *fewest;
+        *fewest = recipe.edits.len().min(*fewest);
+        is_smallest
+    }
+
+    /// Counts a parent, and returns the surcharge on all its variants.
+    pub fn charge_parent(
+        &mut self,
+        recipe: &Recipe,
+        observation: &Observation,
+        discovery: Discovery,
+    ) -> Cost {
+        let is_large = recipe.edits.values().any(Edit::is_large);
+        // A base that breaks may only lack an input that every real client sends.
+        let is_broken = !recipe.edits.is_empty() && observation.endings.contains(&Ending::Broken);
+        let surcharge = if is_large || is_broken { DEAD_END } else { 0 };
+        if discovery == Discovery::Code {
+            return surcharge;
+        }
+        let earlier = self
+            .parents_without_new_code
+            .entry(recipe.stage())
+            .or_default();
+        *earlier += 1;
+        surcharge + 2 * (*earlier - 1)
+    }
+
+    /// Counts a variation of `input`, and returns its surcharge.
+    pub fn charge_input(
+        &mut self,
+        input: &Input,
+        recipe: &Recipe,
+        observation: &Observation,
+        discovery: Discovery,
+    ) -> Cost {
+        let key = (input.clone(), recipe.stage(), observation.has_passed());
+        let count = self.variations.entry(key).or_default();
+        let surcharge = *count * REPETITION;
+        // Replacing the parent's own edit mostly gives variants that are queued already.
+        if !recipe.edits.contains_key(input) {
+            *count += 1;
+        }
+        match discovery {
+            Discovery::Code => surcharge.min(MAX_REPETITION_IN_NEW_CODE),
+            Discovery::Behaviour => surcharge,
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Reduces what both releases did with one request to the facts that guide the search. Values of
+//! headers and bodies are not among them, because they may have random ids.
+
+use std::collections::BTreeSet;
+
+use super::constants::extend_distinct;
+use crate::plan::Request;
+use crate::run::{Answer, Exchange, Input, Run};
+
+/// A line of code. The release and the file are positions in the runs and in their sources.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Line {
+    pub release: usize,
+    pub file: usize,
+    pub number: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Ending {
+    /// The client got the upstream's status.
+    Passed,
+    /// The request reached the upstream, and the client got another status.
+    Replaced(u16),
+    Answered(u16),
+    /// An uncaught error, or no complete answer.
+    Broken,
+}
+
+/// Requests that differ in the same way probably share a cause.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Divergence {
+    endings: [Ending; 2],
+    /// The file and line of the new release's error.
+    error_site: Option<String>,
+    /// Only one release has sent these, to the client or to the upstream.
+    header_names: BTreeSet<String>,
+}
+
+#[derive(Debug)]
+pub struct Observation {
+    pub inputs: Vec<Input>,
+    pub lines: BTreeSet<Line>,
+    pub endings: [Ending; 2],
+    pub divergence: Option<Divergence>,
+    pub route_id: Option<String>,
+    /// A plugin has answered in place of the upstream.
+    pub is_answered: bool,
+    /// With both releases, another plugin has answered the request as it was sent.
+    pub is_intercepted: bool,
+}
+
+impl Observation {
+    /// `None` if neither run has the request. If only one has it, that stands for both.
+    pub fn of(request: &Request, position: usize, runs: [&Run; 2]) -> Option<Self> {
+        let plugin = request.plugin.as_str();
+        let [former, new] = runs.map(|run| run.exchanges_of(position).first());
+        let as_sent = [former.or(new)?, new.or(former)?];
+        let exchanges = as_sent.map(Exchange::bypassed);
+        let endings = exchanges.map(|exchange| find_ending(request, exchange));
+        let mut observation = Self {
+            inputs: Vec::new(),
+            lines: BTreeSet::new(),
+            endings,
+            divergence: find_divergence(exchanges, endings),
+            route_id: exchanges
+                .iter()
+                .find_map(|exchange| exchange.route_id.clone()),
+            is_answered: exchanges
+                .iter()
+                .any(|exchange| exchange.answered_by().is_some()),
+            is_intercepted: as_sent
+                .iter()
+                .all(|exchange| exchange.answered_by().is_some_and(|name| name != plugin)),
+        };
+        for (release, run) in runs.into_iter().enumerate() {
+            for exchange in run.exchanges_of(position).iter().map(Exchange::bypassed) {
+                extend_distinct(&mut observation.inputs, exchange.inputs.iter().cloned());
+                observation
+                    .lines
+                    .extend(list_lines(exchange, plugin, run, release));
+            }
+        }
+        // A plugin that walks a Lua table reads in another order in each process.
+        observation.inputs.sort();
+        Some(observation)
+    }
+
+    pub fn has_passed(&self) -> bool {
+        self.endings
+            .iter()
+            .any(|ending| matches!(ending, Ending::Passed | Ending::Replaced(_)))
+    }
+}
+
+fn list_lines(exchange: &Exchange, plugin: &str, run: &Run, release: usize) -> Vec<Line> {
+    let (Some(sources), Some(ran)) = (run.sources.get(plugin), exchange.lines.get(plugin)) else {
+        return Vec::new();
+    };
+    let mut lines = Vec::new();
+    for (file, name) in sources.keys().enumerate() {
+        let numbers = ran.get(name).into_iter().flatten();
+        lines.extend(numbers.map(|&number| Line {
+            release,
+            file,
+            number,
+        }));
+    }
+    lines
+}
+
+fn find_ending(request: &Request, exchange: &Exchange) -> Ending {
+    match exchange.status() {
+        None => Ending::Broken,
+        Some(_) if find_error(exchange).is_some() => Ending::Broken,
+        Some(status) if exchange.upstream.is_none() => Ending::Answered(status),
+        Some(status) if status == request.stubs.upstream.status => Ending::Passed,
+        Some(status) => Ending::Replaced(status),
+    }
+}
+
+/// A timer may or may not have run by the end of its request, so it does not count.
+fn find_error(exchange: &Exchange) -> Option<&str> {
+    let mut calls = exchange.calls.iter().filter(|call| !call.is_timer);
+    calls.find_map(|call| call.error.as_deref())
+}
+
+fn find_divergence([former, new]: [&Exchange; 2], endings: [Ending; 2]) -> Option<Divergence> {
+    let header_names = &list_header_names(former) ^ &list_header_names(new);
+    if endings[0] == endings[1] && header_names.is_empty() {
+        return None;
+    }
+    let error = find_error(new).and_then(|error| error.split_once(": "));
+    Some(Divergence {
+        endings,
+        error_site: error.map(|(site, _)| site.to_owned()),
+        header_names,
+    })
+}
+
+fn list_header_names(exchange: &Exchange) -> BTreeSet<String> {
+    let mut messages = Vec::from_iter(exchange.upstream.iter().map(|request| &request.message));
+    if let Answer::Response { message, .. } = &exchange.answer {
+        messages.push(message);
+    }
+    let headers = messages.into_iter().flat_map(|message| &message.headers);
+    headers.map(|(name, _)| name.clone()).collect()
+}

@@ -1,0 +1,165 @@
+//! Queues the variants of one *parent*: a request whose inputs are worth varying.
+
+use super::base::Base;
+use super::choices::Choices;
+use super::constants::Ranked;
+use super::inputs::{self, find_name, is_named_by_client, is_of_client};
+use super::queue::{Cost, DECISIVE, MAX_COST, Queue};
+use super::recipe::{Edit, Recipe};
+use super::text::{Core, Text};
+use crate::plan::Plan;
+use crate::run::Input;
+use crate::stubs::Stage;
+
+/// More inputs at once would make a command too long.
+const MAX_AT_ONCE: usize = 8;
+/// The costs of a configuration's best values. They rise fast, because there may be 50 of each.
+const OWN_VALUE_COSTS: [Cost; 3] = [4, 16, 32];
+/// A guessed name is mostly wrong, so its edits cost a multiple.
+const GUESS_FACTOR: Cost = 4;
+/// Leaves a plugin in Go about eight edits for each of the usual inputs.
+const USUAL_FACTOR: Cost = 7;
+/// Random combinations come after the best single edits.
+const COMBINATION_COSTS: std::ops::Range<Cost> = 10..30;
+/// After so many combinations, one more value joins the draw.
+const DRAWS_PER_VALUE: usize = 8;
+const SEED: u64 = 0x6b63_746c;
+
+pub struct Parent<'a> {
+    recipe: &'a Recipe,
+    base: &'a Base,
+    choices: Choices,
+    pub inputs: Vec<Input>,
+    pub guessed_inputs: Vec<Input>,
+}
+
+impl<'a> Parent<'a> {
+    pub fn new(
+        plan: &Plan,
+        recipe: &'a Recipe,
+        base: &'a Base,
+        read: &[Input],
+        mut constants: Ranked,
+    ) -> Self {
+        let mut configured = Vec::from_iter(base.configured.values.iter().take(MAX_COST).cloned());
+        configured.retain(|text| !names_input(text, read));
+        constants.values.retain(|text| !names_input(text, read));
+        let mut settable = inputs::list_settable(read, base);
+        settable.retain(|input| is_worth_varying(input, recipe));
+        Self {
+            recipe,
+            base,
+            inputs: settable,
+            guessed_inputs: inputs::guess(read, base, &constants.values),
+            choices: Choices {
+                constants,
+                configured,
+                body_buffer_bytes: plan.body_buffer_bytes,
+            },
+        }
+    }
+
+    /// Queues each edit of one input.
+    pub fn vary(&self, input: &Input, surcharge: Cost, queue: &mut Queue) {
+        let factor = if self.guessed_inputs.contains(input) {
+            GUESS_FACTOR
+        } else {
+            1
+        };
+        self.vary_in_steps(input, surcharge, factor, queue);
+    }
+
+    /// Queues the fixed set for a plugin whose reading is not observed.
+    pub fn vary_blindly(&self, surcharge: Cost, queue: &mut Queue) {
+        for input in &self.inputs {
+            self.vary_in_steps(input, surcharge, USUAL_FACTOR, queue);
+        }
+    }
+
+    fn vary_in_steps(&self, input: &Input, surcharge: Cost, step: Cost, queue: &mut Queue) {
+        if surcharge >= MAX_COST {
+            return;
+        }
+        let costs = (DECISIVE + surcharge..=MAX_COST).step_by(step);
+        for (cost, edit) in costs.zip(self.choices.list_edits(input)) {
+            queue.push(cost, self.add_edit(self.recipe, input, edit));
+        }
+    }
+
+    /// Queues an invented value, and the configuration's own values, in all unset inputs at once.
+    pub fn fill_all(&self, surcharge: Cost, queue: &mut Queue) {
+        queue.push(DECISIVE + surcharge, self.fill(|| Core::Word.into()));
+        for (cost, text) in OWN_VALUE_COSTS.into_iter().zip(&self.choices.configured) {
+            queue.push(cost + surcharge, self.fill(|| text.clone()));
+        }
+    }
+
+    /// Queues random combinations of the best values, for a condition on several inputs.
+    pub fn combine(&self, surcharge: Cost, queue: &mut Queue) {
+        let words = self.choices.list_words();
+        if words.is_empty() || self.list_unset().len() < 2 {
+            return;
+        }
+        let mut state = SEED;
+        for (turn, cost) in COMBINATION_COSTS.enumerate() {
+            let count = words.len().min(2 + turn / DRAWS_PER_VALUE);
+            queue.push(
+                cost + surcharge,
+                self.fill(|| words[draw(&mut state) % count].clone()),
+            );
+        }
+    }
+
+    fn list_unset(&self) -> Vec<&Input> {
+        let named = self.inputs.iter().filter(|input| is_named_by_client(input));
+        named
+            .filter(|input| {
+                !self.recipe.edits.contains_key(*input) && !self.base.has_value_for(input)
+            })
+            // An invented type would hide the body's fields.
+            .filter(|input| find_name(input) != Some("content-type"))
+            .take(MAX_AT_ONCE)
+            .collect()
+    }
+
+    fn fill(&self, mut choose: impl FnMut() -> Text) -> Recipe {
+        let mut recipe = self.recipe.clone();
+        for input in self.list_unset() {
+            recipe = self.add_edit(&recipe, input, self.choices.dress(input, &choose()));
+        }
+        recipe
+    }
+
+    fn add_edit(&self, recipe: &Recipe, input: &Input, edit: Edit) -> Recipe {
+        let mut child = recipe.with(input, edit);
+        if matches!(input, Input::Body | Input::BodyField(_)) {
+            child.base = self.base.with_body;
+        }
+        child
+    }
+}
+
+fn names_input(text: &Text, inputs: &[Input]) -> bool {
+    let word = text.spell(None);
+    inputs
+        .iter()
+        .filter_map(find_name)
+        .any(|name| name.eq_ignore_ascii_case(&word))
+}
+
+fn is_worth_varying(input: &Input, recipe: &Recipe) -> bool {
+    if matches!(input, Input::ServiceField(_)) {
+        return recipe.stage() == Stage::Approval;
+    }
+    // A single edit that leads to the service is the token, and the stub treats all tokens alike.
+    let client_edits = recipe.edits.keys().filter(|edited| is_of_client(edited));
+    recipe.stance().is_none() || !client_edits.eq([input])
+}
+
+/// A linear congruential generator, which draws the same numbers in every build.
+fn draw(state: &mut u64) -> usize {
+    const MULTIPLIER: u64 = 6_364_136_223_846_793_005;
+    *state = state.wrapping_mul(MULTIPLIER).wrapping_add(1);
+    // The low bits have short periods.
+    (*state >> 33) as usize
+}

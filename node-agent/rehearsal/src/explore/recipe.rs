@@ -1,0 +1,107 @@
+//! A *recipe* describes a variant: a request of the planner, and an *edit* for some of its inputs.
+
+use std::collections::BTreeMap;
+
+use super::service::Stance;
+use super::text::{Core, Text};
+use crate::run::Input;
+use crate::stubs::{Reply, Stage};
+
+pub const JSON: &str = "application/json";
+pub const FORM: &str = "application/x-www-form-urlencoded";
+
+pub type Edits = BTreeMap<Input, Edit>;
+
+/// The simplest come first.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Edit {
+    Absent,
+    /// For the path, this is a suffix.
+    Set(Text),
+    WholePath(Text),
+    Repeated(Text),
+    /// An argument without `=`, which Lua gets as `true`.
+    Valueless,
+    /// A field with this JSON.
+    Json(&'static str),
+    Body(Payload),
+    /// The upstream's whole reply. Its input is [`Input::UpstreamStatus`].
+    Upstream(Reply),
+    Service(Stance),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Payload {
+    pub text: Text,
+    pub content_type: Option<&'static str>,
+    /// Continues "with".
+    pub label: &'static str,
+}
+
+impl Edit {
+    pub fn text(&self) -> Option<&Text> {
+        match self {
+            Self::Set(text) | Self::WholePath(text) | Self::Repeated(text) => Some(text),
+            Self::Body(payload) => Some(&payload.text),
+            _ => None,
+        }
+    }
+
+    pub fn text_mut(&mut self) -> Option<&mut Text> {
+        match self {
+            Self::Set(text) | Self::WholePath(text) | Self::Repeated(text) => Some(text),
+            Self::Body(payload) => Some(&mut payload.text),
+            _ => None,
+        }
+    }
+
+    pub fn is_large(&self) -> bool {
+        self.text()
+            .is_some_and(|text| matches!(text.core, Core::Padding(_)))
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct Recipe {
+    /// The position of the planner's request.
+    pub base: usize,
+    pub edits: Edits,
+}
+
+impl Recipe {
+    pub fn of(base: usize) -> Self {
+        Self {
+            base,
+            edits: Edits::new(),
+        }
+    }
+
+    pub fn with(&self, input: &Input, edit: Edit) -> Self {
+        let mut recipe = self.clone();
+        // An answer that claims to deny must not keep a field that agrees.
+        if *input == Input::Service {
+            recipe
+                .edits
+                .retain(|other, _| !matches!(other, Input::ServiceField(_)));
+        }
+        recipe.edits.insert(input.clone(), edit);
+        recipe
+    }
+
+    pub fn without(&self, input: &Input) -> Self {
+        let mut recipe = self.clone();
+        recipe.edits.remove(input);
+        recipe
+    }
+
+    pub fn stance(&self) -> Option<Stance> {
+        match self.edits.get(&Input::Service) {
+            Some(Edit::Service(stance)) => Some(*stance),
+            _ => None,
+        }
+    }
+
+    pub fn stage(&self) -> Stage {
+        self.stance().map_or(Stage::Refusal, Stance::stage)
+    }
+}

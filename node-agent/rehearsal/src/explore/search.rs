@@ -1,0 +1,268 @@
+//! The search for the variants of one plugin: learns from each request, and picks the next.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
+use kctl_shared::name::PluginName;
+
+use super::base::Base;
+use super::constants::Constants;
+use super::hazards::Hazards;
+use super::novelty::{Discovery, Footing, Novelty};
+use super::observation::Observation;
+use super::offspring::Parent;
+use super::queue::{Cost, DECISIVE, Queue, SHRINKING};
+use super::recipe::{Edit, Recipe};
+use super::service::{ServiceFields, Stance};
+use super::{Variant, assemble, inputs, upstream};
+use crate::plan::{Plan, Request, Sample};
+use crate::run::{Input, Run};
+use crate::stubs::{Stage, StubAnswers};
+
+/// Like configurations get the service's answers after the first has shown the fields.
+const SERVICE_COST_OF_SAMPLE: Cost = DECISIVE + Stance::ALL.len();
+/// For a further route of a configuration that another sample has too.
+const SURCHARGE_OF_COPY: Cost = 35;
+
+pub struct Search {
+    pub plugin: PluginName,
+    pub spent: usize,
+    pub hazards: Hazards,
+    /// False if the observer sees neither its lines nor its inputs, as in Go.
+    is_observed: bool,
+    /// By their positions in the plan.
+    bases: BTreeMap<usize, Base>,
+    constants: Constants,
+    service_fields: ServiceFields,
+    novelty: Novelty,
+    queue: Queue,
+    /// The fingerprints of all requests so far. Different edits can give the same request.
+    sent: BTreeSet<u64>,
+    /// The samples for which the plugin has called a service; `None` stands for the probes.
+    service_users: BTreeSet<Option<Sample>>,
+}
+
+impl Search {
+    pub fn start(plan: &Plan, plugin: &PluginName, runs: [&Run; 2]) -> Self {
+        let mut search = Self {
+            plugin: plugin.clone(),
+            spent: 0,
+            hazards: Hazards::default(),
+            is_observed: runs
+                .iter()
+                .any(|run| run.sources.contains_key(plugin.as_str())),
+            bases: BTreeMap::new(),
+            constants: Constants::collect(plan, plugin.as_str(), runs),
+            service_fields: ServiceFields::default(),
+            novelty: Novelty::default(),
+            queue: Queue::default(),
+            sent: BTreeSet::new(),
+            service_users: BTreeSet::new(),
+        };
+        let mut filled_samples = BTreeSet::new();
+        for ((footing, position), mut observation) in observe_bases(plan, plugin, runs) {
+            let request = &plan.requests[position];
+            let base = Base::new(plan, position, &observation);
+            if !search.is_observed {
+                observation.inputs = inputs::list_usual(&base);
+            }
+            search.bases.insert(position, base);
+            search.sent.insert(take_fingerprint(position, request));
+            search.novelty.add_base(position, footing, &observation);
+
+            let recipe = Recipe::of(position);
+            search.learn(plan, &recipe, &observation);
+            if request
+                .sample()
+                .is_none_or(|sample| filled_samples.insert((sample, footing)))
+            {
+                search.queue_decisive(plan, &recipe, &observation);
+            }
+        }
+        search
+    }
+
+    pub fn has_seen_service(&self) -> bool {
+        !self.service_users.is_empty()
+    }
+
+    /// Learns from the plan's last request, and returns whether it has become a parent.
+    pub fn learn_from_last(&mut self, plan: &Plan, runs: [&Run; 2]) -> bool {
+        let position = plan.requests.len() - 1;
+        let request = &plan.requests[position];
+        let (Some(variant), Some(observation)) =
+            (&request.variant, Observation::of(request, position, runs))
+        else {
+            return false;
+        };
+        self.hazards.note_answer(&variant.edits);
+        let recipe = Recipe {
+            base: variant.base,
+            edits: variant.edits.clone(),
+        };
+        self.learn(plan, &recipe, &observation)
+    }
+
+    fn learn(&mut self, plan: &Plan, recipe: &Recipe, observation: &Observation) -> bool {
+        if !self.bases[&recipe.base].has_kept_route(observation) {
+            return false;
+        }
+        self.shrink(recipe, observation);
+        if !self.is_observed && !recipe.edits.is_empty() {
+            return false;
+        }
+        self.queue_service_answers(recipe, observation);
+        let mut discovery = self.novelty.record(recipe, observation);
+        if self
+            .service_fields
+            .learn(&observation.inputs, &self.constants.code)
+        {
+            discovery = Some(Discovery::Code);
+        }
+        if let Some(discovery) = discovery {
+            self.queue_variants(plan, recipe, observation, discovery);
+        }
+        discovery.is_some()
+    }
+
+    /// Tries a request that differs without each of its edits, so that the report has the smallest.
+    fn shrink(&mut self, recipe: &Recipe, observation: &Observation) {
+        if let Some(divergence) = &observation.divergence
+            && self.novelty.record_divergence(recipe, divergence)
+        {
+            for input in recipe.edits.keys() {
+                self.queue.push(SHRINKING, recipe.without(input));
+            }
+        }
+    }
+
+    /// Each sample gets a wrong and a right value, even if it has shown nothing new.
+    fn queue_decisive(&mut self, plan: &Plan, recipe: &Recipe, observation: &Observation) {
+        let base = &self.bases[&recipe.base];
+        let constants = self
+            .constants
+            .rank(&observation.lines, &self.novelty.covered);
+        let parent = Parent::new(plan, recipe, base, &observation.inputs, constants);
+        let is_copy = base
+            .request
+            .sample()
+            .is_some_and(|sample| sample.configurations == 0);
+        let surcharge = if is_copy { SURCHARGE_OF_COPY } else { 0 };
+        parent.fill_all(surcharge, &mut self.queue);
+    }
+
+    /// Each sample that calls a service gets a denial and an approval.
+    fn queue_service_answers(&mut self, recipe: &Recipe, observation: &Observation) {
+        let sample = self.bases[&recipe.base].request.sample();
+        if observation.inputs.contains(&Input::Service)
+            && self.service_users.insert(sample.cloned())
+        {
+            for stance in [Stance::FalseVerdict, Stance::Plausible] {
+                let child = recipe.with(&Input::Service, Edit::Service(stance));
+                self.queue.push(SERVICE_COST_OF_SAMPLE, child);
+            }
+        }
+    }
+
+    fn queue_variants(
+        &mut self,
+        plan: &Plan,
+        recipe: &Recipe,
+        observation: &Observation,
+        discovery: Discovery,
+    ) {
+        let base = &self.bases[&recipe.base];
+        let constants = self
+            .constants
+            .rank(&observation.lines, &self.novelty.covered);
+        let parent = Parent::new(plan, recipe, base, &observation.inputs, constants);
+        let surcharge = self.novelty.charge_parent(recipe, observation, discovery);
+        if !self.is_observed {
+            parent.vary_blindly(surcharge, &mut self.queue);
+            return;
+        }
+        for input in parent.inputs.iter().chain(&parent.guessed_inputs) {
+            let repetition = self
+                .novelty
+                .charge_input(input, recipe, observation, discovery);
+            // A plugin that breaks on one answer of its service may well work with another.
+            let total = if *input == Input::Service {
+                repetition
+            } else {
+                surcharge + repetition
+            };
+            parent.vary(input, total, &mut self.queue);
+        }
+        parent.fill_all(surcharge, &mut self.queue);
+        parent.combine(surcharge, &mut self.queue);
+    }
+
+    /// The cheapest variant of `stage` that is valid, safe and new.
+    pub fn take(&mut self, plan: &Plan, stage: Stage, max_cost: Cost) -> Option<Request> {
+        loop {
+            let recipe = self.queue.pop(stage, max_cost)?;
+            let Some(base) = self.bases.get(&recipe.base) else {
+                continue;
+            };
+            let draft = self.build(base, &recipe, None);
+            if self.hazards.allows(&recipe.edits)
+                && base.accepts(&draft)
+                && self.sent.insert(take_fingerprint(recipe.base, &draft))
+            {
+                self.spent += 1;
+                let serial = recipe.stance().is_some().then_some(plan.requests.len());
+                return Some(self.build(base, &recipe, serial));
+            }
+        }
+    }
+
+    fn build(&self, base: &Base, recipe: &Recipe, serial: Option<usize>) -> Request {
+        Request {
+            stubs: StubAnswers {
+                upstream: upstream::build_reply(&recipe.edits),
+                service: self.service_fields.build_answer(recipe),
+            },
+            variant: Some(Variant {
+                base: recipe.base,
+                edits: recipe.edits.clone(),
+                serial,
+                base_name: Some(base.request.head.to_string()),
+            }),
+            ..assemble::apply(&base.request, &recipe.edits, serial)
+        }
+    }
+}
+
+/// The plugin's bases, by footing and position. If another plugin answers a request, its twin with
+/// credentials takes its place.
+fn observe_bases(
+    plan: &Plan,
+    plugin: &PluginName,
+    runs: [&Run; 2],
+) -> BTreeMap<(Footing, usize), Observation> {
+    let mut bases = BTreeMap::new();
+    for (position, request) in plan.requests.iter().enumerate() {
+        if request.plugin == *plugin
+            && let Some(observation) = Observation::of(request, position, runs)
+            && !(observation.is_intercepted && plan.has_twin(position))
+        {
+            bases.insert(
+                (Footing::of(plan, request, &observation), position),
+                observation,
+            );
+        }
+    }
+    bases
+}
+
+fn take_fingerprint(base: usize, request: &Request) -> u64 {
+    let head = &request.head;
+    let mut hasher = DefaultHasher::new();
+    (base, &head.method, &head.path, &head.headers, &request.body).hash(&mut hasher);
+    for reply in [Some(&request.stubs.upstream), request.stubs.service.reply()] {
+        reply
+            .map(|reply| (reply.status, &reply.headers, &reply.body))
+            .hash(&mut hasher);
+    }
+    hasher.finish()
+}

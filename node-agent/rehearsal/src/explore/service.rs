@@ -1,0 +1,183 @@
+//! Invents the answers of a service that a plugin calls. kctl cannot know a real service's fields,
+//! so it gives the fields that either release has read.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use super::fields::set_field;
+use super::recipe::{JSON, Recipe};
+use super::text::{FAR_FUTURE, INVENTED};
+use super::upstream::{ERROR, HTML, edit_reply};
+use crate::run::Input;
+use crate::stubs::{Reply, ServiceAnswer, Stage};
+
+/// The usual names of a decision. A plugin shows its fields only once it has decoded a 200, and
+/// that first answer must already deny.
+const VERDICTS: [&str; 10] = [
+    "active",
+    "allow",
+    "allowed",
+    "authenticated",
+    "authorized",
+    "granted",
+    "ok",
+    "permitted",
+    "success",
+    "valid",
+];
+/// A service leaves these fields out if it agrees.
+const OBJECTIONS: [&str; 9] = [
+    "banned", "blocked", "denied", "deny", "err", "error", "errors", "expired", "revoked",
+];
+/// Ends the search if a plugin makes names up.
+const MAX_FIELDS: usize = 32;
+/// Outlasts a rehearsal, so that no cache expires at a random request.
+const LIFETIME_SECONDS: u32 = 3600;
+
+/// A kind of answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Stance {
+    Unauthorized,
+    Forbidden,
+    Failure,
+    AllFalse,
+    /// The decision is false, and the other fields have plausible values.
+    FalseVerdict,
+    /// The decision is true, and the other fields have plausible values.
+    Plausible,
+    AllTrue,
+    Nested,
+    NoFields,
+    NoJson,
+}
+
+impl Stance {
+    /// The most telling come first.
+    pub const ALL: [Self; 10] = [
+        Self::AllFalse,
+        Self::Plausible,
+        Self::Unauthorized,
+        Self::Failure,
+        Self::FalseVerdict,
+        Self::AllTrue,
+        Self::NoFields,
+        Self::NoJson,
+        Self::Nested,
+        Self::Forbidden,
+    ];
+
+    pub fn stage(self) -> Stage {
+        match self {
+            Self::Unauthorized | Self::Forbidden | Self::Failure => Stage::Refusal,
+            Self::AllFalse | Self::FalseVerdict => Stage::FalseFields,
+            Self::Plausible | Self::AllTrue | Self::Nested | Self::NoFields | Self::NoJson => {
+                Stage::Approval
+            }
+        }
+    }
+
+    fn invent_value(self, path: &str) -> Option<Value> {
+        let name = path.rsplit('.').next().unwrap_or(path);
+        Some(match self {
+            Self::AllTrue => json!(true),
+            _ if path.split('.').any(|part| OBJECTIONS.contains(&part)) => return None,
+            Self::AllFalse => json!(false),
+            _ if is_verdict(path) => json!(self != Self::FalseVerdict),
+            Self::Nested => json!({}),
+            _ => match name {
+                "exp" | "expires" | "expires_at" => json!(FAR_FUTURE),
+                "expires_in" | "ttl" | "iat" | "nbf" => json!(LIFETIME_SECONDS),
+                "roles" | "groups" | "scopes" | "permissions" => json!([INVENTED]),
+                _ => json!(INVENTED),
+            },
+        })
+    }
+}
+
+/// The paths of the fields that a plugin reads from its services.
+#[derive(Debug, Default)]
+pub struct ServiceFields(BTreeSet<String>);
+
+impl ServiceFields {
+    /// Returns whether `inputs` has a new field. `code` is the text of both releases.
+    pub fn learn(&mut self, inputs: &[Input], code: &str) -> bool {
+        let known = self.0.len();
+        for input in inputs {
+            if let Input::ServiceField(path) = input
+                && self.0.len() < MAX_FIELDS
+                && self.0.insert(path.clone())
+            {
+                self.0.extend(guess_inner_verdicts(path, code));
+            }
+        }
+        self.0.len() > known
+    }
+
+    pub fn build_answer(&self, recipe: &Recipe) -> ServiceAnswer {
+        let Some(stance) = recipe.stance() else {
+            return ServiceAnswer::Refuses;
+        };
+        let mut reply = self.build_reply(stance);
+        if stance == Stance::Failure {
+            return ServiceAnswer::Fails(reply);
+        }
+        if stance.stage() != Stage::Approval {
+            return ServiceAnswer::Denies(reply);
+        }
+        for (input, edit) in &recipe.edits {
+            if matches!(input, Input::ServiceField(_)) {
+                edit_reply(&mut reply, input, edit);
+            }
+        }
+        ServiceAnswer::Agrees(reply)
+    }
+
+    fn build_reply(&self, stance: Stance) -> Reply {
+        let reads_verdict = self.0.iter().any(|path| is_verdict(path));
+        match stance {
+            Stance::Unauthorized => Reply::new(401, JSON, ERROR, "with an error"),
+            Stance::Forbidden => Reply::without_body(403),
+            Stance::Failure => Reply::new(500, "text/html", HTML, "with HTML"),
+            Stance::FalseVerdict if reads_verdict => self.fill(stance, "with a negative decision"),
+            // Plausible values deny nothing if the plugin reads no decision beside them.
+            Stance::AllFalse | Stance::FalseVerdict => {
+                self.fill(Stance::AllFalse, "with false fields")
+            }
+            Stance::Plausible => self.fill(stance, "with invented fields"),
+            Stance::AllTrue => self.fill(stance, "with true fields"),
+            Stance::Nested => self.fill(stance, "with objects in its fields"),
+            Stance::NoFields => Reply::new(200, JSON, "{}", "without fields"),
+            Stance::NoJson => Reply::new(200, "text/html", HTML, "with HTML"),
+        }
+    }
+
+    fn fill(&self, stance: Stance, content: &str) -> Reply {
+        let mut body = json!({});
+        for name in VERDICTS {
+            set_field(&mut body, name, stance.invent_value(name));
+        }
+        // An inner field follows its parent, and turns that into an object.
+        for path in &self.0 {
+            if let Some(value) = stance.invent_value(path) {
+                set_field(&mut body, path, Some(value));
+            }
+        }
+        Reply::new(200, JSON, &body.to_string(), content)
+    }
+}
+
+fn is_verdict(path: &str) -> bool {
+    let name = path.rsplit('.').next().unwrap_or(path).to_lowercase();
+    VERDICTS.contains(&name.trim_start_matches("is").trim_start_matches('_'))
+}
+
+/// Finds `result.allow` for `result`. A plugin reads it only if `result` is an object, but an
+/// object counts as true, so no denial may try that.
+fn guess_inner_verdicts(path: &str, code: &str) -> Vec<String> {
+    let name = path.rsplit('.').next().unwrap_or(path);
+    let used = VERDICTS
+        .iter()
+        .filter(|verdict| code.contains(&format!("{name}.{verdict}")));
+    used.map(|verdict| format!("{path}.{verdict}")).collect()
+}

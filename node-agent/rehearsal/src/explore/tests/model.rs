@@ -1,0 +1,228 @@
+//! Rehearses plugins that are Rust functions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_shared::name::PluginName;
+use kctl_shared::probe::Probe;
+use serde_json::{Value, json};
+
+use crate::explore::{Explorer, measure};
+use crate::plan::{Origin, Plan, Request, Sample};
+use crate::run::{
+    Answer, Call, Constant, Exchange, Input, Message, Run, SourceFile, UpstreamRequest,
+};
+use crate::stubs::{Reply, StubAnswers};
+
+const FILE: &str = "handler.lua";
+/// The result of a plugin that lets the request reach the upstream.
+pub const PASS: u16 = 0;
+pub const HANG: u16 = 1;
+/// `key-auth` answers before the plugin runs.
+pub const INTERCEPTED: u16 = 2;
+
+/// Returns the status with which it answers.
+pub type Plugin = fn(&mut Context<'_>) -> u16;
+
+pub struct Context<'a> {
+    pub request: &'a Request,
+    pub config: &'a Value,
+    inputs: Vec<Input>,
+    lines: BTreeSet<u32>,
+}
+
+impl<'a> Context<'a> {
+    pub fn run_line(&mut self, line: u32) {
+        self.lines.insert(line);
+    }
+
+    pub fn read(&mut self, input: Input) -> &'a Request {
+        self.inputs.push(input);
+        self.request
+    }
+
+    pub fn read_header(&mut self, name: &str) -> Option<&'a str> {
+        let headers = &self.read(Input::Header(name.into())).head.headers;
+        let (_, value) = headers.iter().find(|(other, _)| other == name)?;
+        Some(value)
+    }
+
+    /// `None` unless the service answers 200.
+    pub fn call_service(&mut self) -> Option<&'a Reply> {
+        let reply = self.read(Input::Service).stubs.service.reply();
+        reply.filter(|reply| reply.status == 200)
+    }
+
+    pub fn read_field(&mut self, reply: &Reply, name: &str) -> Value {
+        self.read(Input::ServiceField(name.into()));
+        reply.body.parse::<Value>().unwrap_or_default()[name].clone()
+    }
+}
+
+/// Gives each configuration a route, a GET and a POST.
+pub fn build_plan(configs: &[Value]) -> Plan {
+    let mut plan = Plan::default();
+    let mut routes = Vec::new();
+    let mut entities = Vec::new();
+    for (number, config) in configs.iter().enumerate() {
+        let id = format!("r{number}");
+        routes.push(json!({"id": id, "paths": [format!("/{id}")]}));
+        entities.push(json!({"name": "guard", "route": id, "config": config}));
+        let get = Request {
+            plugin: PluginName::parse("guard").unwrap(),
+            head: Probe::parse(&format!("/{id}"), "localhost", &[], 0).unwrap(),
+            origin: Origin::Generated(Sample {
+                route_id: id,
+                consumer_id: None,
+                configurations: 1,
+            }),
+            body: String::new(),
+            is_https: false,
+            credentials: Vec::new(),
+            stubs: StubAnswers::default(),
+            variant: None,
+        };
+        let mut post = get.clone();
+        post.head.method = "POST".into();
+        post.head
+            .headers
+            .push(("content-type".into(), "application/json".into()));
+        post.body = r#"{"count":1}"#.into();
+        plan.requests.extend([get, post]);
+    }
+    plan.document = json!({"routes": routes, "plugins": entities});
+    plan
+}
+
+pub struct Rehearsal {
+    pub plan: Plan,
+    pub hangs: usize,
+    runs: [Run; 2],
+}
+
+impl Rehearsal {
+    /// Both releases have the `constants` in line 1, which always runs.
+    pub fn of(plan: Plan, constants: &[&str], releases: [Plugin; 2]) -> Self {
+        let constants = constants.iter().map(|text| Constant {
+            text: (*text).to_owned(),
+            line: 1,
+        });
+        let file = SourceFile {
+            constants: constants.collect(),
+            ..SourceFile::default()
+        };
+        let mut run = Run::default();
+        for request in &plan.requests {
+            run.sources.insert(
+                request.plugin.to_string(),
+                BTreeMap::from([(FILE.to_owned(), file.clone())]),
+            );
+        }
+        Self::continuing(run, plan, releases)
+    }
+
+    pub fn continuing(run: Run, plan: Plan, releases: [Plugin; 2]) -> Self {
+        let mut this = Self {
+            plan,
+            hangs: 0,
+            runs: [run.clone(), run],
+        };
+        for position in 0..this.plan.requests.len() {
+            this.send(position, releases);
+        }
+        let mut explorer = Explorer::new(&this.plan, &this.runs[0], &this.runs[1]);
+        while let Some(position) = explorer.extend(&mut this.plan, &this.runs[0], &this.runs[1]) {
+            this.send(position, releases);
+            if this.list_statuses(position)[0].is_none() {
+                this.hangs += 1;
+                explorer.withdraw(&mut this.plan);
+            }
+        }
+        this
+    }
+
+    fn send(&mut self, position: usize, releases: [Plugin; 2]) {
+        for (run, release) in self.runs.iter_mut().zip(releases) {
+            let exchange = serve(&self.plan, &self.plan.requests[position], release);
+            run.exchanges.insert(position, vec![exchange]);
+        }
+    }
+
+    fn list_statuses(&self, position: usize) -> [Option<u16>; 2] {
+        self.runs
+            .each_ref()
+            .map(|run| run.exchanges_of(position)[0].status())
+    }
+
+    pub fn list_variants(&self) -> Vec<&Request> {
+        let requests = self.plan.requests.iter();
+        requests
+            .filter(|request| request.variant.is_some())
+            .collect()
+    }
+
+    /// The requests whose status has changed, the smallest first.
+    pub fn list_differing(&self) -> Vec<&Request> {
+        let mut differing = Vec::new();
+        for (position, request) in self.plan.requests.iter().enumerate() {
+            let [former, new] = self.list_statuses(position);
+            if former != new {
+                differing.push(request);
+            }
+        }
+        differing.sort_by_key(|request| measure(request));
+        differing
+    }
+}
+
+fn serve(plan: &Plan, request: &Request, release: Plugin) -> Exchange {
+    let route_id = request
+        .sample()
+        .map_or("r0", |sample| sample.route_id.as_str());
+    let mut entities = plan.document["plugins"].as_array().unwrap().iter();
+    let entity = entities.find(|entity| entity["route"] == route_id).unwrap();
+    let mut context = Context {
+        request,
+        config: &entity["config"],
+        inputs: Vec::new(),
+        lines: BTreeSet::from([1]),
+    };
+    let result = release(&mut context);
+    let (plugin, status) = match result {
+        PASS => (request.plugin.as_str(), request.stubs.upstream.status),
+        INTERCEPTED => ("key-auth", 401),
+        status => (request.plugin.as_str(), status),
+    };
+    let message = Message {
+        headers: vec![("x-request-id".into(), draw_id().to_string())],
+        body: Vec::new(),
+    };
+    Exchange {
+        answer: if result == HANG {
+            Answer::TimedOut
+        } else {
+            Answer::Response { status, message }
+        },
+        upstream: (result == PASS).then(UpstreamRequest::default),
+        route_id: Some(route_id.to_owned()),
+        calls: vec![Call {
+            plugin: plugin.to_owned(),
+            has_answered: result != PASS,
+            ..Call::default()
+        }],
+        inputs: context.inputs,
+        lines: BTreeMap::from([(
+            plugin.to_owned(),
+            BTreeMap::from([(FILE.to_owned(), context.lines)]),
+        )]),
+        log: String::new(),
+        bypass: None,
+    }
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the explorer must ignore random ids"
+)]
+fn draw_id() -> u64 {
+    rand::random()
+}

@@ -1,0 +1,115 @@
+//! A value that a variant gives to an input. It knows its source, so that a report can name a
+//! configured value without quoting it.
+
+use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine as _};
+
+/// The word in invented values and names.
+pub const INVENTED: &str = "invented";
+/// The year 2100, in seconds since 1970.
+pub const FAR_FUTURE: u64 = 4_102_444_800;
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Text {
+    pub prefix: String,
+    pub core: Core,
+    pub suffix: &'static str,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Core {
+    /// An invented word.
+    Word,
+    /// An invented name and password, in Base64.
+    Login,
+    /// A well-formed token with a wrong signature.
+    Jwt(Claims),
+    Empty,
+    /// An invented value of a certain form, such as an address.
+    Fixed(String),
+    /// From the code of a release.
+    Constant(String),
+    /// `source` is like `config.key`.
+    Secret {
+        source: String,
+        value: String,
+    },
+    /// So many zeros, which a shell can generate.
+    Padding(usize),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Claims {
+    Usual,
+    Expired,
+    OnlyId,
+}
+
+impl From<Core> for Text {
+    fn from(core: Core) -> Self {
+        Self {
+            prefix: String::new(),
+            core,
+            suffix: "",
+        }
+    }
+}
+
+impl Text {
+    pub fn fixed(value: &str) -> Self {
+        Core::Fixed(value.into()).into()
+    }
+
+    /// It begins with a letter, so that it is no number.
+    pub fn of_length(bytes: usize) -> Self {
+        Self::from(Core::Padding(bytes - 1)).after("x")
+    }
+
+    pub fn after(&self, prefix: &str) -> Self {
+        Self {
+            prefix: format!("{prefix}{}", self.prefix),
+            ..self.clone()
+        }
+    }
+
+    pub fn before(&self, suffix: &'static str) -> Self {
+        Self {
+            suffix,
+            ..self.clone()
+        }
+    }
+
+    /// `serial` becomes a part of invented words and tokens.
+    pub fn spell(&self, serial: Option<usize>) -> String {
+        let word = match serial {
+            Some(serial) => format!("{INVENTED}{serial}"),
+            None => INVENTED.to_owned(),
+        };
+        let core = match &self.core {
+            Core::Word => word,
+            Core::Login => BASE64_STANDARD.encode(format!("{word}:{word}")),
+            Core::Jwt(claims) => write_jwt(*claims, &word),
+            Core::Empty => String::new(),
+            Core::Fixed(value) | Core::Constant(value) | Core::Secret { value, .. } => {
+                value.clone()
+            }
+            Core::Padding(bytes) => "0".repeat(*bytes),
+        };
+        format!("{}{core}{}", self.prefix, self.suffix)
+    }
+
+    pub fn is_number(&self) -> bool {
+        self.spell(None).parse::<serde_json::Number>().is_ok()
+    }
+}
+
+fn write_jwt(claims: Claims, word: &str) -> String {
+    let payload = match claims {
+        Claims::Usual => format!(r#"{{"sub":"{word}","iss":"{word}","exp":{FAR_FUTURE}}}"#),
+        Claims::Expired => format!(r#"{{"sub":"{word}","iss":"{word}","exp":1}}"#),
+        Claims::OnlyId => format!(r#"{{"jti":"{word}"}}"#),
+    };
+    let parts = [r#"{"alg":"HS256","typ":"JWT"}"#, payload.as_str(), word];
+    parts
+        .map(|part| BASE64_URL_SAFE_NO_PAD.encode(part))
+        .join(".")
+}

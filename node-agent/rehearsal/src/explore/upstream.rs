@@ -1,0 +1,92 @@
+//! Invents the replies of the upstream.
+
+use super::fields::{edit_json, list_values, set_header};
+use super::naming::describe_edit;
+use super::recipe::{Edit, Edits, JSON};
+use super::text::Text;
+use crate::run::Input;
+use crate::stubs::Reply;
+
+/// More than nginx's buffers for a response, so `body_filter` gets several chunks. A rehearsal
+/// still records all of it.
+const LARGE_BODY_BYTES: usize = 48 << 10;
+pub const HTML: &str = "<html><body>Invented</body></html>";
+pub const ERROR: &str = r#"{"error":"invented"}"#;
+
+/// The most telling come first. The `constants` of the code may name further statuses.
+pub fn list_replies(constants: &[Text]) -> Vec<Reply> {
+    let large = format!(r#"{{"message":"{}"}}"#, "x".repeat(LARGE_BODY_BYTES));
+    let redirect = Reply {
+        headers: vec![("location".into(), "/invented".into())],
+        ..Reply::without_body(302)
+    };
+    let mut replies = vec![
+        Reply::without_body(404),
+        reply_with_status(500),
+        Reply::new(200, "text/html", HTML, "with HTML"),
+        Reply::without_body(204),
+        Reply::new(200, JSON, &large, "with a body of several chunks"),
+        Reply::new(200, JSON, r#"{"message":"#, "with malformed JSON"),
+        Reply::new(200, JSON, r#"[{"id":1},2]"#, "with a JSON array"),
+        redirect,
+        reply_with_status(400),
+        Reply::new(200, JSON, "", "with an empty body"),
+        Reply::new(
+            200,
+            "application/json; charset=utf-8",
+            "{}",
+            "with an empty JSON object",
+        ),
+        Reply::new(200, JSON, "null", "with the JSON null"),
+        Reply::new(503, "text/html", HTML, "with HTML"),
+    ];
+    let numbers = constants
+        .iter()
+        .filter_map(|text| text.spell(None).parse::<u16>().ok());
+    replies.extend(
+        numbers
+            .filter(|status| (201..600).contains(status))
+            .map(reply_with_status),
+    );
+    replies
+}
+
+fn reply_with_status(status: u16) -> Reply {
+    match status {
+        204 | 205 | 304 => Reply::without_body(status),
+        _ => Reply::new(status, JSON, ERROR, "with invented JSON"),
+    }
+}
+
+pub fn build_reply(edits: &Edits) -> Reply {
+    let mut reply = Reply::default();
+    for (input, edit) in edits {
+        match (input, edit) {
+            (_, Edit::Upstream(whole)) => reply.clone_from(whole),
+            (Input::UpstreamHeader(_) | Input::UpstreamField(_), _) => {
+                edit_reply(&mut reply, input, edit)
+            }
+            _ => {}
+        }
+    }
+    reply
+}
+
+/// Edits a header or a field of either stub's reply. The label names the edit if it had an effect.
+pub fn edit_reply(reply: &mut Reply, input: &Input, edit: &Edit) {
+    let before = reply.clone();
+    match input {
+        Input::UpstreamHeader(name) => {
+            set_header(&mut reply.headers, name, list_values(edit, None))
+        }
+        Input::UpstreamField(path) | Input::ServiceField(path) => {
+            if let Some(body) = edit_json(&reply.body, path, edit, None) {
+                reply.body = body;
+            }
+        }
+        _ => {}
+    }
+    if *reply != before {
+        reply.label = format!("{}, with {}", reply.label, describe_edit(input, edit));
+    }
+}

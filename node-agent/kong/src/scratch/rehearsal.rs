@@ -3,7 +3,7 @@
 //! results.
 //!
 //! ```text
-//! kong.rs ──► Kong, with observer.lua ──► stub.rs (every upstream)
+//! kong.rs ──► Kong, with observer.lua ──► stub.rs (every upstream and service)
 //!                  └──► go_server.rs
 //! ```
 //!
@@ -13,24 +13,29 @@
 //! A *sealed* Kong has no network, and cannot write outside that directory. A *run* is the record
 //! of what one Kong did with all requests.
 
+mod exploration;
 mod go_server;
 mod kong;
 mod observer;
+mod recorder;
 mod rounds;
 mod stub;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 use std::path::PathBuf;
 
 use kctl_rehearsal::compare::{ROUNDS, Verdict, compare};
-use kctl_rehearsal::plan::{Plan, Request};
+use kctl_rehearsal::plan::Plan;
 use kctl_rehearsal::run::{Need, Run};
 use kctl_shared::name::PluginName;
 use kctl_shared::rehearsal::{RehearsalReport, RehearsalTask};
 use kctl_shared::spec::Failure;
 use serde_json::Value;
 
+use self::exploration::Exploration;
 use self::kong::RehearsalKong;
+use self::recorder::Recorder;
 use self::rounds::Schedule;
 use super::launcher::Launcher;
 use super::memory;
@@ -52,6 +57,17 @@ pub struct Setup {
     /// The plugins of its routes. If set, Kong loads no other bundled ones, and so starts sooner.
     pub plugins_in_use: Option<BTreeSet<String>>,
     pub go_plugins: Vec<GoPlugin>,
+    /// The plugins whose lines and inputs are recorded, each with the names of its Lua modules.
+    /// Without names, the files in the directory of its handler count.
+    pub tested: BTreeMap<PluginName, BTreeSet<String>>,
+}
+
+/// The entry of [`Setup::tested`] for a release with these files, relative to a Lua root.
+pub fn name_lua_modules(paths: impl Iterator<Item = String>) -> BTreeSet<String> {
+    let lua_files = paths.filter(|path| path.ends_with(".lua"));
+    lua_files
+        .map(|path| kctl_package::module_name(&path))
+        .collect()
 }
 
 #[derive(Clone, Debug)]
@@ -85,7 +101,7 @@ pub enum Side {
 #[derive(Debug)]
 pub struct Comparison {
     pub reports: BTreeMap<PluginName, RehearsalReport>,
-    /// The first run of the new release.
+    /// The first run of the new release. Positions beyond the caller's plan are variants.
     pub new_run: Run,
 }
 
@@ -108,13 +124,14 @@ pub struct Rehearser<'a> {
 
 impl Rehearser<'_> {
     /// Starts a Kong, and sends each request once.
-    pub async fn run_once(&self, setup: &Setup, requests: &[Request]) -> Result<Run, StartError> {
+    pub async fn run_once(&self, setup: &Setup, plan: &Plan) -> Result<Run, StartError> {
         let rounds = 1;
-        let schedule = Schedule::new(requests, rounds);
-        self.run_and_stop(setup, &schedule).await
+        let schedule = Schedule::new(plan, rounds);
+        Ok(self.run_and_stop(setup, &schedule).await?.run)
     }
 
-    /// Rehearses the upgrade of the plugins in `tasks`.
+    /// Rehearses the upgrade of the plugins in `tasks`, with the requests of `plan` and, in sealed
+    /// Kongs, with variants of them.
     ///
     /// If the releases seem to differ, the former one runs again. That shows what depends on the
     /// process, the clock or chance. A failure must also repeat in a second run of the new one.
@@ -125,41 +142,42 @@ impl Rehearser<'_> {
         plan: &Plan,
         tasks: &BTreeMap<PluginName, RehearsalTask>,
     ) -> Result<Comparison, (Side, StartError)> {
-        let schedule = Schedule::new(&plan.requests, ROUNDS);
-        // The former Kong keeps running, in case it is needed again. So it goes last: if memory
-        // allows only one Kong, the new one has stopped by then.
-        let run_new = self.run_and_stop(new, &schedule);
-        let run_former = self.start_and_run(former, &schedule);
-        let (new_result, former_result) = self.run_both(run_new, run_former).await;
-        let (former_kong, former_run) = former_result.map_err(blame_former)?;
-        let mut former_runs = vec![former_run];
-        let mut new_runs = vec![new_result.map_err(blame_new)?];
+        let mut first = Box::pin(Exploration::run(self, former, new, plan)).await?;
+        let plan = &first.plan;
+        let mut former_runs = vec![mem::take(&mut first.former.run)];
+        let mut new_runs = vec![mem::take(&mut first.new.run)];
         let first_verdict = compare(plan, tasks, &former_runs, &new_runs);
 
         let differing_requests = &first_verdict.suspects;
         if differing_requests.is_empty() && !first_verdict.has_failures() {
-            former_kong.stop().await;
+            tokio::join!(first.former.stop(), first.new.stop());
             return Ok(Comparison::new(first_verdict, new_runs));
         }
 
+        first.new.stop().await;
+        let schedule = Schedule::new(plan, ROUNDS).ending_with(differing_requests);
         // The rerun of the former release repeats the requests whose results differed.
         let with_repeats = schedule.repeating(differing_requests);
-        let rerun_former = self.rerun_and_stop(former_kong, former, &with_repeats);
+        let rerun_former = self.rerun_and_stop(&mut first.former, former, &with_repeats);
         if first_verdict.has_failures() {
             let rerun_new = self.run_and_stop(new, &schedule);
             let (former_result, new_result) = self.run_both(rerun_former, rerun_new).await;
-            former_runs.push(former_result.map_err(blame_former)?);
-            new_runs.push(new_result.map_err(blame_new)?);
+            former_runs.push(former_result.map_err(blame_former)?.run);
+            new_runs.push(new_result.map_err(blame_new)?.run);
         } else {
-            former_runs.push(rerun_former.await.map_err(blame_former)?);
+            former_runs.push(rerun_former.await.map_err(blame_former)?.run);
         }
         let verdict = compare(plan, tasks, &former_runs, &new_runs);
         Ok(Comparison::new(verdict, new_runs))
     }
 
+    fn has_room_for_two(&self) -> bool {
+        memory::available() / 2 > self.launcher.required_memory
+    }
+
     /// Runs two Kongs at the same time if there is memory for both, and otherwise in this order.
     async fn run_both<A: Future, B: Future>(&self, first: A, second: B) -> (A::Output, B::Output) {
-        if memory::available() / 2 > self.launcher.required_memory {
+        if self.has_room_for_two() {
             tokio::join!(first, second)
         } else {
             (first.await, second.await)
@@ -171,42 +189,54 @@ impl Rehearser<'_> {
         &self,
         setup: &Setup,
         schedule: &Schedule<'_>,
-    ) -> Result<(RehearsalKong, Run), StartError> {
-        // Boxed, because the futures of all callers would grow with it.
-        Box::pin(async {
-            let mut kong = RehearsalKong::start(self, setup).await?;
-            let run = schedule.send_to(&mut kong).await;
-            Ok((kong, run))
-        })
-        .await
+    ) -> Result<Recorder, StartError> {
+        // Boxed, because the futures of all callers would grow with them.
+        let kong = Box::pin(RehearsalKong::start(self, setup)).await?;
+        Ok(Box::pin(record(kong, schedule)).await)
     }
 
-    /// Starts a Kong, sends the requests, and stops it.
+    /// As [`Self::start_and_run`], but reuses the Kong of `earlier` if it can be reloaded. A reload
+    /// empties its caches, and is quicker than a start.
+    async fn rerun(
+        &self,
+        earlier: &mut Recorder,
+        setup: &Setup,
+        schedule: &Schedule<'_>,
+    ) -> Result<Recorder, StartError> {
+        let Some(kong) = Box::pin(earlier.renew_kong()).await else {
+            return self.start_and_run(setup, schedule).await;
+        };
+        Ok(Box::pin(record(kong, schedule)).await)
+    }
+
     async fn run_and_stop(
         &self,
         setup: &Setup,
         schedule: &Schedule<'_>,
-    ) -> Result<Run, StartError> {
-        let (kong, run) = self.start_and_run(setup, schedule).await?;
-        kong.stop().await;
-        Ok(run)
+    ) -> Result<Recorder, StartError> {
+        let mut recorder = self.start_and_run(setup, schedule).await?;
+        recorder.stop().await;
+        Ok(recorder)
     }
 
-    /// As [`Self::run_and_stop`], but reuses `kong` if it can be reloaded. A reload empties its
-    /// caches, and is quicker than a start.
     async fn rerun_and_stop(
         &self,
-        kong: RehearsalKong,
+        earlier: &mut Recorder,
         setup: &Setup,
         schedule: &Schedule<'_>,
-    ) -> Result<Run, StartError> {
-        let Some(mut kong) = Box::pin(kong.renew()).await else {
-            return self.run_and_stop(setup, schedule).await;
-        };
-        let run = Box::pin(schedule.send_to(&mut kong)).await;
-        kong.stop().await;
-        Ok(run)
+    ) -> Result<Recorder, StartError> {
+        let mut recorder = self.rerun(earlier, setup, schedule).await?;
+        recorder.stop().await;
+        Ok(recorder)
     }
+}
+
+async fn record(kong: RehearsalKong, schedule: &Schedule<'_>) -> Recorder {
+    let mut recorder = Recorder::begin(kong).await;
+    let result = schedule.send_to(&mut recorder).await;
+    recorder.run.early_end = result.err();
+    recorder.update_background().await;
+    recorder
 }
 
 fn blame_former(error: StartError) -> (Side, StartError) {

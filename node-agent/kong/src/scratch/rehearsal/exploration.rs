@@ -1,0 +1,160 @@
+//! Makes the first run of both releases: the planner's requests, and then each variant that the
+//! explorer adds, to both Kongs at the same time.
+//!
+//! If the former release hangs or crashes on a variant, the variant leaves the plan, and fresh Kongs
+//! replay the others. So every later run can replay the plan, and reaches the same states.
+
+use std::time::Duration;
+
+use kctl_rehearsal::compare::ROUNDS;
+use kctl_rehearsal::explore::Explorer;
+use kctl_rehearsal::plan::Plan;
+use kctl_rehearsal::run::EarlyEnd;
+
+use super::recorder::{Deadline, Recorder};
+use super::rounds::Schedule;
+use super::{Confinement, Rehearser, Setup, Side, StartError, blame_former, blame_new};
+
+/// Ten times what the variants take on an idle machine. It begins anew after a restart.
+pub const TIME_LIMIT: Duration = Duration::from_secs(10);
+/// Each may follow a hang of several seconds.
+const MAX_RESTARTS: usize = 3;
+/// A plugin that takes the number 1 for seconds needs longer than this.
+const DELAY: Duration = Duration::from_millis(900);
+
+pub struct Exploration<'a> {
+    rehearser: &'a Rehearser<'a>,
+    former_setup: &'a Setup,
+    new_setup: &'a Setup,
+    /// With the variants.
+    pub plan: Plan,
+    pub former: Recorder,
+    /// With memory for only one Kong, it is stopped during the exploration.
+    pub new: Recorder,
+}
+
+impl<'a> Exploration<'a> {
+    /// May leave the Kongs running.
+    pub async fn run(
+        rehearser: &'a Rehearser<'a>,
+        former_setup: &'a Setup,
+        new_setup: &'a Setup,
+        plan: &Plan,
+    ) -> Result<Self, (Side, StartError)> {
+        let schedule = Schedule::new(plan, ROUNDS);
+        let has_room_for_both = rehearser.has_room_for_two();
+        let run_former = rehearser.start_and_run(former_setup, &schedule);
+        let (new, former) = if has_room_for_both {
+            tokio::join!(rehearser.start_and_run(new_setup, &schedule), run_former)
+        } else {
+            // This short run shows the explorer the new code.
+            (
+                rehearser.run_and_stop(new_setup, &schedule).await,
+                run_former.await,
+            )
+        };
+        let mut exploration = Self {
+            rehearser,
+            former_setup,
+            new_setup,
+            plan: plan.clone(),
+            former: former.map_err(blame_former)?,
+            new: new.map_err(blame_new)?,
+        };
+
+        // Without the seal, hundreds of invented requests would reach real services.
+        if rehearser.confinement == Confinement::Sealed
+            && is_intact(&exploration.former)
+            && is_intact(&exploration.new)
+        {
+            let early_end = exploration.explore().await.err();
+            exploration.former.run.early_end = early_end;
+            exploration.new.run.early_end = early_end;
+            tokio::join!(
+                exploration.former.update_background(),
+                exploration.new.update_background()
+            );
+        }
+        if !has_room_for_both && exploration.plan.requests.len() > plan.requests.len() {
+            exploration.replay_on_new().await.map_err(blame_new)?;
+        }
+        exploration
+            .plan
+            .note_inputs([&exploration.former.run, &exploration.new.run]);
+        Ok(exploration)
+    }
+
+    async fn explore(&mut self) -> Result<(), EarlyEnd> {
+        let mut explorer = Explorer::new(&self.plan, &self.former.run, &self.new.run);
+        let mut deadline = Deadline::after(TIME_LIMIT);
+        let mut restarts = 0;
+        while let Some(index) = explorer.extend(&mut self.plan, &self.former.run, &self.new.run) {
+            let usual_end = Deadline::after(DELAY);
+            let result = self.send_to_both(index, deadline).await;
+            if self.former.has_broken_down() {
+                explorer.withdraw(&mut self.plan);
+                self.former.run.exchanges.remove(&index);
+                self.new.run.exchanges.remove(&index);
+                if restarts == MAX_RESTARTS {
+                    return Err(EarlyEnd::HangOrCrash);
+                }
+                restarts += 1;
+                self.restart().await?;
+                deadline = Deadline::after(TIME_LIMIT);
+            } else if self.new.has_broken_down() {
+                return Err(EarlyEnd::HangOrCrash);
+            } else {
+                result?;
+                if usual_end.has_passed() {
+                    explorer.note_delay(&self.plan.requests[index]);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn send_to_both(&mut self, index: usize, deadline: Deadline) -> Result<(), EarlyEnd> {
+        let to_former = self.former.send_with_bypass(&self.plan, index, deadline);
+        if !self.new.is_running() {
+            return to_former.await;
+        }
+        let to_new = self.new.send_with_bypass(&self.plan, index, deadline);
+        let (former_result, new_result) = tokio::join!(to_former, to_new);
+        former_result.and(new_result)
+    }
+
+    /// Replays the plan on fresh Kongs. If that fails, the runs so far stay.
+    async fn restart(&mut self) -> Result<(), EarlyEnd> {
+        let rehearser = self.rehearser;
+        let schedule = Schedule::new(&self.plan, ROUNDS);
+        let rerun_former = rehearser.rerun(&mut self.former, self.former_setup, &schedule);
+        if !self.new.is_running() {
+            self.former = require_intact(rerun_former.await)?;
+            return Ok(());
+        }
+        let rerun_new = rehearser.rerun(&mut self.new, self.new_setup, &schedule);
+        let (former_result, new_result) = tokio::join!(rerun_former, rerun_new);
+        let former = require_intact(former_result)?;
+        self.new = require_intact(new_result)?;
+        self.former = former;
+        Ok(())
+    }
+
+    async fn replay_on_new(&mut self) -> Result<(), StartError> {
+        self.former.stop().await;
+        let schedule = Schedule::new(&self.plan, ROUNDS);
+        self.new = self
+            .rehearser
+            .run_and_stop(self.new_setup, &schedule)
+            .await?;
+        Ok(())
+    }
+}
+
+fn is_intact(recorder: &Recorder) -> bool {
+    recorder.run.early_end.is_none() && !recorder.has_broken_down()
+}
+
+fn require_intact(result: Result<Recorder, StartError>) -> Result<Recorder, EarlyEnd> {
+    result.ok().filter(is_intact).ok_or(EarlyEnd::HangOrCrash)
+}

@@ -49,7 +49,8 @@ use kctl_shared::traffic::BlindSpots;
 use tokio::time::Instant;
 
 use self::listeners::has_proxy;
-use self::sampler::{Sampler, WorkerSet, list_modules};
+pub(crate) use self::sampler::list_modules;
+use self::sampler::{Sampler, WorkerSet};
 use crate::Kong;
 
 #[async_trait]

@@ -24,7 +24,7 @@ use kctl_shared::routes::RouteKey;
 use kctl_shared::time::Timestamp;
 use tokio::time::Instant;
 
-pub(super) use self::lua_files::list_modules;
+pub(crate) use self::lua_files::list_modules;
 use super::listeners::{StreamListeners, has_proxy};
 use super::log_files::{CHUNK_BYTES, Sharing, name_error_logs, read_chunks};
 use super::responses::{AccessLog, Age, Lines};

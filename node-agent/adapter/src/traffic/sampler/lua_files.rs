@@ -9,7 +9,7 @@ use kctl_kong::logs::uncaught::Module;
 use kctl_shared::name::PluginName;
 
 /// The Lua files of all plugins in a link directory.
-pub(in crate::traffic) fn list_modules(link_dir: &Path) -> Vec<Module> {
+pub(crate) fn list_modules(link_dir: &Path) -> Vec<Module> {
     let mut modules = Vec::new();
     for entry in read_entries(&link_dir.join("kong/plugins")) {
         let Some(Ok(plugin)) = entry.file_name().to_str().map(PluginName::parse) else {

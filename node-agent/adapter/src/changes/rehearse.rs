@@ -7,23 +7,30 @@
 //! those of a rehearsal are *sealed* off from the network. The *plan* has the requests, and a
 //! *document*: the declarative configuration with their routes.
 
-use std::collections::BTreeSet;
+mod proxy;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_agent_core::gateway::{ConfigChecks, Preflight, Rehearsal, RehearsalReports};
 use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong::conf::inheritance::is_for_plugins;
 use kctl_kong::process::ProcessTree;
 use kctl_kong::scratch::memory;
-use kctl_kong::scratch::rehearsal::{Confinement, GoPlugin, Rehearser, Setup, Side, StartError};
+use kctl_kong::scratch::rehearsal::{
+    Confinement, GoPlugin, Rehearser, Setup, Side, StartError, name_lua_modules,
+};
 use kctl_kong_config::fit::fit;
 use kctl_rehearsal::compare::{compare, scrub};
 use kctl_rehearsal::plan::Plan;
+use kctl_rehearsal::planner::Tasks;
+use kctl_shared::name::PluginName;
 use kctl_shared::rehearsal::RehearsalReport;
 use kctl_shared::spec::{DUMP_FILE, Failure, PreflightCheck};
 use serde_json::Value;
 use tokio::sync::Notify;
 
 use crate::Kong;
+use crate::traffic::list_modules;
 
 /// The preflight and the rehearsal each run up to two Kongs.
 const KONGS_AT_ONCE: u64 = 4;
@@ -87,7 +94,7 @@ impl Kong {
         rehearsal: Rehearsal<'_>,
         preflight_ended: &Notify,
     ) -> RehearsalReports {
-        let plan = match self.plan_with_secrets(rehearsal).await {
+        let plan = match self.plan_for_node(rehearsal).await {
             Ok(plan) => plan,
             Err(failure) => return report_obstacle(&failure.into(), &Plan::default(), rehearsal),
         };
@@ -112,11 +119,11 @@ impl Kong {
         result.unwrap_or_else(|obstacle| report_obstacle(&obstacle, &plan, rehearsal))
     }
 
-    /// Plans the rehearsal, and adds the values of Kong's variables, which reports must mask.
-    async fn plan_with_secrets(&self, rehearsal: Rehearsal<'_>) -> Result<Plan, Failure> {
-        let plan = self
-            .plan_rehearsal(&self.read_prepared()?, rehearsal.tasks)
-            .await?;
+    /// Plans the rehearsal, and adds the proxy's settings and the values of Kong's variables, which
+    /// reports must mask.
+    async fn plan_for_node(&self, rehearsal: Rehearsal<'_>) -> Result<Plan, Failure> {
+        let prepared = self.read_prepared()?;
+        let plan = self.plan_rehearsal(&prepared, rehearsal.tasks).await?;
         let kong_variables = self.identity().likely_variables();
         let go_plugin_variables = self.config.server_env.values().flat_map(Clone::clone);
         let variables = kong_variables.into_iter().chain(go_plugin_variables);
@@ -124,7 +131,12 @@ impl Kong {
             .filter(|(name, value)| may_be_secret(name, value))
             .map(|(_, value)| value)
             .collect();
-        Ok(Plan { secrets, ..plan })
+        Ok(Plan {
+            secrets,
+            proxy_ports: proxy::find_ports(prepared.get("proxy_listen").unwrap_or_default()),
+            body_buffer_bytes: proxy::find_body_buffer_bytes(&prepared),
+            ..plan
+        })
     }
 
     async fn compare_releases(
@@ -139,8 +151,8 @@ impl Kong {
         if memory::available() <= self.limits.scratch_memory {
             return Err(Obstacle::Memory);
         }
-        let former = self.build_setup(plan, rehearsal.before)?;
-        let new = self.build_setup(plan, wanted)?;
+        let former = self.build_setup(plan, rehearsal.before, rehearsal.tasks)?;
+        let new = self.build_setup(plan, wanted, rehearsal.tasks)?;
 
         let tree = ProcessTree::of(self.prefix());
         let cli = self.cli(tree.as_ref())?;
@@ -164,7 +176,12 @@ impl Kong {
     }
 
     /// The kong.conf, the document and the plugin servers for a scratch Kong that runs `plugins`.
-    fn build_setup(&self, plan: &Plan, plugins: &WantedPlugins) -> Result<Setup, Failure> {
+    fn build_setup(
+        &self,
+        plan: &Plan,
+        plugins: &WantedPlugins,
+        tasks: &Tasks,
+    ) -> Result<Setup, Failure> {
         let (_, conf) = self.read_and_edit_conf(&self.change_for(plugins))?;
         let plugins_in_use = list_plugins_in_use(plan);
         let go_plugins = self
@@ -183,6 +200,7 @@ impl Kong {
             document: self.fit_document(plan, plugins),
             go_plugins: go_plugins.collect(),
             plugins_in_use: Some(plugins_in_use),
+            tested: list_tested_modules(plugins, tasks),
         })
     }
 
@@ -215,7 +233,32 @@ fn list_plugins_in_use(plan: &Plan) -> BTreeSet<String> {
     if has_consumers {
         plugins.extend(CREDENTIAL_PLUGINS.map(String::from));
     }
+    if plan.document["oauth2_credentials"].get(0).is_some() {
+        plugins.insert("oauth2".into());
+    }
     plugins
+}
+
+/// The Lua modules of each rehearsed plugin, also outside its own directory. A release that kctl
+/// has not linked gets an empty set.
+fn list_tested_modules(
+    plugins: &WantedPlugins,
+    tasks: &Tasks,
+) -> BTreeMap<PluginName, BTreeSet<String>> {
+    let files = plugins
+        .link_dir
+        .as_deref()
+        .map(list_modules)
+        .unwrap_or_default();
+    let mut tested = BTreeMap::new();
+    for plugin in tasks.keys() {
+        let own_files = files.iter().filter(|file| file.plugin == plugin.as_str());
+        tested.insert(
+            plugin.clone(),
+            name_lua_modules(own_files.map(|file| file.path.clone())),
+        );
+    }
+    tested
 }
 
 /// Says why a scratch Kong did not start. Masks the secrets of `plan` in Kong's message.

@@ -1,0 +1,69 @@
+//! Reads the settings of the node's proxy that shape the requests of a rehearsal.
+
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_rehearsal::plan::ProxyPorts;
+
+/// From the innermost of nginx's blocks outwards. The last is the old name of the one before.
+const BODY_BUFFER_KEYS: [&str; 4] = [
+    "nginx_location_client_body_buffer_size",
+    "nginx_proxy_client_body_buffer_size",
+    "nginx_http_client_body_buffer_size",
+    "client_body_buffer_size",
+];
+
+/// The first ports in `proxy_listen` that curl can use.
+pub fn find_ports(proxy_listen: &str) -> ProxyPorts {
+    let mut ports = ProxyPorts::default();
+    for item in proxy_listen.split(',') {
+        let words = Vec::from_iter(item.split_whitespace());
+        if words.contains(&"proxy_protocol") {
+            continue;
+        }
+        let address = words.first().and_then(|address| address.rsplit_once(':'));
+        let port = address.and_then(|(_, port)| port.parse::<u16>().ok());
+        if words.contains(&"ssl") {
+            ports.https = ports.https.or(port);
+        } else {
+            ports.http = ports.http.or(port);
+        }
+    }
+    ports
+}
+
+pub fn find_body_buffer_bytes(prepared: &KongEnv) -> Option<usize> {
+    BODY_BUFFER_KEYS
+        .iter()
+        .find_map(|key| parse_size(prepared.get(key)?))
+}
+
+/// Reads a size of nginx, such as `8k`.
+fn parse_size(text: &str) -> Option<usize> {
+    let digits = text.trim_end_matches(char::is_alphabetic);
+    let unit: usize = match &text[digits.len()..] {
+        "" => 1,
+        "k" | "K" => 1 << 10,
+        "m" | "M" => 1 << 20,
+        _ => return None,
+    };
+    unit.checked_mul(digits.parse().ok()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ports_skip_listeners_that_need_the_proxy_protocol() {
+        let ports =
+            find_ports("0.0.0.0:81 proxy_protocol, [::]:443 http2 ssl, 0.0.0.0:80 reuseport");
+        assert_eq!(ports.http, Some(80));
+        assert_eq!(ports.https, Some(443));
+    }
+
+    #[test]
+    fn a_size_may_have_a_unit() {
+        assert_eq!(parse_size("512"), Some(512));
+        assert_eq!(parse_size("64k"), Some(65_536));
+        assert_eq!(parse_size("off"), None);
+    }
+}

@@ -3,6 +3,7 @@
 
 use kctl_lint::Schema;
 use kctl_rehearsal::plan::{Coverage, Origin, Plan, Request, Route, Sample};
+use kctl_rehearsal::stubs::StubAnswers;
 use kctl_shared::name::PluginName;
 use kctl_shared::probe::Probe;
 use serde_json::{Value, json};
@@ -29,6 +30,7 @@ pub fn build(plugin: &PluginName, probes: &[Probe]) -> Plan {
     let route = Route {
         label: NAME.into(),
         plugins: [plugin.to_string()].into(),
+        ..Route::default()
     };
     let coverage = Coverage {
         configurations: 1,
@@ -71,6 +73,9 @@ fn build_request(plugin: &PluginName, origin: Origin, head: Probe) -> Request {
         head,
         body: String::new(),
         is_https: false,
+        credentials: Vec::new(),
+        stubs: StubAnswers::default(),
+        variant: None,
     }
 }
 

@@ -74,6 +74,7 @@ impl<'a> Staged<'a> {
             // The setting `plugins` above already decides whether bundled plugins load.
             plugins_in_use: None,
             go_plugins,
+            tested: BTreeMap::new(),
         })
     }
 

@@ -21,7 +21,7 @@ mod text;
 mod verdict;
 mod watch;
 
-use kctl_kong::scratch::rehearsal::{Rehearser, Side};
+use kctl_kong::scratch::rehearsal::{Rehearser, Setup, Side, name_lua_modules};
 use kctl_rehearsal::plan::Plan;
 use kctl_rehearsal::run::Run;
 use kctl_shared::digest::Digest;
@@ -142,7 +142,7 @@ impl Trial<'_> {
             &plan::unwrap_config(&self.input.config, release.schema.as_ref()),
             self.kong.variables(),
         )?;
-        let run = self.rehearser().run_once(&setup, &plan.requests).await;
+        let run = self.rehearser().run_once(&setup, plan).await;
         Ok(run.map_err(|error| verdict::explain_start_error(error, release))?)
     }
 
@@ -154,14 +154,18 @@ impl Trial<'_> {
         new: &Staged<'_>,
         plan: &Plan,
     ) -> Outcome<(Run, Option<RehearsalReport>)> {
-        let variables = self.kong.variables();
-        let former_setup = former.setup(&self.fit_config(former, new), variables)?;
-        let new_setup = new.setup(&self.fit_config(new, former), variables)?;
+        let former_setup = self.build_compared_setup(former, new)?;
+        let new_setup = self.build_compared_setup(new, former)?;
+        // The explorer takes values from the plugin's configuration.
+        let plan = Plan {
+            document: new_setup.document.clone(),
+            ..plan.clone()
+        };
         let tasks = [(new.plugin().clone(), self.input.task.clone())].into();
 
         let mut comparison = self
             .rehearser()
-            .compare(&former_setup, &new_setup, plan, &tasks)
+            .compare(&former_setup, &new_setup, &plan, &tasks)
             .await
             .map_err(|(side, error)| match side {
                 Side::New => verdict::explain_start_error(error, new),
@@ -172,6 +176,20 @@ impl Trial<'_> {
                 }
             })?;
         Ok((comparison.new_run, comparison.reports.remove(new.plugin())))
+    }
+
+    /// The setup in which Kong records the lines and inputs of `release`.
+    fn build_compared_setup(&self, release: &Staged<'_>, other: &Staged<'_>) -> Outcome<Setup> {
+        let mut setup = release.setup(&self.fit_config(release, other), self.kong.variables())?;
+        let paths = release
+            .loaded
+            .package
+            .installed_files()
+            .map(|(path, _)| path);
+        setup
+            .tested
+            .insert(release.plugin().clone(), name_lua_modules(paths));
+        Ok(setup)
     }
 
     /// The configuration for `release`, without the fields that only `other` has.

@@ -83,6 +83,7 @@ impl Input {
                     open: args.accept.contains(&AcceptArg::Open),
                     rejections: args.accept.contains(&AcceptArg::Rejections),
                     slower: args.accept.contains(&AcceptArg::Slower),
+                    findings: args.accept.contains(&AcceptArg::Rehearsal),
                 },
             },
             confinement: if args.network {

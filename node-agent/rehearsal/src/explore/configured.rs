@@ -33,7 +33,10 @@ pub struct Configured {
 impl Configured {
     /// Reads the configuration that applies to `request` on `route`, a row of the document.
     pub fn find(plan: &Plan, request: &Request, route: &Value) -> Self {
-        let consumer = Value::from(request.consumer_id());
+        let consumer_id = request
+            .sample()
+            .and_then(|sample| sample.consumer_id.clone());
+        let consumer = Value::from(consumer_id);
         // In the order of Kong's precedence.
         let scopes = [
             ("consumer", &consumer),

@@ -96,7 +96,7 @@ pub enum EntityError {
 pub type CompleteEntityFn<'a> = dyn FnMut(&str, &Value) -> Result<Value, EntityError> + 'a;
 
 /// Top-level lists that Kong knows and the stand-in ignores.
-const OTHER_KINDS: [&str; 14] = [
+const OTHER_KINDS: [&str; 15] = [
     "upstreams",
     "targets",
     "certificates",
@@ -111,6 +111,7 @@ const OTHER_KINDS: [&str; 14] = [
     "hmacauth_credentials",
     "jwt_secrets",
     "oauth2_credentials",
+    "oauth2_tokens",
 ];
 
 /// Top-level keys that are not lists of entities.

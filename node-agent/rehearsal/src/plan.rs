@@ -139,6 +139,9 @@ impl Request {
 
     /// The consumer as whom the rehearsal authenticates the request, without any credential.
     pub fn consumer_id(&self) -> Option<&str> {
+        if !self.credentials.is_empty() {
+            return None;
+        }
         self.sample()?.consumer_id.as_deref()
     }
 }

@@ -5,7 +5,7 @@
 
 pub mod condition;
 pub mod draft;
-mod expression;
+pub mod expression;
 pub mod pattern;
 pub mod route;
 pub mod url;

@@ -6,6 +6,7 @@
 //! | Choose the *samples*: distinct configurations, each with a route that uses it | `samples` |
 //! | Find the routes and credentials of the *probes*, the user's own requests | `probes` |
 //! | Generate requests that reach the routes of the samples | `routing` |
+//! | Invent credentials that take them past Kong's authentication | `login` |
 //! | Write the *document*: the declarative configuration for the rehearsal's Kongs | `document` |
 //!
 //! What a step has to leave out becomes a *gap*, which the report names with its reason.
@@ -15,6 +16,7 @@ mod catalog;
 mod credentials;
 mod document;
 mod gaps;
+mod login;
 mod lookup;
 mod pin;
 mod places;
@@ -33,11 +35,12 @@ use kctl_shared::spec::Failure;
 use crate::entities::Source;
 use crate::matching::draft::Scheme;
 use crate::plan::{Coverage, Origin, Plan, Request, Sample};
+use crate::stubs::StubAnswers;
 use catalog::Catalog;
 use document::Contents;
 use gaps::{Gaps, Reason};
+use login::{Attempt, Logins};
 use lookup::Lookup;
-use routing::Visit;
 use samples::Choice;
 
 pub use samples::MAX_SAMPLES;
@@ -106,7 +109,8 @@ async fn plan_workspace(
         coverage.gaps = gaps.describe(lookup).await?;
     }
 
-    let mut requests = plan_samples(&samples, &probe_requests, &mut contents);
+    let logins = Logins::new(lookup, tasks);
+    let mut requests = plan_samples(logins, &samples, &probe_requests, &mut contents).await;
     requests.extend(probe_requests);
     let document = contents.write_document(lookup).await?;
     Ok(Plan {
@@ -114,40 +118,48 @@ async fn plan_workspace(
         routes: contents.describe_routes(lookup.catalog),
         requests,
         coverage,
-        // The caller adds them, because only it knows Kong's variables.
-        secrets: Vec::new(),
+        // The caller adds the rest, because only it knows Kong's variables and ports.
+        ..Plan::default()
     })
 }
 
 /// Returns the requests for `samples`, and adds their routes and consumers to `contents`.
-fn plan_samples(samples: &[Choice], probes: &[Request], contents: &mut Contents) -> Vec<Request> {
-    let sampled_routes = samples.iter().map(|sample| &sample.route);
-    let visits = routing::plan_visits(sampled_routes, probes, &contents.routes);
+async fn plan_samples(
+    mut logins: Logins<'_>,
+    samples: &[Choice],
+    probes: &[Request],
+    contents: &mut Contents,
+) -> Vec<Request> {
+    let visits = routing::plan_visits(samples, probes, &contents.routes);
     let mut requests = Vec::new();
     for sample in samples {
         let visit = &visits[&sample.route.real_id];
         contents.add_route(visit.route.clone());
         contents.consumer_ids.extend(sample.consumer_id.clone());
-        requests.extend(list_requests(sample, visit));
+        let attempts = logins.plan_attempts(sample, &visit.requests).await;
+        requests.extend(list_requests(sample, visit.route.id(), attempts));
     }
+    contents.inventions = logins.inventions;
     requests
 }
 
-fn list_requests(choice: &Choice, visit: &Visit) -> Vec<Request> {
+fn list_requests(choice: &Choice, route_id: &str, attempts: Vec<Attempt>) -> Vec<Request> {
     let sample = Sample {
-        route_id: visit.route.id().to_owned(),
+        route_id: route_id.to_owned(),
         consumer_id: choice.consumer_id.clone(),
         configurations: choice.configurations,
     };
-    visit
-        .requests
-        .iter()
-        .map(|draft| Request {
+    attempts
+        .into_iter()
+        .map(|Attempt { draft, credentials }| Request {
             plugin: choice.plugin.clone(),
             origin: Origin::Generated(sample.clone()),
             head: draft.to_head(),
             body: draft.body().to_owned(),
             is_https: draft.scheme == Scheme::Https,
+            credentials,
+            stubs: StubAnswers::default(),
+            variant: None,
         })
         .collect()
 }

@@ -83,15 +83,45 @@ impl Condition {
             Self::All(parts) => parts
                 .iter()
                 .fold(request, |request, part| part.fit(request)),
-            Self::Any(parts) => {
-                let mut attempts = parts.iter().map(|part| part.fit(request.clone()));
-                attempts
-                    .find(|attempt| self.evaluate(attempt) == Match::Yes)
-                    .unwrap_or(request)
-            }
+            Self::Any(parts) => self.fit_alternative(parts, request),
             Self::Test(..) if self.evaluate(&request) == Match::Yes => request,
             Self::Test(field, _, test) => test.fit_field(&request, field).unwrap_or(request),
             Self::Not(_) | Self::Unknown => request,
+        }
+    }
+
+    /// Fits the first alternative that surely matches, or else the first that may match.
+    fn fit_alternative(&self, alternatives: &[Self], request: Draft) -> Draft {
+        let mut fallback = None;
+        for alternative in alternatives {
+            let attempt = alternative.fit(request.clone());
+            match self.evaluate(&attempt) {
+                Match::Yes => return attempt,
+                Match::Maybe => fallback = fallback.or(Some(attempt)),
+                Match::No => {}
+            }
+        }
+        fallback.unwrap_or(request)
+    }
+
+    /// Its tests of the path that all `requests` surely pass. Of alternatives, Kong evaluates only
+    /// the first that matches.
+    pub fn list_passed_path_tests(&self, requests: &[Draft]) -> Vec<(Case, &Test)> {
+        match self {
+            Self::All(parts) => parts
+                .iter()
+                .flat_map(|part| part.list_passed_path_tests(requests))
+                .collect(),
+            Self::Any(parts) => parts
+                .iter()
+                .filter(|part| part.may_match_any(requests))
+                .map(|part| part.list_passed_path_tests(requests))
+                .find(|tests| !tests.is_empty())
+                .unwrap_or_default(),
+            Self::Test(Field::Path, case, test) if self.surely_matches_all(requests) => {
+                vec![(*case, test)]
+            }
+            _ => Vec::new(),
         }
     }
 

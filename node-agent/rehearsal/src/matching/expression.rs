@@ -26,6 +26,23 @@ pub fn parse(text: &str) -> Condition {
     }
 }
 
+/// Writes the predicate for a test of the path.
+pub fn write_path_test(case: Case, test: &Test) -> String {
+    let field = match case {
+        Case::Original => "http.path",
+        Case::Lower => "lower(http.path)",
+    };
+    let (operator, value) = match test {
+        Test::Equals(text) => ("==", text.as_str()),
+        Test::Prefix(text) => ("^=", text.as_str()),
+        Test::Suffix(text) => ("=^", text.as_str()),
+        Test::Contains(text) => ("contains", text.as_str()),
+        Test::Regex(pattern) => ("~", pattern.text()),
+    };
+    // Older Kongs have no raw strings.
+    format!("{field} {operator} {}", serde_json::Value::from(value))
+}
+
 /// Each `read_` method consumes its part, and returns `None` for a syntax that it does not know.
 struct Parser<'a> {
     rest: &'a str,

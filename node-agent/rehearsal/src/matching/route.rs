@@ -21,6 +21,8 @@ pub struct Route {
     /// Its id on the real gateway.
     pub real_id: String,
     pub label: String,
+    /// The planner has dropped a regular expression from `row`.
+    pub has_lost_captures: bool,
     /// The TLS server names that it demands on the real gateway.
     snis: Value,
 }
@@ -31,6 +33,7 @@ impl Route {
         Self {
             real_id: row::id(&row).to_owned(),
             label: row::label(&row),
+            has_lost_captures: false,
             snis: row["snis"].clone(),
             row,
         }

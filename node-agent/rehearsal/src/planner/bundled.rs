@@ -18,7 +18,10 @@ const OBSERVING: &[&str] = &[
     "udp-log",
     "zipkin",
 ];
-/// Their answer depends on earlier requests, or on a storage that the rehearsal lacks.
+/// These observers also add headers to the request.
+const TRACING: &[&str] = &["opentelemetry", "zipkin"];
+/// Their answer depends on earlier requests, or on a storage that the rehearsal lacks. Even a
+/// limit that is never reached puts the clock and a count into headers, which would differ.
 const STATEFUL: &[&str] = &[
     "acme",
     "ai-rate-limiting-advanced",
@@ -45,6 +48,27 @@ const AUTH_WORDS: [&str; 6] = ["auth", "jwt", "acl", "oidc", "openid", "saml"];
 /// Whether a rehearsal runs without this plugin, unless it is the upgraded one.
 pub fn is_left_out(plugin: &str) -> bool {
     OBSERVING.contains(&plugin) || STATEFUL.contains(&plugin) || UPSTREAMS.contains(&plugin)
+}
+
+/// Whether other plugins could read what this left-out plugin does: its headers, its shared values
+/// or its answer.
+pub fn has_readable_results(plugin: &str) -> bool {
+    !OBSERVING.contains(&plugin) || TRACING.contains(&plugin)
+}
+
+/// The priority of a left-out plugin, if it is public and the same in every Kong since 3.0.
+pub fn find_priority(plugin: &str) -> Option<i64> {
+    Some(match plugin {
+        "zipkin" => 100_000,
+        "acme" => 1705,
+        "rate-limiting" => 910,
+        "response-ratelimiting" => 900,
+        "aws-lambda" => 750,
+        "azure-functions" => 749,
+        "proxy-cache" => 100,
+        "opentelemetry" => 14,
+        _ => return None,
+    })
 }
 
 /// Guesses whether the plugin rejects requests without credentials. A wrong guess only changes

@@ -183,6 +183,13 @@ impl Catalog {
         find_most_specific(&matching_scopes, request) == Some(&config.scope)
     }
 
+    /// The configurations that Kong uses on this route and service, before it knows a consumer.
+    pub fn list_effective(&self, route_and_service: &Scope) -> Vec<&Config> {
+        let mut configs = self.matching(route_and_service);
+        configs.retain(|config| self.is_effective(config, route_and_service));
+        configs
+    }
+
     /// Whether `config` refers to a vault other than the environment.
     pub fn needs_remote_vault(&self, config: &Config) -> bool {
         if !config.mentions_vault() {

@@ -1,5 +1,5 @@
 //! Finds the stored credentials that a *probe*, a request that the user gave, presents to Kong's
-//! own auth plugins. The rehearsal's Kongs get only these credentials.
+//! own auth plugins. The rehearsal's Kongs get no other real credentials.
 
 use std::collections::BTreeSet;
 
@@ -19,9 +19,9 @@ use crate::matching::route::Route;
 /// keys, and gives up after so many.
 pub const MAX_SCANNED_KEYS: usize = 20_000;
 /// The default of `key_names` in Kong's plugin `key-auth`.
-const DEFAULT_KEY_NAME: &str = "apikey";
+pub const DEFAULT_KEY_NAME: &str = "apikey";
 /// The default of `key_claim_name` in Kong's plugin `jwt`.
-const DEFAULT_KEY_CLAIM: &str = "iss";
+pub const DEFAULT_KEY_CLAIM: &str = "iss";
 
 /// A credential as Kong stores it.
 pub struct Credential {
@@ -100,7 +100,7 @@ async fn scan_for_key(lookup: &Lookup<'_>, key: &str) -> Result<Option<Value>, R
 
 /// Guesses which kind of credential a plugin checks. A fork of a bundled plugin usually keeps a
 /// part of its name, or the fields of its configuration.
-fn guess_kind(plugin: &str, fields: &Value) -> Option<Kind> {
+pub fn guess_kind(plugin: &str, fields: &Value) -> Option<Kind> {
     if plugin.contains("key-auth") || fields["key_names"].is_array() {
         Some(Kind::KeyAuths)
     } else if plugin.contains("basic-auth") {

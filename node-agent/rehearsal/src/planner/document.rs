@@ -11,8 +11,10 @@ use kctl_kong_config::compare::named_id;
 use kctl_shared::spec::Failure;
 use serde_json::{Value, json};
 
+use super::bundled;
 use super::catalog::{Catalog, Config};
 use super::credentials::Credential;
+use super::login::Inventions;
 use super::lookup::{Lookup, concurrently};
 use crate::entities::row;
 use crate::entities::{Kind, Query, read_all};
@@ -29,6 +31,7 @@ pub struct Contents {
     /// By their ids in the document.
     pub routes: BTreeMap<String, Route>,
     pub consumer_ids: BTreeSet<String>,
+    pub inventions: Inventions,
     credentials: Vec<Credential>,
 }
 
@@ -44,7 +47,7 @@ impl Contents {
         self.credentials.extend(credentials);
     }
 
-    /// Writes the document. Afterwards, `consumer_ids` has exactly the document's consumers.
+    /// Writes the document. Afterwards, `consumer_ids` has exactly its real consumers.
     pub async fn write_document(&mut self, lookup: &Lookup<'_>) -> Result<Value, Failure> {
         let consumers = self.read_consumers(lookup).await?;
         self.consumer_ids = consumers.iter().map(row::id).map(str::to_owned).collect();
@@ -53,6 +56,7 @@ impl Contents {
         tables.add(Kind::Consumers, consumers);
         tables.add(Kind::Acls, self.read_acls(lookup).await?);
         self.write_credentials(&mut tables);
+        self.write_inventions(&mut tables);
         for route in self.routes.values() {
             self.write_route(route, lookup, &mut tables).await?;
         }
@@ -63,8 +67,8 @@ impl Contents {
             // Tells Kong to hash the passwords, which must not happen twice.
             "_transform": lookup.source.has_plain_passwords(),
         });
-        for (kind, rows) in tables.0 {
-            document[kind.table()] = rows.into_values().collect();
+        for (table, rows) in tables.0 {
+            document[table] = rows.into_values().collect();
         }
         Ok(document)
     }
@@ -106,6 +110,16 @@ impl Contents {
         }
     }
 
+    fn write_inventions(&self, tables: &mut Tables) {
+        tables.add(Kind::Consumers, self.inventions.consumers.clone());
+        for invented in &self.inventions.rows {
+            // The real consumer of a configuration may have been deleted meanwhile.
+            if tables.contains(Kind::Consumers, &invented.consumer_id) {
+                tables.insert(invented.table, invented.row.clone());
+            }
+        }
+    }
+
     /// Writes a route with its service and its plugins.
     async fn write_route(
         &self,
@@ -120,7 +134,9 @@ impl Contents {
         for config in self.list_configs(lookup.catalog, route) {
             // A rehearsal runs without some plugins, such as loggers and rate limits.
             if !config.is_left_out() {
-                tables.add(Kind::Plugins, [write_plugin(config, route)]);
+                let mut row = write_plugin(config, route);
+                self.inventions.relax(&config.id, &mut row);
+                tables.add(Kind::Plugins, [row]);
             }
         }
         Ok(())
@@ -128,18 +144,27 @@ impl Contents {
 
     /// Lists the name and the plugins of each route, by its id in the document.
     pub fn describe_routes(&self, catalog: &Catalog) -> BTreeMap<String, plan::Route> {
-        let describe = |route: &Route| plan::Route {
-            label: route.label.clone(),
-            plugins: self
-                .list_configs(catalog, route)
-                .iter()
-                .map(|config| config.plugin.clone())
-                .collect(),
-        };
         self.routes
             .iter()
-            .map(|(id, route)| (id.clone(), describe(route)))
+            .map(|(id, route)| (id.clone(), self.describe_route(catalog, route)))
             .collect()
+    }
+
+    fn describe_route(&self, catalog: &Catalog, route: &Route) -> plan::Route {
+        let configs = self.list_configs(catalog, route);
+        let left_out = configs
+            .iter()
+            .filter(|config| config.is_left_out())
+            .map(|config| config.plugin.as_str())
+            .filter(|plugin| bundled::has_readable_results(plugin))
+            .map(|plugin| (plugin.to_owned(), bundled::find_priority(plugin)))
+            .collect();
+        plan::Route {
+            label: route.label.clone(),
+            plugins: configs.iter().map(|config| config.plugin.clone()).collect(),
+            left_out,
+            has_lost_captures: route.has_lost_captures,
+        }
     }
 
     /// The configurations that apply to `route`, for everybody or for one of the consumers.
@@ -181,18 +206,26 @@ fn write_plugin(config: &Config, route: &Route) -> Value {
     row
 }
 
-/// The document's entities, by kind and id.
+/// The document's entities, by table and id.
 #[derive(Default)]
-struct Tables(BTreeMap<Kind, BTreeMap<String, Value>>);
+struct Tables(BTreeMap<&'static str, BTreeMap<String, Value>>);
 
 impl Tables {
     fn add(&mut self, kind: Kind, rows: impl IntoIterator<Item = Value>) {
         for row in rows {
-            self.0
-                .entry(kind)
-                .or_default()
-                .insert(row::id(&row).to_owned(), to_declarative(row));
+            self.insert(kind.table(), row);
         }
+    }
+
+    fn insert(&mut self, table: &'static str, row: Value) {
+        let rows = self.0.entry(table).or_default();
+        rows.insert(row::id(&row).to_owned(), to_declarative(row));
+    }
+
+    fn contains(&self, kind: Kind, id: &str) -> bool {
+        self.0
+            .get(kind.table())
+            .is_some_and(|rows| rows.contains_key(id))
     }
 }
 

@@ -8,12 +8,16 @@ use std::collections::BTreeSet;
 use serde_json::{Map, json};
 
 use crate::entities::row;
+use crate::matching::condition::Test;
 use crate::matching::draft::Draft;
+use crate::matching::expression::write_path_test;
 use crate::matching::route::{MATCHERS, Route};
 
 const PIN_HEADER: &str = "x-kctl-route";
 /// The highest priority that Kong accepts for an expression.
 const MAX_PRIORITY: u64 = (1 << 46) - 1;
+/// They stand for "any method", so that variants of a request still reach its route.
+const COMMON_METHODS: [&str; 7] = ["DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT"];
 
 /// How a pinned route outranks the others.
 #[derive(Clone, Copy)]
@@ -35,6 +39,16 @@ impl Pin {
         let most_headers = routes.iter().map(|route| route.header_count()).max();
         Self::Matchers {
             header_count: most_headers.unwrap_or_default() + 1,
+        }
+    }
+
+    /// Whether Kong may prefer `rival` even to a pinned route.
+    pub fn may_lose_to(self, rival: &Route) -> bool {
+        match self {
+            Self::Expression { priority } => rival.priority() >= Some(priority),
+            // Kong's calculation overflows, so that a regular expression or its `regex_priority`
+            // can outweigh the headers. See `route_table/rank/priority.rs`.
+            Self::Matchers { .. } => rival.has_regex_path(),
         }
     }
 
@@ -66,34 +80,54 @@ impl Pin {
 
 fn write_expression(route: &mut Route, requests: &[Draft], priority: u64) {
     let header = PIN_HEADER.replace('-', "_");
-    let mut expression = format!("http.headers.{header} == \"{}\"", route.id());
-    // Keep the original expression for its paths, unless it might turn a request away.
-    if let Some(original) = route.expression()
-        && route.condition().surely_matches_all(requests)
-    {
-        expression = format!("({original}) && {expression}");
-    }
+    let mut terms = keep_passed_terms(route, requests);
+    terms.push(format!("http.headers.{header} == \"{}\"", route.id()));
     // Kong allows none of these fields beside an expression.
     row::remove_fields(&mut route.row, &MATCHERS);
     row::remove_fields(&mut route.row, &["regex_priority"]);
-    route.row["expression"] = json!(expression);
+    route.row["expression"] = json!(terms.join(" && "));
     route.row["priority"] = json!(priority);
+}
+
+/// Returns the original expression. If that might turn a request away, or if the route has
+/// matchers, returns only the tests of the path, and marks a route that loses its captures.
+fn keep_passed_terms(route: &mut Route, requests: &[Draft]) -> Vec<String> {
+    let condition = route.condition();
+    if let Some(original) = route.expression()
+        && condition.surely_matches_all(requests)
+    {
+        return vec![format!("({original})")];
+    }
+    let tests = condition.list_passed_path_tests(requests);
+    // The text tells even if kctl cannot parse the expression.
+    let has_regex_operator = route.expression().is_some_and(|text| text.contains('~'));
+    let keeps_regex = tests.iter().any(|(_, test)| matches!(test, Test::Regex(_)));
+    route.has_lost_captures = (has_regex_operator || route.has_regex_path()) && !keeps_regex;
+    tests
+        .into_iter()
+        .map(|(case, test)| write_path_test(case, test))
+        .collect()
 }
 
 /// Gives the route all four lists, with the values that `requests` have.
 fn write_matchers(route: &mut Route, requests: &[Draft], header_names: &[String]) {
-    let methods: Vec<&String> = requests.iter().map(|request| &request.method).collect();
+    let mut methods = BTreeSet::from_iter(row::texts(&route.row["methods"]));
+    if methods.is_empty() {
+        methods.extend(COMMON_METHODS);
+    }
+    methods.extend(requests.iter().map(|request| request.method.as_str()));
+    route.row["methods"] = json!(methods);
     let hosts: BTreeSet<String> = requests.iter().map(Draft::authority).collect();
     // The pin's headers replace these, but only at the end. The requests do not have them yet, and
     // would fail the test of the paths below because of them.
     row::remove_fields(&mut route.row, &["headers"]);
-    route.row["methods"] = json!(methods);
     route.row["hosts"] = json!(hosts);
 
     // By now, only the paths can keep a request from matching.
     let has_paths = !row::texts(&route.row["paths"]).is_empty();
     let can_keep_paths = has_paths && route.condition().surely_matches_all(requests);
     if !can_keep_paths {
+        route.has_lost_captures = route.has_regex_path();
         route.row["paths"] = json!(["/"]);
     }
 

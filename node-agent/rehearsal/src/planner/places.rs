@@ -56,7 +56,7 @@ pub fn rank<'a>(catalog: &'a Catalog, equal_configs: &[&'a Config]) -> Vec<Place
             spares.push(place);
         }
     }
-    // Test requests have no credentials, so open places go first.
+    // Open places go first, because their requests depend on no invented credential.
     places.sort_by_cached_key(|place| Access::guess(catalog, place.config, place.area));
     places.truncate(MAX_SAMPLES);
     places.extend(spares);

@@ -18,6 +18,7 @@ use crate::matching::condition::Match;
 use crate::matching::draft::{Draft, Scheme};
 use crate::matching::route::Route;
 use crate::plan::{Origin, Request};
+use crate::stubs::StubAnswers;
 
 /// Keeps the rehearsal small. A route that kctl cannot evaluate may match any probe.
 pub const MAX_ROUTES_OF_PROBE: usize = 200;
@@ -59,6 +60,9 @@ pub async fn plan(
             head: probe.clone(),
             body: String::new(),
             is_https: needs_https(probe, &routes),
+            credentials: Vec::new(),
+            stubs: StubAnswers::default(),
+            variant: None,
         });
         for route in routes {
             contents.add_route(route);

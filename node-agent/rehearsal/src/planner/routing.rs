@@ -14,6 +14,7 @@ use kctl_kong_config::compare::named_id;
 use serde_json::json;
 
 use super::pin::Pin;
+use super::samples::Choice;
 use crate::entities::row;
 use crate::matching::condition::{Condition, Match};
 use crate::matching::draft::{Draft, Scheme};
@@ -30,14 +31,16 @@ pub struct Visit {
 }
 
 /// Plans a visit for each sampled route. Both maps are keyed by the routes' ids on the real gateway.
-pub fn plan_visits<'a>(
-    sampled_routes: impl Iterator<Item = &'a Route>,
+pub fn plan_visits(
+    samples: &[Choice],
     probes: &[Request],
     probed_routes: &BTreeMap<String, Route>,
 ) -> BTreeMap<String, Visit> {
     // Several configurations may be sampled on one route.
-    let sampled_routes: BTreeMap<&str, &Route> =
-        sampled_routes.map(|route| (route.id(), route)).collect();
+    let sampled_routes: BTreeMap<&str, &Route> = samples
+        .iter()
+        .map(|sample| (sample.route.id(), &sample.route))
+        .collect();
     let mut all_routes: Vec<&Route> = probed_routes.values().collect();
     all_routes.extend(sampled_routes.values());
 
@@ -54,6 +57,10 @@ pub fn plan_visits<'a>(
             .iter()
             .flat_map(|probe| Draft::variants_of(&probe.head))
             .collect(),
+        requests: sampled_routes
+            .iter()
+            .map(|(id, route)| (*id, invent_requests(route)))
+            .collect(),
         probed_routes,
     };
     sampled_routes
@@ -66,6 +73,8 @@ pub fn plan_visits<'a>(
 struct Routing<'a> {
     rivals: Vec<Rival<'a>>,
     probes: Vec<Draft>,
+    /// The requests of each sampled route, by its id.
+    requests: BTreeMap<&'a str, Vec<Draft>>,
     probed_routes: &'a BTreeMap<String, Route>,
     pin: Pin,
 }
@@ -79,23 +88,31 @@ struct Rival<'a> {
 impl Routing<'_> {
     fn plan_visit(&self, route: &Route) -> Visit {
         let condition = route.condition();
-        let mut requests = invent_requests(route, &condition);
+        let mut requests = self.requests[route.id()].clone();
 
         let is_probed = self.probed_routes.contains_key(route.id());
-        let may_take_foreign_probe = !is_probed && condition.may_match_any(&self.probes);
+        let may_take_foreign_request = !is_probed
+            && (condition.may_match_any(&self.probes) || self.may_defeat_pin(route, &condition));
         let may_miss_own_request = !condition.surely_matches_all(&requests);
         let may_lose_own_request = requests
             .iter()
             .any(|request| self.may_go_to_rival(request, route));
 
         let mut route = route.clone();
-        if may_take_foreign_probe || may_miss_own_request || may_lose_own_request {
+        if may_take_foreign_request || may_miss_own_request || may_lose_own_request {
             if is_probed {
                 rename_as_copy(&mut route);
             }
             self.pin.apply(&mut route, &mut requests);
         }
         Visit { route, requests }
+    }
+
+    /// Whether `route` may take the requests of another sampled route, even if that is pinned. Two
+    /// pinned routes never compete.
+    fn may_defeat_pin(&self, route: &Route, condition: &Condition) -> bool {
+        let mut others = self.requests.iter().filter(|(id, _)| **id != route.id());
+        self.pin.may_lose_to(route) && others.any(|(_, requests)| condition.may_match_any(requests))
     }
 
     fn may_go_to_rival(&self, request: &Draft, intended: &Route) -> bool {
@@ -113,13 +130,14 @@ fn rename_as_copy(route: &mut Route) {
 }
 
 /// Invents a request for each method, and keeps those that match the route best.
-fn invent_requests(route: &Route, condition: &Condition) -> Vec<Draft> {
+fn invent_requests(route: &Route) -> Vec<Draft> {
+    let condition = route.condition();
     let scheme = if route.needs_https() {
         Scheme::Https
     } else {
         Scheme::Http
     };
-    let mut requests: Vec<Draft> = list_methods(condition)
+    let mut requests: Vec<Draft> = list_methods(&condition)
         .into_iter()
         .map(|method| Draft::new(method, scheme))
         .filter(Draft::is_sendable)

@@ -20,7 +20,7 @@ use super::route_search::{self, Found};
 use super::variety::{self, Group};
 use crate::matching::route::Route;
 
-/// The most samples of one plugin. Each costs a few lookups, and two requests in every run.
+/// The most samples of one plugin. Each costs a few lookups, and a few requests in every run.
 pub const MAX_SAMPLES: usize = 50;
 /// Limits the lookups if most configurations turn out to have no route.
 const MAX_SEARCHES: usize = 4 * MAX_SAMPLES;

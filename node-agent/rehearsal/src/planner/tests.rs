@@ -1,3 +1,6 @@
+mod login;
+mod pin;
+
 use futures_util::FutureExt as _;
 use kctl_shared::probe::Probe;
 use proptest::prelude::*;
@@ -38,7 +41,7 @@ fn samples(plan: &Plan) -> Vec<String> {
     for request in plan
         .requests
         .iter()
-        .filter(|request| request.head.method == "GET")
+        .filter(|request| request.head.method == "GET" && request.credentials.is_empty())
     {
         if let Origin::Generated(sample) = &request.origin {
             samples.push(format!(
@@ -241,9 +244,21 @@ fn the_document_has_only_the_needed_consumers() {
         column(&plan, "consumers", "username"),
         ["basic", "guest", "hmac", "jwt", "key", "own"]
     );
-    assert_eq!(column(&plan, "keyauth_credentials", "key"), ["k"]);
+    let keys = column(&plan, "keyauth_credentials", "key");
+    assert!(keys.contains(&"k"));
+    assert!(!keys.contains(&"other"));
     assert_eq!(column(&plan, "acls", "group"), ["g"]);
     assert_eq!(plan.document["_transform"], true);
+}
+
+#[test]
+fn a_route_names_its_left_out_plugins_except_for_loggers() {
+    let plugins = ["http-log", "rate-limiting"].map(|name| json!({"name": name}));
+    let plan = plan_route(route("a", &plugins));
+    assert_eq!(
+        plan.routes.values().next().unwrap().left_out,
+        BTreeMap::from([("rate-limiting".to_owned(), Some(910))])
+    );
 }
 
 fn path_patterns() -> impl Strategy<Value = String> {

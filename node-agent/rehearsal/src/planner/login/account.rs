@@ -1,0 +1,137 @@
+//! An *account*: a consumer with invented credentials. All values follow from the consumer's id,
+//! so equal gateways give equal plans. The rows have only fields that every Kong since 3.0 knows.
+
+use kctl_kong_config::compare::named_id;
+use serde_json::{Value, json};
+
+use super::guard::{Guard, Mechanism};
+use crate::entities::{Kind, Source, row};
+
+/// The start of 2024. Otherwise, each Kong of a rehearsal would fill in its own time.
+pub const CREATED_AT: u64 = 1_704_067_200;
+const TAG: &str = "kctl-rehearsal";
+/// With so many hexadecimal digits, a name differs from all others in the document.
+const NAME_DIGITS: usize = 12;
+const OAUTH2_CLIENTS: &str = "oauth2_credentials";
+const OAUTH2_TOKENS: &str = "oauth2_tokens";
+
+/// An entity that belongs to a consumer.
+pub struct InventedRow {
+    pub table: &'static str,
+    pub consumer_id: String,
+    pub row: Value,
+}
+
+#[derive(Clone)]
+pub struct Account {
+    consumer_id: String,
+    /// The username, issuer or client in its credentials.
+    pub name: String,
+    /// Its key and password: 32 hexadecimal digits, which are also valid Base64.
+    pub secret: String,
+}
+
+impl Account {
+    pub fn of(consumer_id: &str) -> Self {
+        let derive = |purpose: &str| named_id(purpose, consumer_id).replace('-', "");
+        Self {
+            consumer_id: consumer_id.to_owned(),
+            name: format!("kctl-{}", &derive("invented names")[..NAME_DIGITS]),
+            secret: derive("invented secrets"),
+        }
+    }
+
+    pub fn invent(number: usize) -> Self {
+        Self::of(&named_id("invented consumers", &number.to_string()))
+    }
+
+    /// The token for `oauth2`. Each configuration has its own, because their scopes differ.
+    pub fn derive_token(&self, guard: &Guard) -> String {
+        named_id(&self.secret, &guard.config_id).replace('-', "")
+    }
+
+    pub fn write_consumer(&self) -> Value {
+        json!({
+            "id": self.consumer_id,
+            "created_at": CREATED_AT,
+            "username": self.name,
+            "custom_id": format!("{}-id", self.name),
+            "tags": [TAG],
+        })
+    }
+
+    pub fn write_acl(&self, group: &str) -> InventedRow {
+        self.complete(Kind::Acls.table(), json!({"group": group}))
+    }
+
+    /// Writes the rows that `guard` looks up.
+    pub fn write_credential(&self, guard: &Guard, source: &dyn Source) -> Vec<InventedRow> {
+        let (kind, row) = match guard.mechanism {
+            Mechanism::Oauth2 => return self.write_client_and_token(guard),
+            Mechanism::Key => (Kind::KeyAuths, json!({"key": self.secret})),
+            Mechanism::Jwt => (
+                Kind::Jwts,
+                json!({"key": self.name, "secret": self.secret, "algorithm": "HS256"}),
+            ),
+            Mechanism::Basic => (
+                Kind::BasicAuths,
+                json!({"username": self.name, "password": self.write_password(source)}),
+            ),
+            Mechanism::Hmac => (
+                Kind::HmacAuths,
+                json!({"username": self.name, "secret": self.secret}),
+            ),
+        };
+        vec![self.complete(kind.table(), row)]
+    }
+
+    /// Kong hashes all passwords of a document or none, so this one follows those of `source`.
+    fn write_password(&self, source: &dyn Source) -> String {
+        if source.has_plain_passwords() {
+            return self.secret.clone();
+        }
+        // As in kong/plugins/basic-auth/crypto.lua.
+        let salted = format!("{}{}", self.secret, self.consumer_id);
+        sha1_smol::Sha1::from(salted).digest().to_string()
+    }
+
+    /// A Kong without a database cannot issue tokens, but it accepts those of its document.
+    fn write_client_and_token(&self, guard: &Guard) -> Vec<InventedRow> {
+        let fields = json!({
+            "name": self.name,
+            "client_id": self.name,
+            "client_secret": self.secret,
+            "hash_secret": false,
+        });
+        let client = self.complete(OAUTH2_CLIENTS, fields);
+        let access_token = self.derive_token(guard);
+        let scope = row::texts(&guard.fields["scopes"]).join(" ");
+        let token = InventedRow {
+            table: OAUTH2_TOKENS,
+            consumer_id: self.consumer_id.clone(),
+            row: json!({
+                "id": named_id(OAUTH2_TOKENS, &access_token),
+                "created_at": CREATED_AT,
+                "credential": row::id(&client.row),
+                "access_token": access_token,
+                // It never expires.
+                "expires_in": 0,
+                "authenticated_userid": self.name,
+                "scope": (!scope.is_empty()).then_some(&scope),
+            }),
+        };
+        vec![client, token]
+    }
+
+    fn complete(&self, table: &'static str, mut row: Value) -> InventedRow {
+        row["id"] = json!(named_id(table, &self.name));
+        row["created_at"] = json!(CREATED_AT);
+        row["consumer"] = json!(self.consumer_id);
+        row["tags"] = json!([TAG]);
+        InventedRow {
+            table,
+            consumer_id: self.consumer_id.clone(),
+            row,
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! Finds the *guards* of a route: the plugins that look up a credential in one of Kong's tables.
+//! A guard is one of Kong's bundled plugins, or probably a *fork* of one.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use serde_json::Value;
+
+use crate::entities::{Kind, Query};
+use crate::matching::route::Route;
+use crate::planner::Tasks;
+use crate::planner::catalog::Config;
+use crate::planner::credentials::guess_kind;
+use crate::planner::lookup::Lookup;
+
+/// An earlier mechanism has the first claim to the header `authorization`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Mechanism {
+    Oauth2,
+    Jwt,
+    Key,
+    Basic,
+    Hmac,
+}
+
+impl Mechanism {
+    fn guess(plugin: &str, fields: &Value) -> Option<Self> {
+        // Other plugins with such a name ask an identity provider.
+        if plugin == Self::Oauth2.bundled_plugin() {
+            return Some(Self::Oauth2);
+        }
+        let kind = guess_kind(plugin, fields)?;
+        [Self::Jwt, Self::Key, Self::Basic, Self::Hmac]
+            .into_iter()
+            .find(|mechanism| mechanism.kind() == Some(kind))
+    }
+
+    fn bundled_plugin(self) -> &'static str {
+        match self {
+            Self::Oauth2 => "oauth2",
+            Self::Jwt => "jwt",
+            Self::Key => "key-auth",
+            Self::Basic => "basic-auth",
+            Self::Hmac => "hmac-auth",
+        }
+    }
+
+    /// `None` if kctl never reads such credentials from the gateway.
+    fn kind(self) -> Option<Kind> {
+        match self {
+            Self::Oauth2 => None,
+            Self::Jwt => Some(Kind::Jwts),
+            Self::Key => Some(Kind::KeyAuths),
+            Self::Basic => Some(Kind::BasicAuths),
+            Self::Hmac => Some(Kind::HmacAuths),
+        }
+    }
+}
+
+pub struct Guard {
+    pub plugin: String,
+    pub config_id: String,
+    /// Its `config`. A declarative file leaves out the fields that have their defaults.
+    pub fields: Value,
+    pub mechanism: Mechanism,
+    pub is_bundled: bool,
+}
+
+impl Guard {
+    /// The id or username of the consumer for requests without a valid credential.
+    pub fn anonymous(&self) -> Option<&str> {
+        self.fields["anonymous"].as_str()
+    }
+
+    pub fn surely_denies_strangers(&self) -> bool {
+        self.is_bundled && self.anonymous().is_none()
+    }
+}
+
+pub struct GuardFinder<'a> {
+    lookup: &'a Lookup<'a>,
+    tasks: &'a Tasks,
+    /// The results of [`Self::has_credentials`].
+    checked_tables: BTreeMap<Kind, bool>,
+}
+
+impl<'a> GuardFinder<'a> {
+    pub fn new(lookup: &'a Lookup<'a>, tasks: &'a Tasks) -> Self {
+        Self {
+            lookup,
+            tasks,
+            checked_tables: BTreeMap::new(),
+        }
+    }
+
+    /// Lists at most one guard for each mechanism, the bundled ones first. Beside `jwt`, a plugin
+    /// such as `jwt-claims` reads the same token, and Kong would reject a second one.
+    pub async fn find(&mut self, route: &Route) -> Vec<Guard> {
+        let mut guards = Vec::new();
+        for guard in self.list_candidates(route) {
+            if guard.is_bundled || self.has_credentials(guard.mechanism).await {
+                guards.push(guard);
+            }
+        }
+        guards
+    }
+
+    fn list_candidates(&self, route: &Route) -> Vec<Guard> {
+        let configs = self.lookup.catalog.list_effective(&route.scope());
+        let mut guards: Vec<Guard> = configs
+            .into_iter()
+            .filter_map(|config| self.recognize(config))
+            .collect();
+        guards.sort_by_key(|guard| (guard.mechanism, !guard.is_bundled));
+        guards.dedup_by_key(|guard| guard.mechanism);
+        guards.sort_by_key(|guard| !guard.is_bundled);
+        guards
+    }
+
+    fn recognize(&self, config: &Config) -> Option<Guard> {
+        let fields = config.parse_settings()["config"].clone();
+        let mechanism = Mechanism::guess(&config.plugin, &fields)?;
+        // A fork may even keep the name.
+        let is_upgraded = self.tasks.keys().any(|name| name.as_str() == config.plugin);
+        Some(Guard {
+            plugin: config.plugin.clone(),
+            config_id: config.id.clone(),
+            fields,
+            mechanism,
+            is_bundled: config.plugin == mechanism.bundled_plugin() && !is_upgraded,
+        })
+    }
+
+    /// Whether the gateway stores any such credential. If not, a fork reads something else, and
+    /// Kong may even reject a document with that table.
+    async fn has_credentials(&mut self, mechanism: Mechanism) -> bool {
+        let Some(kind) = mechanism.kind() else {
+            return false;
+        };
+        if let Some(has_rows) = self.checked_tables.get(&kind) {
+            return *has_rows;
+        }
+        let mut has_rows = false;
+        let mut notice = |_row: Value| {
+            has_rows = true;
+            ControlFlow::Break(())
+        };
+        // The agent may lack the right to read credentials. The rehearsal then does without.
+        let _may_be_denied = self.lookup.source.scan(Query::All(kind), &mut notice).await;
+        self.checked_tables.insert(kind, has_rows);
+        has_rows
+    }
+}

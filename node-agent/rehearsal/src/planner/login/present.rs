@@ -1,0 +1,222 @@
+//! Puts invented credentials into a request, where each *guard* (a plugin that checks one) looks.
+//!
+//! A credential must stay valid at any time, and with any method, path and body. So [`relax`]
+//! drops the demands that depend on these from the rehearsal's copy of a configuration.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+use super::Attempt;
+use super::account::{Account, CREATED_AT};
+use super::guard::{Guard, Mechanism};
+use crate::entities::row;
+use crate::matching::draft::{Draft, Field};
+use crate::plan::InventedCredential;
+use crate::planner::credentials::{DEFAULT_KEY_CLAIM, DEFAULT_KEY_NAME};
+use crate::run::Input;
+
+const AUTHORIZATION: &str = "authorization";
+/// Both `basic-auth` and `hmac-auth` read either header.
+const AUTHORIZATIONS: [&str; 2] = [AUTHORIZATION, "proxy-authorization"];
+/// [`CREATED_AT`] as an HTTP date.
+const DATE: &str = "Mon, 01 Jan 2024 00:00:00 GMT";
+/// About sixty years, in seconds.
+const LIFETIME: u64 = 2_000_000_000;
+const SHA256_BLOCK_BYTES: usize = 64;
+
+/// One way to send a credential.
+struct Carrier {
+    input: Input,
+    field: Field,
+    value: String,
+}
+
+impl Carrier {
+    fn header(name: &str, value: &str) -> Self {
+        // OpenResty finds `X_Key` only under `x-key`.
+        let name = name.to_lowercase().replace('_', "-");
+        Self {
+            input: Input::Header(name.clone()),
+            field: Field::Header(name),
+            value: value.to_owned(),
+        }
+    }
+
+    fn argument(name: &str, value: &str) -> Self {
+        Self {
+            input: Input::Argument(name.to_owned()),
+            field: Field::Query(name.to_owned()),
+            value: value.to_owned(),
+        }
+    }
+
+    fn cookie(name: &str, value: &str) -> Self {
+        Self {
+            input: Input::Cookie(name.to_owned()),
+            ..Self::header("cookie", &format!("{name}={value}"))
+        }
+    }
+
+    /// `None` if the route or another credential needs the field, or if nginx would reject it.
+    fn add_to(self, draft: &mut Draft) -> Option<Input> {
+        let mut changed = draft.clone();
+        changed.set(&self.field, self.value);
+        if !draft.values(&self.field).is_empty() || !changed.is_sendable() {
+            return None;
+        }
+        *draft = changed;
+        Some(self.input)
+    }
+}
+
+pub fn relax(mechanism: Mechanism, plugin_row: &mut Value) {
+    let config = &mut plugin_row["config"];
+    if !config.is_object() {
+        *config = json!({});
+    }
+    // Kong's defaults for the removed fields demand nothing.
+    match mechanism {
+        Mechanism::Key | Mechanism::Basic => {}
+        Mechanism::Oauth2 => config["global_credentials"] = json!(true),
+        Mechanism::Jwt => row::remove_fields(config, &["maximum_expiration"]),
+        Mechanism::Hmac => {
+            let demands = ["algorithms", "enforce_headers", "validate_request_body"];
+            row::remove_fields(config, &demands);
+            config["clock_skew"] = json!(LIFETIME);
+        }
+    }
+}
+
+/// Adds as many credentials as fit. The guards compete for headers, so their order matters.
+pub fn present_all(guards: &[Guard], account: &Account, draft: &Draft) -> Attempt {
+    let forwards = present_in_order(guards.iter(), account, draft);
+    let backwards = present_in_order(guards.iter().rev(), account, draft);
+    if backwards.credentials.len() > forwards.credentials.len() {
+        backwards
+    } else {
+        forwards
+    }
+}
+
+fn present_in_order<'a>(
+    guards: impl Iterator<Item = &'a Guard>,
+    account: &Account,
+    draft: &Draft,
+) -> Attempt {
+    let mut draft = draft.clone();
+    let credentials = guards
+        .filter_map(|guard| present(guard, account, &mut draft))
+        .collect();
+    Attempt { draft, credentials }
+}
+
+fn present(guard: &Guard, account: &Account, draft: &mut Draft) -> Option<InventedCredential> {
+    let mut carriers = list_carriers(guard, account).into_iter();
+    let mut inputs = vec![carriers.find_map(|carrier| carrier.add_to(draft))?];
+    if guard.mechanism == Mechanism::Hmac {
+        inputs.extend(Carrier::header("date", DATE).add_to(draft));
+    }
+    Some(InventedCredential {
+        plugin: guard.plugin.clone(),
+        inputs,
+    })
+}
+
+/// The ways in which `guard` accepts the credential, the most usual first.
+fn list_carriers(guard: &Guard, account: &Account) -> Vec<Carrier> {
+    let fields = &guard.fields;
+    match guard.mechanism {
+        Mechanism::Key => list_key_carriers(fields, &account.secret),
+        Mechanism::Jwt => list_jwt_carriers(fields, &write_jwt(fields, account)),
+        Mechanism::Oauth2 => {
+            let name = fields["auth_header_name"].as_str().unwrap_or(AUTHORIZATION);
+            let token = account.derive_token(guard);
+            vec![Carrier::header(name, &format!("Bearer {token}"))]
+        }
+        Mechanism::Basic => {
+            let pair = STANDARD.encode(format!("{}:{}", account.name, account.secret));
+            list_authorizations(&format!("Basic {pair}"))
+        }
+        Mechanism::Hmac => {
+            let signature = sign(account.secret.as_bytes(), &format!("date: {DATE}"));
+            list_authorizations(&format!(
+                r#"hmac username="{}", algorithm="hmac-sha256", headers="date", signature="{}""#,
+                account.name,
+                STANDARD.encode(signature)
+            ))
+        }
+    }
+}
+
+fn list_authorizations(value: &str) -> Vec<Carrier> {
+    Vec::from(AUTHORIZATIONS.map(|name| Carrier::header(name, value)))
+}
+
+fn list_key_carriers(fields: &Value, key: &str) -> Vec<Carrier> {
+    let mut carriers = Vec::new();
+    for name in list_names(fields, "key_names", DEFAULT_KEY_NAME) {
+        if fields["key_in_header"] != false {
+            carriers.push(Carrier::header(name, key));
+        }
+        if fields["key_in_query"] != false {
+            carriers.push(Carrier::argument(name, key));
+        }
+    }
+    carriers
+}
+
+fn list_jwt_carriers(fields: &Value, token: &str) -> Vec<Carrier> {
+    let mut carriers = Vec::new();
+    for name in list_names(fields, "header_names", AUTHORIZATION) {
+        carriers.push(Carrier::header(name, &format!("Bearer {token}")));
+    }
+    for name in row::texts(&fields["cookie_names"]) {
+        carriers.push(Carrier::cookie(name, token));
+    }
+    for name in list_names(fields, "uri_param_names", "jwt") {
+        carriers.push(Carrier::argument(name, token));
+    }
+    carriers
+}
+
+/// Only an absent list has Kong's default. An empty one turns that way off.
+fn list_names<'a>(fields: &'a Value, list: &str, default: &'a str) -> Vec<&'a str> {
+    fields.get(list).map_or_else(|| vec![default], row::texts)
+}
+
+fn write_jwt(fields: &Value, account: &Account) -> String {
+    let header = json!({"alg": "HS256", "typ": "JWT", "kid": account.name});
+    let mut claims = json!({
+        "iss": account.name,
+        "sub": account.name,
+        "iat": CREATED_AT,
+        "nbf": CREATED_AT,
+        "exp": CREATED_AT + LIFETIME,
+    });
+    let key_claim = fields["key_claim_name"].as_str();
+    claims[key_claim.unwrap_or(DEFAULT_KEY_CLAIM)] = json!(account.name);
+
+    let key = if fields["secret_is_base64"] == true {
+        STANDARD.decode(&account.secret).unwrap_or_default()
+    } else {
+        account.secret.clone().into_bytes()
+    };
+    let parts = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string()));
+    let content = parts.join(".");
+    format!("{content}.{}", URL_SAFE_NO_PAD.encode(sign(&key, &content)))
+}
+
+/// HMAC-SHA256 (RFC 2104), for a key of at most one block. It protects nothing.
+fn sign(key: &[u8], text: &str) -> Vec<u8> {
+    const INNER_PAD: u8 = 0x36;
+    const OUTER_PAD: u8 = 0x5c;
+    let hash = |pad: u8, data: &[u8]| {
+        let mut bytes: Vec<u8> = key.iter().map(|byte| byte ^ pad).collect();
+        bytes.resize(SHA256_BLOCK_BYTES, pad);
+        bytes.extend_from_slice(data);
+        Sha256::digest(bytes).to_vec()
+    };
+    hash(OUTER_PAD, &hash(INNER_PAD, text.as_bytes()))
+}

@@ -1,7 +1,7 @@
 //! A seccomp filter under which only Unix sockets can be created.
 //!
-//! The kernel asks this process about each IP socket, and gets `EACCES` for an answer. So kctl
-//! knows that a plugin wanted the network, whatever its language, and even if it logs nothing.
+//! The kernel asks this process about each IP or netlink socket, and gets `EACCES`. So kctl
+//! knows that a plugin wanted the network, in any language, and even if it logs nothing.
 //! Without an answering process, the call fails too.
 //!
 //! The filter is written by hand: the crate `seccompiler` lacks these *user notifications*, and
@@ -128,6 +128,8 @@ fn compile(architecture: u32) -> Vec<sock_filter> {
         return_if(libc::BPF_JEQ, libc::AF_UNIX as u32, ALLOW),
         return_if(libc::BPF_JEQ, libc::AF_INET as u32, ASK),
         return_if(libc::BPF_JEQ, libc::AF_INET6 as u32, ASK),
+        // Programs list the machine's addresses with it, as in getifaddrs(3).
+        return_if(libc::BPF_JEQ, libc::AF_NETLINK as u32, ASK),
         vec![instruction(libc::BPF_RET, DENY)],
     ]
     .concat()
@@ -163,5 +165,30 @@ fn instruction(code: u32, operand: u32) -> sock_filter {
         jt: 0,
         jf: 0,
         k: operand,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::io::Errno;
+    use rustix::net::{AddressFamily, SocketType, socket};
+
+    use super::*;
+
+    #[test]
+    fn a_netlink_socket_counts_as_the_network() {
+        let (alive, keep_alive) = io::pipe().unwrap();
+        let (sender, receiver) = std::sync::mpsc::channel();
+        let sealed = std::thread::spawn(move || {
+            let _keep_alive = keep_alive;
+            sender.send(SocketFilter::install().unwrap()).unwrap();
+            socket(AddressFamily::NETLINK, SocketType::RAW, None).err()
+        });
+
+        let mut attempts = 0;
+        let filter = receiver.recv().unwrap();
+        filter.refuse_until_closed(&alive, || attempts += 1);
+        assert_eq!(sealed.join().unwrap(), Some(Errno::ACCESS));
+        assert_eq!(attempts, 1);
     }
 }

@@ -13,6 +13,8 @@ pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bi
 /// Against one process of normal priority, a process that is this much nicer gets a quarter of a
 /// core.
 const NICENESS: i32 = 5;
+/// The highest `oom_score_adj` of proc(5).
+const KILL_FIRST: &str = "1000";
 
 /// Kills the whole group when it is dropped.
 #[derive(Debug)]
@@ -41,6 +43,15 @@ impl ProcessGroup {
         }
     }
 
+    /// Makes the kernel kill the command and its later children first, if memory runs out.
+    pub fn raise_oom_score(&self) {
+        if let Some(leader) = self.0 {
+            let path = format!("/proc/{}/oom_score_adj", leader.as_raw_nonzero());
+            // If this fails, the kernel chooses by size.
+            let _ = std::fs::write(path, KILL_FIRST);
+        }
+    }
+
     /// Gives up the group without killing it, so that processes which the command started go on.
     pub fn detach(mut self) {
         self.0 = None;
@@ -53,5 +64,18 @@ impl Drop for ProcessGroup {
             // An error means that the group is already empty.
             let _ = rustix::process::kill_process_group(group, Signal::KILL);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_kernel_takes_the_raised_oom_score() {
+        let (child, group) = ProcessGroup::spawn(Command::new("sleep").arg("60")).unwrap();
+        group.raise_oom_score();
+        let path = format!("/proc/{}/oom_score_adj", child.id().unwrap());
+        assert_eq!(std::fs::read_to_string(path).unwrap().trim(), KILL_FIRST);
     }
 }

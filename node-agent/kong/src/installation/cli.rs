@@ -61,6 +61,8 @@ pub struct Cli {
     pub node_prefix: Option<PathBuf>,
     /// Commands run at a lower priority.
     pub has_low_priority: bool,
+    /// If memory runs out, the kernel kills its commands and their Kongs first.
+    pub is_expendable: bool,
     /// If set, commands have no network, and a Kong that they start cannot write the node's files.
     pub seal: Option<Arc<Seal>>,
 }
@@ -114,6 +116,7 @@ impl Cli {
             variables,
             node_prefix: None,
             has_low_priority: false,
+            is_expendable: false,
             seal: None,
         }
     }
@@ -182,6 +185,9 @@ impl Cli {
         let (child, group) = self
             .spawn(command)
             .map_err(|error| self.spawn_failure(&error))?;
+        if self.is_expendable {
+            group.raise_oom_score();
+        }
         if self.has_low_priority {
             group.lower_priority();
         }

@@ -31,6 +31,7 @@ impl Launcher<'_> {
     pub(super) fn cli_without_variables(&self) -> Cli {
         Cli {
             variables: Environment::new(),
+            is_expendable: true,
             ..self.cli.clone()
         }
     }

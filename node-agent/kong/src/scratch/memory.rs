@@ -1,12 +1,14 @@
 //! Finds how much more memory a process and its children may take.
 //!
-//! Kubernetes kills all processes of a container that exceeds its limit, Kong included.
+//! Kubernetes kills all processes of a container that exceeds its limit, Kong included. Without a
+//! limit, the machine's memory runs out, and the kernel usually kills the largest process.
 #![expect(clippy::disallowed_methods, reason = "it reads the kernel's files")]
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use procfs::process::Process;
+use procfs::{Current as _, Meminfo};
 
 use crate::process::control_groups::is_mounted_at;
 
@@ -31,13 +33,14 @@ const LAYOUTS: [Layout; 2] = [
     },
 ];
 
-/// Bytes that are left below the tightest limit of this process's cgroups; `u64::MAX` without a
-/// limit.
+/// Bytes that are left on the machine, and below the limits of this process's cgroups.
 pub fn available() -> u64 {
-    available_to(std::process::id().cast_signed())
+    let on_machine = Meminfo::current().ok().and_then(|info| info.mem_available);
+    available_to(std::process::id().cast_signed()).min(on_machine.unwrap_or(u64::MAX))
 }
 
-/// The same for another process. Under systemd, Kong and the agent have limits of their own.
+/// Bytes that are left below the tightest limit of a process's cgroups; `u64::MAX` without a limit.
+/// Under systemd, Kong and the agent have limits of their own.
 pub fn available_to(pid: i32) -> u64 {
     cgroups_of(pid)
         .iter()
@@ -108,6 +111,11 @@ mod tests {
             .iter()
             .for_each(|(name, text)| fs::write(cgroup.path().join(name), text).unwrap());
         available_in(cgroup.path())
+    }
+
+    #[test]
+    fn no_more_is_available_than_the_machine_has() {
+        assert!(available() <= Meminfo::current().unwrap().mem_total);
     }
 
     #[test]

@@ -9,8 +9,12 @@ use kctl_shared::spec::PreflightCheck;
 use super::round::PlanningRound;
 
 /// What a node did for each check, the most thorough first.
-const PHRASES: [(PreflightCheck, &str); 4] = [
+const PHRASES: [(PreflightCheck, &str); 5] = [
     (PreflightCheck::Booted, "loaded it in a scratch Kong"),
+    (
+        PreflightCheck::BootedWithoutDatabase,
+        "loaded it in a scratch Kong (an `init_worker` needs the database, so the reload tests it)",
+    ),
     (
         PreflightCheck::Parsed,
         "checked it with `kong config parse`",

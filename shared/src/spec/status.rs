@@ -142,6 +142,8 @@ word_enum! {
         Parsed = "parsed",
         /// A scratch Kong started with the plugins.
         Booted = "booted",
+        /// As `Booted`, but an `init_worker` ended early, because it needs the node's database.
+        BootedWithoutDatabase = "booted_without_database",
     }
 }
 

@@ -204,6 +204,10 @@ impl LocalKong {
         let version = &self.known.version;
         match check {
             PreflightCheck::Booted => eprintln!("✔ loaded     in a scratch Kong {version}"),
+            PreflightCheck::BootedWithoutDatabase => {
+                eprintln!("✔ loaded     in a scratch Kong {version}");
+                eprintln!("▲ an `init_worker` needs the database, and was not tested");
+            }
             PreflightCheck::Parsed => {
                 eprintln!("✔ parsed     with `kong config parse` of Kong {version}")
             }

@@ -50,6 +50,10 @@ impl Checked {
         check: PreflightCheck::Booted,
         warning: None,
     };
+    const BOOTED_WITHOUT_DATABASE: Self = Self {
+        check: PreflightCheck::BootedWithoutDatabase,
+        warning: None,
+    };
     const PARSED: Self = Self {
         check: PreflightCheck::Parsed,
         warning: None,
@@ -89,7 +93,7 @@ pub enum Rigor {
     Parse,
     /// The boot check. A plugin's `init_worker` may fail, because it may need the real node.
     LenientBoot,
-    /// The boot check, including every plugin's `init_worker`.
+    /// The boot check, including every plugin's `init_worker` up to its need for the database.
     StrictBoot,
 }
 
@@ -224,8 +228,7 @@ impl<'a> PreflightRunner<'a> {
         let settings = Settings::new(&self.launcher, conf)?;
         if self.launcher.dialect.preflight_support == PreflightSupport::BootOnDatabase {
             // This Kong is too old to have `kong config parse`.
-            self.boot(&settings).await?;
-            return Ok(Checked::BOOTED);
+            return self.boot(&settings).await;
         }
 
         self.run_checks(&settings).await

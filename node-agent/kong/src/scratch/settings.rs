@@ -9,6 +9,8 @@
 //! All begin with the node's settings, which are its kong.conf overridden by `KONG_*` variables.
 //! They inherit only those that cannot disturb the running Kong, and add their own listeners.
 
+mod variables;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
@@ -17,15 +19,14 @@ use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
+use self::variables::{collect_variables, list_dropped_variables, uses_agents_environment};
 use super::isolation;
 use super::launcher::Launcher;
 use super::listeners::{Entrance, Listeners};
 use crate::conf::inheritance::{self, Datastore, ScratchConfig};
 use crate::environment::Environment;
-use crate::identity::{Identity, Source};
 use crate::installation::resolve;
 use crate::process::plugin_servers::{self, PluginServer};
-use crate::process::supervised;
 
 /// Settings whose defaults would open a port, write outside the prefix or contact a peer. The last
 /// four are Kong Enterprise's.
@@ -64,7 +65,11 @@ const PROCESS_SETTINGS: [(&str, &str); 9] = [
 pub(super) struct Settings {
     /// The part of the node's settings that is safe for a scratch Kong.
     inherited: ScratchConfig,
+    /// The `KONG_*` variables of the node's Kong that `inherited` lacks or replaces.
+    dropped_variables: Environment,
     datastore: Datastore,
+    /// The node has a database, and the scratch Kong runs without it.
+    pub lacks_database: bool,
     pub has_stream_listener: bool,
     /// The value of nginx's directive `user`, if a setting has one.
     pub workers_user: Option<String>,
@@ -127,7 +132,9 @@ impl Settings {
             plugins.clone()
         };
         Ok(Self {
+            dropped_variables: list_dropped_variables(launcher, variables, &inherited),
             inherited,
+            lacks_database: datastore == Datastore::DbLess && setting("database") != "off",
             datastore,
             has_stream_listener: !matches!(setting("stream_listen"), "" | "off"),
             nginx_needs_isolation: node_settings
@@ -144,6 +151,21 @@ impl Settings {
             has_default_authorities: matches!(setting(AUTHORITIES_KEY), "" | "system"),
             lua_path: setting("lua_package_path").to_owned(),
         })
+    }
+
+    /// The variables that the node's Kong has, and that a rehearsal lacks or has with other values.
+    pub fn withheld_variables(&self) -> BTreeSet<String> {
+        self.dropped_variables
+            .keys()
+            .filter(|name| !inheritance::is_for_plugins(name))
+            .cloned()
+            .collect()
+    }
+
+    /// Makes Lua search `first_lua_path` before the node's path.
+    pub fn prepend_lua_path(&self, config: &mut ScratchConfig, first_lua_path: &Path) {
+        let path = format!("{};{}", first_lua_path.display(), self.lua_path);
+        config.set("lua_package_path", path);
     }
 
     /// Adds the hint that a plugin's own error may come from a variable that only the node's Kong
@@ -234,13 +256,15 @@ impl Settings {
         servers: &[PluginServer],
     ) -> ScratchConfig {
         let mut settings = self.for_start();
+        // A preflight drops `KONG_REDIS_HOST`, which could be a setting of a later Kong. Here,
+        // configurations may refer to it, and the seal would contain such a setting.
+        let mut for_plugins = self.dropped_variables.clone();
+        for_plugins.retain(|name, _| inheritance::is_for_plugins(name));
+        settings.environment.extend(for_plugins);
         settings.set("proxy_listen", Entrance::ProxySocket.address());
         settings.set("admin_listen", "off");
         settings.set("status_listen", "off");
-        settings.set(
-            "lua_package_path",
-            format!("{};{}", first_lua_path.display(), self.lua_path),
-        );
+        self.prepend_lua_path(&mut settings, first_lua_path);
         settings.replace_servers(servers);
 
         let unserved = self.find_unserved_plugins(servers);
@@ -307,44 +331,6 @@ fn choose_datastore(dialect: &Dialect) -> Datastore {
     }
 }
 
-/// Collects the variables of the node's Kong. Makes the Lua paths absolute, so that they do not
-/// depend on the directory in which the scratch Kong runs.
-fn collect_variables(launcher: &Launcher<'_>, conf: &[u8]) -> Environment {
-    // 1. The variables of every command, which come from Kong's master process.
-    let mut variables = launcher.cli.variables.clone();
-    // 2. The best guess at the variables that plugins read, in case the master's are unreadable.
-    //    If the agent has started Kong, the first source has them all.
-    let agent_started_kong = supervised::is_supervised();
-    if !agent_started_kong {
-        let mut for_plugins = launcher.cli.identity.likely_variables();
-        for_plugins.retain(|name, _| inheritance::is_for_plugins(name));
-        variables.extend(for_plugins);
-    }
-    // 3. The node's settings that are not in kong.conf, as `KONG_*` variables. They win, because
-    //    they are the settings to test.
-    variables.extend(launcher.environment.clone());
-    resolve::with_absolute_lua_path(
-        &variables,
-        conf,
-        launcher.dialect.grammar,
-        launcher.working_dir,
-    )
-}
-
-/// Whether the agent's variables stand in for those of Kong. `identity` is what the agent knows of
-/// the user and the variables of Kong's master process.
-fn uses_agents_environment(identity: &Identity) -> bool {
-    let was_read_from_master = identity.source == Source::Master;
-    let agent_started_kong = supervised::is_supervised();
-    if was_read_from_master || agent_started_kong {
-        // Kong's real variables are known.
-        return false;
-    }
-    // The agent's variables fill the gaps, except that root hides its own from another user's Kong.
-    let hides_own_variables = identity.rights.drops_root();
-    !hides_own_variables
-}
-
 /// The names in the list `plugins` that come with Kong or have a handler on the Lua path.
 fn find_lua_plugins(
     plugins: &[String],
@@ -359,3 +345,6 @@ fn find_lua_plugins(
         .cloned()
         .collect()
 }
+
+#[cfg(test)]
+mod tests;

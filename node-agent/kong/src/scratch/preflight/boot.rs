@@ -5,6 +5,7 @@
 //! 1. Choose free ports, and a secret that closes them to other local users.
 //! 2. Start Kong, and wait for the Admin API.
 //! 3. Read the error log, save the plugins' schemas, and validate the existing configurations.
+//! 4. If an `init_worker` has failed, start again to learn whether it only lacks the database.
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::runtime::{Poller, TimedOut};
 use kctl_shared::spec::Failure;
 
-use super::PreflightRunner;
+use super::{Checked, PreflightRunner, Rigor};
 use crate::admin_api::AdminApi;
 use crate::admin_api::listen::Endpoint;
 use crate::admin_api::secret::Secret;
@@ -32,14 +33,43 @@ use crate::scratch::settings::Settings;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A port that was free may be taken a moment later, so a start is retried with other ports.
 const MAX_ATTEMPTS: usize = 3;
+const WITHOUT_DATABASE: &[u8] = include_bytes!("without_database.lua");
+
+/// Which errors of `init_worker` a scratch Kong ignores.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Excuse {
+    /// Kong runs without any code of kctl.
+    Nothing,
+    MissingDatabase,
+}
 
 impl PreflightRunner<'_> {
     /// Runs the boot check. No process of the scratch Kong is left afterwards.
-    pub(super) async fn boot(&self, settings: &Settings) -> Result<(), Failure> {
+    pub(super) async fn boot(&self, settings: &Settings) -> Result<Checked, Failure> {
+        let Err(failure) = self.boot_on_free_ports(settings, Excuse::Nothing).await else {
+            return Ok(Checked::BOOTED);
+        };
+        let may_need_database = failure.code == Code::INIT_WORKER_FAILED && settings.lacks_database;
+        // The other rigors tolerate a failed `init_worker` anyway.
+        if !may_need_database || self.rigor != Rigor::StrictBoot {
+            return Err(failure);
+        }
+        match self
+            .boot_on_free_ports(settings, Excuse::MissingDatabase)
+            .await
+        {
+            Ok(()) => Ok(Checked::BOOTED_WITHOUT_DATABASE),
+            // The first error may have hidden a real one of another plugin.
+            Err(unexcused) if unexcused.code == Code::INIT_WORKER_FAILED => Err(unexcused),
+            Err(_) => Err(failure),
+        }
+    }
+
+    async fn boot_on_free_ports(&self, settings: &Settings, excuse: Excuse) -> Result<(), Failure> {
         let mut attempt = 1;
         loop {
             let scratch = Scratch::for_nginx(self.launcher.prefix, self.launcher.cli)?;
-            let result = self.boot_in(&scratch, settings).await;
+            let result = self.boot_in(&scratch, settings, excuse).await;
             scratch.stop().await;
 
             match result {
@@ -49,10 +79,20 @@ impl PreflightRunner<'_> {
         }
     }
 
-    async fn boot_in(&self, scratch: &Scratch, settings: &Settings) -> Result<(), Failure> {
+    async fn boot_in(
+        &self,
+        scratch: &Scratch,
+        settings: &Settings,
+        excuse: Excuse,
+    ) -> Result<(), Failure> {
         let listeners = Listeners::on_free_ports()?;
         let secret = Secret::generate();
-        let config = self.build_boot_config(settings, &listeners, &secret);
+        let mut config = self.build_boot_config(settings, &listeners, &secret);
+        if excuse == Excuse::MissingDatabase {
+            // Under this name, nginx loads it in place of Kong's main module.
+            scratch.write("kong.lua", WITHOUT_DATABASE)?;
+            settings.prepend_lua_path(&mut config, &scratch.lua_path());
+        }
         let endpoint = Endpoint::plain(([127, 0, 0, 1], listeners.admin_port).into());
         let api = AdminApi::new(endpoint, self.launcher.timeout).with_secret(secret.clone());
 

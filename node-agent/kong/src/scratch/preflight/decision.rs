@@ -34,7 +34,7 @@ enum CheckOrder {
 /// The state of the boot check when the parse check has ended.
 enum BootCheck {
     NotRunYet,
-    Finished(Result<(), Failure>),
+    Finished(Result<Checked, Failure>),
 }
 
 impl PreflightRunner<'_> {
@@ -52,8 +52,9 @@ impl PreflightRunner<'_> {
                     .await
             }
             CheckOrder::BootFirst => {
-                let Err(failure) = self.boot(settings).await else {
-                    return Ok(Checked::BOOTED);
+                let failure = match self.boot(settings).await {
+                    Ok(checked) => return Ok(checked),
+                    Err(failure) => failure,
                 };
                 if self.is_final(&failure) {
                     return Err(settings.add_environment_hint(failure));
@@ -98,7 +99,7 @@ impl PreflightRunner<'_> {
             BootCheck::NotRunYet => self.boot(settings).await,
         };
         match boot_result {
-            Ok(()) => Ok(Checked::BOOTED),
+            Ok(checked) => Ok(checked),
             Err(failure) if self.is_tolerated(&failure, &parsed) => Ok(Checked::PARSED),
             Err(failure) if is_missing_licence(&failure) => {
                 self.decide_without_boot(settings, parsed, missing_licence())

@@ -5,14 +5,16 @@
 //! changes its plugins: it edits kong.conf, applies and verifies the change, and rolls back on
 //! failure. A preflight tests plugins without touching the running Kong.
 
-use kctl_agent_core::gateway::{Changes as _, Entities as _, Runtime as _, Traffic as _};
+use kctl_agent_core::gateway::{
+    Changes as _, Entities as _, Preflight, Runtime as _, Traffic as _,
+};
 use kctl_shared::codes::Code;
-use kctl_shared::spec::{KongState, StepWord};
+use kctl_shared::spec::{KongState, PreflightCheck, StepWord};
 use kctl_tests::single_node::Node;
 use kctl_tests::wait::until_async;
 use serde_json::json;
 
-use super::parse_preflight;
+use super::{NO_CONFIGS, boot_preflight, parse_preflight};
 use crate::fixtures::adapter::{
     WithAdapter as _, enact, expect_rolled_back, expect_waiting, without,
 };
@@ -247,4 +249,35 @@ async fn an_entity_created_just_before_the_reload_rolls_the_removal_back() {
     let failure = expect_waiting(enact(&kong, &no_plugin, &wanted).await);
     assert_eq!(failure.code, Code::IN_USE_NOT_ENABLED);
     assert_eq!(node.ready().0, 200);
+}
+
+/// Its error does not mention the database.
+const COUNTS_CONSUMERS: &str = "function H:init_worker() \
+    H.count = kong.db.connector:query('SELECT count(*) AS n FROM consumers')[1].n end";
+
+#[tokio::test]
+async fn the_preflight_excuses_only_an_init_worker_that_needs_the_database() {
+    let Some((node, _database)) = Node::on_database() else {
+        return;
+    };
+    let kong = node.gateway();
+    let good = node.write_plugin("hello", "1.0.0", COUNTS_CONSUMERS);
+    let check = kong.preflight(&good, Preflight::Boot, NO_CONFIGS).await;
+    assert_eq!(check, Ok(PreflightCheck::BootedWithoutDatabase));
+
+    let broken = node.write_plugin(
+        "hello",
+        "1.1.0",
+        "function H:init_worker() error('boom') end",
+    );
+    let failure = boot_preflight(&kong, &broken).await.unwrap_err();
+    assert_eq!(failure.code, Code::INIT_WORKER_FAILED);
+}
+
+#[tokio::test]
+async fn an_init_worker_that_needs_a_database_fails_on_a_node_without_one() {
+    let node = Node::started("");
+    let wanted = node.write_plugin("hello", "1.0.0", COUNTS_CONSUMERS);
+    let failure = boot_preflight(&node.gateway(), &wanted).await.unwrap_err();
+    assert_eq!(failure.code, Code::INIT_WORKER_FAILED);
 }

@@ -1,0 +1,47 @@
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::*;
+use crate::identity::{Identity, Source};
+use crate::installation::cli::Cli;
+
+fn read_settings(variable: &str) -> Settings {
+    let identity = Identity {
+        source: Source::Master,
+        variables: Environment::from([(variable.to_owned(), "x".to_owned())]),
+        ..Identity::own()
+    };
+    let launcher = Launcher {
+        cli: &Cli::new(Path::new("kong"), Arc::new(identity)),
+        dialect: Dialect::default(),
+        prefix: Path::new("/prefix"),
+        working_dir: Path::new("/"),
+        environment: &Environment::new(),
+        timeout: Duration::ZERO,
+        required_memory: 0,
+    };
+    Settings::new(&launcher, b"plugins = bundled\n").unwrap()
+}
+
+#[test]
+fn a_rehearsal_inherits_a_variable_or_names_it() {
+    for (name, is_inherited) in [
+        ("REGION", true),
+        ("KONG_DATADOG_AGENT_HOST", true),
+        ("KONG_ADMIN_TOKEN", false),
+        ("KONG_PG_HOST", false),
+    ] {
+        let settings = read_settings(name);
+        let config = settings.for_rehearsal(Path::new("/scratch/?.lua"), None, &[]);
+        assert_eq!(
+            config.environment.contains_key(name),
+            is_inherited,
+            "{name}"
+        );
+        assert_eq!(
+            settings.withheld_variables().contains(name),
+            !is_inherited,
+            "{name}"
+        );
+    }
+}

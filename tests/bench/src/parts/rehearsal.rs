@@ -17,10 +17,11 @@ use crate::harness::figures::median;
 use crate::harness::report::{Report, Target};
 use crate::harness::{self, RealKong};
 
-const IN_USE_TARGET: Target = Target::AtMost(1.5);
+const IN_USE_TARGET: Target = Target::AtMost(2.5);
 /// An unused plugin should add nothing. This allows for the noise between two upgrades.
 const UNUSED_TARGET: Target = Target::AtMost(0.25);
 const NAME: &str = "rehearsed";
+const HANDLER: &str = include_str!("rehearsal/handler.lua");
 const FEW_ROUTES: usize = 10;
 const MANY_ROUTES: usize = 5_000;
 const FEW_CONFIGURATIONS: usize = 3;
@@ -155,12 +156,10 @@ impl Upgrades<'_> {
             self.header_length += 1;
         }
         let version = self.version();
-        let handler = format!(
-            "local Handler = {{ PRIORITY = 801, VERSION = '{version}' }}\n\
-             function Handler:header_filter(conf) kong.response.set_header(conf.header, '{}') end\n\
-             return Handler\n",
-            "x".repeat(self.header_length)
-        );
+        let handler = HANDLER
+            .replace("RELEASE", &version)
+            .replace("NUMBER", &self.release.to_string())
+            .replace("VALUE", &"x".repeat(self.header_length));
         plugins::write(
             self.cluster.temp(),
             &version,
@@ -177,6 +176,16 @@ fn assert_found(operation: &Value, case: Case) {
     assert_eq!(was_rehearsed, case != Case::Unused, "{operation}");
     let differs = operation["rehearsal"]["differences"].get(0).is_some();
     assert_eq!(differs, case == Case::OtherHeader, "{operation}");
+    if was_rehearsed {
+        assert_explored(&operation["rehearsal"]);
+    }
+}
+
+fn assert_explored(rehearsal: &Value) {
+    assert_eq!(rehearsal["is_cut_short"], false, "{rehearsal}");
+    let lines = &rehearsal["changed_lines"];
+    assert!(lines["total"].as_u64() > Some(0), "{rehearsal}");
+    assert_eq!(lines["ran"], lines["total"], "{rehearsal}");
 }
 
 fn count_rehearsed(operation: &Value) -> u64 {

@@ -11,8 +11,7 @@ use crate::harness::{self, RealKong};
 
 const NAME: &str = "moody";
 const WORKING_VERSION: &str = "1.0.0";
-/// Loads without an error, but throws for each client, because `conf.limits` is nil. The requests
-/// of a rehearsal have no key, so the release reaches a node.
+/// Loads without an error, but throws for each client, because `conf.limits` is nil.
 const THROWING_CODE: &str = "function Handler:access(conf)
   if kong.request.get_query_arg('key') then return conf.limits.minute end
 end";

@@ -76,7 +76,7 @@ pub fn format_path(service: &str, number: usize) -> String {
 
 /// Writes a release that runs `code` for requests to [`PARTNERS`], with their key in `key`.
 ///
-/// Every release denies requests without a key. A rehearsal sends no others, so it passes.
+/// Every release denies requests without a key.
 pub fn write_release(root: &Path, version: &str, code: &str) -> PathBuf {
     let access = format!(
         "function Handler:access(conf)

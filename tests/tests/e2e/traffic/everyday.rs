@@ -1,6 +1,7 @@
 //! Harm to one configuration of a gateway with many routes and light traffic.
 //!
-//! The faulty releases harm only clients of the service `partners`, and pass their rehearsal.
+//! The faulty releases harm only clients of the service `partners`. `--accept rehearsal` lets them
+//! reach a node.
 
 use std::time::Duration;
 
@@ -43,7 +44,8 @@ fn start_partners(cluster: &Cluster) -> Traffic {
 }
 
 fn upgrade(cluster: &Cluster, version: &str, code: &str) -> KctlOutput {
-    cluster.install(&write_release(cluster.temp(), version, code))
+    let source = write_release(cluster.temp(), version, code);
+    cluster.install_with(&source, &["--accept", "rehearsal"])
 }
 
 #[track_caller]

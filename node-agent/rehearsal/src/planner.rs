@@ -43,6 +43,7 @@ use login::{Attempt, Logins};
 use lookup::Lookup;
 use samples::Choice;
 
+pub(crate) use bundled::replaces_upstream;
 pub use samples::MAX_SAMPLES;
 
 /// The plugins to rehearse.

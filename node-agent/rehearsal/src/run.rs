@@ -88,6 +88,8 @@ pub struct LoadedPlugin {
     pub name: String,
     /// The handler's `VERSION`.
     pub version: String,
+    /// The handler's `PRIORITY`, rounded down.
+    pub priority: Option<i64>,
 }
 
 /// One request on its way through Kong.
@@ -165,7 +167,8 @@ pub struct Call {
     pub needs: BTreeSet<Need>,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+/// In the order in which Kong runs them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Phase {
     /// Kong loads the plugin's modules, or its server starts.

@@ -76,3 +76,8 @@ pub fn find_priority(plugin: &str) -> Option<i64> {
 pub fn demands_credentials(plugin: &str) -> bool {
     AUTH_WORDS.iter().any(|word| plugin.contains(word))
 }
+
+/// Whether the plugin answers in the upstream's place.
+pub fn replaces_upstream(plugin: &str) -> bool {
+    UPSTREAMS.contains(&plugin)
+}

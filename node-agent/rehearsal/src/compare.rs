@@ -5,17 +5,26 @@
 //! |---|---|
 //! | Find the *noise*: results that vary even with the former release | `noise` |
 //! | Look for new errors outside of requests | `background` |
-//! | Compare each request | `requests`, `rounds` |
+//! | Compare each request | `requests`, `rounds`, `gaps` |
+//! | Find the *assumptions*: invented parts on which a change may depend | `evidence`, `history` |
+//! | Decide whether the change stops the upgrade | `severity` |
 //! | Compare the order in which Kong calls the plugins | `order` |
-//! | Condense the findings | `report` |
+//! | Count the changed lines that ran | `lines` |
+//! | Condense the findings | `causes`, `report` |
 //!
 //! One run of each release cannot tell a difference from chance. So the caller adds runs if there
 //! are [`Verdict::suspects`], and compares again.
 
+mod assumptions;
 mod background;
+mod causes;
 mod details;
+mod errors;
+mod evidence;
 mod findings;
-mod needs;
+mod gaps;
+mod history;
+mod lines;
 mod noise;
 mod order;
 mod outcome;
@@ -33,14 +42,17 @@ use kctl_shared::name::PluginName;
 use kctl_shared::rehearsal::{RehearsalReport, RehearsalTask};
 
 use self::findings::Findings;
+pub use self::lines::find_changed_lines;
 use self::noise::Noise;
 pub use self::secrets::scrub;
 use self::upgrade::Upgrade;
 use crate::plan::Plan;
-use crate::run::Run;
+use crate::run::{EarlyEnd, Exchange, Run};
 
-/// A *round* sends every request once. This many rounds are compared: the first finds a plugin's
-/// caches empty, and the second finds them filled. Further rounds only serve to find noise.
+/// A *round* sends every request of the planner once. This many rounds are compared: the first
+/// finds a plugin's caches empty, and the second finds them filled.
+///
+/// Further rounds only serve to find noise.
 pub const ROUNDS: usize = 2;
 
 #[derive(Clone, Debug, Default)]
@@ -68,9 +80,19 @@ pub fn compare(
     let noise = Noise::find(plan, former);
     let mut verdict = Verdict::default();
     for (plugin, task) in tasks {
-        let findings = examine_runs(plugin, task, plan, &noise, former, new);
+        let mut findings = examine_runs(plugin, task, plan, &noise, former, new);
+        if task.intended.findings {
+            findings.accept_failures();
+        }
         verdict.suspects.extend(findings.differing_requests());
-        let report = report::condense(findings, plan, plugin);
+        let mut report = report::condense(findings, plan, plugin);
+        if let Some((former, new)) = former.first().zip(new.first()) {
+            report.changed_lines = lines::measure(former, new, plugin.as_str());
+        }
+        report.is_cut_short = former
+            .iter()
+            .chain(new)
+            .any(|run| run.early_end == Some(EarlyEnd::TimeLimit));
         verdict.reports.insert(plugin.clone(), report);
     }
     verdict
@@ -113,6 +135,14 @@ fn examine(upgrade: &Upgrade<'_>) -> Findings {
     requests::compare(upgrade, &mut findings);
     order::compare(upgrade, &mut findings);
     findings
+}
+
+/// All exchanges of a run, including the bypasses.
+fn list_exchanges(run: &Run) -> impl Iterator<Item = &Exchange> {
+    run.exchanges.values().flatten().flat_map(|exchange| {
+        let bypassed = exchange.bypass.as_ref().map(|bypass| &bypass.exchange);
+        std::iter::once(exchange).chain(bypassed)
+    })
 }
 
 #[cfg(test)]

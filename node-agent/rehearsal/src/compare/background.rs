@@ -1,10 +1,8 @@
 //! Finds a new uncaught error outside of requests: in `init_worker`, `configure` or their timers.
 
-use kctl_shared::rehearsal::{DifferenceKind, Severity};
-
+use super::evidence;
 use super::findings::{Change, Findings};
 use super::upgrade::Upgrade;
-use super::{needs, secrets};
 use crate::run::{Call, Run};
 
 pub(super) fn compare(upgrade: &Upgrade<'_>, findings: &mut Findings) {
@@ -15,12 +13,11 @@ pub(super) fn compare(upgrade: &Upgrade<'_>, findings: &mut Findings) {
         .all_former_runs
         .iter()
         .any(|run| find_error(run, upgrade.plugin).is_some());
-    let may_be_due_to_rehearsal = needs::find_in_background(upgrade.new, upgrade.plugin).is_some();
-    if former_throws_too || may_be_due_to_rehearsal {
+    if former_throws_too {
         return;
     }
-    let text = secrets::describe_error(upgrade.plan, call);
-    let change = Change::new(Severity::Failure, DifferenceKind::Error, text);
+    let assumptions = evidence::derive_from_background(upgrade.new, upgrade.plugin);
+    let change = Change::for_background_error(call, assumptions);
     findings.add("outside of requests".into(), change);
 }
 

@@ -2,13 +2,11 @@
 //! and the new release of a plugin: its headers, bodies and upstream. Any value may be secret, so a
 //! change names the detail and never quotes it.
 
-use std::collections::BTreeSet;
-
-use kctl_shared::rehearsal::{DifferenceKind, Severity};
+use kctl_shared::rehearsal::DifferenceKind;
 
 use super::findings::Change;
 use super::parts::{self, Detail, Details, Part, Receiver};
-use super::upgrade::{Round, Upgrade};
+use super::upgrade::{Case, Round, Upgrade};
 
 /// What the new release does to a detail.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -20,27 +18,31 @@ enum Edit {
 
 /// Returns the changes that show in every *round*: one sending of the request to both releases.
 /// Rounds with different outcomes are skipped, because their details cannot be compared.
-pub(super) fn compare(upgrade: &Upgrade<'_>, rounds: &[Round<'_>]) -> Vec<Change> {
-    let mut changes_by_round = rounds
+pub(super) fn compare(case: &Case<'_>) -> Vec<Change> {
+    let mut changes_by_round = case
+        .rounds
         .iter()
-        .filter(|round| upgrade.outcome_of(round.former) == upgrade.outcome_of(round.new))
-        .map(|round| compare_round(upgrade, *round));
+        .filter(|round| case.outcome_of(round.former) == case.outcome_of(round.new))
+        .map(|round| compare_round(case.upgrade, *round));
     let mut common_changes = changes_by_round.next().unwrap_or_default();
     for changes in changes_by_round {
-        common_changes.retain(|change| changes.contains(change));
+        common_changes.retain(|change| changes.iter().any(|other| other.cause == change.cause));
     }
-    Vec::from_iter(common_changes)
+    common_changes
 }
 
-fn compare_round(upgrade: &Upgrade<'_>, round: Round<'_>) -> BTreeSet<Change> {
+fn compare_round(upgrade: &Upgrade<'_>, round: Round<'_>) -> Vec<Change> {
     let former = parts::split(round.former);
     let new = parts::split(round.new);
-    let mut changes = BTreeSet::new();
-    for detail in former.keys().chain(new.keys()) {
+    let added = new.keys().filter(|detail| !former.contains_key(detail));
+    let mut changes = Vec::new();
+    for detail in former.keys().chain(added) {
         if let Some(edit) = find_edit(upgrade, detail, &former, &new) {
-            changes.insert(describe(detail, edit, &new));
+            changes.push(describe(detail, edit, &new));
         }
     }
+    // All fields of a body give the same note.
+    changes.dedup_by(|one, other| one.cause == other.cause);
     changes
 }
 
@@ -90,7 +92,9 @@ fn update_versions(upgrade: &Upgrade<'_>, value: &str) -> String {
     let mut updated = value.to_owned();
     for former in &upgrade.former.plugins {
         let mut new_plugins = upgrade.new.plugins.iter();
-        if let Some(new) = new_plugins.find(|new| new.name == former.name) {
+        if !former.version.is_empty()
+            && let Some(new) = new_plugins.find(|new| new.name == former.name)
+        {
             updated = updated.replace(&former.version, &new.version);
         }
     }
@@ -99,11 +103,17 @@ fn update_versions(upgrade: &Upgrade<'_>, value: &str) -> String {
 
 fn sort_fields(text: &str) -> Vec<&str> {
     let mut fields: Vec<_> = text
-        .split([',', ';', '&', '{', '}', '\n'])
+        .split([',', ';', '&', '{', '}', '\n', ' ', '"', '|'])
         .map(str::trim)
+        .filter(|field| !field.is_empty() && !is_from_lua_error(field))
         .collect();
     fields.sort_unstable();
     fields
+}
+
+/// A plugin may pass on an error that it has caught. Its paths and addresses differ in each Kong.
+fn is_from_lua_error(word: &str) -> bool {
+    word.contains(".lua:") || word.starts_with("0x")
 }
 
 fn describe(detail: &Detail, edit: Edit, new: &Details) -> Change {
@@ -124,8 +134,8 @@ fn describe(detail: &Detail, edit: Edit, new: &Details) -> Change {
         Part::Address => "it goes to another upstream".to_owned(),
         Part::Method => format!("{receiver} gets another method"),
         Part::Path => format!("{receiver} gets another path"),
-        Part::QueryArgument(name) => format!("{receiver} {gets} the query argument {name}"),
-        Part::Header(name) => format!("{receiver} {gets} the header {name}"),
+        Part::QueryArgument(_) => format!("{receiver} {gets} the query argument"),
+        Part::Header(_) => format!("{receiver} {gets} the header"),
         Part::Body(_) if has_body => format!("{receiver} gets another body"),
         Part::Body(_) => format!("{receiver} gets an empty body"),
     };
@@ -134,5 +144,9 @@ fn describe(detail: &Detail, edit: Edit, new: &Details) -> Change {
         Part::Body(_) => DifferenceKind::Body,
         _ => DifferenceKind::Target,
     };
-    Change::new(Severity::Note, kind, text)
+    let name = match &detail.part {
+        Part::QueryArgument(name) | Part::Header(name) => Some(name.clone()),
+        _ => None,
+    };
+    Change::note(kind, text, name)
 }

@@ -5,51 +5,71 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::rehearsal::{DifferenceKind, Gap, Severity};
 
-/// What the new release does differently, such as `401 → 200`. The most severe change sorts first.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+use super::assumptions::Assumptions;
+use super::outcome::{End, Outcome};
+use super::upgrade::Case;
+use super::{errors, severity};
+use crate::run::Call;
+
+/// What the new release does differently.
+#[derive(Clone, Debug)]
 pub(super) struct Change {
     pub severity: Severity,
     pub kind: DifferenceKind,
+    pub cause: Cause,
+    /// Such as `401 → 200`. The quote follows it.
     pub text: String,
+    pub quote: Option<Quote>,
+    pub assumptions: Assumptions,
+}
+
+/// Changes with the same cause share a line of the report.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Cause {
+    /// With the place of an uncaught error.
+    Error(String),
+    /// Requests no longer end in this way.
+    Lost(End),
+    /// Requests now end in this way.
+    Gained(End),
+    Replaced(Outcome, Outcome),
+    /// With the text of a note, and the name that follows it.
+    Note(String, Option<String>),
+}
+
+/// Words of a plugin. They may hold secrets until the report masks them.
+#[derive(Clone, Debug)]
+pub(super) enum Quote {
+    Error(Call),
+    Panic(String),
+    /// Of headers or query arguments.
+    Names(Vec<String>),
 }
 
 impl Change {
-    pub fn new(severity: Severity, kind: DifferenceKind, text: String) -> Self {
+    pub fn note(kind: DifferenceKind, text: String, name: Option<String>) -> Self {
         Self {
-            severity,
+            severity: Severity::Note,
             kind,
+            cause: Cause::Note(text.clone(), name.clone()),
             text,
+            quote: name.map(|name| Quote::Names(vec![name])),
+            assumptions: Assumptions::new(),
         }
     }
 
-    pub fn most_severe(changes: Vec<Self>) -> Option<Self> {
-        changes.into_iter().min()
-    }
-
-    /// Lowers the severity to `limit`, if it is higher.
-    pub fn at_most(self, limit: Severity) -> Self {
-        // Milder severities sort later.
-        let milder = self.severity.max(limit);
+    /// For an uncaught error in a timer, or outside of requests.
+    pub fn for_background_error(call: &Call, assumptions: Assumptions) -> Self {
+        let kind = DifferenceKind::Error;
         Self {
-            severity: milder,
-            ..self
+            severity: severity::rate(kind, &assumptions, &Assumptions::new()),
+            kind,
+            cause: Cause::Error(errors::locate(call)),
+            text: if call.is_timer { "in a timer" } else { "" }.into(),
+            quote: Some(Quote::Error(call.clone())),
+            assumptions,
         }
     }
-
-    pub fn is_failure(&self) -> bool {
-        self.severity == Severity::Failure
-    }
-}
-
-/// Identifies a request, for the code and for people.
-#[derive(Clone, Debug)]
-pub(super) struct RequestLabel {
-    /// Its position in the plan.
-    pub position: usize,
-    /// Such as `route pay`.
-    pub route: String,
-    /// Such as `GET without credentials`.
-    pub request: String,
 }
 
 /// A change, and where it was seen.
@@ -58,10 +78,10 @@ pub(super) struct Finding {
     pub change: Change,
     /// Such as `route pay`.
     pub place: String,
-    /// The name of the request; empty if the change concerns no single request.
-    pub request: String,
-    /// The position of that request in the plan.
-    position: Option<usize>,
+    /// The position of the request in the plan; `None` if the change concerns no single request.
+    pub position: Option<usize>,
+    /// It was a failure, but did not repeat.
+    pub is_unconfirmed: bool,
 }
 
 #[derive(Debug, Default)]
@@ -77,49 +97,46 @@ impl Findings {
         self.differences.push(Finding {
             change,
             place,
-            request: String::new(),
             position: None,
+            is_unconfirmed: false,
         });
     }
 
-    /// Adds the change unless the request has shown it already. A request may be compared twice:
-    /// with and without the other plugins of its route.
-    pub fn add_for_request(&mut self, label: &RequestLabel, change: Change) {
-        let position = Some(label.position);
-        let is_known = self
-            .differences
-            .iter()
-            .any(|known| known.position == position && known.change.text == change.text);
-        if !is_known {
-            self.differences.push(Finding {
-                change,
-                place: label.route.clone(),
-                request: label.request.clone(),
-                position,
-            });
-        }
+    pub fn add_for_request(&mut self, case: &Case<'_>, change: Change) {
+        self.differences.push(Finding {
+            change,
+            place: case.name_route(),
+            position: Some(case.position),
+            is_unconfirmed: false,
+        });
     }
 
-    pub fn add_gap(&mut self, position: usize, place: String, reason: String) {
-        self.gaps.insert(position, Gap { place, reason });
-    }
-
-    /// Turns each failure into a warning, unless `other_run` has a failure of the same kind. That
+    /// Turns each failure into a warning, unless `other_run` has a failure with the same cause. That
     /// may be for another request, because a fault can strike at random.
-    pub fn demote_unconfirmed_failures(mut self, other_run: Self) -> Self {
-        let confirmed_kinds: BTreeSet<DifferenceKind> = other_run
-            .differences
-            .iter()
-            .filter(|finding| finding.change.is_failure())
-            .map(|finding| finding.change.kind)
+    pub fn demote_unconfirmed_failures(mut self, mut other_run: Self) -> Self {
+        let confirmed: BTreeSet<Cause> = other_run
+            .failures()
+            .map(|finding| finding.change.cause.clone())
             .collect();
-        for Finding { change, .. } in &mut self.differences {
-            if change.is_failure() && !confirmed_kinds.contains(&change.kind) {
-                change.severity = Severity::Warning;
-                change.text.insert_str(0, "in one of two runs, ");
+        for finding in self.failures() {
+            if !confirmed.contains(&finding.change.cause) {
+                finding.change.severity = Severity::Warning;
+                finding.is_unconfirmed = true;
             }
         }
         self
+    }
+
+    pub fn accept_failures(&mut self) {
+        for finding in self.failures() {
+            finding.change.severity = Severity::Warning;
+        }
+    }
+
+    fn failures(&mut self) -> impl Iterator<Item = &mut Finding> {
+        self.differences
+            .iter_mut()
+            .filter(|finding| finding.change.severity == Severity::Failure)
     }
 
     /// The positions in the plan of the requests that have a difference.

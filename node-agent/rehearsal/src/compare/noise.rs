@@ -10,11 +10,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::ROUNDS;
-use super::outcome::Outcome;
+use super::errors::KnownErrors;
+use super::history::has_need;
+use super::outcome::{End, Outcome};
 use super::parts::{self, Detail, Details};
-use crate::plan::Plan;
-use crate::run::{Exchange, Run};
+use super::upgrade::Case;
+use super::{ROUNDS, list_exchanges};
+use crate::plan::{Plan, Request};
+use crate::run::{Exchange, Need, Run};
+use crate::stubs::ServiceAnswer;
+
+const TOO_MANY_REQUESTS: u16 = 429;
 
 /// What one run did with one request, each time that it was sent.
 type Series<'a> = Vec<&'a Exchange>;
@@ -23,20 +29,39 @@ type Series<'a> = Vec<&'a Exchange>;
 pub(super) struct Noise {
     /// Each set has the outcomes that one request gets by chance.
     random_outcomes: BTreeSet<BTreeSet<Outcome>>,
+    /// The same for requests that a service approves. These vary with the age of a cache, which must
+    /// not hide that a request passes without an approval.
+    random_approved_outcomes: BTreeSet<BTreeSet<Outcome>>,
+    /// All outcomes of each variant, by its position in the plan.
+    variant_outcomes: BTreeSet<(usize, Outcome)>,
+    /// A service has approved a request. The repeats at the end of a run may find that in a cache.
+    has_approvals: bool,
+    pub errors: KnownErrors,
     varying_details: BTreeSet<Detail>,
     intermittent_details: BTreeSet<Detail>,
 }
 
 impl Noise {
     pub fn find(plan: &Plan, former_runs: &[Run]) -> Self {
-        let mut noise = Self::default();
+        let mut noise = Self {
+            errors: KnownErrors::collect(former_runs),
+            has_approvals: former_runs.iter().any(|run| has_approvals(plan, run)),
+            ..Self::default()
+        };
         for (position, request) in plan.requests.iter().enumerate() {
             let plugin = request.plugin.as_str();
             let as_sent: Vec<Series> = former_runs
                 .iter()
                 .map(|run| run.exchanges_of(position).iter().collect())
                 .collect();
-            noise.learn(&as_sent, plugin);
+            noise.learn(&as_sent, position, request);
+            if as_sent
+                .iter()
+                .flatten()
+                .all(|exchange| exchange.bypass.is_none())
+            {
+                continue;
+            }
 
             // If another plugin such as `key-auth` has answered, the request was also sent with
             // that plugin turned off. These answers differ on purpose, so examine them separately.
@@ -44,16 +69,23 @@ impl Noise {
                 .iter()
                 .map(|series| take_bypasses(series, plugin))
                 .collect();
-            noise.learn(&bypassed, plugin);
+            noise.learn(&bypassed, position, request);
         }
         noise
     }
 
     /// Whether the former release alone gives one request both of these outcomes.
-    pub fn explains(&self, former: Outcome, new: Outcome) -> bool {
-        self.random_outcomes
-            .iter()
-            .any(|outcomes| outcomes.contains(&former) && outcomes.contains(&new))
+    pub fn explains(&self, case: &Case<'_>, former: Outcome, new: Outcome) -> bool {
+        let pair = BTreeSet::from([former.generalize(), new.generalize()]);
+        let mut random = Vec::from_iter(&self.random_outcomes);
+        if is_approved(case.request) {
+            random.extend(&self.random_approved_outcomes);
+        }
+        random.into_iter().any(|outcomes| pair.is_subset(outcomes))
+            || self
+                .variant_outcomes
+                .contains(&(case.position, new.generalize()))
+            || may_be_window_of_limit(case, &pair)
     }
 
     pub fn has_varying_value(&self, detail: &Detail) -> bool {
@@ -64,32 +96,59 @@ impl Noise {
         self.intermittent_details.contains(detail)
     }
 
-    fn learn(&mut self, series_by_run: &[Series], plugin: &str) {
-        self.learn_outcomes(series_by_run, plugin);
-        self.learn_details(&series_by_run.concat(), plugin);
+    fn learn(&mut self, series_by_run: &[Series], position: usize, request: &Request) {
+        let exchanges = series_by_run.concat();
+        if exchanges.len() > 1 {
+            self.learn_outcomes(series_by_run, position, request);
+            self.learn_details(&exchanges, request);
+        }
     }
 
-    fn learn_outcomes(&mut self, series_by_run: &[Series], plugin: &str) {
+    fn learn_outcomes(&mut self, series_by_run: &[Series], position: usize, request: &Request) {
         let runs: Vec<Vec<Outcome>> = series_by_run
             .iter()
-            .map(|series| list_outcomes(series, plugin))
+            .map(|series| self.list_outcomes(series, request))
             .collect();
+        if request.variant.is_some() {
+            self.variant_outcomes
+                .extend(runs.iter().flatten().map(|outcome| (position, *outcome)));
+        }
         let runs_disagree = (0..ROUNDS).any(|round| disagree_in_round(&runs, round));
         // 200, 500, 200 is chance. A single switch, as in 200, 429, 429, is not: a limit was used
         // up, or a cache was filled.
         let switches_often = runs.iter().any(|run| count_switches(run) > 1);
         if runs_disagree || switches_often {
-            self.random_outcomes
-                .insert(runs.into_iter().flatten().collect());
+            let random = if is_approved(request) {
+                &mut self.random_approved_outcomes
+            } else {
+                &mut self.random_outcomes
+            };
+            random.insert(runs.into_iter().flatten().collect());
         }
+    }
+
+    /// Leaves out the repeats that may have met the cached approval of another request.
+    fn list_outcomes(&self, series: &[&Exchange], request: &Request) -> Vec<Outcome> {
+        let rounds = if !self.has_approvals || is_approved(request) {
+            series.len()
+        } else if request.variant.is_some() {
+            1
+        } else {
+            ROUNDS
+        };
+        series
+            .iter()
+            .take(rounds)
+            .map(|exchange| Outcome::of(exchange, request).generalize())
+            .collect()
     }
 
     /// Compares each exchange with the first that has the same outcome. Those with another outcome
     /// differ anyway.
-    fn learn_details(&mut self, exchanges: &[&Exchange], plugin: &str) {
+    fn learn_details(&mut self, exchanges: &[&Exchange], request: &Request) {
         let mut first_by_outcome = BTreeMap::<Outcome, Details>::new();
         for exchange in exchanges {
-            let outcome = Outcome::of(exchange, plugin);
+            let outcome = Outcome::of(exchange, request);
             let details = parts::split(exchange);
             if let Some(first) = first_by_outcome.get(&outcome) {
                 self.learn_differences(first, &details);
@@ -121,11 +180,32 @@ fn take_bypasses<'a>(series: &[&'a Exchange], tested_plugin: &str) -> Series<'a>
         .collect()
 }
 
-fn list_outcomes(series: &[&Exchange], tested_plugin: &str) -> Vec<Outcome> {
-    series
-        .iter()
-        .map(|exchange| Outcome::of(exchange, tested_plugin))
-        .collect()
+fn is_approved(request: &Request) -> bool {
+    matches!(request.stubs.service, ServiceAnswer::Agrees(_))
+}
+
+fn has_approvals(plan: &Plan, run: &Run) -> bool {
+    plan.requests.iter().enumerate().any(|(position, request)| {
+        let plugin = request.plugin.as_str();
+        let mut exchanges = run.exchanges_of(position).iter();
+        is_approved(request)
+            && exchanges.any(|exchange| has_need(exchange.bypassed(), plugin, Need::Service))
+    })
+}
+
+/// If both releases limit the rate, the clock decides which of the many variants they reject.
+fn may_be_window_of_limit(case: &Case<'_>, outcomes: &BTreeSet<Outcome>) -> bool {
+    case.request.variant.is_some()
+        && outcomes
+            .iter()
+            .any(|outcome| outcome.end == End::Status(TOO_MANY_REQUESTS))
+        && case.upgrade.all_former_runs.iter().any(limits_rate)
+        && limits_rate(case.upgrade.new)
+}
+
+fn limits_rate(run: &Run) -> bool {
+    list_exchanges(run)
+        .any(|exchange| exchange.upstream.is_none() && exchange.status() == Some(TOO_MANY_REQUESTS))
 }
 
 fn disagree_in_round(runs: &[Vec<Outcome>], round: usize) -> bool {

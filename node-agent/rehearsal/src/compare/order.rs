@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kctl_shared::rehearsal::{DifferenceKind, Severity};
+use kctl_shared::rehearsal::DifferenceKind;
 
 use super::findings::{Change, Findings};
 use super::upgrade::Upgrade;
@@ -26,7 +26,7 @@ pub(super) fn compare(upgrade: &Upgrade<'_>, findings: &mut Findings) {
             let names = Vec::from_iter(plugins & &route.plugins).join(", ");
             if !names.is_empty() {
                 let text = format!("{} now runs {preposition} {names}", upgrade.plugin);
-                let change = Change::new(Severity::Note, DifferenceKind::Order, text);
+                let change = Change::note(DifferenceKind::Order, text, None);
                 findings.add(format!("route {}", route.label), change);
             }
         }

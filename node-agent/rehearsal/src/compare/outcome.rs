@@ -3,14 +3,18 @@
 
 use std::fmt;
 
-use crate::run::{Answer, Call, Exchange, Phase};
+use super::errors;
+use crate::plan::Request;
+use crate::run::{Answer, Exchange};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Outcome {
     pub end: End,
     /// The request reached the upstream, or another plugin that serves it in the upstream's place.
     pub has_passed: bool,
-    /// A plugin had an uncaught error; see [`find_error`].
+    /// The client got the upstream's own status.
+    is_relayed: bool,
+    /// A plugin had an uncaught error; see [`errors::find`].
     pub has_thrown: bool,
 }
 
@@ -24,7 +28,8 @@ pub(super) enum End {
 }
 
 impl Outcome {
-    pub fn of(exchange: &Exchange, tested_plugin: &str) -> Self {
+    pub fn of(exchange: &Exchange, request: &Request) -> Self {
+        let tested_plugin = request.plugin.as_str();
         let end = match exchange.answer {
             Answer::Response { status, .. } => End::Status(status),
             Answer::Broken => End::Broken,
@@ -38,13 +43,31 @@ impl Outcome {
         Self {
             end,
             has_passed: exchange.upstream.is_some() || is_served_by_other,
-            has_thrown: find_error(exchange, tested_plugin).is_some(),
+            is_relayed: exchange.upstream.is_some()
+                && end == End::Status(request.stubs.upstream.status),
+            has_thrown: errors::find(exchange, tested_plugin).is_some(),
         }
     }
 
-    /// The client got a 5xx, or no answer.
+    /// The same outcome for every status that comes from the upstream.
+    pub fn generalize(mut self) -> Self {
+        if self.is_relayed {
+            self.end = End::Status(200);
+        }
+        self
+    }
+
+    /// Whether it has an uncaught error, a crash, a hang or a failure that `former` lacks.
+    pub fn is_worse_than(self, former: Self) -> bool {
+        let is_fatal = matches!(self.end, End::Crashed | End::TimedOut);
+        (self.has_thrown && !former.has_thrown)
+            || (is_fatal && self.end != former.end)
+            || (self.is_failure() && !former.is_failure())
+    }
+
+    /// The client got a 5xx from Kong itself, or no answer.
     pub fn is_failure(self) -> bool {
-        !matches!(self.end, End::Status(..500))
+        !matches!(self.end, End::Status(..500)) && !self.is_relayed
     }
 
     /// The request failed by an uncaught error, a hang or a crash. A 5xx that a plugin sends on
@@ -61,9 +84,9 @@ impl Outcome {
         matches!(self.end, End::Status(401 | 403)) && !self.has_passed
     }
 
-    /// The client got any 4xx.
+    /// The client got any 4xx from Kong itself.
     pub fn is_rejected(self) -> bool {
-        matches!(self.end, End::Status(400..500))
+        matches!(self.end, End::Status(400..500)) && !self.is_relayed
     }
 }
 
@@ -76,28 +99,4 @@ impl fmt::Display for Outcome {
             End::Crashed => f.write_str("a crash"),
         }
     }
-}
-
-/// Finds the first call of a plugin's code with an uncaught error that may be due to the tested
-/// plugin.
-pub(super) fn find_error<'a>(exchange: &'a Exchange, tested_plugin: &str) -> Option<&'a Call> {
-    exchange
-        .calls
-        .iter()
-        .find(|call| may_be_error_of(call, tested_plugin))
-}
-
-fn may_be_error_of(call: &Call, tested_plugin: &str) -> bool {
-    // `need` names something that the call needed and the rehearsal denied, such as the network.
-    let is_caused_by_rehearsal = call.need.is_some();
-    if call.error.is_none() || is_caused_by_rehearsal {
-        return false;
-    }
-    // Another plugin may throw because of what the tested one did to the request. That counts only
-    // if the client can notice it.
-    call.plugin == tested_plugin || affects_answer(call)
-}
-
-fn affects_answer(call: &Call) -> bool {
-    !call.is_timer && call.phase != Phase::Log
 }

@@ -7,12 +7,13 @@ use serde_json::Value;
 
 use crate::run::{Answer, Exchange, Message, UpstreamRequest};
 
-/// These follow from the body or the clock, so they tell nothing more about a plugin.
-const IGNORED_HEADERS: [&str; 6] = [
+/// These follow from the body, the clock or chance, so they tell nothing more about a plugin.
+const IGNORED_HEADERS: [&str; 7] = [
     "content-length",
     "date",
     "transfer-encoding",
     "x-kong-proxy-latency",
+    "x-kong-request-id",
     "x-kong-response-latency",
     "x-kong-upstream-latency",
 ];

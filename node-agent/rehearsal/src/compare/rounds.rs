@@ -1,125 +1,194 @@
-//! Judges one request of a *rehearsal*, which sends the same requests to the former and the new
-//! release of a plugin before an upgrade. Each time that both get the request is a *round*.
+//! Finds the changes in the rounds of one request.
 //!
-//! 1. If a plugin had a *need*, for something that a rehearsal lacks such as the network, the
-//!    request is not rehearsed.
-//! 2. If the request has another *outcome*, such as another status or a crash, that is the change.
-//! 3. Otherwise its *details* are compared: headers, bodies and the upstream's address.
+//! 1. If the request has another *outcome*, such as another status or a crash, that is the change.
+//! 2. Otherwise its *details* are compared: headers, bodies and the upstream's address.
 
-use super::findings::Change;
-use super::needs::{self, EarlierNeeds};
-use super::upgrade::{Round, Upgrade};
-use super::{details, severity};
-use crate::plan::Request;
-use crate::run::{Answer, Phase};
+use kctl_shared::rehearsal::{DifferenceKind, Severity};
 
-/// The result for all rounds of a request.
-pub(super) enum Judgement {
-    /// With no changes if both releases treat the request alike.
-    Compared(Vec<Change>),
-    /// With a reason that continues "not rehearsed, because".
-    NotRehearsed(String),
+use super::assumptions::{Assumption, Assumptions};
+use super::evidence::{self, Effect};
+use super::findings::{Cause, Change, Quote};
+use super::history::{History, has_need};
+use super::outcome::{End, Outcome};
+use super::upgrade::{Case, Round};
+use super::{details, errors, severity};
+use crate::run::{Answer, Exchange, Need};
+
+pub(super) fn compare(case: &Case<'_>, history: &mut History) -> Vec<Change> {
+    history.record(case);
+    let mut changes = Vec::new();
+    for &round in &case.rounds {
+        // The history must also learn from the rounds without a change.
+        let assumptions = history.assume(case, round, case.find_effect(round.new));
+        if explain_inconclusive(case, round).is_some() {
+            continue;
+        }
+        for kind in list_kinds(case, round, &assumptions) {
+            let assumptions = match kind {
+                DifferenceKind::Opened => assume_for_opening(case, round, history),
+                DifferenceKind::Status => &assumptions | &assume_for_former(case, round),
+                _ => assumptions.clone(),
+            };
+            changes.push(build_change(case, round, kind, assumptions, history));
+        }
+    }
+    if changes.is_empty()
+        && let Some(&round) = case.rounds.first()
+    {
+        changes = details::compare(case);
+        for change in &mut changes {
+            change.assumptions = history.assume(case, round, Effect::Answer);
+        }
+    }
+    for &round in &case.rounds {
+        changes.extend(find_timer_error(case, round, history));
+    }
+    changes
 }
 
-impl Judgement {
-    /// The reason why the request was not rehearsed, if it was not. Such a request is a *gap*.
-    pub fn into_gap(self) -> Option<String> {
-        match self {
-            Self::Compared(_) => None,
-            Self::NotRehearsed(reason) => Some(reason),
-        }
+/// Tells why the different outcomes of a round say nothing about the new release.
+pub(super) fn explain_inconclusive(case: &Case<'_>, round: Round<'_>) -> Option<&'static str> {
+    let former = case.outcome_of(round.former);
+    let new = case.outcome_of(round.new);
+    if former == new {
+        None
+    } else if former.end == End::TimedOut {
+        Some("the former release does not answer in time")
+    } else if case.upgrade.noise.explains(case, former, new) {
+        Some("the former release's answers vary")
+    } else {
+        None
     }
 }
 
-/// How the two outcomes of one round relate.
-enum Outcomes {
-    Equal,
-    Different,
-    /// They say nothing about the real Kong, for this reason.
-    Inconclusive(String),
-}
-
-/// Judges the requests of one upgrade. It must get them in the order in which they were sent,
-/// because an earlier request can explain a later one.
-pub(super) struct Judge<'a> {
-    upgrade: &'a Upgrade<'a>,
-    earlier_needs: EarlierNeeds,
-}
-
-impl<'a> Judge<'a> {
-    pub fn new(upgrade: &'a Upgrade<'a>) -> Self {
-        Self {
-            upgrade,
-            earlier_needs: EarlierNeeds::default(),
-        }
+/// A request can both pass and throw. A doubt about the error must not hide the opening.
+fn list_kinds(case: &Case<'_>, round: Round<'_>, assumptions: &Assumptions) -> Vec<DifferenceKind> {
+    let former = case.outcome_of(round.former);
+    let new = case.outcome_of(round.new);
+    let mut kinds = Vec::new();
+    if case.is_denied(round.former) && new.has_passed {
+        kinds.push(DifferenceKind::Opened);
     }
-
-    pub fn judge(&mut self, request: &Request, rounds: &[Round<'_>]) -> Judgement {
-        let mut changes = Vec::new();
-        for &round in rounds {
-            match self.compare_outcomes(round) {
-                Outcomes::Equal => {}
-                Outcomes::Different => changes.push(severity::rate(self.upgrade, request, round)),
-                Outcomes::Inconclusive(reason) if changes.is_empty() => {
-                    return Judgement::NotRehearsed(reason);
-                }
-                // The change that an earlier round has shown still stands.
-                Outcomes::Inconclusive(_) => break,
-            }
-        }
-        match Change::most_severe(changes) {
-            Some(change) => Judgement::Compared(vec![change]),
-            None => Judgement::Compared(details::compare(self.upgrade, rounds)),
-        }
-    }
-
-    fn compare_outcomes(&mut self, round: Round<'_>) -> Outcomes {
-        // For example, the new release has lost its `access` handler. A missing network cannot
-        // cause that, so check it before looking for needs.
-        if has_stopped_checking(self.upgrade.plugin, round) {
-            return Outcomes::Different;
-        }
-        if let Some(reason) = self.explain_by_need(round) {
-            return Outcomes::Inconclusive(reason);
-        }
-
-        let former = self.upgrade.outcome_of(round.former);
-        let new = self.upgrade.outcome_of(round.new);
-        if former == new {
-            Outcomes::Equal
-        } else if round.former.answer == Answer::TimedOut {
-            Outcomes::Inconclusive("the former release does not answer in time".into())
-        } else if self.upgrade.noise.explains(former, new) {
-            // The former release alone has given both of these outcomes to one request.
-            Outcomes::Inconclusive("the former release's answers vary".into())
-        } else {
-            Outcomes::Different
-        }
-    }
-
-    /// Names a need, of this round or an earlier one, that may have decided the outcomes.
-    fn explain_by_need(&mut self, round: Round<'_>) -> Option<String> {
-        let former = self.upgrade.outcome_of(round.former);
-        let new = self.upgrade.outcome_of(round.new);
-        let need = needs::find_in_round(self.upgrade, round)
-            .or_else(|| self.earlier_needs.recall(former, new))?;
-        self.earlier_needs.remember(former, new, &need);
-        if former == new {
-            Some(need)
-        } else {
-            Some(format!("{need} (without it: {former} → {new})"))
-        }
-    }
-}
-
-/// Whether the former release answered the request itself, and the request now reaches the upstream
-/// before Kong has even called the new release.
-fn has_stopped_checking(plugin: &str, round: Round<'_>) -> bool {
-    let was_answered = round.former.answered_by() == Some(plugin);
-    let now_passes = round.new.upstream.is_some();
-    let is_called_before_upstream =
-        round.new.calls.iter().any(|call| {
-            call.plugin == plugin && matches!(call.phase, Phase::Rewrite | Phase::Access)
+    if new.is_worse_than(former) || (assumptions.is_empty() && replaces_doubtful_error(case, round))
+    {
+        kinds.push(match new.end {
+            End::TimedOut if !new.has_thrown => DifferenceKind::Hang,
+            _ => DifferenceKind::Error,
         });
-    was_answered && now_passes && !is_called_before_upstream
+    } else if new.is_rejected() && !former.is_rejected() && !former.is_failure() {
+        // Despite its name, this kind covers every new 4xx.
+        kinds.push(DifferenceKind::Denied);
+    }
+    if kinds.is_empty() && former != new {
+        kinds.push(DifferenceKind::Status);
+    }
+    kinds
+}
+
+/// Whether the new release has an error of its own, where the former may throw only in a rehearsal.
+fn replaces_doubtful_error(case: &Case<'_>, round: Round<'_>) -> bool {
+    let error = errors::find(round.new, case.upgrade.plugin);
+    error.is_some_and(|call| !case.upgrade.noise.errors.contains(call))
+        && !assume_for_former(case, round).is_empty()
+}
+
+fn assume_for_former(case: &Case<'_>, round: Round<'_>) -> Assumptions {
+    evidence::derive(
+        case,
+        case.upgrade.former,
+        round.former,
+        case.find_effect(round.former),
+    )
+}
+
+fn assume_for_opening(case: &Case<'_>, round: Round<'_>, history: &mut History) -> Assumptions {
+    let mut assumptions = history.assume(case, round, Effect::Passage);
+    let should_pass =
+        case.request.is_probe() && case.request.head.status.is_none_or(|status| status < 400);
+    // A release that now verifies a real token by itself is right to let it pass.
+    if should_pass
+        && !has_need(round.new, case.upgrade.plugin, Need::Service)
+        && history.former_denials.iter().any(Assumption::may_be_cached)
+    {
+        assumptions.insert(Assumption::InvalidProbe);
+    }
+    assumptions
+}
+
+fn build_change(
+    case: &Case<'_>,
+    round: Round<'_>,
+    kind: DifferenceKind,
+    assumptions: Assumptions,
+    history: &History,
+) -> Change {
+    let former = case.outcome_of(round.former);
+    let new = case.outcome_of(round.new);
+    let severity = if kind == DifferenceKind::Status && former.has_passed == new.has_passed {
+        // Such as 401 → 403: the upstream gets the same requests as before.
+        Severity::Note
+    } else if severity::is_acceptable(case, kind, new) {
+        Severity::Warning
+    } else {
+        severity::rate(kind, &assumptions, &history.former_denials)
+    };
+    let quote = match kind {
+        DifferenceKind::Error => quote_error(case, round.new),
+        _ => None,
+    };
+    let cause = match (&quote, kind) {
+        (Some(Quote::Error(call)), _) => Cause::Error(errors::locate(call)),
+        (_, DifferenceKind::Opened) => Cause::Lost(former.end),
+        (_, DifferenceKind::Status) => Cause::Replaced(former.generalize(), new.generalize()),
+        _ => Cause::Gained(new.end),
+    };
+    let text = match quote {
+        Some(_) => format!("{former} → {new}"),
+        None => describe_change(former, new),
+    };
+    Change {
+        severity,
+        kind,
+        cause,
+        text,
+        quote,
+        assumptions,
+    }
+}
+
+fn quote_error(case: &Case<'_>, exchange: &Exchange) -> Option<Quote> {
+    // After a panic in Go, Kong's own error only says that the connection broke.
+    if exchange.answer == Answer::Crashed
+        && let Some(panic) = exchange
+            .log
+            .lines()
+            .find(|line| line.starts_with("panic: "))
+    {
+        return Some(Quote::Panic(panic.to_owned()));
+    }
+    errors::find(exchange, case.upgrade.plugin)
+        .cloned()
+        .map(Quote::Error)
+}
+
+fn describe_change(former: Outcome, new: Outcome) -> String {
+    if former.end != new.end {
+        format!("{former} → {new}")
+    } else if former.has_passed == new.has_passed && former.has_thrown {
+        format!("{new}, and no uncaught error any more")
+    } else if new.has_passed {
+        format!("{new}, but it now reaches the upstream")
+    } else {
+        format!("{new}, but it no longer reaches the upstream")
+    }
+}
+
+/// A timer may end late, so its error is new only if the former release has it for no request.
+fn find_timer_error(case: &Case<'_>, round: Round<'_>, history: &mut History) -> Option<Change> {
+    let upgrade = case.upgrade;
+    let calls = round.new.calls.iter();
+    let mut timers = calls.filter(|call| call.is_timer && call.plugin == upgrade.plugin);
+    let call = timers.find(|call| call.error.is_some() && !upgrade.noise.errors.contains(call))?;
+    let assumptions = history.assume(case, round, Effect::Error(call));
+    Some(Change::for_background_error(call, assumptions))
 }

@@ -1,54 +1,113 @@
 //! Removes secrets from the messages of Kong and its plugins, which may quote any value.
 
+use std::collections::BTreeSet;
+
 use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine as _};
 use kctl_kong_config::secret::Secrets;
 use kctl_shared::probe::Probe;
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 
+use super::errors::split_position;
 use super::report::shorten;
-use crate::plan::Plan;
+use crate::plan::{Plan, Request};
 use crate::run::Call;
 
 /// The fields of Kong's entities that may be secret: those of plugins, vaults and credentials.
 const SECRET_FIELDS: [&str; 5] = ["config", "key", "secret", "password", "client_secret"];
-const PLUGINS_DIR: &str = "kong/plugins/";
+/// A shorter word of a request is part of some secret by chance.
+const MIN_ECHO_BYTES: usize = 4;
+const SEPARATORS: [char; 6] = [' ', ',', ';', '&', '=', '"'];
 
 /// Masks all values of the plan's configurations, credentials and probes in `text`, and
 /// shortens it for a report.
 pub fn scrub(plan: &Plan, text: &str) -> String {
-    shorten(&mask(collect_secrets(plan), text))
+    shorten(&Mask::new(plan, None).apply(text))
 }
 
-/// Words the uncaught error of `call`.
-pub(super) fn describe_error(plan: &Plan, call: &Call) -> String {
-    let error = call.error.as_deref().unwrap_or_default();
-    // If the error names no file and line, the plugin's name takes their place.
-    let (position, message) = split_position(error).unwrap_or((&call.plugin, error));
-
-    let mut secrets = collect_secrets(plan);
-    secrets.push(json!(call.secrets));
-    // A secret may have several lines, so the message is cut only afterwards.
-    let message = mask(secrets, message);
-    let headline = message.lines().next().unwrap_or_default();
-    format!("uncaught error in {position}: {headline}")
+/// Masks the secrets in the words of a plugin about one request.
+pub(super) struct Mask {
+    secrets: Vec<Value>,
+    /// The forms in which a plugin may repeat the secrets that a variant has sent to it.
+    echoes: Vec<String>,
 }
 
-/// Splits `/…/kong/plugins/my-auth/handler.lua:2: boom` into `my-auth/handler.lua:2` and `boom`.
-fn split_position(error: &str) -> Option<(&str, &str)> {
-    let (position, message) = error.split_once(": ")?;
-    let (path, line) = position.split_once(".lua:")?;
-    if line.parse::<u32>().is_err() {
-        return None;
+impl Mask {
+    pub fn new(plan: &Plan, request: Option<&Request>) -> Self {
+        let secrets = collect_secrets(plan);
+        let variant = request.filter(|request| request.variant.is_some());
+        let echoes = variant
+            .map(|variant| list_echoes(variant, &secrets))
+            .unwrap_or_default();
+        Self { secrets, echoes }
     }
-    let start = match path.rfind(PLUGINS_DIR) {
-        Some(at) => at + PLUGINS_DIR.len(),
-        None => path.rfind('/')? + 1,
-    };
-    Some((&position[start..], message))
+
+    pub fn apply(&self, text: &str) -> String {
+        mask(json!([self.secrets, self.echoes]), text)
+    }
+
+    /// Reports show the names of headers and arguments, unless they repeat a secret of the request.
+    pub fn apply_to_names(&self, names: &[String]) -> String {
+        mask(json!(self.echoes), &names.join(", "))
+    }
+
+    /// Words the uncaught error of `call`.
+    pub fn describe_error(&self, call: &Call) -> String {
+        let error = call.error.as_deref().unwrap_or_default();
+        // If the error names no file and line, the plugin's name takes their place.
+        let (position, message) = split_position(error).unwrap_or((&call.plugin, error));
+        // A secret may have several lines, so the message is cut only afterwards.
+        let message = mask(json!([self.secrets, self.echoes, call.secrets]), message);
+        let headline = message.lines().next().unwrap_or_default();
+        format!("uncaught error in {position}: {headline}")
+    }
 }
 
-fn mask(secrets: Vec<Value>, text: &str) -> String {
+/// A variant may carry a value of a configuration, or a part of it, in any encoding.
+fn list_echoes(variant: &Request, secrets: &[Value]) -> Vec<String> {
+    let stubs = &variant.stubs;
+    let mut texts = vec![&variant.body, &stubs.upstream.body];
+    texts.extend(stubs.service.reply().map(|reply| &reply.body));
+    texts.extend(stubs.upstream.headers.iter().map(|(_, value)| value));
+    let words: BTreeSet<&str> = texts
+        .into_iter()
+        .flat_map(|text| text.split(SEPARATORS))
+        .chain(variant.head.path.split(['/', '?']))
+        .chain(split_into_words(&variant.head))
+        .collect();
+
+    let mut echoes = Vec::new();
+    for forms in words.into_iter().map(list_decodings) {
+        if forms
+            .iter()
+            .any(|form| secrets.iter().any(|secret| overlaps(secret, form)))
+        {
+            echoes.extend(
+                forms
+                    .into_iter()
+                    .flat_map(|form| [form.to_lowercase(), form.to_uppercase(), form]),
+            );
+        }
+    }
+    echoes
+}
+
+fn overlaps(secret: &Value, word: &str) -> bool {
+    match secret {
+        Value::String(text) => has_part(text, word) || has_part(word, text),
+        Value::Number(number) => has_part(word, &number.to_string()),
+        Value::Array(items) => items.iter().any(|item| overlaps(item, word)),
+        Value::Object(fields) => fields.values().any(|field| overlaps(field, word)),
+        Value::Null | Value::Bool(_) => false,
+    }
+}
+
+fn has_part(text: &str, part: &str) -> bool {
+    let is_same = !part.is_empty() && text.eq_ignore_ascii_case(part);
+    is_same || (part.len() >= MIN_ECHO_BYTES && text.contains(part))
+}
+
+fn mask(secrets: Value, text: &str) -> String {
     // `Secrets` masks the values of a plugin entity, so they are wrapped as one.
     Secrets::all().scrub(&json!({ "config": secrets }), text)
 }
@@ -61,7 +120,11 @@ fn collect_secrets(plan: &Plan) -> Vec<Value> {
         secrets.extend(SECRET_FIELDS.map(|field| entity[field].clone()));
     }
 
-    for request in plan.requests.iter().filter(|request| request.is_probe()) {
+    let unvaried = plan
+        .requests
+        .iter()
+        .filter(|request| request.variant.is_none());
+    for request in unvaried.filter(|request| request.is_probe()) {
         let forms = split_into_words(&request.head).flat_map(list_decodings);
         secrets.extend(forms.map(Value::from));
     }
@@ -75,7 +138,7 @@ fn split_into_words(probe: &Probe) -> impl Iterator<Item = &str> {
     let header_values = probe.headers.iter().map(|(_, value)| value.as_str());
     header_values
         .chain([query])
-        .flat_map(|text| text.split([' ', ',', ';', '&', '=', '"']))
+        .flat_map(|text| text.split(SEPARATORS))
 }
 
 /// The forms in which a plugin may quote `word`: unchanged, percent-decoded, and as the name and

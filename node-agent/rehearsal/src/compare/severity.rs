@@ -1,100 +1,80 @@
-//! Rates a request that ends differently with the new release: what kind of change that is, whether
-//! it stops the upgrade, and how the report words it.
-//!
-//! A request has *passed* if it reached the upstream. It is *rejected* with any 4xx, and *denied*
-//! with a 401 or 403 from Kong itself. A *failure* is a 5xx, or no answer.
+//! The rule that says which differences stop an upgrade.
 
-use kctl_shared::rehearsal::{DifferenceKind, IntendedEffects, Severity};
+use kctl_shared::rehearsal::{DifferenceKind, Severity};
 
-use super::findings::Change;
-use super::outcome::{End, Outcome, find_error};
-use super::secrets;
-use super::upgrade::{Round, Upgrade};
-use crate::plan::Request;
-use crate::run::{Answer, Exchange};
+use super::assumptions::{Assumption, Assumptions};
+use super::outcome::{End, Outcome};
+use super::upgrade::Case;
+use crate::run::Need;
+use crate::stubs::ServiceAnswer;
 
-pub(super) fn rate(upgrade: &Upgrade<'_>, request: &Request, round: Round<'_>) -> Change {
-    let former = upgrade.outcome_of(round.former);
-    let new = upgrade.outcome_of(round.new);
-    let kind = choose_kind(former, new);
-
-    // Such as 401 → 403: the upstream gets the same requests as before.
-    let is_only_another_status =
-        kind == DifferenceKind::Status && former.has_passed == new.has_passed;
-    let severity = if is_only_another_status {
-        Severity::Note
-    } else if stops_upgrade(kind, request, upgrade.intended) && !is_expected(request, new) {
+/// Certain harm stops an upgrade. So does a denied request that now passes without any approval.
+/// Everything else only warns.
+///
+/// `former_denials` has the assumptions under which the former release denied requests.
+pub(super) fn rate(
+    kind: DifferenceKind,
+    assumptions: &Assumptions,
+    former_denials: &Assumptions,
+) -> Severity {
+    let stops = match kind {
+        DifferenceKind::Error | DifferenceKind::Hang | DifferenceKind::Denied => {
+            assumptions.is_empty()
+        }
+        DifferenceKind::Opened => !assumptions
+            .iter()
+            .any(|assumption| may_approve(assumption, former_denials)),
+        _ => false,
+    };
+    if stops {
         Severity::Failure
     } else {
         Severity::Warning
-    };
-
-    let text = match describe_cause(upgrade, round.new) {
-        Some(cause) => format!("{former} → {new}, {cause}"),
-        None => describe_change(former, new),
-    };
-    Change::new(severity, kind, text)
-}
-
-fn choose_kind(former: Outcome, new: Outcome) -> DifferenceKind {
-    let has_new_error = new.has_thrown && !former.has_thrown;
-    let has_new_crash = new.end == End::Crashed && former.end != End::Crashed;
-    if has_new_error || has_new_crash {
-        DifferenceKind::Error
-    } else if new.end == End::TimedOut {
-        DifferenceKind::Hang
-    } else if new.is_failure() && !former.is_failure() {
-        DifferenceKind::Error
-    } else if former.is_denied() && new.has_passed {
-        DifferenceKind::Opened
-    } else if new.is_rejected() && !former.is_rejected() && !former.is_failure() {
-        // Despite its name, this kind covers every new 4xx.
-        DifferenceKind::Denied
-    } else {
-        DifferenceKind::Status
     }
 }
 
-/// `intended` has the effects that the user allows with `--accept`.
-fn stops_upgrade(kind: DifferenceKind, request: &Request, intended: IntendedEffects) -> bool {
-    match kind {
-        DifferenceKind::Error => true,
-        DifferenceKind::Opened => !intended.open,
-        DifferenceKind::Hang => !intended.slower,
-        // Only the user's probes have credentials. kctl's own requests may be denied rightly.
-        DifferenceKind::Denied => request.is_probe() && !intended.rejections,
+/// Whether a good release may let a request pass because of `assumption`.
+fn may_approve(assumption: &Assumption, former_denials: &Assumptions) -> bool {
+    match assumption {
+        Assumption::Service { answer, .. } => matches!(answer, ServiceAnswer::Agrees(_)),
+        Assumption::Lacks {
+            need: Need::Network,
+            ..
+        }
+        | Assumption::InventedConsumer
+        | Assumption::Upstream(_)
+        | Assumption::UpstreamFailedBefore => false,
+        // The check may have moved to data that a rehearsal lacks. But if the former release
+        // lacked it too, an empty result is a denial, as for an unknown key.
+        Assumption::Lacks { .. } | Assumption::LacksInBackground { .. } => {
+            !former_denials.contains(assumption)
+        }
+        Assumption::Without(_) | Assumption::ForcedConsumer | Assumption::InvalidProbe => true,
+    }
+}
+
+/// Whether the change is no harm, because the user wants it or may want it.
+pub(super) fn is_acceptable(case: &Case<'_>, kind: DifferenceKind, new: Outcome) -> bool {
+    let intended = case.upgrade.intended;
+    let is_unvaried_probe = case.request.is_probe() && case.request.variant.is_none();
+    let is_intended = match kind {
+        DifferenceKind::Opened => intended.open,
+        DifferenceKind::Hang => intended.slower,
+        // Only the user's probes have real credentials. Other requests may be denied rightly.
+        DifferenceKind::Denied => intended.rejections || !is_unvaried_probe,
         _ => false,
-    }
+    };
+    is_intended || is_expected(case, new)
 }
 
-/// Whether the user has asked for this very answer, with `--probe-status`.
-fn is_expected(request: &Request, outcome: Outcome) -> bool {
-    request.head.status.map(End::Status) == Some(outcome.end) && !outcome.has_thrown
-}
-
-/// Quotes the panic or the uncaught error of `exchange`, without secrets.
-fn describe_cause(upgrade: &Upgrade<'_>, exchange: &Exchange) -> Option<String> {
-    // After a panic in Go, Kong's own error only says that the connection broke.
-    if exchange.answer == Answer::Crashed
-        && let Some(panic) = exchange
-            .log
-            .lines()
-            .find(|line| line.starts_with("panic: "))
-    {
-        return Some(secrets::scrub(upgrade.plan, panic));
-    }
-    let call = find_error(exchange, upgrade.plugin)?;
-    Some(secrets::describe_error(upgrade.plan, call))
-}
-
-fn describe_change(former: Outcome, new: Outcome) -> String {
-    if former.end != new.end {
-        format!("{former} → {new}")
-    } else if former.has_thrown {
-        format!("{new}, and no uncaught error any more")
-    } else if new.has_passed {
-        format!("{new}, but it now reaches the upstream")
-    } else {
-        format!("{new}, but it no longer reaches the upstream")
-    }
+/// Whether the user has asked for this change of a probe's answer, with `--probe-status`. The
+/// variants of that probe change with it.
+fn is_expected(case: &Case<'_>, new: Outcome) -> bool {
+    let variant = case.request.variant.as_ref();
+    let base = variant.map_or(case.position, |variant| variant.base);
+    let expected = case.upgrade.plan.requests[base].head.status;
+    let mut former = case.upgrade.former.exchanges_of(base).iter();
+    expected.map(End::Status) == Some(new.generalize().end)
+        && !new.has_thrown
+        && former.any(|exchange| exchange.status() != expected)
 }

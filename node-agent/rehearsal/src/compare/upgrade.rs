@@ -1,12 +1,25 @@
 //! The input of every step of the comparison.
 
+use std::collections::BTreeSet;
+
 use kctl_shared::rehearsal::IntendedEffects;
 
-use super::ROUNDS;
+use super::evidence::Effect;
 use super::noise::Noise;
 use super::outcome::Outcome;
-use crate::plan::{Plan, Request};
-use crate::run::{Exchange, Run};
+use super::{ROUNDS, errors};
+use crate::plan::{Plan, Request, Route};
+use crate::run::{Answer, Exchange, Run};
+
+/// A redirect to an address with one of these words denies a request, as a 401 does.
+const LOGIN_WORDS: [&str; 6] = [
+    "login",
+    "signin",
+    "sign-in",
+    "authorize",
+    "client_id=",
+    "samlrequest=",
+];
 
 /// The upgrade of one plugin, with one run of each release to compare.
 pub(super) struct Upgrade<'a> {
@@ -44,8 +57,115 @@ impl Upgrade<'_> {
             .take(ROUNDS)
             .collect()
     }
+}
+
+impl Round<'_> {
+    /// Whether another plugin answered, and the request was not sent again without it.
+    pub fn lacks_bypass(self, plugin: &str) -> bool {
+        self.former.lacks_bypass(plugin) || self.new.lacks_bypass(plugin)
+    }
+}
+
+/// One request, or its bypass, with what both releases did.
+pub(super) struct Case<'a> {
+    pub upgrade: &'a Upgrade<'a>,
+    /// The request's position in the plan.
+    pub position: usize,
+    pub request: &'a Request,
+    pub route: Option<&'a Route>,
+    /// The plugins that were turned off.
+    pub skipped: BTreeSet<String>,
+    pub rounds: Vec<Round<'a>>,
+}
+
+impl<'a> Case<'a> {
+    pub fn new(upgrade: &'a Upgrade<'a>, position: usize, request: &'a Request) -> Self {
+        let rounds = upgrade.rounds_of(position);
+        let planned = request.sample().map(|sample| &sample.route_id);
+        let matched = rounds
+            .first()
+            .and_then(|round| round.former.route_id.as_ref());
+        let route_id = match request.variant {
+            // Another method or path may lead to another route.
+            Some(_) => matched.or(planned),
+            None => planned.or(matched),
+        };
+        let route = route_id.and_then(|id| upgrade.plan.routes.get(id));
+        Self {
+            upgrade,
+            position,
+            request,
+            route,
+            skipped: BTreeSet::new(),
+            rounds,
+        }
+    }
+
+    /// The same request without the plugins that answered it; `None` if it was not sent so.
+    pub fn bypass(&self) -> Option<Self> {
+        let mut rounds = self.rounds.clone();
+        rounds.retain(|round| !round.lacks_bypass(self.upgrade.plugin));
+        let Round { former, new } = *rounds.first()?;
+        let skipped = new
+            .bypass
+            .as_ref()
+            .or(former.bypass.as_ref())?
+            .skipped
+            .clone();
+        for round in &mut rounds {
+            round.former = round.former.bypassed();
+            round.new = round.new.bypassed();
+        }
+        Some(Self {
+            skipped,
+            rounds,
+            ..*self
+        })
+    }
+
+    pub fn name_route(&self) -> String {
+        match self.route {
+            Some(route) => format!("route {}", route.label),
+            None => "no route".into(),
+        }
+    }
+
+    pub fn matches_no_route(&self) -> bool {
+        // A global plugin may answer before Kong looks for a route.
+        self.rounds
+            .iter()
+            .all(|round| round.former.route_id.is_none() && round.former.answered_by().is_none())
+    }
 
     pub fn outcome_of(&self, exchange: &Exchange) -> Outcome {
-        Outcome::of(exchange, self.plugin)
+        Outcome::of(exchange, self.request)
+    }
+
+    /// The uncaught error of `exchange`, or else its answer.
+    pub fn find_effect<'e>(&self, exchange: &'e Exchange) -> Effect<'e> {
+        errors::find(exchange, self.upgrade.plugin).map_or(Effect::Answer, Effect::Error)
+    }
+
+    /// Whether Kong itself answered 401 or 403, or sent the client to a login.
+    pub fn is_denied(&self, exchange: &Exchange) -> bool {
+        match &exchange.answer {
+            Answer::Response {
+                status: 302 | 303 | 307,
+                message,
+            } if exchange.upstream.is_none() => {
+                let mut headers = message.headers.iter();
+                headers.any(|(name, value)| name == "location" && self.is_login(value))
+            }
+            _ => self.outcome_of(exchange).is_denied(),
+        }
+    }
+
+    fn is_login(&self, location: &str) -> bool {
+        let location = location.to_lowercase();
+        // A redirect to HTTPS repeats the request's own path.
+        let path = self.request.head.path.to_lowercase();
+        LOGIN_WORDS
+            .into_iter()
+            .any(|word| location.contains(word) && !path.contains(word))
     }
 }

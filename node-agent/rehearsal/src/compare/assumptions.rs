@@ -1,0 +1,89 @@
+//! An *assumption* is an invented or missing part of a rehearsal on which a result may depend. A
+//! result without any is *certain*: a client can cause it on the real gateway.
+
+use std::collections::BTreeSet;
+
+use crate::run::Need;
+use crate::stubs::ServiceAnswer;
+
+pub(super) type Assumptions = BTreeSet<Assumption>;
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Assumption {
+    /// With the label of the stub's reply.
+    Upstream(String),
+    /// An earlier 5xx of the stub may have tripped a circuit breaker.
+    UpstreamFailedBefore,
+    Service {
+        plugin: String,
+        answer: ServiceAnswer,
+    },
+    Lacks {
+        plugin: String,
+        need: Need,
+    },
+    /// The plugin may have failed to fetch its keys or rules.
+    LacksInBackground {
+        plugin: String,
+        need: Need,
+    },
+    /// A plugin of the real route was skipped, left out, or had no server.
+    Without(String),
+    /// A plugin read the consumer of an invented credential.
+    InventedConsumer,
+    /// The rehearsal authenticated the request itself, which no client can do.
+    ForcedConsumer,
+    /// The former release could not check a probe, whose credentials may well be valid.
+    InvalidProbe,
+}
+
+impl Assumption {
+    /// Continues "if".
+    pub fn describe(&self) -> String {
+        match self {
+            Self::Upstream(label) => format!("the upstream answers {label}"),
+            Self::UpstreamFailedBefore => "the upstream has failed before".into(),
+            Self::Service { plugin, answer } => match answer.reply() {
+                Some(reply) => format!("the service of {plugin} answers {}", reply.label),
+                None => format!("the service of {plugin} refuses the connection"),
+            },
+            Self::Lacks { plugin, need } => format!("{plugin} lacks {}", need.describe()),
+            Self::LacksInBackground { plugin, need } => {
+                format!("{plugin} lacks {} in the background", need.describe())
+            }
+            Self::Without(plugin) => format!("{plugin} does not run"),
+            Self::InventedConsumer => "a consumer is like the invented one".into(),
+            Self::ForcedConsumer => "the consumer has no credential".into(),
+            Self::InvalidProbe => "the probe's credentials are invalid".into(),
+        }
+    }
+
+    /// Names a part for which the rehearsal has no stand-in. Continues "not rehearsed, because".
+    pub fn describe_gap(&self) -> Option<String> {
+        match self {
+            Self::Lacks { plugin, need } => Some(format!("{plugin} needs {}", need.describe())),
+            Self::LacksInBackground { plugin, need } => Some(format!(
+                "{plugin} needs {} in the background",
+                need.describe()
+            )),
+            _ => None,
+        }
+    }
+
+    /// Whether a plugin may keep its effect for later requests.
+    pub fn may_be_cached(&self) -> bool {
+        match self {
+            Self::Service { .. } | Self::LacksInBackground { .. } => true,
+            Self::Lacks { need, .. } => is_resource(*need),
+            _ => false,
+        }
+    }
+}
+
+/// Whether the need is for something outside of Kong's worker, rather than a fact of one request.
+pub(super) fn is_resource(need: Need) -> bool {
+    matches!(
+        need,
+        Need::Network | Need::Service | Need::Database | Need::Files | Need::Variable
+    )
+}

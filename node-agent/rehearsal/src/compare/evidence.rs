@@ -1,0 +1,240 @@
+//! Derives the assumptions of one exchange from the needs of its calls, and from the plan.
+//!
+//! Only the calls up to the *deciding* one count: the call that threw, or answered the client.
+
+use super::assumptions::{Assumption, Assumptions, is_resource};
+use super::errors;
+use super::upgrade::Case;
+use crate::planner::replaces_upstream;
+use crate::run::{Answer, Call, Exchange, Need, Phase, Run};
+use crate::stubs::Reply;
+
+/// The result whose assumptions are wanted.
+#[derive(Clone, Copy)]
+pub(super) enum Effect<'a> {
+    /// Whether the request reached the upstream.
+    Passage,
+    /// What the client got.
+    Answer,
+    /// The uncaught error of this call.
+    Error(&'a Call),
+}
+
+pub(super) fn derive(
+    case: &Case<'_>,
+    run: &Run,
+    exchange: &Exchange,
+    effect: Effect<'_>,
+) -> Assumptions {
+    let evidence = Evidence {
+        case,
+        run,
+        exchange,
+        effect,
+    };
+    let mut assumptions = evidence.assume_from_plan();
+    for call in &exchange.calls {
+        if evidence.may_decide(call) {
+            assumptions.extend(evidence.assume_from_call(call));
+        }
+    }
+    assumptions
+}
+
+/// The resources that `plugin` lacked outside of requests.
+pub(super) fn derive_from_background(run: &Run, plugin: &str) -> Assumptions {
+    let calls = run.background.iter().filter(|call| call.plugin == plugin);
+    calls.flat_map(list_background_lacks).collect()
+}
+
+fn list_background_lacks(call: &Call) -> Vec<Assumption> {
+    let needs = call.needs.iter().copied().filter(|need| is_resource(*need));
+    needs
+        .map(|need| Assumption::LacksInBackground {
+            plugin: call.plugin.clone(),
+            need,
+        })
+        .collect()
+}
+
+struct Evidence<'a> {
+    case: &'a Case<'a>,
+    run: &'a Run,
+    exchange: &'a Exchange,
+    effect: Effect<'a>,
+}
+
+impl Evidence<'_> {
+    fn assume_from_plan(&self) -> Assumptions {
+        let request = self.case.request;
+        let is_after_upstream =
+            self.exchange.upstream.is_some() && self.last_phase() > Phase::Access;
+        let mut missing = self.case.skipped.clone();
+        if let Some(route) = self.case.route {
+            missing.extend(&route.plugins & &self.run.unserved_plugins);
+            if is_after_upstream {
+                let left_out = route.left_out.keys();
+                missing.extend(left_out.filter(|name| replaces_upstream(name)).cloned());
+            }
+        }
+        let mut assumptions: Assumptions = missing.into_iter().map(Assumption::Without).collect();
+        if request.consumer_id().is_some() {
+            assumptions.insert(Assumption::ForcedConsumer);
+        }
+        // A plugin may read the reply in ways that the observer misses. A result that does not
+        // depend on it shows with the default reply too.
+        if is_after_upstream && request.stubs.upstream != Reply::default() {
+            assumptions.insert(self.assume_upstream());
+        }
+        // A hang or a crash loses the record of the calls.
+        if self.exchange.status().is_none() {
+            assumptions.extend(derive_from_background(self.run, self.case.upgrade.plugin));
+        }
+        assumptions
+    }
+
+    fn last_phase(&self) -> Phase {
+        match self.effect {
+            Effect::Passage => Phase::Access,
+            // The client has its answer by then, but a plugin server may still crash.
+            _ if self.exchange.answer == Answer::Crashed => Phase::Log,
+            Effect::Error(call) => call.phase,
+            Effect::Answer if self.exchange.answered_by().is_some() => Phase::Access,
+            Effect::Answer => Phase::BodyFilter,
+        }
+    }
+
+    fn is_thrower(&self, call: &Call) -> bool {
+        matches!(self.effect, Effect::Error(thrower) if std::ptr::eq(thrower, call))
+    }
+
+    fn follows_thrower(&self, call: &Call) -> bool {
+        let calls = self.exchange.calls.iter();
+        let mut rest = calls.skip_while(|other| !self.is_thrower(other));
+        rest.any(|other| std::ptr::eq(other, call))
+    }
+
+    fn may_decide(&self, call: &Call) -> bool {
+        if self.is_thrower(call) {
+            return true;
+        }
+        if call.phase > self.last_phase() {
+            return false;
+        }
+        let outcome = self.case.outcome_of(self.exchange);
+        let has_failed = matches!(self.effect, Effect::Answer) && outcome.is_failure();
+        if call.is_timer {
+            // Most timers only report. But a plugin may answer 503 until a timer has its data.
+            has_failed || self.exchange.answer == Answer::Crashed
+        } else if call.plugin == self.case.upgrade.plugin {
+            // Needs that only Kong's log shows come after all calls, so the order does not count.
+            true
+        } else if self.follows_thrower(call) {
+            false
+        } else if call.has_answered {
+            // The real gateway denies invented credentials too.
+            self.case.request.is_probe() || !outcome.is_denied()
+        } else {
+            // It let the request pass, perhaps without data that the tested plugin reads.
+            has_failed || matches!(self.effect, Effect::Error(_))
+        }
+    }
+
+    fn assume_from_call(&self, call: &Call) -> Vec<Assumption> {
+        if call.is_timer && !self.is_thrower(call) {
+            return list_background_lacks(call);
+        }
+        let is_tested = call.plugin == self.case.upgrade.plugin;
+        let is_bystander = !is_tested && !call.has_answered && !self.is_thrower(call);
+        let mut assumptions = Vec::new();
+        if !is_bystander {
+            assumptions.extend(derive_from_background(self.run, &call.plugin));
+        }
+        for &need in &call.needs {
+            if !is_bystander || is_resource(need) || need == Need::Handshake {
+                assumptions.extend(self.assume_from_need(call, need));
+            }
+        }
+        assumptions
+    }
+
+    fn assume_from_need(&self, call: &Call, need: Need) -> Vec<Assumption> {
+        let request = self.case.request;
+        let plugin = call.plugin.clone();
+        let has_lost_captures = self.case.route.is_some_and(|route| route.has_lost_captures);
+        match need {
+            // Here the real gateway gives the plugin the same facts.
+            Need::UpstreamStatus | Need::UpstreamAnswer if self.exchange.upstream.is_none() => {
+                vec![]
+            }
+            Need::Consumer if request.credentials.is_empty() => vec![],
+            Need::Handshake if !request.is_https => vec![],
+            Need::Captures if !has_lost_captures => vec![],
+
+            Need::UpstreamStatus if self.throws_for_every_status() => vec![],
+            Need::UpstreamStatus | Need::UpstreamAnswer => vec![self.assume_upstream()],
+            Need::Consumer => vec![Assumption::InventedConsumer],
+            Need::SharedValue => self.list_left_out_before(call),
+            Need::Service => {
+                let answer = request.stubs.service.clone();
+                vec![Assumption::Service { plugin, answer }]
+            }
+            Need::Network
+            | Need::Database
+            | Need::Files
+            | Need::Variable
+            | Need::Handshake
+            | Need::Captures => {
+                vec![Assumption::Lacks { plugin, need }]
+            }
+        }
+    }
+
+    fn assume_upstream(&self) -> Assumption {
+        Assumption::Upstream(self.case.request.stubs.upstream.label.clone())
+    }
+
+    /// The plugins that might have left a value for `call` on the real gateway.
+    fn list_left_out_before(&self, call: &Call) -> Vec<Assumption> {
+        let loaded = self
+            .run
+            .plugins
+            .iter()
+            .find(|loaded| loaded.name == call.plugin);
+        let own_priority = loaded.and_then(|loaded| loaded.priority);
+        let mut assumptions = Vec::new();
+        for (name, priority) in self.case.route.iter().flat_map(|route| &route.left_out) {
+            let runs_later = priority
+                .zip(own_priority)
+                .is_some_and(|(other, own)| other < own);
+            if call.phase > Phase::Access || !runs_later {
+                assumptions.push(Assumption::Without(name.clone()));
+            }
+        }
+        assumptions
+    }
+
+    /// Whether the request meets the same error after successes and errors of the upstream alike.
+    ///
+    /// Bodies, headers and services get no such rule: every invented answer may lack the same field.
+    fn throws_for_every_status(&self) -> bool {
+        let Effect::Error(thrower) = self.effect else {
+            return false;
+        };
+        let own = self.case.request;
+        let mut statuses = Vec::new();
+        for (position, request) in self.case.upgrade.requests() {
+            if request.head != own.head || request.body != own.body {
+                continue;
+            }
+            for exchange in self.run.exchanges_of(position) {
+                let error = errors::find(exchange, self.case.upgrade.plugin);
+                if error.is_none_or(|call| call.error != thrower.error) {
+                    return false;
+                }
+                statuses.push(request.stubs.upstream.status);
+            }
+        }
+        statuses.contains(&200) && statuses.iter().any(|status| *status >= 400)
+    }
+}

@@ -1,0 +1,81 @@
+//! Decides whether a request of the planner has tested the plugin. If not, the report gets a *gap*:
+//! a line that says "not rehearsed, because …".
+
+use kctl_shared::rehearsal::Gap;
+
+use super::assumptions::Assumption;
+use super::evidence::{self, Effect};
+use super::history::has_need;
+use super::rounds::explain_inconclusive;
+use super::upgrade::{Case, Round};
+use crate::explore;
+use crate::run::Need;
+
+const ENDED_EARLY: &str = "a hang, a crash or the time limit ended the rehearsal";
+
+pub(super) fn find(as_sent: &Case<'_>, bypassed: Option<&Case<'_>>) -> Option<Gap> {
+    let reason = explain(bypassed.unwrap_or(as_sent));
+    // Users know their own probes, but know a generated request only by its route.
+    if as_sent.request.is_probe() {
+        // A probe tests its whole route, so the skipped plugins count too.
+        let reason = reason.or_else(|| explain_doubt(as_sent))?;
+        let place = explore::describe(as_sent.request);
+        Some(Gap { place, reason })
+    } else {
+        let place = as_sent.name_route();
+        reason.map(|reason| Gap { place, reason })
+    }
+}
+
+fn explain(case: &Case<'_>) -> Option<String> {
+    let Some(&round) = case.rounds.first() else {
+        return Some(ENDED_EARLY.into());
+    };
+    if case.skipped.is_empty() && round.lacks_bypass(case.upgrade.plugin) {
+        return (!has_twin_that_got_through(case)).then(|| ENDED_EARLY.into());
+    }
+    explain_doubt(case).or_else(|| explain_untested_plugin(case, round))
+}
+
+/// A request that `key-auth` denies needs no bypass if its twin with an invented key gets further.
+fn has_twin_that_got_through(case: &Case<'_>) -> bool {
+    let upgrade = case.upgrade;
+    upgrade
+        .requests()
+        .filter(|(_, twin)| {
+            twin.variant.is_none() && !twin.is_probe() && twin.origin == case.request.origin
+        })
+        .flat_map(|(position, _)| upgrade.rounds_of(position))
+        .any(|round| !round.lacks_bypass(upgrade.plugin))
+}
+
+fn explain_doubt(case: &Case<'_>) -> Option<String> {
+    case.rounds.iter().find_map(|&round| {
+        let assumptions = evidence::derive(case, case.upgrade.new, round.new, Effect::Answer);
+        let lack = assumptions.iter().find_map(Assumption::describe_gap);
+        lack.or_else(|| explain_inconclusive(case, round).map(str::to_owned))
+    })
+}
+
+/// Tells why neither release got to do its work. Equal results prove nothing then.
+fn explain_untested_plugin(case: &Case<'_>, Round { former, new }: Round<'_>) -> Option<String> {
+    let plugin = case.upgrade.plugin;
+    let both_break_down =
+        case.outcome_of(former).is_breakdown() && case.outcome_of(new).is_breakdown();
+    // The stub for services refuses this request's connections, and answers its variants.
+    if both_break_down && !has_need(new, plugin, Need::Service) {
+        return Some("the request fails with both releases".into());
+    }
+    let mut calls = former.calls.iter().chain(&new.calls);
+    if !calls.any(|call| call.plugin == plugin) {
+        return Some(format!("Kong does not call {plugin} for it"));
+    }
+    if let Some(sample) = case.request.sample()
+        && let Some(matched_route) = &former.route_id
+        && *matched_route != sample.route_id
+    {
+        return Some("another route takes its requests".into());
+    }
+    case.matches_no_route()
+        .then(|| "no route matches the request".into())
+}

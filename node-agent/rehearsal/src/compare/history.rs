@@ -1,0 +1,139 @@
+//! Carries assumptions from earlier requests to later ones. A plugin with a cache or a circuit
+//! breaker acts on an invented answer without asking for it again.
+
+use std::collections::BTreeMap;
+
+use super::assumptions::{Assumption, Assumptions};
+use super::errors;
+use super::evidence::{self, Effect};
+use super::outcome::{End, Outcome};
+use super::upgrade::{Case, Round};
+use crate::run::{Exchange, Lines, Need};
+use crate::stubs::ServiceAnswer;
+
+/// A result that a cache can repeat.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Symptom {
+    /// With the place of the error.
+    Error(String),
+    Failure(End),
+    Change(Outcome, Outcome),
+}
+
+/// It must get the requests in the order of the plan.
+#[derive(Default)]
+pub(super) struct History {
+    by_symptom: BTreeMap<Symptom, Assumptions>,
+    /// By route: the first trouble of the new release, which may have tripped a circuit breaker.
+    troubles: BTreeMap<String, Assumptions>,
+    /// By route: lookups that the new release made only once for the same request.
+    caches: BTreeMap<String, Assumptions>,
+    /// The same, by the lines of the request that hit the cache. Routes may share a cache.
+    cache_hits: BTreeMap<Lines, Assumptions>,
+    has_asked_service: bool,
+    /// All assumptions under which the former release has denied a request.
+    pub former_denials: Assumptions,
+}
+
+impl History {
+    pub fn record(&mut self, case: &Case<'_>) {
+        let upgrade = case.upgrade;
+        let route = case.name_route();
+        let mut earlier_lookups = Assumptions::new();
+        for round in &case.rounds {
+            if case.is_denied(round.former) {
+                self.former_denials.extend(evidence::derive(
+                    case,
+                    upgrade.former,
+                    round.former,
+                    Effect::Passage,
+                ));
+            }
+            self.has_asked_service |= has_need(round.new, upgrade.plugin, Need::Service);
+
+            let mut lookups = evidence::derive(case, upgrade.new, round.new, Effect::Answer);
+            lookups.retain(Assumption::may_be_cached);
+            let cached = &earlier_lookups - &lookups;
+            if !round.new.lines.is_empty() {
+                keep_first(&mut self.cache_hits, &round.new.lines, &cached);
+            }
+            let cached = self.cache_hits.get(&round.new.lines).unwrap_or(&cached);
+            keep_first(&mut self.caches, &route, cached);
+
+            keep_first(&mut self.troubles, &route, &lookups);
+            if case.request.stubs.upstream.status >= 500
+                && has_need(round.new, upgrade.plugin, Need::UpstreamStatus)
+            {
+                keep_first(
+                    &mut self.troubles,
+                    &route,
+                    &[Assumption::UpstreamFailedBefore].into(),
+                );
+            }
+            earlier_lookups = lookups;
+        }
+    }
+
+    /// The assumptions of an effect of the new release, including the inherited ones.
+    pub fn assume(&mut self, case: &Case<'_>, round: Round<'_>, effect: Effect<'_>) -> Assumptions {
+        let mut assumptions = evidence::derive(case, case.upgrade.new, round.new, effect);
+        let answer = &case.request.stubs.service;
+        if self.has_asked_service && *answer != ServiceAnswer::Refuses {
+            assumptions.insert(Assumption::Service {
+                plugin: case.upgrade.plugin.to_owned(),
+                answer: answer.clone(),
+            });
+        }
+        let Some(symptom) = find_symptom(case, round, effect) else {
+            return assumptions;
+        };
+        let mut lookups = assumptions.clone();
+        lookups.retain(Assumption::may_be_cached);
+        if lookups.is_empty() {
+            lookups = self
+                .recall(&symptom, &case.name_route())
+                .cloned()
+                .unwrap_or_default();
+        }
+        if !lookups.is_empty() {
+            assumptions.extend(lookups.iter().cloned());
+            self.by_symptom.entry(symptom).or_insert(lookups);
+        }
+        assumptions
+    }
+
+    fn recall(&self, symptom: &Symptom, route: &str) -> Option<&Assumptions> {
+        let by_route = match symptom {
+            // An open circuit breaker has its own status, but it does not throw or crash.
+            Symptom::Failure(End::Status(_)) => &self.troubles,
+            _ => &self.caches,
+        };
+        self.by_symptom.get(symptom).or(by_route.get(route))
+    }
+}
+
+fn find_symptom(case: &Case<'_>, round: Round<'_>, effect: Effect<'_>) -> Option<Symptom> {
+    let former = case.outcome_of(round.former).generalize();
+    let new = case.outcome_of(round.new).generalize();
+    match effect {
+        Effect::Error(call) => Some(Symptom::Error(errors::locate(call))),
+        Effect::Answer if new.is_failure() => Some(Symptom::Failure(new.end)),
+        _ => (former != new).then_some(Symptom::Change(former, new)),
+    }
+}
+
+fn keep_first<K: Clone + Ord>(
+    map: &mut BTreeMap<K, Assumptions>,
+    key: &K,
+    assumptions: &Assumptions,
+) {
+    if !assumptions.is_empty() {
+        map.entry(key.clone())
+            .or_insert_with(|| assumptions.clone());
+    }
+}
+
+pub(super) fn has_need(exchange: &Exchange, plugin: &str, need: Need) -> bool {
+    let mut calls = exchange.calls.iter();
+    calls.any(|call| call.plugin == plugin && call.needs.contains(&need))
+}

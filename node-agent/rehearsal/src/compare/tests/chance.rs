@@ -1,0 +1,131 @@
+//! What varies between two Kongs with the same code is no difference.
+
+use proptest::prelude::*;
+
+use super::*;
+
+#[test]
+fn a_varying_value_hides_neither_its_loss_nor_the_rest_of_the_body() {
+    let judge = |new| {
+        let mut scene = Scene::of(
+            generated(),
+            forward(&[("x-id", "1")], r#"{"id": 1, "role": "user"}"#),
+            new,
+        );
+        scene.former.push(run(
+            0,
+            [forward(&[("x-id", "2")], r#"{"id": 2, "role": "user"}"#)],
+        ));
+        scene.summarize()
+    };
+    assert_eq!(
+        judge(forward(&[("x-id", "3")], r#"{"role": "user", "id": 3}"#)),
+        ""
+    );
+    assert_eq!(
+        judge(forward(&[], r#"{"id": 3, "role": "admin"}"#)),
+        "note: the upstream no longer gets the header x-id; note: the upstream gets another body"
+    );
+}
+
+#[test]
+fn the_order_of_a_table_and_the_paths_of_an_error_are_ignored() {
+    for (former, new) in [
+        (r#"{"missing": "a, b"}"#, r#"{"missing": "b, a"}"#),
+        (
+            "/1/handler.lua:3: table: 0x7f01",
+            "/2/handler.lua:4: table: 0x7f02",
+        ),
+    ] {
+        assert_eq!(
+            Scene::of(generated(), forward(&[], former), forward(&[], new)).summarize(),
+            ""
+        );
+    }
+}
+
+#[test]
+fn chance_is_ignored_but_a_used_up_limit_is_no_chance() {
+    let mut scene = Scene::unchanged(429);
+    scene.former = vec![run(0, [200, 200, 429, 200].map(answer))];
+    assert_eq!(scene.summarize(), "gap: the former release's answers vary");
+    scene.former = vec![run(0, [200, 200, 429, 429].map(answer))];
+    assert_eq!(scene.summarize(), "warning: 200 → 429");
+}
+
+#[test]
+fn another_window_of_a_rate_limit_is_ignored() {
+    let scene = Scene::unchanged(200)
+        .then(variant(), answer(429), answer(429))
+        .then(variant(), answer(429), throw(&[]));
+    assert_eq!(scene.summarize(), "");
+}
+
+#[test]
+fn the_error_of_a_timer_is_new_only_if_no_former_request_has_it() {
+    let late = append(
+        answer(200),
+        Call {
+            is_timer: true,
+            ..error(Phase::Log, &[])
+        },
+    );
+    let scene = Scene::of(generated(), answer(200), late.clone());
+    assert!(scene.stops());
+    assert_eq!(scene.then(variant(), late, answer(200)).summarize(), "");
+}
+
+#[test]
+fn repeats_that_meet_a_cached_approval_hide_no_opening() {
+    let passes = answer_after(&[Need::Service], 200);
+    let mut scene = Scene::unchanged(401)
+        .then(
+            with_service(ServiceAnswer::Denies(reply(200))),
+            answer(401),
+            passes.clone(),
+        )
+        .then(
+            with_service(ServiceAnswer::Agrees(reply(200))),
+            passes.clone(),
+            passes,
+        );
+    scene.former.push(run(1, [401, 200, 401].map(answer)));
+    scene.former.push(run(2, [answer(401)]));
+    assert!(scene.stops());
+}
+
+#[test]
+fn a_failure_that_does_not_repeat_only_warns() {
+    let mut scene = Scene::of(generated(), answer(200), answer(500));
+    scene.new.push(run(0, [answer(200)]));
+    assert_eq!(scene.summarize(), "warning: in one of two runs, 200 → 500");
+}
+
+fn any_exchange() -> impl Strategy<Value = Exchange> {
+    prop_oneof![
+        prop::sample::select(&[200_u16, 302, 401, 403, 429, 500, 503][..]).prop_map(answer),
+        any::<String>().prop_map(|message| throw_at(7, &message, &[])),
+        any::<String>().prop_map(|message| throw_at(9, &message, &[Need::Service])),
+        any::<String>().prop_map(|text| forward(&[("x-id", text.as_str())], &text)),
+    ]
+}
+
+proptest! {
+    #[test]
+    fn a_run_of_the_former_release_is_no_difference(
+        pairs in prop::collection::vec((any_exchange(), any_exchange()), 1..20),
+    ) {
+        let mut scene = Scene::unchanged(200);
+        for (first, second) in pairs {
+            scene = scene.then(variant(), first, second);
+        }
+        scene.former.push(scene.new[0].clone());
+        prop_assert_eq!(scene.summarize(), "");
+    }
+
+    #[test]
+    fn a_new_need_for_the_database_never_stops(former in any_exchange(), mut new in any_exchange()) {
+        new.calls[0].needs.insert(Need::Database);
+        prop_assert!(!Scene::of(generated(), former, new).stops());
+    }
+}

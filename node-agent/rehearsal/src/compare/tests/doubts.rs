@@ -1,0 +1,155 @@
+//! The differences that only warn, because they may depend on an invented part.
+
+use super::*;
+use crate::plan::InventedCredential;
+use crate::run::{Bypass, LoadedPlugin};
+
+const REFUSED: &str = "the service of guard refuses the connection";
+
+#[test]
+fn an_error_names_the_part_that_its_call_used() {
+    for (need, assumption) in [
+        (Need::Service, REFUSED),
+        (Need::Network, "guard lacks the network"),
+        (Need::Database, "guard lacks Kong's database"),
+        (Need::Files, "guard lacks the node's files or sockets"),
+        (Need::Variable, "guard lacks a variable of the node's Kong"),
+        (Need::Handshake, "guard lacks a TLS handshake"),
+        (Need::Captures, "guard lacks the captures of the route"),
+        (Need::SharedValue, "rate-limiting does not run"),
+        (Need::Consumer, "a consumer is like the invented one"),
+    ] {
+        throw_among_inventions(&[need]).assert_warns_if(assumption);
+    }
+}
+
+#[test]
+fn unused_inventions_excuse_no_error() {
+    assert!(throw_among_inventions(&[]).stops());
+}
+
+#[test]
+fn a_left_out_plugin_that_runs_later_excuses_no_error() {
+    let mut scene = throw_among_inventions(&[Need::SharedValue]);
+    scene.new[0].plugins.push(LoadedPlugin {
+        name: "guard".into(),
+        priority: Some(1000),
+        ..LoadedPlugin::default()
+    });
+    assert!(scene.stops());
+}
+
+fn throw_among_inventions(needs: &[Need]) -> Scene {
+    let credential = InventedCredential {
+        plugin: "key-auth".into(),
+        inputs: Vec::new(),
+    };
+    let request = Request {
+        is_https: true,
+        credentials: vec![credential],
+        ..generated()
+    };
+    let mut scene = Scene::of(request, answer(200), throw(needs));
+    scene.route().has_lost_captures = true;
+    scene
+        .route()
+        .left_out
+        .insert("rate-limiting".into(), Some(910));
+    scene
+}
+
+#[test]
+fn an_error_after_a_replaced_upstream_warns() {
+    let mut scene = Scene::of(generated(), answer(200), throw_in_filter(&[]));
+    scene.route().left_out.insert("aws-lambda".into(), None);
+    scene.assert_warns_if("aws-lambda does not run");
+}
+
+#[test]
+fn an_error_for_one_answer_of_the_upstream_warns() {
+    let scene = Scene::unchanged(200).then(
+        with_upstream(404),
+        relay(404),
+        throw_in_filter(&[Need::UpstreamAnswer]),
+    );
+    scene.assert_warns_if("the upstream answers 404");
+}
+
+#[test]
+fn an_error_for_every_status_stops_unless_the_plugin_read_more() {
+    for (need, stops) in [(Need::UpstreamStatus, true), (Need::UpstreamAnswer, false)] {
+        let scene = Scene::of(generated(), answer(200), throw_in_filter(&[need]));
+        scene.assert_warns_if("the upstream answers 200 with invented JSON");
+        let scene = scene.then(with_upstream(404), relay(404), throw_in_filter(&[need]));
+        assert_eq!(scene.stops(), stops);
+    }
+}
+
+#[test]
+fn a_lack_in_the_background_excuses_errors_and_a_moved_check() {
+    for new in [answer(401), answer(200), throw_at(9, "no rules", &[])] {
+        let mut scene = Scene::of(generated(), answer(401), new);
+        scene.new[0]
+            .background
+            .push(error(Phase::InitWorker, &[Need::Database]));
+        scene.assert_warns_if("guard lacks Kong's database in the background");
+    }
+}
+
+#[test]
+fn a_difference_without_another_plugin_warns() {
+    let behind_key_auth = |exchange| Exchange {
+        bypass: Some(Box::new(Bypass {
+            skipped: ["key-auth".into()].into(),
+            exchange,
+        })),
+        ..deny_by_key_auth()
+    };
+    let skipped = Scene::of(
+        generated(),
+        behind_key_auth(answer(403)),
+        behind_key_auth(answer(200)),
+    );
+    skipped.assert_warns_if("key-auth does not run");
+
+    let mut unserved = Scene::of(generated(), answer(200), throw(&[]));
+    unserved.new[0].unserved_plugins.insert("key-auth".into());
+    unserved.assert_warns_if("key-auth does not run");
+}
+
+#[test]
+fn an_earlier_need_excuses_its_own_error_and_a_circuit_breaker_but_no_other_error() {
+    for (later, stops) in [
+        (throw(&[]), false),
+        (answer(503), false),
+        (throw_at(2, "typo", &[]), true),
+    ] {
+        let scene = Scene::of(generated(), answer(200), throw(&[Need::Service]));
+        assert_eq!(scene.then(variant(), answer(200), later).stops(), stops);
+    }
+}
+
+#[test]
+fn an_error_after_a_cached_failure_warns() {
+    let scene = Scene::of(
+        generated(),
+        answer(200),
+        answer_after(&[Need::Service], 200),
+    )
+    .again(answer(200), answer(200))
+    .then(variant(), answer(200), throw(&[]));
+    scene.assert_warns_if(REFUSED);
+}
+
+#[test]
+fn an_opening_after_a_cached_approval_warns() {
+    let approved = with_service(ServiceAnswer::Agrees(reply(200)));
+    let scene = Scene::unchanged(401)
+        .then(
+            approved.clone(),
+            answer(200),
+            answer_after(&[Need::Service], 200),
+        )
+        .then(approved, answer(401), answer(200));
+    scene.assert_warns_if("the service of guard answers 200");
+}

@@ -42,9 +42,7 @@ fn has_twin_that_got_through(case: &Case<'_>) -> bool {
     let upgrade = case.upgrade;
     upgrade
         .requests()
-        .filter(|(_, twin)| {
-            twin.variant.is_none() && !twin.is_probe() && twin.origin == case.request.origin
-        })
+        .filter(|(_, twin)| twin.variant.is_none() && twin.shares_sample_with(case.request))
         .flat_map(|(position, _)| upgrade.rounds_of(position))
         .any(|round| !round.lacks_bypass(upgrade.plugin))
 }

@@ -18,7 +18,7 @@ use super::upgrade::Case;
 use super::{ROUNDS, list_exchanges};
 use crate::plan::{Plan, Request};
 use crate::run::{Exchange, Need, Run};
-use crate::stubs::ServiceAnswer;
+use crate::stubs::{ServiceAnswer, Stage};
 
 const TOO_MANY_REQUESTS: u16 = 429;
 
@@ -188,7 +188,8 @@ fn has_approvals(plan: &Plan, run: &Run) -> bool {
     plan.requests.iter().enumerate().any(|(position, request)| {
         let plugin = request.plugin.as_str();
         let mut exchanges = run.exchanges_of(position).iter();
-        is_approved(request)
+        // A plugin that reads only the status takes any 200 for an approval.
+        request.stubs.service.stage() > Stage::Refusal
             && exchanges.any(|exchange| has_need(exchange.bypassed(), plugin, Need::Service))
     })
 }

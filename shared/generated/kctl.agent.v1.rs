@@ -1211,7 +1211,8 @@ pub struct PluginStatus {
     /// Workers that may still run this plugin's code although it is no longer listed.
     #[prost(uint32, tag = "10")]
     pub old_workers: u32,
-    /// The check that `preflighted` passed: "booted", "parsed" or "skipped". Empty before 0.4.0.
+    /// The check that `preflighted` passed: "booted", "booted_without_database", "parsed" or "skipped".
+    /// Empty before 0.4.0.
     #[prost(string, tag = "11")]
     pub preflight_check: ::prost::alloc::string::String,
     /// The result of the rehearsal under this grant.
@@ -1345,8 +1346,11 @@ pub struct IntendedEffects {
     pub rejections: bool,
     #[prost(bool, tag = "3")]
     pub slower: bool,
+    /// No finding stops the upgrade. From feature level 6.
+    #[prost(bool, tag = "4")]
+    pub findings: bool,
 }
-/// This message and the next two are as in kctl.v1.RehearsalView.
+/// This message and the next four are as in kctl.v1.RehearsalView.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RehearsalReport {
     #[prost(uint32, tag = "1")]
@@ -1359,6 +1363,30 @@ pub struct RehearsalReport {
     pub omitted: u32,
     #[prost(message, repeated, tag = "5")]
     pub gaps: ::prost::alloc::vec::Vec<Gap>,
+    #[prost(message, optional, tag = "6")]
+    pub changed_lines: ::core::option::Option<ChangedLines>,
+    #[prost(bool, tag = "7")]
+    pub is_cut_short: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangedLines {
+    #[prost(uint32, tag = "1")]
+    pub total: u32,
+    #[prost(uint32, tag = "2")]
+    pub ran: u32,
+    #[prost(message, repeated, tag = "3")]
+    pub not_run: ::prost::alloc::vec::Vec<LineRange>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LineRange {
+    #[prost(string, tag = "1")]
+    pub file: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub first: u32,
+    #[prost(uint32, tag = "3")]
+    pub last: u32,
+    #[prost(uint32, tag = "4")]
+    pub count: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Difference {
@@ -1374,6 +1402,10 @@ pub struct Difference {
     pub change: ::prost::alloc::string::String,
     #[prost(uint32, tag = "6")]
     pub repeats: u32,
+    #[prost(string, repeated, tag = "7")]
+    pub assumptions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "8")]
+    pub command: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Gap {

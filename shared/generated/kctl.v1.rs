@@ -814,6 +814,39 @@ pub struct RehearsalView {
     /// What was not rehearsed.
     #[prost(message, repeated, tag = "7")]
     pub gaps: ::prost::alloc::vec::Vec<GapView>,
+    /// Absent if lines were not measured: for a plugin in Go, by an older agent, or below feature level 6.
+    #[prost(message, optional, tag = "8")]
+    pub changed_lines: ::core::option::Option<ChangedLinesView>,
+    /// The time limit ended the rehearsal, so another one may find more.
+    #[prost(bool, tag = "9")]
+    #[serde(default)]
+    pub is_cut_short: bool,
+}
+/// The lines of code that the new release adds or changes, and how many of them ran in the rehearsal.
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangedLinesView {
+    #[prost(uint32, tag = "1")]
+    pub total: u32,
+    #[prost(uint32, tag = "2")]
+    pub ran: u32,
+    /// The other lines, in at most 30 ranges.
+    #[prost(message, repeated, tag = "3")]
+    pub not_run: ::prost::alloc::vec::Vec<LineRangeView>,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LineRangeView {
+    /// Such as "handler.lua".
+    #[prost(string, tag = "1")]
+    pub file: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub first: u32,
+    #[prost(uint32, tag = "3")]
+    pub last: u32,
+    /// How many changed lines of code the range has.
+    #[prost(uint32, tag = "4")]
+    pub count: u32,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -834,9 +867,18 @@ pub struct DifferenceView {
     /// How many other requests show the same change.
     #[prost(uint32, tag = "6")]
     pub repeats: u32,
-    /// All of this as one line for people.
+    /// The fields above and the assumptions, as one line for people.
     #[prost(string, tag = "7")]
     pub message: ::prost::alloc::string::String,
+    /// The invented parts on which it may depend, such as "the upstream answers 404 without a body".
+    /// Below feature level 6, they are part of `change` instead.
+    #[prost(string, repeated, tag = "8")]
+    #[serde(default)]
+    pub assumptions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// A shell command that sends the request; empty if the difference concerns no single request.
+    #[prost(string, tag = "9")]
+    #[serde(default)]
+    pub command: ::prost::alloc::string::String,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1354,7 +1396,8 @@ pub struct RolloutPolicy {
     #[prost(message, repeated, tag = "12")]
     pub probes: ::prost::alloc::vec::Vec<Probe>,
     /// Intended effects of the release, which fail no node: "4xx" (more such answers), "slower" (requests take longer),
-    /// "open" (denied requests now pass).
+    /// "open" (denied requests now pass). With "rehearsal", no finding of the rehearsal stops an install, and all checks on
+    /// traffic stay on; it needs feature level 6, and is invalid for a removal or an undo.
     #[prost(string, repeated, tag = "13")]
     pub accept: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Limits each wait for traffic; at most 10 minutes. Absent: the group's setting. From feature level 6.
@@ -1691,7 +1734,7 @@ pub struct OperationAccepted {
     /// What will hold the operation up, such as a lost node, with the command that goes on; and what it cannot check.
     #[prost(string, repeated, tag = "5")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// A minor gap in the nodes' access logs, which holds for every change; empty if there is none.
+    /// A minor gap in the nodes' access logs, which holds for every change; empty without such a gap.
     #[prost(string, tag = "6")]
     pub log_note: ::prost::alloc::string::String,
 }
@@ -6890,7 +6933,7 @@ pub struct ConfigComparison {
     /// What the check on traffic will not see of these changes.
     #[prost(string, repeated, tag = "5")]
     pub traffic_warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// A minor gap in the nodes' access logs, which holds for every change; empty if there is none.
+    /// A minor gap in the nodes' access logs, which holds for every change; empty without such a gap.
     #[prost(string, tag = "6")]
     pub log_note: ::prost::alloc::string::String,
 }

@@ -11,14 +11,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::errors::KnownErrors;
-use super::history::has_need;
 use super::outcome::{End, Outcome};
 use super::parts::{self, Detail, Details};
 use super::upgrade::Case;
 use super::{ROUNDS, list_exchanges};
 use crate::plan::{Plan, Request};
-use crate::run::{Exchange, Need, Run};
-use crate::stubs::{ServiceAnswer, Stage};
+use crate::run::{Exchange, Run};
+use crate::stubs::ServiceAnswer;
 
 const TOO_MANY_REQUESTS: u16 = 429;
 
@@ -34,8 +33,6 @@ pub(super) struct Noise {
     random_approved_outcomes: BTreeSet<BTreeSet<Outcome>>,
     /// All outcomes of each variant, by its position in the plan.
     variant_outcomes: BTreeSet<(usize, Outcome)>,
-    /// A service has approved a request. The repeats at the end of a run may find that in a cache.
-    has_approvals: bool,
     pub errors: KnownErrors,
     varying_details: BTreeSet<Detail>,
     intermittent_details: BTreeSet<Detail>,
@@ -45,7 +42,6 @@ impl Noise {
     pub fn find(plan: &Plan, former_runs: &[Run]) -> Self {
         let mut noise = Self {
             errors: KnownErrors::collect(former_runs),
-            has_approvals: former_runs.iter().any(|run| has_approvals(plan, run)),
             ..Self::default()
         };
         for (position, request) in plan.requests.iter().enumerate() {
@@ -107,7 +103,7 @@ impl Noise {
     fn learn_outcomes(&mut self, series_by_run: &[Series], position: usize, request: &Request) {
         let runs: Vec<Vec<Outcome>> = series_by_run
             .iter()
-            .map(|series| self.list_outcomes(series, request))
+            .map(|series| list_outcomes(series, request))
             .collect();
         if request.variant.is_some() {
             self.variant_outcomes
@@ -125,22 +121,6 @@ impl Noise {
             };
             random.insert(runs.into_iter().flatten().collect());
         }
-    }
-
-    /// Leaves out the repeats that may have met the cached approval of another request.
-    fn list_outcomes(&self, series: &[&Exchange], request: &Request) -> Vec<Outcome> {
-        let rounds = if !self.has_approvals || is_approved(request) {
-            series.len()
-        } else if request.variant.is_some() {
-            1
-        } else {
-            ROUNDS
-        };
-        series
-            .iter()
-            .take(rounds)
-            .map(|exchange| Outcome::of(exchange, request).generalize())
-            .collect()
     }
 
     /// Compares each exchange with the first that has the same outcome. Those with another outcome
@@ -184,14 +164,11 @@ fn is_approved(request: &Request) -> bool {
     matches!(request.stubs.service, ServiceAnswer::Agrees(_))
 }
 
-fn has_approvals(plan: &Plan, run: &Run) -> bool {
-    plan.requests.iter().enumerate().any(|(position, request)| {
-        let plugin = request.plugin.as_str();
-        let mut exchanges = run.exchanges_of(position).iter();
-        // A plugin that reads only the status takes any 200 for an approval.
-        request.stubs.service.stage() > Stage::Refusal
-            && exchanges.any(|exchange| has_need(exchange.bypassed(), plugin, Need::Service))
-    })
+fn list_outcomes(series: &[&Exchange], request: &Request) -> Vec<Outcome> {
+    series
+        .iter()
+        .map(|exchange| Outcome::of(exchange, request).generalize())
+        .collect()
 }
 
 /// If both releases limit the rate, the clock decides which of the many variants they reject.

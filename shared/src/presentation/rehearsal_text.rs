@@ -59,7 +59,7 @@ fn advise(accept_values: impl Iterator<Item = Option<&'static str>>) -> String {
         }
         None => "To install it anyway, add --accept rehearsal".to_owned(),
     };
-    format!("{how_to_proceed}; to reproduce it: kctl plugin try PATH")
+    format!("{how_to_proceed}; to reproduce it: kctl plugin try PATH --against FORMER")
 }
 
 /// The value of `--accept` that allows this kind of difference.

@@ -8,8 +8,6 @@ local records = require "kctl.records"
 local sources = { files = {}, line_numbers = {} }
 
 local MAX_DIRECTORY_DEPTH = 4
--- No request runs the files in these directories of a plugin.
-local IS_IGNORED = { migrations = true, spec = true }
 
 -- glibc and musl agree on the first two fields.
 ffi.cdef [[
@@ -64,7 +62,7 @@ local function find_files(plugin, modules)
   return paths
 end
 
-local function read_file(path)
+local function read_file(name, path)
   local handle = io.open(path, "rb")
   if not handle then
     return nil
@@ -76,6 +74,11 @@ local function read_file(path)
     return nil
   end
 
+  -- The lines of a migration count as changes, but its words say nothing about requests.
+  if name:find("^migrations/") then
+    file.constants = {}
+    file.fields = {}
+  end
   file.text = text
   -- By plugin, because two releases may share a library.
   file.names = {}
@@ -98,7 +101,7 @@ end
 function sources.read()
   for plugin, modules in pairs(SETUP.tested) do
     for name, path in pairs(find_files(plugin, modules)) do
-      local file = not IS_IGNORED[name:match("^[^/]*")] and (sources.files["@" .. path] or read_file(path))
+      local file = not name:find("^spec/") and (sources.files["@" .. path] or read_file(name, path))
       if file then
         file.names[plugin] = name
         sources.files["@" .. path] = file

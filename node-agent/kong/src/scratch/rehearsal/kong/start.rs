@@ -161,6 +161,8 @@ impl Launch<'_> {
         let observer = ObserverSetup {
             ruleset: self.seal.as_deref().map(Seal::ruleset),
             directory: self.scratch.directory.path(),
+            node_prefix: self.rehearser.launcher.prefix,
+            node_directory: self.rehearser.launcher.working_dir,
             reload_mark: &self.path(RELOAD_MARK),
             refusals: &self.path(REFUSALS_FILE),
             upstream: &self.path(UPSTREAM_SOCKET),

@@ -1,11 +1,15 @@
 -- Notes when a plugin may meet the seal's limit on files. The refusal often shows only later, and in
 -- other words than "Permission denied".
+local ffi = require "ffi"
 local records = require "kctl.records"
 local spy = require "kctl.spy"
 
 local files = {}
 
 local EACCES = 13
+local F_OK = 0
+
+ffi.cdef 'int kctl_access(const char *path, int mode) asm("access");'
 
 local open = io.open
 local temporary_files = 0
@@ -34,10 +38,21 @@ local function create_temporary_file()
   return path
 end
 
--- The node's Kong has another prefix and working directory. Template engines also try to open the
--- text of a template, which is no path.
+-- The node's Kong has another prefix and working directory. Returns nil if the path is the same there.
+local function locate_on_node(path)
+  if path:sub(1, 1) ~= "/" then
+    return SETUP.node_directory .. "/" .. path
+  end
+  local prefix = ngx.config.prefix()
+  if path:find(prefix, 1, true) == 1 then
+    return SETUP.node_prefix .. "/" .. path:sub(#prefix + 1)
+  end
+end
+
+-- Libraries try many paths that the node lacks too, which must not excuse a plugin's errors.
 local function may_exist_on_node(path)
-  return path:find("^[%w./_-]+$") and (path:sub(1, 1) ~= "/" or files.is_inside(path))
+  local node_path = path ~= "" and locate_on_node(path)
+  return node_path and (ffi.C.kctl_access(node_path, F_OK) == 0 or ffi.errno() == EACCES)
 end
 
 -- Gives a plugin a temporary file in place of each file that it may not write.

@@ -39,6 +39,10 @@ pub struct ObserverSetup<'a> {
     pub ruleset: Option<RawFd>,
     /// The scratch directory.
     pub directory: &'a Path,
+    /// The prefix of the node's Kong.
+    pub node_prefix: &'a Path,
+    /// The working directory of the node's Kong.
+    pub node_directory: &'a Path,
     /// A file that exists once the agent reloads this Kong.
     pub reload_mark: &'a Path,
     /// A file that grows whenever Kong is denied the network.
@@ -76,6 +80,8 @@ impl ObserverSetup<'_> {
         render_table([
             ("ruleset", ruleset),
             ("directory", quote(self.directory)),
+            ("node_prefix", quote(self.node_prefix)),
+            ("node_directory", quote(self.node_directory)),
             ("reload_mark", quote(self.reload_mark)),
             ("refusals", quote(self.refusals)),
             ("upstream", quote(self.upstream)),

@@ -34,6 +34,7 @@ mod requests;
 mod rounds;
 mod secrets;
 mod severity;
+mod typos;
 mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};

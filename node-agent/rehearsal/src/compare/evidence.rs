@@ -3,8 +3,8 @@
 //! Only the calls up to the *deciding* one count: the call that threw, or answered the client.
 
 use super::assumptions::{Assumption, Assumptions, is_resource};
-use super::errors;
 use super::upgrade::Case;
+use super::{errors, typos};
 use crate::planner::replaces_upstream;
 use crate::run::{Answer, Call, Exchange, Need, Phase, Run};
 use crate::stubs::Reply;
@@ -37,6 +37,12 @@ pub(super) fn derive(
         if evidence.may_decide(call) {
             assumptions.extend(evidence.assume_from_call(call));
         }
+    }
+    if let Effect::Error(call) = effect
+        && typos::is_typo(run, call)
+    {
+        assumptions
+            .retain(|assumption| !matches!(assumption, Assumption::LacksInBackground { .. }));
     }
     assumptions
 }

@@ -1,7 +1,7 @@
 //! Finds the lines of code that the new release changes, and counts how many of them ran.
 
 mod outline;
-mod tokens;
+pub(super) mod tokens;
 
 use std::collections::{BTreeMap, BTreeSet};
 

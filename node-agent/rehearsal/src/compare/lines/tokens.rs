@@ -1,6 +1,6 @@
 //! Splits Lua into words, strings and single signs, without its whitespace and comments.
 
-pub(super) struct Token<'a> {
+pub struct Token<'a> {
     pub text: &'a str,
     /// The line on which it begins, from 1.
     pub line: u32,
@@ -8,7 +8,7 @@ pub(super) struct Token<'a> {
     pub last_line: u32,
 }
 
-pub(super) fn split(source: &str) -> Vec<Token<'_>> {
+pub fn split(source: &str) -> Vec<Token<'_>> {
     let mut tokens = Vec::new();
     let mut line = 1;
     let mut rest = source;

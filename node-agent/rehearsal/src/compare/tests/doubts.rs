@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::plan::InventedCredential;
-use crate::run::{Bypass, LoadedPlugin};
+use crate::run::{Bypass, LoadedPlugin, SourceFile};
 
 const REFUSED: &str = "the service of guard refuses the connection";
 
@@ -152,4 +152,29 @@ fn an_opening_after_a_cached_approval_warns() {
         )
         .then(approved, answer(401), answer(200));
     scene.assert_warns_if("the service of guard answers 200");
+}
+
+#[test]
+fn a_lack_in_the_background_excuses_no_typo() {
+    for (code, attempt, stops) in [
+        ("chek(key)", "call global 'chek'", true),
+        ("kong.log.error(text)", "call field 'error'", true),
+        ("use(rules.a) rules = load()", "index global 'rules'", false),
+        ("kong.log.err(state.err())", "call field 'err'", false),
+        ("kong.db.keys:each()", "index field 'keys'", false),
+        ("use(rules.a)", "index upvalue 'rules'", false),
+    ] {
+        let new = throw_at(1, &format!("attempt to {attempt} (a nil value)"), &[]);
+        let mut scene = Scene::of(generated(), answer(200), new);
+        let file = SourceFile {
+            text: code.into(),
+            ..SourceFile::default()
+        };
+        let run = &mut scene.new[0];
+        run.sources
+            .insert("guard".into(), [("handler.lua".into(), file)].into());
+        run.background
+            .push(call(Phase::InitWorker, &[Need::Database]));
+        assert_eq!(scene.stops(), stops, "{code}");
+    }
 }

@@ -41,6 +41,7 @@ pub use self::naming::{describe, measure};
 use self::queue::{Cost, MAX_COST, SHRINKING};
 use self::recipe::Edits;
 use self::search::Search;
+use self::text::Core;
 use crate::plan::{Plan, Request};
 use crate::run::Run;
 use crate::stubs::Stage;
@@ -75,6 +76,16 @@ impl Variant {
             serial: None,
             base_name: None,
         }
+    }
+
+    /// The values that its edits take or derive from configurations and variables.
+    pub(crate) fn list_secrets(&self) -> impl Iterator<Item = &str> {
+        self.edits
+            .values()
+            .filter_map(|edit| match &edit.text()?.core {
+                Core::Secret { value, .. } => Some(value.as_str()),
+                _ => None,
+            })
     }
 }
 

@@ -34,7 +34,11 @@ pub(super) struct Mask {
 
 impl Mask {
     pub fn new(plan: &Plan, request: Option<&Request>) -> Self {
-        let secrets = collect_secrets(plan);
+        let mut secrets = collect_secrets(plan);
+        // A variant also sends the keys of maps, the neighbours of numbers and matches of patterns.
+        if let Some(variant) = request.and_then(|request| request.variant.as_ref()) {
+            secrets.extend(variant.list_secrets().map(Value::from));
+        }
         let variant = request.filter(|request| request.variant.is_some());
         let echoes = variant
             .map(|variant| list_echoes(variant, &secrets))

@@ -57,7 +57,7 @@ pub enum ServiceAnswer {
     Refuses,
     /// A 5xx.
     Fails(Reply),
-    /// A 401 or 403, or a 200 whose fields are false.
+    /// A 401 or 403, or a 200 whose fields deny.
     Denies(Reply),
     /// Any other 200.
     Agrees(Reply),

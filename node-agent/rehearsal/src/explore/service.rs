@@ -26,10 +26,10 @@ const VERDICTS: [&str; 10] = [
     "success",
     "valid",
 ];
+/// A service denies by setting such a field to true.
+const VETOES: [&str; 6] = ["banned", "blocked", "denied", "deny", "expired", "revoked"];
 /// A service leaves these fields out if it agrees.
-const OBJECTIONS: [&str; 9] = [
-    "banned", "blocked", "denied", "deny", "err", "error", "errors", "expired", "revoked",
-];
+const ERROR_FIELDS: [&str; 3] = ["err", "error", "errors"];
 /// Ends the search if a plugin makes names up.
 const MAX_FIELDS: usize = 32;
 /// Outlasts a rehearsal, so that no cache expires at a random request.
@@ -81,7 +81,12 @@ impl Stance {
         let name = path.rsplit('.').next().unwrap_or(path);
         Some(match self {
             Self::AllTrue => json!(true),
-            _ if path.split('.').any(|part| OBJECTIONS.contains(&part)) => return None,
+            _ if path
+                .split('.')
+                .any(|part| is_veto(part) || ERROR_FIELDS.contains(&part)) =>
+            {
+                return None;
+            }
             Self::AllFalse => json!(false),
             _ if is_verdict(path) => json!(self != Self::FalseVerdict),
             Self::Nested => json!({}),
@@ -135,11 +140,13 @@ impl ServiceFields {
 
     fn build_reply(&self, stance: Stance) -> Reply {
         let reads_verdict = self.0.iter().any(|path| is_verdict(path));
+        let reads_veto = self.0.iter().any(|path| is_veto(path));
         match stance {
             Stance::Unauthorized => Reply::new(401, JSON, ERROR, "with an error"),
             Stance::Forbidden => Reply::without_body(403),
             Stance::Failure => Reply::new(500, "text/html", HTML, "with HTML"),
             Stance::FalseVerdict if reads_verdict => self.fill(stance, "with a negative decision"),
+            Stance::FalseVerdict if reads_veto => self.fill_with_vetoes(),
             // Plausible values deny nothing if the plugin reads no decision beside them.
             Stance::AllFalse | Stance::FalseVerdict => {
                 self.fill(Stance::AllFalse, "with false fields")
@@ -153,6 +160,18 @@ impl ServiceFields {
     }
 
     fn fill(&self, stance: Stance, content: &str) -> Reply {
+        Reply::new(200, JSON, &self.invent_body(stance).to_string(), content)
+    }
+
+    fn fill_with_vetoes(&self) -> Reply {
+        let mut body = self.invent_body(Stance::FalseVerdict);
+        for path in self.0.iter().filter(|path| is_veto(path)) {
+            set_field(&mut body, path, Some(json!(true)));
+        }
+        Reply::new(200, JSON, &body.to_string(), "with a negative decision")
+    }
+
+    fn invent_body(&self, stance: Stance) -> Value {
         let mut body = json!({});
         for name in VERDICTS {
             set_field(&mut body, name, stance.invent_value(name));
@@ -163,13 +182,22 @@ impl ServiceFields {
                 set_field(&mut body, path, Some(value));
             }
         }
-        Reply::new(200, JSON, &body.to_string(), content)
+        body
     }
 }
 
 fn is_verdict(path: &str) -> bool {
+    ends_with_flag(path, &VERDICTS)
+}
+
+fn is_veto(path: &str) -> bool {
+    ends_with_flag(path, &VETOES)
+}
+
+/// `user.is_valid` and `isValid` both end with the flag `valid`.
+fn ends_with_flag(path: &str, flags: &[&str]) -> bool {
     let name = path.rsplit('.').next().unwrap_or(path).to_lowercase();
-    VERDICTS.contains(&name.trim_start_matches("is").trim_start_matches('_'))
+    flags.contains(&name.trim_start_matches("is").trim_start_matches('_'))
 }
 
 /// Finds `result.allow` for `result`. A plugin reads it only if `result` is an object, but an

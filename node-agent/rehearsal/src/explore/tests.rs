@@ -235,3 +235,15 @@ fn a_plugin_without_sources_gets_a_fixed_set_with_its_configured_header() {
         "GET with an invented header x-key"
     );
 }
+
+#[test]
+fn a_true_veto_counts_as_a_denial() {
+    let former: Plugin = |context| match context.call_service() {
+        Some(reply) => pass_if(context.read_field(reply, "is_revoked").as_bool() != Some(true)),
+        None => 401,
+    };
+    let new: Plugin = |context| pass_if(context.call_service().is_some());
+    let rehearsal = rehearse(&[], [former, new]);
+    let mut differing = rehearsal.list_differing().into_iter();
+    assert!(differing.any(|request| matches!(request.stubs.service, ServiceAnswer::Denies(_))));
+}

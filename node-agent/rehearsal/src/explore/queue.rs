@@ -15,26 +15,33 @@ pub const SHRINKING: Cost = 0;
 pub const DECISIVE: Cost = 1;
 /// Dearer variants are dropped, so a plugin that reads little spends little.
 pub const MAX_COST: Cost = 50;
+/// Bounds the memory if a plugin reads hundreds of inputs. It exceeds the budget, because many
+/// recipes turn out to be invalid or duplicates.
+const MAX_RECIPES_PER_STAGE: usize = 10 * super::MAX_VARIANTS;
 
 #[derive(Debug, Default)]
 pub struct Queue {
-    /// The last part of the key is the order of arrival.
-    recipes: BTreeMap<(Stage, Cost, usize), Recipe>,
+    /// Recipes of equal cost are in the order of their arrival.
+    by_stage: BTreeMap<Stage, BTreeMap<(Cost, usize), Recipe>>,
     arrivals: usize,
 }
 
 impl Queue {
     pub fn push(&mut self, cost: Cost, recipe: Recipe) {
-        if cost <= MAX_COST {
-            self.arrivals += 1;
-            self.recipes
-                .insert((recipe.stage(), cost, self.arrivals), recipe);
+        if cost > MAX_COST {
+            return;
+        }
+        self.arrivals += 1;
+        let recipes = self.by_stage.entry(recipe.stage()).or_default();
+        recipes.insert((cost, self.arrivals), recipe);
+        if recipes.len() > MAX_RECIPES_PER_STAGE {
+            recipes.pop_last();
         }
     }
 
     pub fn pop(&mut self, stage: Stage, max_cost: Cost) -> Option<Recipe> {
-        let affordable = (stage, SHRINKING, 0)..=(stage, max_cost, usize::MAX);
-        let (&key, _) = self.recipes.range(affordable).next()?;
-        self.recipes.remove(&key)
+        let cheapest = self.by_stage.get_mut(&stage)?.first_entry()?;
+        let (cost, _) = *cheapest.key();
+        (cost <= max_cost).then(|| cheapest.remove())
     }
 }

@@ -1,5 +1,8 @@
 //! Queues the variants of one *parent*: a request whose inputs are worth varying.
 
+use rand::rngs::Xoshiro256PlusPlus;
+use rand::{RngExt as _, SeedableRng as _};
+
 use super::base::Base;
 use super::choices::Choices;
 use super::constants::Ranked;
@@ -100,12 +103,13 @@ impl<'a> Parent<'a> {
         if words.is_empty() || self.list_unset().len() < 2 {
             return;
         }
-        let mut state = SEED;
+        // Unlike `StdRng`, it draws the same numbers in every build.
+        let mut random = Xoshiro256PlusPlus::seed_from_u64(SEED);
         for (turn, cost) in COMBINATION_COSTS.enumerate() {
             let count = words.len().min(2 + turn / DRAWS_PER_VALUE);
             queue.push(
                 cost + surcharge,
-                self.fill(|| words[draw(&mut state) % count].clone()),
+                self.fill(|| words[random.random_range::<usize, _>(0..count)].clone()),
             );
         }
     }
@@ -154,12 +158,4 @@ fn is_worth_varying(input: &Input, recipe: &Recipe) -> bool {
     // A single edit that leads to the service is the token, and the stub treats all tokens alike.
     let client_edits = recipe.edits.keys().filter(|edited| is_of_client(edited));
     recipe.stance().is_none() || !client_edits.eq([input])
-}
-
-/// A linear congruential generator, which draws the same numbers in every build.
-fn draw(state: &mut u64) -> usize {
-    const MULTIPLIER: u64 = 6_364_136_223_846_793_005;
-    *state = state.wrapping_mul(MULTIPLIER).wrapping_add(1);
-    // The low bits have short periods.
-    (*state >> 33) as usize
 }

@@ -13,7 +13,7 @@
 //! | [`route_table`] | Attributes real requests to routes, for the checks on traffic |
 //! | `matching` | The model of Kong's routers, for the planner and the route table |
 //!
-//! May use: `kctl-shared`, `kctl-kong-config`.
+//! May use: `kctl-shared`, `kctl-kong-config`, `kctl-package`.
 #![deny(clippy::disallowed_methods)]
 
 pub mod compare;

@@ -7,8 +7,9 @@ use super::tokens::{self, Token};
 use crate::run::SourceFile;
 
 /// A statement goes on across a line break beside one of these.
-const OPERATORS: [&str; 15] = [
-    "and", "or", ",", ".", ":", "=", "~", "<", ">", "+", "-", "*", "/", "%", "^",
+const OPERATORS: [&str; 19] = [
+    "and", "or", ",", ".", ":", "=", "<", ">", "+", "-", "*", "/", "%", "^", "..", "==", "~=",
+    "<=", ">=",
 ];
 const BLOCK_OPENERS: [&str; 5] = ["function", "do", "then", "else", "repeat"];
 const BLOCK_CLOSERS: [&str; 4] = ["end", "else", "elseif", "until"];

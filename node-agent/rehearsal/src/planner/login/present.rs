@@ -5,8 +5,9 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use hmac::{Hmac, KeyInit as _, Mac as _};
 use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
+use sha2::Sha256;
 
 use super::Attempt;
 use super::account::{Account, CREATED_AT};
@@ -24,7 +25,6 @@ const AUTHORIZATIONS: [&str; 2] = [AUTHORIZATION, "proxy-authorization"];
 const DATE: &str = "Mon, 01 Jan 2024 00:00:00 GMT";
 /// About sixty years, in seconds.
 const LIFETIME: u64 = 2_000_000_000;
-const SHA256_BLOCK_BYTES: usize = 64;
 
 /// One way to send a credential.
 struct Carrier {
@@ -208,15 +208,9 @@ fn write_jwt(fields: &Value, account: &Account) -> String {
     format!("{content}.{}", URL_SAFE_NO_PAD.encode(sign(&key, &content)))
 }
 
-/// HMAC-SHA256 (RFC 2104), for a key of at most one block. It protects nothing.
 fn sign(key: &[u8], text: &str) -> Vec<u8> {
-    const INNER_PAD: u8 = 0x36;
-    const OUTER_PAD: u8 = 0x5c;
-    let hash = |pad: u8, data: &[u8]| {
-        let mut bytes: Vec<u8> = key.iter().map(|byte| byte ^ pad).collect();
-        bytes.resize(SHA256_BLOCK_BYTES, pad);
-        bytes.extend_from_slice(data);
-        Sha256::digest(bytes).to_vec()
-    };
-    hash(OUTER_PAD, &hash(INNER_PAD, text.as_bytes()))
+    // HMAC takes a key of any length, so this never fails.
+    Hmac::<Sha256>::new_from_slice(key)
+        .map(|mac| mac.chain_update(text).finalize().into_bytes().to_vec())
+        .unwrap_or_default()
 }

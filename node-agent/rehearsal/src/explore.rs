@@ -7,7 +7,7 @@
 //! |---|---|
 //! | See what a request has shown | `observation`, `novelty`, `search` |
 //! | Collect values from the code and the configuration | `constants`, `configured`, `lua_pattern` |
-//! | List the variants of a parent | `inputs`, `choices`, `offspring`, `upstream`, `service` |
+//! | List the variants of a parent | `inputs`, `choices`, `formats`, `offspring`, `upstream`, `service` |
 //! | Take the most promising variant that is safe to send | `queue`, `base`, `hazards` |
 //! | Turn it into a request | `recipe`, `text`, `assemble`, `fields` |
 //! | Show a request to people | `naming`, `command` |
@@ -19,6 +19,7 @@ mod command;
 mod configured;
 mod constants;
 mod fields;
+mod formats;
 mod hazards;
 mod inputs;
 mod lua_pattern;
@@ -39,9 +40,8 @@ use std::fmt;
 pub use self::command::write_command;
 pub use self::naming::{describe, measure};
 use self::queue::{Cost, MAX_COST, SHRINKING};
-use self::recipe::Edits;
+use self::recipe::{Edit, Edits};
 use self::search::Search;
-use self::text::Core;
 use crate::plan::{Plan, Request};
 use crate::run::Run;
 use crate::stubs::Stage;
@@ -79,13 +79,11 @@ impl Variant {
     }
 
     /// The values that its edits take or derive from configurations and variables.
-    pub(crate) fn list_secrets(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn list_secrets(&self) -> impl Iterator<Item = String> {
         self.edits
             .values()
-            .filter_map(|edit| match &edit.text()?.core {
-                Core::Secret { value, .. } => Some(value.as_str()),
-                _ => None,
-            })
+            .filter_map(Edit::text)
+            .flat_map(|text| text.list_secrets(self.serial))
     }
 }
 

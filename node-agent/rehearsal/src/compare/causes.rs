@@ -9,10 +9,12 @@ use super::report::{count, shorten};
 use super::secrets::Mask;
 use crate::explore;
 use crate::plan::{Plan, Request};
+use crate::stubs::StubAnswers;
 
 /// The findings of one cause.
 pub(super) struct Group {
     example: Finding,
+    /// The other requests of the planner that show the cause, themselves or in a variant.
     repeats: u32,
 }
 
@@ -36,7 +38,12 @@ pub(super) fn group(plan: &Plan, findings: Vec<Finding>) -> Vec<Group> {
     }
     groups.sort_by_key(|group| {
         let change = &group.example.change;
-        (change.severity, change.kind, change.assumptions.len())
+        (
+            change.severity,
+            change.kind,
+            change.assumptions.len(),
+            has_varied_stubs(plan, &group.example),
+        )
     });
     groups
 }
@@ -46,7 +53,7 @@ impl Group {
     fn of(plan: &Plan, findings: Vec<Finding>) -> Option<Self> {
         let requests: BTreeSet<_> = findings
             .iter()
-            .map(|finding| (finding.position, &finding.place))
+            .map(|finding| (find_base(plan, finding), &finding.place))
             .collect();
         let repeats = count(requests.len().saturating_sub(1));
         let example = findings.into_iter().min_by_key(|finding| {
@@ -54,6 +61,7 @@ impl Group {
             (
                 finding.change.severity,
                 finding.change.assumptions.len(),
+                has_varied_stubs(plan, finding),
                 size,
             )
         })?;
@@ -98,6 +106,19 @@ impl Group {
 
 fn find_request(plan: &Plan, position: Option<usize>) -> Option<&Request> {
     plan.requests.get(position?)
+}
+
+fn find_base(plan: &Plan, finding: &Finding) -> Option<usize> {
+    match &find_request(plan, finding.position)?.variant {
+        Some(variant) => Some(variant.base),
+        None => finding.position,
+    }
+}
+
+/// A command cannot set the answers of the stubs, so such a finding is harder to repeat.
+fn has_varied_stubs(plan: &Plan, finding: &Finding) -> bool {
+    find_request(plan, finding.position)
+        .is_some_and(|request| request.stubs != StubAnswers::default())
 }
 
 fn describe(finding: &Finding, mask: &Mask) -> String {

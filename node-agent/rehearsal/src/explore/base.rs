@@ -9,7 +9,7 @@ use super::constants::is_printable;
 use super::fields::{find_header, is_same_header, read_name};
 use super::observation::Observation;
 use crate::matching::condition::Condition;
-use crate::matching::draft::Draft;
+use crate::matching::draft::{DEFAULT_HEADERS, Draft};
 use crate::matching::route::Route;
 use crate::plan::{Plan, Request};
 use crate::run::Input;
@@ -78,10 +78,11 @@ impl Base {
         {
             return false;
         }
-        // The planner sets headers and arguments only for the route and for credentials.
+        // Beyond its defaults, the planner sets values only for the route and for credentials.
         let is_planned = !self.request.is_probe() && self.has_value_for(input);
         match input {
             Input::Header(name) if name == "content-type" => true,
+            Input::Header(name) if has_default_header(&self.request, name) => true,
             _ if is_planned => false,
             Input::Header(name) | Input::UpstreamHeader(name) => is_free_header(name),
             Input::Cookie(name) => is_token(name),
@@ -149,6 +150,12 @@ impl Base {
         !has_duplicate
             && invented.all(|(_, value)| value.len() <= MAX_LINE_BYTES && is_printable(value))
     }
+}
+
+/// Whether the planner has added this header only to look like an ordinary client.
+pub fn has_default_header(request: &Request, name: &str) -> bool {
+    let value = find_header(&request.head.headers, name).unwrap_or_default();
+    !request.is_probe() && DEFAULT_HEADERS.contains(&(name, value))
 }
 
 fn may_match(condition: &Condition, request: &Request) -> bool {

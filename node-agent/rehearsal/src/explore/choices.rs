@@ -210,7 +210,7 @@ impl Choices {
     }
 }
 
-fn is_authorization(input: &Input) -> bool {
+pub fn is_authorization(input: &Input) -> bool {
     matches!(input, Input::Header(name) if name.ends_with("authorization"))
 }
 
@@ -241,7 +241,8 @@ fn list_general(input: &Input) -> Vec<Edit> {
 fn list_tokens(scheme: &str) -> Vec<Text> {
     let mut tokens = vec![Text::from(Core::Jwt(Claims::Usual)).after(scheme)];
     if scheme == BEARER {
-        tokens.extend([Core::Login, Core::Word].map(|core| Text::from(core).after("Basic ")));
+        tokens.push(Text::of_login(Core::Word.into(), Core::Word.into()));
+        tokens.push(Text::from(Core::Word).after("Basic "));
         tokens.push(Text::fixed(BEARER));
     }
     tokens.extend(

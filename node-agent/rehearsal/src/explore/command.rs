@@ -7,10 +7,11 @@ mod shell;
 
 use self::shell::Shell;
 use super::assemble::{self, join_target, split_target};
-use super::base::OWN_HEADERS;
+use super::base::{OWN_HEADERS, has_default_header};
 use super::fields::find_header;
 use super::recipe::Edit;
-use super::text::Core;
+use super::text::{Core, Text, join_login};
+use crate::matching::draft::DEFAULT_HEADERS;
 use crate::plan::{Plan, Request};
 use crate::run::Input;
 
@@ -59,35 +60,49 @@ fn mask(plan: &Plan, request: &Request, shell: &mut Shell) -> Request {
         .as_ref()
         .filter(|variant| !variant.edits.is_empty())
     else {
-        return mask_base(request, shell);
+        return mask_base(plan, request, shell);
     };
-    let base = mask_base(&plan.requests[variant.base], shell);
+    let base = mask_base(plan, &plan.requests[variant.base], shell);
     let mut edits = variant.edits.clone();
     for text in edits.values_mut().filter_map(Edit::text_mut) {
-        let placeholder = match &text.core {
-            Core::Secret { source, value } => shell.hide(source, value),
-            Core::Padding(bytes) => shell.generate_zeros(*bytes),
-            _ => continue,
-        };
-        text.core = Core::Fixed(placeholder);
+        mask_text(text, variant.serial, shell);
     }
     assemble::apply(&base, &edits, variant.serial)
 }
 
+fn mask_text(text: &mut Text, serial: Option<usize>, shell: &mut Shell) {
+    let has_secret = !text.list_secrets(serial).is_empty();
+    let placeholder = match &mut text.core {
+        Core::Secret { source, value } => shell.hide(source, value),
+        Core::Padding(bytes) => shell.generate_zeros(*bytes),
+        Core::Login { user, password } if has_secret => {
+            mask_text(user, serial, shell);
+            mask_text(password, serial, shell);
+            shell.encode_base64(&join_login(user, password, serial))
+        }
+        _ => return,
+    };
+    text.core = Core::Fixed(placeholder);
+}
+
+fn is_read(plan: &Plan, header: &str) -> bool {
+    plan.read_inputs.contains(&Input::Header(header.into()))
+}
+
 /// The values of a base come from a probe, a credential or the rule of a route.
-fn mask_base(request: &Request, shell: &mut Shell) -> Request {
+fn mask_base(plan: &Plan, request: &Request, shell: &mut Shell) -> Request {
     let mut masked = request.clone();
     let (path, query) = split_target(&request.head.path);
     masked.head.path = join_target(path, &mask_pairs(query, '&', shell).join("&"));
-    masked
-        .head
-        .headers
-        .retain(|(name, _)| !name.starts_with(OWN_HEADERS));
+    masked.head.headers.retain(|(name, _)| {
+        let is_left_to_curl = has_default_header(request, name) && !is_read(plan, name);
+        !is_left_to_curl && !name.starts_with(OWN_HEADERS)
+    });
     for (name, value) in &mut masked.head.headers {
         match name.as_str() {
             "host" | "content-type" if !request.is_probe() => {}
             "cookie" => *value = mask_pairs(value, ';', shell).join("; "),
-            _ if value.is_empty() => {}
+            _ if value.is_empty() || has_default_header(request, name) => {}
             _ => *value = shell.hide(name, value),
         }
     }
@@ -158,13 +173,9 @@ fn list_headers(plan: &Plan, request: &Request) -> Vec<String> {
             _ => lines.push(format!("{name}: {value}")),
         }
     }
-    let reads_agent = plan
-        .read_inputs
-        .contains(&Input::Header("user-agent".into()));
-    for (name, matters) in [
-        ("content-type", !request.body.is_empty()),
-        ("user-agent", reads_agent),
-    ] {
+    let mut own_of_curl = vec![("content-type", !request.body.is_empty())];
+    own_of_curl.extend(DEFAULT_HEADERS.map(|(name, _)| (name, is_read(plan, name))));
+    for (name, matters) in own_of_curl {
         if matters && find_header(headers, name).is_none() {
             lines.push(format!("{name}:"));
         }

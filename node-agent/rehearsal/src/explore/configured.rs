@@ -61,7 +61,9 @@ impl Configured {
         for (field, value) in sort_fields(&entity["config"]) {
             let is_credential = CREDENTIAL_WORDS.iter().any(|word| field.contains(word));
             let leaves = list_leaves(value, MAX_ITEMS);
-            let texts = leaves.iter().flat_map(|leaf| derive_texts(field, leaf));
+            let texts = leaves
+                .iter()
+                .flat_map(|leaf| derive_texts(&name_source(field, value, leaf), leaf));
             for (position, text) in texts.enumerate() {
                 ranked.push((
                     (position + usize::from(text.is_number()), !is_credential),
@@ -128,13 +130,23 @@ fn list_leaves(value: &Value, max_items: usize) -> Vec<String> {
     }
 }
 
+/// To repeat a request, the reader must know which item of a list it has.
+fn name_source(field: &str, value: &Value, leaf: &str) -> String {
+    if let Some(items) = value.as_array()
+        && items.len() > 1
+        && let Some(position) = items.iter().position(|item| item.as_str() == Some(leaf))
+    {
+        return format!("item {} of config.{field}", position + 1);
+    }
+    format!("config.{field}")
+}
+
 /// The value itself, and its neighbours or a match if it is a number, a network or a pattern.
-fn derive_texts(field: &str, value: &str) -> Vec<Text> {
+fn derive_texts(source: &str, value: &str) -> Vec<Text> {
     if value.is_empty() || value.len() > MAX_VALUE_BYTES || value.starts_with("{vault://") {
         return Vec::new();
     }
-    let source = format!("config.{field}");
-    let mut forms = vec![(source.clone(), value.to_owned())];
+    let mut forms = vec![(source.to_owned(), value.to_owned())];
     if let Ok(number) = value.parse::<i64>() {
         forms.push((
             format!("{source} plus 1"),

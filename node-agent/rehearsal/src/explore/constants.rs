@@ -20,6 +20,8 @@ const LENGTHS: std::ops::RangeInclusive<i64> = 2..=4096;
 const MODULE_PREFIXES: [&str; 5] = ["kong.", "resty.", "cjson", "ngx.", "pl."];
 /// More than the budget lets a single parent try.
 const MAX_RANKED: usize = 60;
+/// Matches go before most other edits, so they must be few.
+const MAX_MATCHES: usize = 4;
 
 #[derive(Debug)]
 struct Entry {
@@ -28,6 +30,8 @@ struct Entry {
     /// The part of the rank that holds for all requests; lower is better.
     remoteness: u8,
     values: Vec<Text>,
+    /// The first of the values is then a match.
+    is_pattern: bool,
     prefix: Option<String>,
 }
 
@@ -44,6 +48,8 @@ pub struct Ranked {
     pub values: Vec<Text>,
     /// Such as `Token `.
     pub prefixes: Vec<String>,
+    /// A match of each pattern.
+    pub matches: Vec<Text>,
 }
 
 impl Constants {
@@ -89,10 +95,12 @@ impl Constants {
         entries.sort_by_cached_key(|entry| entry.rank(ran, covered));
         let mut ranked = Ranked::default();
         for entry in entries {
-            extend_distinct(&mut ranked.values, entry.values.iter().cloned());
-            extend_distinct(&mut ranked.prefixes, entry.prefix.clone());
-            if ranked.values.len() >= MAX_RANKED {
-                break;
+            if entry.is_pattern && ranked.matches.len() < MAX_MATCHES {
+                extend_distinct(&mut ranked.matches, entry.values.first().cloned());
+            }
+            if ranked.values.len() < MAX_RANKED {
+                extend_distinct(&mut ranked.values, entry.values.iter().cloned());
+                extend_distinct(&mut ranked.prefixes, entry.prefix.clone());
             }
         }
         ranked
@@ -112,6 +120,7 @@ impl Entry {
             next_line: next_number.map(|&number| Line { number, ..line }),
             remoteness: u8::from(!is_changed) + u8::from(!is_near_change) + 2 * u8::from(is_status),
             values: derive_values(text, is_changed || !is_status),
+            is_pattern: invent_match(text).is_some_and(|example| is_printable(&example)),
             prefix: derive_prefix(text),
         }
     }

@@ -82,7 +82,8 @@ fn rate_oddity(edit: &Edit) -> usize {
     let of_value = match text.core {
         Core::Word => 0,
         Core::Empty | Core::Fixed(_) | Core::Constant(_) => 1,
-        Core::Login | Core::Jwt(_) | Core::Padding(_) => 2,
+        Core::Jwt(_) | Core::Padding(_) => 2,
+        Core::Login { .. } => 2 + text.list_secrets(None).len(),
         Core::Secret { .. } => 3,
     };
     of_value + usize::from(matches!(edit, Edit::Repeated(_)))
@@ -143,7 +144,7 @@ fn describe_text(text: &Text, place: &str) -> String {
         Core::Empty => return format!("an empty {place}"),
         Core::Padding(LARGE_BYTES..) => return format!("a large {place}"),
         Core::Padding(_) => format!("{} characters", text.spell(None).len()),
-        Core::Login => "an invented password".into(),
+        Core::Login { user, password } => describe_login(user, password),
         Core::Jwt(Claims::Usual) => "an invented JWT".into(),
         Core::Jwt(Claims::Expired) => "an expired JWT".into(),
         Core::Jwt(Claims::OnlyId) => "a JWT without the usual claims".into(),
@@ -154,4 +155,15 @@ fn describe_text(text: &Text, place: &str) -> String {
         Core::Secret { source, .. } => format!("'{}<{source}>{}'", text.prefix, text.suffix),
     };
     format!("{value} in the {place}")
+}
+
+fn describe_login(user: &Text, password: &Text) -> String {
+    let password = match &password.core {
+        Core::Secret { source, .. } => format!("the password {source}"),
+        _ => "an invented password".to_owned(),
+    };
+    match &user.core {
+        Core::Secret { source, .. } => format!("{password} for {source}"),
+        _ => format!("{password} for an invented user"),
+    }
 }

@@ -6,6 +6,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::base::Base;
 use super::choices::Choices;
 use super::constants::Ranked;
+use super::formats;
 use super::inputs::{self, find_name, is_named_by_client, is_of_client};
 use super::queue::{Cost, DECISIVE, MAX_COST, Queue};
 use super::recipe::{Edit, Recipe};
@@ -70,6 +71,20 @@ impl<'a> Parent<'a> {
             1
         };
         self.vary_in_steps(input, surcharge, factor, queue);
+    }
+
+    /// Queues values in the formats that the code parses.
+    pub fn fit_formats(&self, input: &Input, surcharge: Cost, queue: &mut Queue) {
+        let own = self.recipe.edits.get(input).and_then(Edit::text);
+        let prefix = own.map_or("", |text| text.prefix.as_str());
+        for edits in [
+            formats::list_edits(&self.choices, input, prefix),
+            formats::list_logins(&self.choices, input),
+        ] {
+            for (cost, edit) in (DECISIVE + surcharge..=MAX_COST).zip(edits) {
+                queue.push(cost, self.add_edit(self.recipe, input, edit));
+            }
+        }
     }
 
     /// Queues the fixed set for a plugin whose reading is not observed.

@@ -84,6 +84,15 @@ impl Recipe {
                 .edits
                 .retain(|other, _| !matches!(other, Input::ServiceField(_)));
         }
+        // An inner field brings its object along.
+        if let Input::BodyField(path) = input
+            && let Some((outer, _)) = path.rsplit_once('.')
+        {
+            let outer = Input::BodyField(outer.to_owned());
+            if recipe.edits.get(&outer) == Some(&Edit::Json("{}")) {
+                recipe.edits.remove(&outer);
+            }
+        }
         recipe.edits.insert(input.clone(), edit);
         recipe
     }

@@ -192,6 +192,12 @@ impl Search {
                 surcharge + repetition
             };
             parent.vary(input, total, &mut self.queue);
+            // New code most likely parses the input whose edit has led to it.
+            if discovery == Discovery::Code && recipe.edits.contains_key(input) {
+                parent.fit_formats(input, surcharge, &mut self.queue);
+            } else if parent.inputs.contains(input) {
+                parent.fit_formats(input, total, &mut self.queue);
+            }
         }
         parent.fill_all(surcharge, &mut self.queue);
         parent.combine(surcharge, &mut self.queue);

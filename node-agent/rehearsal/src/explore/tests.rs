@@ -1,5 +1,6 @@
 //! Each test plants a slip in a model plugin, and expects the smallest request that shows it.
 
+mod formats;
 mod laws;
 mod model;
 
@@ -246,4 +247,32 @@ fn a_true_veto_counts_as_a_denial() {
     let rehearsal = rehearse(&[], [former, new]);
     let mut differing = rehearsal.list_differing().into_iter();
     assert!(differing.any(|request| matches!(request.stubs.service, ServiceAnswer::Denies(_))));
+}
+
+#[test]
+fn a_default_header_that_the_plugin_reads_is_spelled() {
+    let new: Plugin = |context| pass_if(context.read_header("accept").is_none());
+    assert_eq!(
+        write_smallest(&rehearse(&[], [pass_all, new])),
+        "curl -i http://localhost:8000/r0 -H 'accept: */*'"
+    );
+}
+
+#[test]
+fn a_default_header_is_varied_too() {
+    let new: Plugin = |context| pass_if(context.read_header("accept").is_some());
+    assert_eq!(
+        write_smallest(&rehearse(&[], [pass_all, new])),
+        "curl -i http://localhost:8000/r0 -H accept:"
+    );
+}
+
+#[test]
+fn an_item_of_a_configured_list_is_named_by_its_position() {
+    let former: Plugin = |context| pass_if(context.read_header("x-a") != Some("two"));
+    let plan = build_plan(&[json!({"blocked": ["one", "two"]})]);
+    assert_eq!(
+        name_smallest(&Rehearsal::of(plan, &[], [former, pass_all])),
+        "GET with item 2 of config.blocked in the header x-a"
+    );
 }

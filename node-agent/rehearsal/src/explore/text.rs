@@ -19,8 +19,11 @@ pub struct Text {
 pub enum Core {
     /// An invented word.
     Word,
-    /// An invented name and password, in Base64.
-    Login,
+    /// A name and a password, in Base64.
+    Login {
+        user: Box<Text>,
+        password: Box<Text>,
+    },
     /// A well-formed token with a wrong signature.
     Jwt(Claims),
     Empty,
@@ -59,6 +62,15 @@ impl Text {
         Core::Fixed(value.into()).into()
     }
 
+    /// The value of a header for Basic authentication.
+    pub fn of_login(user: Self, password: Self) -> Self {
+        let login = Core::Login {
+            user: Box::new(user),
+            password: Box::new(password),
+        };
+        Self::from(login).after("Basic ")
+    }
+
     /// It begins with a letter, so that it is no number.
     pub fn of_length(bytes: usize) -> Self {
         Self::from(Core::Padding(bytes - 1)).after("x")
@@ -86,7 +98,9 @@ impl Text {
         };
         let core = match &self.core {
             Core::Word => word,
-            Core::Login => BASE64_STANDARD.encode(format!("{word}:{word}")),
+            Core::Login { user, password } => {
+                BASE64_STANDARD.encode(join_login(user, password, serial))
+            }
             Core::Jwt(claims) => write_jwt(*claims, &word),
             Core::Empty => String::new(),
             Core::Fixed(value) | Core::Constant(value) | Core::Secret { value, .. } => {
@@ -97,9 +111,29 @@ impl Text {
         format!("{}{core}{}", self.prefix, self.suffix)
     }
 
+    /// Its secrets, both plain and encoded.
+    pub fn list_secrets(&self, serial: Option<usize>) -> Vec<String> {
+        match &self.core {
+            Core::Secret { value, .. } => vec![value.clone()],
+            Core::Login { user, password } => {
+                let mut secrets = user.list_secrets(serial);
+                secrets.extend(password.list_secrets(serial));
+                if !secrets.is_empty() {
+                    secrets.push(Self::from(self.core.clone()).spell(serial));
+                }
+                secrets
+            }
+            _ => Vec::new(),
+        }
+    }
+
     pub fn is_number(&self) -> bool {
         self.spell(None).parse::<serde_json::Number>().is_ok()
     }
+}
+
+pub fn join_login(user: &Text, password: &Text, serial: Option<usize>) -> String {
+    format!("{}:{}", user.spell(serial), password.spell(serial))
 }
 
 fn write_jwt(claims: Claims, word: &str) -> String {

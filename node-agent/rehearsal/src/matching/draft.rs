@@ -8,6 +8,9 @@ use percent_encoding::percent_decode_str;
 use super::url::{normalize, split_port};
 
 const DEFAULT_HOST: &str = "localhost";
+/// Every ordinary client sends these, and so does curl.
+pub const DEFAULT_HEADERS: [(&str, &str); 2] =
+    [("user-agent", "kctl-rehearsal/1.0"), ("accept", "*/*")];
 const BODY: &str = r#"{"name":"example","count":1}"#;
 /// Well below the longest line that nginx accepts.
 const MAX_LINE_BYTES: usize = 4096;
@@ -67,10 +70,9 @@ impl Draft {
             port: None,
             path: "/".into(),
             query: Vec::new(),
-            headers: vec![
-                ("user-agent".into(), "kctl-rehearsal/1.0".into()),
-                ("accept".into(), "*/*".into()),
-            ],
+            headers: DEFAULT_HEADERS
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .into(),
         };
         if !draft.body().is_empty() {
             draft

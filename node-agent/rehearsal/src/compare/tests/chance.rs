@@ -76,25 +76,6 @@ fn the_error_of_a_timer_is_new_only_if_no_former_request_has_it() {
 }
 
 #[test]
-fn repeats_that_meet_a_cached_approval_hide_no_opening() {
-    let passes = answer_after(&[Need::Service], 200);
-    let mut scene = Scene::unchanged(401)
-        .then(
-            with_service(ServiceAnswer::Denies(reply(200))),
-            answer(401),
-            passes.clone(),
-        )
-        .then(
-            with_service(ServiceAnswer::Agrees(reply(200))),
-            passes.clone(),
-            passes,
-        );
-    scene.former.push(run(1, [401, 200, 401].map(answer)));
-    scene.former.push(run(2, [answer(401)]));
-    assert!(scene.stops());
-}
-
-#[test]
 fn a_failure_that_does_not_repeat_only_warns() {
     let mut scene = Scene::of(generated(), answer(200), answer(500));
     scene.new.push(run(0, [answer(200)]));

@@ -17,8 +17,29 @@ fn one_cause_is_one_line_with_its_most_certain_request() {
         "failure: 401 → 500, uncaught error in guard/handler.lua:7: bad a"
     );
     let report = scene.report();
-    assert_eq!(report.differences[0].repeats, 2);
     assert!(report.differences[0].command.contains("curl"));
+}
+
+#[test]
+fn only_other_requests_of_the_planner_count_as_repeats() {
+    let scene = Scene::of(generated(), answer(200), throw(&[]))
+        .then(generated(), answer(200), throw(&[]))
+        .then(variant(), answer(200), throw(&[]));
+    assert_eq!(scene.report().differences[0].repeats, 1);
+}
+
+#[test]
+fn the_default_answer_of_the_upstream_comes_first() {
+    let throw_late = |line| Exchange {
+        upstream: Some(UpstreamRequest::default()),
+        ..throw_at(line, "boom", &[Need::UpstreamAnswer])
+    };
+    for other_line in [6, 7] {
+        Scene::unchanged(200)
+            .then(with_upstream(404), relay(404), throw_late(other_line))
+            .then(variant(), answer(200), throw_late(7))
+            .assert_warns_if("the upstream answers 200 with invented JSON");
+    }
 }
 
 #[test]

@@ -35,6 +35,12 @@ impl Shell {
         self.add("v", format!("$(printf %0{count}d 0)"))
     }
 
+    /// Returns the placeholder for `word` in Base64. `word` may have placeholders itself.
+    pub fn encode_base64(&mut self, word: &str) -> String {
+        let quoted = self.quote(word);
+        self.add("v", format!(r"$(printf %s {quoted} | base64 | tr -d '\n')"))
+    }
+
     fn add(&mut self, prefix: &str, expansion: String) -> String {
         let number = FIRST_PLACEHOLDER + self.expansions.len() as u64;
         let placeholder = format!("{prefix}{number}");

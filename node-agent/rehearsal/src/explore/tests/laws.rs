@@ -56,7 +56,7 @@ fn rehearse(words: &[String]) -> Rehearsal {
         ..plan.requests[0].clone()
     };
     plan.requests.push(probe);
-    let constants = Vec::from_iter(words.iter().map(String::as_str).chain([MARK]));
+    let constants = Vec::from_iter(words.iter().map(String::as_str).chain([MARK, "Basic "]));
     Rehearsal::of(plan, &constants, [read_everything, read_everything])
 }
 

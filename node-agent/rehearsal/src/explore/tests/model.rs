@@ -7,6 +7,7 @@ use kctl_shared::probe::Probe;
 use serde_json::{Value, json};
 
 use crate::explore::{Explorer, measure};
+use crate::matching::draft::DEFAULT_HEADERS;
 use crate::plan::{Origin, Plan, Request, Sample};
 use crate::run::{
     Answer, Call, Constant, Exchange, Input, Message, Run, SourceFile, UpstreamRequest,
@@ -67,7 +68,7 @@ pub fn build_plan(configs: &[Value]) -> Plan {
         let id = format!("r{number}");
         routes.push(json!({"id": id, "paths": [format!("/{id}")]}));
         entities.push(json!({"name": "guard", "route": id, "config": config}));
-        let get = Request {
+        let mut get = Request {
             plugin: PluginName::parse("guard").unwrap(),
             head: Probe::parse(&format!("/{id}"), "localhost", &[], 0).unwrap(),
             origin: Origin::Generated(Sample {
@@ -81,6 +82,9 @@ pub fn build_plan(configs: &[Value]) -> Plan {
             stubs: StubAnswers::default(),
             variant: None,
         };
+        get.head
+            .headers
+            .extend(DEFAULT_HEADERS.map(|(name, value)| (name.to_owned(), value.to_owned())));
         let mut post = get.clone();
         post.head.method = "POST".into();
         post.head
@@ -137,6 +141,7 @@ impl Rehearsal {
                 explorer.withdraw(&mut this.plan);
             }
         }
+        this.plan.note_inputs(this.runs.each_ref());
         this
     }
 

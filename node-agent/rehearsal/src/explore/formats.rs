@@ -1,0 +1,77 @@
+//! Lists values in the formats that the code parses: matches of its patterns, and credentials of
+//! two halves. No other value gets past such a parser.
+
+use super::choices::{Choices, is_authorization};
+use super::inputs::{find_name, is_named_by_client};
+use super::recipe::Edit;
+use super::text::{Core, Text};
+use crate::run::Input;
+
+/// Each is paired with all others.
+const MAX_HALVES: usize = 3;
+/// Parts of the names of fields that hold a half of a credential.
+const HALF_WORDS: [&str; 6] = ["user", "login", "client", "pass", "secret", "key"];
+
+/// `prefix` is the scheme that has taken the parent this far, or empty.
+pub fn list_edits(choices: &Choices, input: &Input, prefix: &str) -> Vec<Edit> {
+    let matches = &choices.constants.matches;
+    if *input == Input::Path {
+        return matches
+            .iter()
+            .filter(|text| text.spell(None).starts_with('/'))
+            .flat_map(|text| [Edit::WholePath(text.clone()), Edit::Set(text.clone())])
+            .collect();
+    }
+    if find_name(input).is_none() {
+        return Vec::new();
+    }
+    let mut texts = matches.clone();
+    if is_named_by_client(input) && matches.iter().any(|text| text.spell(None).contains(':')) {
+        for half in list_halves(choices) {
+            texts.extend([half.before(":x"), half.after("x:")]);
+        }
+    }
+    let mut edits = Vec::new();
+    for text in texts {
+        if !prefix.is_empty() {
+            edits.push(Edit::Set(text.after(prefix)));
+        }
+        edits.push(Edit::Set(text));
+    }
+    edits
+}
+
+/// Logins with one configured half and then with two, if the code knows Basic authentication.
+pub fn list_logins(choices: &Choices, input: &Input) -> Vec<Edit> {
+    let mut prefixes = choices.constants.prefixes.iter().cloned();
+    let mut words = choices.constants.values.iter().map(|text| text.spell(None));
+    let is_basic = |word: String| word.trim().eq_ignore_ascii_case("basic");
+    let knows_basic = prefixes.any(is_basic) || words.any(is_basic);
+    if !is_authorization(input) || !knows_basic {
+        return Vec::new();
+    }
+    let mut halves = vec![Text::from(Core::Word)];
+    halves.extend(list_halves(choices));
+    let mut logins = Vec::new();
+    for (position, one) in halves.iter().enumerate() {
+        for other in &halves[position + 1..] {
+            logins.push(Edit::Set(Text::of_login(other.clone(), one.clone())));
+            logins.push(Edit::Set(Text::of_login(one.clone(), other.clone())));
+        }
+    }
+    logins
+}
+
+fn list_halves(choices: &Choices) -> Vec<Text> {
+    let mut halves = choices.configured.clone();
+    halves.sort_by_key(|text| !is_named_like_half(text));
+    halves.truncate(MAX_HALVES);
+    halves
+}
+
+fn is_named_like_half(text: &Text) -> bool {
+    let Core::Secret { source, .. } = &text.core else {
+        return false;
+    };
+    HALF_WORDS.iter().any(|word| source.contains(word))
+}

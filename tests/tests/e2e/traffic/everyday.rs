@@ -58,6 +58,20 @@ fn assert_partners_are_served(cluster: &Cluster) {
 }
 
 #[test]
+fn the_rehearsal_keeps_accepted_wrong_keys_and_errors_from_every_node() {
+    let cluster = &Cluster::start_with(1, NODES, &["--no-restart"]);
+    let _upstream = set_up(cluster);
+    let before = reload_counts(cluster);
+
+    for (version, code) in [("2.0.0", ACCEPTS_ALL), ("2.1.0", FAILS)] {
+        let source = write_release(cluster.temp(), version, code);
+        let output = cluster.install_with(&source, &[]);
+        assert_rolled_back(&output, &["REHEARSAL_FAILED"]);
+    }
+    assert_eq!(reload_counts(cluster), before);
+}
+
+#[test]
 fn a_release_that_harms_a_quiet_configuration_reaches_one_node() {
     let cluster = &Cluster::start_with(1, NODES, &["--no-restart"]);
     let _upstream = set_up(cluster);

@@ -10,7 +10,7 @@
 //! | List the variants of a parent | `inputs`, `choices`, `formats`, `offspring`, `upstream`, `service` |
 //! | Take the most promising variant that is safe to send | `queue`, `base`, `hazards` |
 //! | Turn it into a request | `recipe`, `text`, `assemble`, `fields` |
-//! | Show a request to people | `naming`, `command` |
+//! | Show a request to people | `naming`, `command`, `keys_in_code` |
 
 mod assemble;
 mod base;
@@ -22,6 +22,7 @@ mod fields;
 mod formats;
 mod hazards;
 mod inputs;
+mod keys_in_code;
 mod lua_pattern;
 mod naming;
 mod novelty;

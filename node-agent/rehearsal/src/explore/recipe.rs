@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::keys_in_code;
 use super::service::Stance;
 use super::text::{Core, Text};
 use crate::run::Input;
@@ -76,7 +77,10 @@ impl Recipe {
         }
     }
 
-    pub fn with(&self, input: &Input, edit: Edit) -> Self {
+    pub fn with(&self, input: &Input, mut edit: Edit) -> Self {
+        if let Some(text) = edit.text_mut() {
+            keys_in_code::hide(input, text);
+        }
         let mut recipe = self.clone();
         // An answer that claims to deny must not keep a field that agrees.
         if *input == Input::Service {

@@ -87,6 +87,24 @@ fn a_configured_key_follows_the_prefix_of_a_pattern_and_becomes_a_variable() {
 }
 
 #[test]
+fn a_key_in_the_code_becomes_a_variable() {
+    let former: Plugin = |context| pass_if(context.read_header("x-key") == Some("letmein"));
+    assert_eq!(
+        write_smallest(&rehearse(&["letmein"], [former, deny_all])),
+        r#"curl -i http://localhost:8000/r0 -H "x-key: ${A_HARD_CODED_KEY}""#
+    );
+}
+
+#[test]
+fn a_generated_constant_is_hidden_in_any_input() {
+    let former: Plugin = |context| pass_if(context.read_header("x-a") == Some("p_9f8e7d6c5b4a"));
+    assert_eq!(
+        name_smallest(&rehearse(&["p_9f8e7d6c5b4a"], [former, deny_all])),
+        "GET with a hard-coded key in the header x-a"
+    );
+}
+
+#[test]
 fn constants_give_matches_of_patterns_and_neighbours_of_numbers() {
     let new: Plugin = |context| pass_if(matches!(context.read_header("x-a"), Some("v1.a" | "11")));
     let rehearsal = rehearse(&["^v%d+%.[%w_]+$", "10"], [deny_all, new]);

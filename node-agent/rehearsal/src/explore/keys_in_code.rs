@@ -1,0 +1,36 @@
+//! Keeps a key that stands in a plugin's code out of reports. More people read a plan or the log of
+//! a pipeline than the code.
+
+use super::inputs::find_name;
+use super::text::{Core, Text};
+use crate::run::Input;
+
+/// Parts of the names of inputs that carry credentials.
+const CREDENTIAL_WORDS: [&str; 7] = ["auth", "key", "pass", "secret", "session", "sig", "token"];
+/// Shorter values are switches such as `true`, or matches of a pattern.
+const MIN_KEY_BYTES: usize = 6;
+/// So many letters and digits in a row look generated, in any input.
+const MIN_GENERATED_BYTES: usize = 12;
+
+/// Turns a constant into a secret if it may be a key.
+pub fn hide(input: &Input, text: &mut Text) {
+    if let Core::Constant(value) = &text.core
+        && (is_sent_as_credential(input, value) || looks_generated(value))
+    {
+        text.core = Core::Secret {
+            source: "a hard-coded key".into(),
+            value: value.clone(),
+        };
+    }
+}
+
+fn is_sent_as_credential(input: &Input, value: &str) -> bool {
+    let name = find_name(input).unwrap_or_default().to_lowercase();
+    let without_scheme = value.rsplit(' ').next().unwrap_or(value);
+    without_scheme.len() >= MIN_KEY_BYTES && CREDENTIAL_WORDS.iter().any(|word| name.contains(word))
+}
+
+fn looks_generated(value: &str) -> bool {
+    let mut words = value.split(|sign: char| !sign.is_ascii_alphanumeric());
+    words.any(|word| word.len() >= MIN_GENERATED_BYTES && word.contains(char::is_numeric))
+}

@@ -59,7 +59,7 @@ pub const ROUNDS: usize = 2;
 #[derive(Clone, Debug, Default)]
 pub struct Verdict {
     pub reports: BTreeMap<PluginName, RehearsalReport>,
-    /// The requests with a difference, by their position in the plan.
+    /// The requests whose differences another run must check, by their position in the plan.
     pub suspects: BTreeSet<usize>,
 }
 
@@ -85,7 +85,7 @@ pub fn compare(
         if task.intended.findings {
             findings.accept_failures();
         }
-        verdict.suspects.extend(findings.differing_requests());
+        verdict.suspects.extend(findings.list_suspects());
         let mut report = report::condense(findings, plan, plugin);
         if let Some((former, new)) = former.first().zip(new.first()) {
             report.changed_lines = lines::measure(former, new, plugin.as_str());

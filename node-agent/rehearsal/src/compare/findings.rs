@@ -11,6 +11,10 @@ use super::upgrade::Case;
 use super::{errors, severity};
 use crate::run::Call;
 
+/// A header or argument that varies for one request counts as noise for all. So the first few
+/// requests decide, and the second run can end early.
+const SUSPECTS_PER_NAME: usize = 8;
+
 /// What the new release does differently.
 #[derive(Clone, Debug)]
 pub(super) struct Change {
@@ -139,10 +143,22 @@ impl Findings {
             .filter(|finding| finding.change.severity == Severity::Failure)
     }
 
-    /// The positions in the plan of the requests that have a difference.
-    pub fn differing_requests(&self) -> impl Iterator<Item = usize> {
-        self.differences
-            .iter()
-            .filter_map(|finding| finding.position)
+    /// The positions in the plan of the requests that a second run needs, to tell each difference
+    /// from chance.
+    pub fn list_suspects(&self) -> BTreeSet<usize> {
+        let mut by_cause = BTreeMap::<&Cause, BTreeSet<usize>>::new();
+        for finding in &self.differences {
+            let positions = by_cause.entry(&finding.change.cause).or_default();
+            positions.extend(finding.position);
+        }
+        let mut suspects = BTreeSet::new();
+        for (cause, positions) in by_cause {
+            let needed = match cause {
+                Cause::Note(_, Some(_)) => SUSPECTS_PER_NAME,
+                _ => positions.len(),
+            };
+            suspects.extend(positions.into_iter().take(needed));
+        }
+        suspects
     }
 }

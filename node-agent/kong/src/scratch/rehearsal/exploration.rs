@@ -15,8 +15,9 @@ use super::recorder::{Deadline, Recorder};
 use super::rounds::Schedule;
 use super::{Confinement, Rehearser, Setup, Side, StartError, blame_former, blame_new};
 
-/// Ten times what the variants take on an idle machine. It begins anew after a restart.
-pub const TIME_LIMIT: Duration = Duration::from_secs(10);
+/// The variants take a second on an idle machine, but a busy node must reach the last stage too.
+/// The time begins anew after a restart.
+pub const TIME_LIMIT: Duration = Duration::from_secs(30);
 /// Each may follow a hang of several seconds.
 const MAX_RESTARTS: usize = 3;
 /// A plugin that takes the number 1 for seconds needs longer than this.

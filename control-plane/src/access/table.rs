@@ -165,6 +165,8 @@ pub const TABLE: &[AccessRule] = &[
     viewer("kctl.v1.ArtifactService/Download").and_nodes(),
     viewer("kctl.v1.ConfigService/Compare"),
     viewer("kctl.v1.ConfigService/Forecast"),
+    // It runs the caller's values and releases on a node.
+    operator("kctl.v1.ConfigService/Rehearse"),
     operator("kctl.v1.ConfigService/Apply"),
     // The handler shows secret values only to operators.
     viewer("kctl.v1.ConfigService/List"),

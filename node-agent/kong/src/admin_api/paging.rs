@@ -3,15 +3,19 @@
 use std::collections::HashSet;
 use std::ops::ControlFlow;
 
+use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
+use tokio::time::Instant;
 
 use super::page::Page;
 use super::{AdminApi, IfMissing, PAGE_SIZE, bad_response, parse_response, percent_encode};
 
 /// A collection with more pages is taken to be endless.
 const MAX_PAGES: usize = 10_000;
+/// The second try of a slow page gets so many times the usual time limit on top of it.
+const EXTRA_TIME_FACTOR: u32 = 3;
 
 impl AdminApi {
     /// Calls `visit` with every row of a collection and its id, page by page.
@@ -41,7 +45,7 @@ impl AdminApi {
         let base = format!("{path}?size={page_size}");
         let mut next = base.clone();
         for _ in 0..MAX_PAGES {
-            let (status, body) = self.request(Method::GET, &next).await?;
+            let (status, body) = self.fetch_page(&next).await?;
             if status == StatusCode::NOT_FOUND && if_missing == IfMissing::NoRows {
                 return Ok(());
             }
@@ -67,6 +71,28 @@ impl AdminApi {
             next = format!("{base}&offset={}", percent_encode(offset));
         }
         Err(bad_response(&format!("{path} has too many pages")))
+    }
+
+    /// Requests a page. A full one can take a busy machine longer than the time limit, so it gets a
+    /// second try with more time, if Kong and its database still answer.
+    ///
+    /// A frozen Kong does not get this far: the request for its workspaces precedes every scan.
+    async fn fetch_page(&self, path: &str) -> Result<(StatusCode, Vec<u8>), Failure> {
+        let asked_at = Instant::now();
+        let failure = match self.request(Method::GET, path).await {
+            Ok(response) => return Ok(response),
+            Err(failure) => failure,
+        };
+        let is_slow =
+            asked_at.elapsed() >= self.timeout && failure.code != Code::DATABASE_UNREACHABLE;
+        // Boxed, because the futures of all callers would grow with it.
+        if !is_slow || !Box::pin(self.is_answering()).await {
+            return Err(failure);
+        }
+        let patient_api = self
+            .clone()
+            .with_extra_time(self.timeout * EXTRA_TIME_FACTOR);
+        patient_api.request(Method::GET, path).await
     }
 }
 

@@ -8,6 +8,9 @@ use tokio::net::TcpListener;
 use super::metrics::MAX_METRICS;
 use super::*;
 
+/// In place of a response: the server keeps the connection open, and sends nothing.
+const SILENCE: &str = "silence";
+
 /// A server that answers every request with `respond(path)`.
 async fn fake_api(respond: impl Fn(&str) -> String + Send + Sync + 'static) -> AdminApi {
     fake_api_with_headers(move |head| respond(head.split_whitespace().nth(1).unwrap_or_default()))
@@ -31,6 +34,9 @@ async fn fake_api_with_headers(
                     head.push(stream.read_u8().await?);
                 }
                 let text = respond(&String::from_utf8_lossy(&head));
+                if text == SILENCE {
+                    std::future::pending::<()>().await;
+                }
                 stream.write_all(text.as_bytes()).await
             });
         }
@@ -136,6 +142,30 @@ async fn requests_without_an_answer_time_out() {
     let failure = api.root().await.unwrap_err();
     assert_eq!(failure.code, Code::ADMIN_API_UNREACHABLE);
     assert!(failure.message.contains("no answer in time"), "{failure}");
+}
+
+#[tokio::test]
+async fn a_slow_page_gets_a_second_try() {
+    let pages = [
+        SILENCE.to_owned(),
+        http_response(
+            "200 OK",
+            r#"{"data": [{"id": "1", "name": "hello"}], "next": null}"#,
+        ),
+    ];
+    let pages = parking_lot::Mutex::new(pages.into_iter());
+    let api = fake_api(move |path| {
+        if path.starts_with("/plugins") {
+            pages.lock().next().unwrap()
+        } else {
+            http_response("404 Not Found", "{}")
+        }
+    });
+    let api = AdminApi {
+        timeout: Duration::from_secs(2),
+        ..api.await
+    };
+    assert_eq!(api.entities(&plugin()).await.unwrap().len(), 1);
 }
 
 #[tokio::test]

@@ -7,6 +7,7 @@
 //! appends *variants* of them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use kctl_shared::name::PluginName;
 use kctl_shared::probe::Probe;
@@ -58,11 +59,11 @@ impl Plan {
     }
 }
 
-/// `None` stands for Kong's default.
+/// Each port with the address at which the node reaches it. `None` stands for Kong's default.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ProxyPorts {
-    pub http: Option<u16>,
-    pub https: Option<u16>,
+    pub http: Option<SocketAddr>,
+    pub https: Option<SocketAddr>,
 }
 
 #[derive(Clone, Debug, Default)]

@@ -79,7 +79,7 @@ impl Listener {
             return Self::Off;
         }
 
-        let usable_listeners = list.split(',').filter_map(parse);
+        let usable_listeners = list_usable(list);
         // `Protocol` is ordered by preference.
         let preferred = usable_listeners.min_by_key(|(protocol, _)| *protocol);
         let Some((protocol, address)) = preferred else {
@@ -101,12 +101,17 @@ impl Listener {
 }
 
 /// What a listener speaks, in order of preference.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Protocol {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Protocol {
     Plain,
     Tls,
     /// `http2` without `ssl`, which accepts HTTP/1.1 only since Kong 3.6.
     PlainHttp2,
+}
+
+/// The listeners of a `*_listen` list that a client on this machine can use.
+pub fn list_usable(list: &str) -> impl Iterator<Item = (Protocol, SocketAddr)> {
+    list.split(',').filter_map(parse)
 }
 
 /// Parses one item of a `*_listen` list, and replaces a wildcard address with loopback. Returns

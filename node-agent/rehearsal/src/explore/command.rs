@@ -5,6 +5,8 @@
 
 mod shell;
 
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+
 use self::shell::Shell;
 use super::assemble::{self, join_target, split_target};
 use super::base::{OWN_HEADERS, has_default_header};
@@ -147,19 +149,29 @@ fn list_options(request: &Request) -> Vec<String> {
 }
 
 fn write_url(plan: &Plan, request: &Request) -> String {
-    let ports = plan.proxy_ports;
+    let scheme = if request.is_https { "https" } else { "http" };
+    let listener = choose_listener(plan, request);
     let path = &request.head.path;
-    if request.is_https {
-        format!(
-            "https://localhost:{}{path}",
-            ports.https.unwrap_or(DEFAULT_HTTPS_PORT)
-        )
+    if is_localhost(listener) {
+        format!("{scheme}://localhost:{}{path}", listener.port())
     } else {
-        format!(
-            "http://localhost:{}{path}",
-            ports.http.unwrap_or(DEFAULT_HTTP_PORT)
-        )
+        format!("{scheme}://{listener}{path}")
     }
+}
+
+fn choose_listener(plan: &Plan, request: &Request) -> SocketAddr {
+    let on_localhost = |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    let ports = plan.proxy_ports;
+    if request.is_https {
+        ports.https.unwrap_or(on_localhost(DEFAULT_HTTPS_PORT))
+    } else {
+        ports.http.unwrap_or(on_localhost(DEFAULT_HTTP_PORT))
+    }
+}
+
+/// The name does not lead to other loopback addresses, such as 127.0.0.2.
+fn is_localhost(listener: SocketAddr) -> bool {
+    listener.ip() == Ipv4Addr::LOCALHOST || listener.ip() == Ipv6Addr::LOCALHOST
 }
 
 /// For curl, `NAME;` sends an empty header, and `NAME:` turns off one of its own.
@@ -168,7 +180,7 @@ fn list_headers(plan: &Plan, request: &Request) -> Vec<String> {
     let mut lines = Vec::new();
     for (name, value) in headers {
         match (name.as_str(), value.as_str()) {
-            ("host", "localhost") => {}
+            ("host", "localhost") if is_localhost(choose_listener(plan, request)) => {}
             (_, "") => lines.push(format!("{name};")),
             _ => lines.push(format!("{name}: {value}")),
         }

@@ -1,5 +1,6 @@
 //! Reads the settings of the node's proxy that shape the requests of a rehearsal.
 
+use kctl_kong::admin_api::listen::{Protocol, list_usable};
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_rehearsal::plan::ProxyPorts;
 
@@ -13,21 +14,15 @@ const BODY_BUFFER_KEYS: [&str; 4] = [
 
 /// The first ports in `proxy_listen` that curl can use.
 pub fn find_ports(proxy_listen: &str) -> ProxyPorts {
-    let mut ports = ProxyPorts::default();
-    for item in proxy_listen.split(',') {
-        let words = Vec::from_iter(item.split_whitespace());
-        if words.contains(&"proxy_protocol") {
-            continue;
-        }
-        let address = words.first().and_then(|address| address.rsplit_once(':'));
-        let port = address.and_then(|(_, port)| port.parse::<u16>().ok());
-        if words.contains(&"ssl") {
-            ports.https = ports.https.or(port);
-        } else {
-            ports.http = ports.http.or(port);
-        }
+    let find = |wanted: Protocol| {
+        list_usable(proxy_listen)
+            .find(|(protocol, _)| *protocol == wanted)
+            .map(|(_, address)| address)
+    };
+    ProxyPorts {
+        http: find(Protocol::Plain).or(find(Protocol::PlainHttp2)),
+        https: find(Protocol::Tls),
     }
-    ports
 }
 
 pub fn find_body_buffer_bytes(prepared: &KongEnv) -> Option<usize> {
@@ -55,9 +50,9 @@ mod tests {
     #[test]
     fn ports_skip_listeners_that_need_the_proxy_protocol() {
         let ports =
-            find_ports("0.0.0.0:81 proxy_protocol, [::]:443 http2 ssl, 0.0.0.0:80 reuseport");
-        assert_eq!(ports.http, Some(80));
-        assert_eq!(ports.https, Some(443));
+            find_ports("0.0.0.0:81 proxy_protocol, [::]:443 http2 ssl, 192.0.2.7:80 reuseport");
+        assert_eq!(ports.http, "192.0.2.7:80".parse().ok());
+        assert_eq!(ports.https, "[::1]:443".parse().ok());
     }
 
     #[test]

@@ -15,12 +15,14 @@ mod answer;
 mod forecast;
 mod json;
 mod listing;
+mod rehearsal;
 mod set;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
 
+use kctl_shared::rehearsal::RehearsalReport;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -34,6 +36,7 @@ use crate::secret::Secrets;
 pub use answer::compare_usable;
 pub use forecast::{Assumptions, Forecast, InheritedConfig};
 pub use json::Json;
+pub use rehearsal::{ComingRelease, RehearsalRequest};
 pub use set::{ConfigSet, Parents};
 
 /// What a comparison needs from Kong besides its plugin entities.
@@ -159,6 +162,9 @@ pub struct Question {
     /// Another node has run Kong's validator on the request already.
     #[serde(default)]
     pub is_validated: bool,
+    /// Also rehearse the change. An agent below feature level 6 ignores it.
+    #[serde(default)]
+    pub rehearsal: Option<RehearsalRequest>,
 }
 
 /// Asks for all configurations in Kong.
@@ -192,6 +198,10 @@ pub struct Answer {
     /// How the Kong of [`Question::assumptions`] differs from the real one; empty without any.
     #[serde(default)]
     pub forecast: Forecast,
+    /// Set if the question asks for it and the comparison has no problems, unless the agent is
+    /// older. A change without an effect on requests has the default report.
+    #[serde(default)]
+    pub rehearsal: Option<RehearsalReport>,
     /// Ids of the stored entries that Kong would reject now. Only the agent needs them.
     #[serde(skip)]
     pub unusable: BTreeSet<String>,
@@ -222,9 +232,16 @@ pub enum State {
 }
 
 impl Question {
-    /// How long an agent may take to answer. Kong validates each changed entry in a request of its
-    /// own.
+    /// How long an agent may take to answer.
     pub fn time_limit(&self) -> Duration {
+        match self.rehearsal {
+            Some(_) => self.comparison_time_limit() + RehearsalRequest::TIME_LIMIT,
+            None => self.comparison_time_limit(),
+        }
+    }
+
+    /// Kong validates each changed entry in a request of its own.
+    pub fn comparison_time_limit(&self) -> Duration {
         const BASE: Duration = Duration::from_secs(55);
         const PER_ENTRY: Duration = Duration::from_millis(100);
         BASE + PER_ENTRY * u32::try_from(self.request.entries.len()).unwrap_or(u32::MAX)

@@ -80,6 +80,7 @@ impl Question {
             unknown_secrets: self.find_unknown_secrets(kong),
             digest: UNKNOWN_DIGEST,
             forecast: Forecast::default(),
+            rehearsal: None,
             unusable: skipped
                 .keys()
                 .filter_map(|number| entries[*number].id.clone())

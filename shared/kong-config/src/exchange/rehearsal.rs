@@ -1,0 +1,35 @@
+//! The part of a question that asks for a *rehearsal*: the agent sends the same requests through
+//! the gateway before and after the change, in temporary Kongs.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use kctl_shared::name::PluginName;
+use kctl_shared::rehearsal::IntendedEffects;
+use kctl_shared::spec::{ReleaseRef, SignaturePolicy};
+use serde::{Deserialize, Serialize};
+
+/// What changes besides the question's configurations.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RehearsalRequest {
+    pub intended: IntendedEffects,
+    /// These plugins go, with all their configurations.
+    pub removed: BTreeSet<PluginName>,
+    pub releases: Vec<ComingRelease>,
+}
+
+impl RehearsalRequest {
+    /// After this time, the agent answers that it has not rehearsed the change. It covers the wait
+    /// for another rehearsal, the downloads, and the shorter limits on sending requests.
+    pub const TIME_LIMIT: Duration = Duration::from_secs(90);
+}
+
+/// A release that the change installs. Members must serve its artifact.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ComingRelease {
+    pub plugin: PluginName,
+    /// The agent ignores its method, and unpacks it into a temporary directory.
+    pub release: ReleaseRef,
+    /// The group's keys and the release's signatures, as in the spec of an install.
+    pub signed: SignaturePolicy,
+}

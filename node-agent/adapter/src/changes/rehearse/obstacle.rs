@@ -1,0 +1,52 @@
+//! Says why a rehearsal cannot run on this node.
+
+use kctl_kong::scratch::memory;
+use kctl_kong::scratch::rehearsal::{Side, StartError};
+use kctl_rehearsal::compare::scrub;
+use kctl_rehearsal::plan::Plan;
+use kctl_shared::spec::Failure;
+
+use crate::Kong;
+
+/// Why a rehearsal did not run. Users see each message after the words "not rehearsed, because".
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Obstacle {
+    #[error("that needs Kong 3.0 or later")]
+    OldKong,
+    #[error("the memory limit leaves no room for a scratch Kong")]
+    Memory,
+    #[error("{}", .0.message)]
+    Node(#[from] Failure),
+    /// The Kong cannot be sealed, or its plugins need something that the seal denies.
+    #[error("{0}")]
+    Seal(StartError),
+    #[error("the former release does not start in a sealed Kong without a database: {0}")]
+    FormerRelease(String),
+    #[error("the new release does not start in a sealed Kong without a database: {0}")]
+    NewRelease(String),
+}
+
+impl Kong {
+    pub(super) fn check_can_rehearse(&self) -> Result<(), Obstacle> {
+        if !self.dialect().is_3_or_later() {
+            return Err(Obstacle::OldKong);
+        }
+        if memory::available() <= self.limits.scratch_memory {
+            return Err(Obstacle::Memory);
+        }
+        Ok(())
+    }
+}
+
+/// Says why a scratch Kong did not start. Masks the secrets of `plan` in Kong's message.
+pub(super) fn explain_failed_start(side: Side, error: StartError, plan: &Plan) -> Obstacle {
+    match (side, error) {
+        (Side::Former, StartError::Failed(failure)) => {
+            Obstacle::FormerRelease(scrub(plan, &failure.message))
+        }
+        (Side::New, StartError::Failed(failure)) => {
+            Obstacle::NewRelease(scrub(plan, &failure.message))
+        }
+        (_, error) => Obstacle::Seal(error),
+    }
+}

@@ -14,7 +14,7 @@
 //! <lua_dir>/gen/<n>/kong/plugins/<plugin>      a link to the plugin's placed files
 //! <lua_dir>/gen/<n>/resty/foo.lua              a link to an extra
 //! <lua_dir>/run/<id>/                          the server of a release in Go
-//! <lua_dir>/staging, <lua_dir>/trash           temporary: files being placed or deleted
+//! <lua_dir>/staging, <lua_dir>/trash           temporary: files being placed, rehearsed or deleted
 //! ```
 //!
 //! Directories have mode 0755 and files 0644 whatever the umask is, because Kong's workers run as
@@ -27,6 +27,7 @@ mod integrity;
 mod link_dir;
 mod luarocks;
 mod path_method;
+mod preview;
 mod remove;
 mod stage;
 mod tree;
@@ -55,6 +56,7 @@ use crate::relocation;
 pub(crate) use discovered::build_go_artifact;
 pub use link_dir::LinkTargets;
 use luarocks::Luarocks;
+pub use preview::Preview;
 use tree::RockTree;
 
 /// The plugin files of a node. Clones share their caches.

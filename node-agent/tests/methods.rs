@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use bytes::Bytes;
-use kctl_agent_core::wanted::WantedPlugins;
-use kctl_node_agent::packages::{LinkTargets, Packages};
+use kctl_agent_core::wanted::{ProvenPlugins, WantedPlugins};
+use kctl_node_agent::packages::{LinkTargets, Packages, Preview};
 use kctl_package::Package;
 use kctl_shared::codes::Code;
 use kctl_shared::method::Method;
@@ -934,4 +934,66 @@ async fn a_link_dir_can_hide_a_plugin() {
             "{stub}"
         );
     }
+}
+
+async fn install_in_preview(
+    preview: &mut Preview<'_>,
+    announced: &Package,
+    sent: &Package,
+) -> Result<(), Failure> {
+    let artifact = Bytes::from(sent.to_artifact());
+    let release = release(announced, &Method::Store);
+    preview
+        .install(&announced.plugin, &release, artifact.into())
+        .await
+}
+
+#[tokio::test]
+async fn a_preview_links_running_and_coming_releases_and_leaves_nothing_behind() {
+    let node = Node::new();
+    let running = package("running", "1.0.0");
+    let coming = package("coming", "1.0.0");
+    node.stage(&running, &Method::Store).await.unwrap();
+    let files_before = list_files(&node.path("lua"));
+    let proven = ProvenPlugins {
+        plugins: wanted(&[(&running, &Method::Store)]),
+        users_lua_path: String::new(),
+    };
+
+    let mut preview = Preview::create(&node.packages, &proven).unwrap();
+    install_in_preview(&mut preview, &coming, &coming)
+        .await
+        .unwrap();
+    let link_dir = preview.link().unwrap().plugins.link_dir.unwrap();
+    assert!(link_dir.join("kong/plugins/running/handler.lua").is_file());
+    assert!(link_dir.join("kong/plugins/coming/handler.lua").is_file());
+    assert!(!node.packages.stored().contains_key(&coming.plugin));
+
+    drop(preview);
+    assert_eq!(list_files(&node.path("lua")), files_before);
+}
+
+#[tokio::test]
+async fn a_preview_rejects_an_artifact_with_another_digest() {
+    let node = Node::new();
+    let proven = ProvenPlugins::default();
+    let mut preview = Preview::create(&node.packages, &proven).unwrap();
+    let result =
+        install_in_preview(&mut preview, &package("p", "1.0.0"), &package("p", "2.0.0")).await;
+    assert_eq!(result.unwrap_err().code, Code::DIGEST_MISMATCH);
+}
+
+#[test]
+fn a_preview_hides_a_removed_plugin_that_was_installed_by_hand() {
+    let node = Node::new();
+    write_file(&node.path("own/kong/plugins/p/handler.lua"), "return {}");
+    let proven = ProvenPlugins {
+        plugins: WantedPlugins::default(),
+        users_lua_path: node.path("own/?.lua").display().to_string(),
+    };
+    let mut preview = Preview::create(&node.packages, &proven).unwrap();
+    preview.remove(&name("p")).unwrap();
+    let link_dir = preview.link().unwrap().plugins.link_dir.unwrap();
+    let handler = fs::read_to_string(link_dir.join("kong/plugins/p/handler.lua")).unwrap();
+    assert!(handler.contains("not found"), "{handler}");
 }

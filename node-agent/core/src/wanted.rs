@@ -22,6 +22,22 @@ pub struct WantedPlugins {
     pub link_dir: Option<PathBuf>,
 }
 
+/// The plugins that the agent has last proven Kong to run.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ProvenPlugins {
+    pub plugins: WantedPlugins,
+    /// Kong's `lua_package_path` without the link directory, and with absolute entries.
+    pub users_lua_path: String,
+}
+
+/// The plugins after a change that is only rehearsed.
+#[derive(Clone, Debug)]
+pub struct PreviewedPlugins {
+    pub plugins: WantedPlugins,
+    /// A temporary directory with their files, laid out like the agent's `lua_dir`.
+    pub lua_dir: PathBuf,
+}
+
 impl WantedPlugins {
     /// Lists the release, or with `None` unlists the plugin.
     pub fn change(&mut self, plugin: &PluginName, release: Option<&ReleaseRef>) {

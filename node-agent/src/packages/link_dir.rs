@@ -89,19 +89,9 @@ impl Packages {
         placement: &Placement,
     ) -> Result<PathBuf, Failure> {
         let dir = self.staged_dir(hidden, placement);
-        let (_, files) =
-            hash_tree(&dir, hidden).map_err(|e| io_failure("cannot read", &dir, &e))?;
-        let plugin_files = files
-            .into_iter()
-            .map(|file| format!("kong/plugins/{hidden}/{}", file.path));
-        let stubs = plugin_files
-            .chain(self.extras(hidden, placement))
-            .filter(|path| path.ends_with(".lua"))
-            .map(|path| {
-                let stub = missing_module_stub(&path);
-                (path, stub)
-            });
-        self.build_link_dir(number, wanted, LinkTargets::Placed, &stubs.collect())
+        let mut files = list_plugin_files(&dir, hidden)?;
+        files.extend(self.extras(hidden, placement));
+        self.build_link_dir(number, wanted, LinkTargets::Placed, &build_stubs(files))
     }
 
     /// The links of a link directory for `wanted`: relative paths with their targets.
@@ -139,7 +129,7 @@ impl Packages {
     }
 
     /// Creates `gen/<number>`, and returns its path.
-    fn build_link_dir(
+    pub(super) fn build_link_dir(
         &self,
         number: u64,
         wanted: &WantedPlugins,
@@ -295,6 +285,27 @@ fn count_links(dir: &Path) -> usize {
             _ => 0,
         })
         .sum()
+}
+
+/// The files in the plugin's own directory `dir`, relative to a Lua root.
+pub(super) fn list_plugin_files(dir: &Path, plugin: &PluginName) -> Result<Vec<String>, Failure> {
+    let (_, files) = hash_tree(dir, plugin).map_err(|e| io_failure("cannot read", dir, &e))?;
+    let paths = files
+        .into_iter()
+        .map(|file| format!("kong/plugins/{plugin}/{}", file.path));
+    Ok(paths.collect())
+}
+
+/// The Lua code that hides each module among `files`, by its path.
+pub(super) fn build_stubs(files: Vec<String>) -> BTreeMap<String, String> {
+    files
+        .into_iter()
+        .filter(|path| path.ends_with(".lua"))
+        .map(|path| {
+            let stub = missing_module_stub(&path);
+            (path, stub)
+        })
+        .collect()
 }
 
 /// Lua code for the file `path` that fails as if its module did not exist.

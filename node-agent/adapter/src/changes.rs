@@ -41,13 +41,14 @@ mod without_spec;
 
 use async_trait::async_trait;
 use kctl_agent_core::gateway::{
-    Changes, ConfigChecks, EnactError, Entities, Intent, Preflight, Progress, Rehearsal,
-    RehearsalReports,
+    ChangeRehearsal, Changes, ConfigChecks, EnactError, Entities, Intent, Preflight, Progress,
+    Rehearsal, RehearsalReports,
 };
-use kctl_agent_core::wanted::WantedPlugins;
+use kctl_agent_core::wanted::{PreviewedPlugins, ProvenPlugins, WantedPlugins};
 use kctl_kong::logs::error_log::ErrorLog;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
+use kctl_shared::rehearsal::RehearsalReport;
 use kctl_shared::spec::{Failure, PreflightCheck};
 
 use crate::Kong;
@@ -75,6 +76,19 @@ impl Changes for Kong {
             .run_preflight_and_rehearsal(wanted, mode, plugins, rehearsal)
             .await;
         self.unless_stopping(result).await
+    }
+
+    fn proven_plugins(&self) -> Option<ProvenPlugins> {
+        self.read_proven_plugins()
+    }
+
+    async fn rehearse_change(
+        &self,
+        change: &ChangeRehearsal,
+        proven: &ProvenPlugins,
+        previewed: Option<&PreviewedPlugins>,
+    ) -> RehearsalReport {
+        self.compare_gateways(change, proven, previewed).await
     }
 
     async fn preflight_start(

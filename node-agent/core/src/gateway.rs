@@ -8,8 +8,8 @@ mod runtime;
 mod traffic;
 
 pub use changes::{
-    Changes, ConfigCheck, ConfigChecks, EnactError, Intent, Preflight, Progress, Rehearsal,
-    RehearsalReports,
+    ChangeRehearsal, Changes, ConfigCheck, ConfigChecks, EnactError, Intent, Preflight, Progress,
+    Rehearsal, RehearsalReports,
 };
 pub use entities::{Configurations, Entities, POSTED_CONFIG_NAME};
 pub use runtime::{KongObservation, Runtime};

@@ -156,6 +156,13 @@ impl Change {
         self.action == Action::Update && path == "tags" && user_tags(old).eq(user_tags(new))
     }
 
+    /// Whether clients could notice the change. An adoption only changes labels, for example.
+    pub fn affects_requests(&self) -> bool {
+        const LABELS: [&str; 2] = ["tags", "instance_name"];
+        let mut paths = self.fields.iter().map(|field| field.path.as_str());
+        self.action != Action::Update || paths.any(|path| !LABELS.contains(&path))
+    }
+
     /// Whether `entity`, which Kong has under this change's id, is the result of this creation or
     /// update.
     pub fn is_made_in(&self, entity: &Value, schema: Option<&Schema>) -> bool {

@@ -26,7 +26,7 @@ use kctl_shared::rehearsal::RehearsalReport;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::canonical::minimize;
+use crate::canonical::{canonicalize, minimize};
 use crate::compare::{Comparison, Row};
 use crate::entry::Entry;
 use crate::schema::Schema;
@@ -106,6 +106,17 @@ impl KongSnapshot {
             (Some(schema), Value::Object(config)) => Value::Object(minimize(schema, config)),
             _ => config.clone(),
         })
+    }
+
+    /// One of the rows, with the default values that [`Self::add_row`] has dropped.
+    pub fn restore_row(&self, row: &Row) -> Value {
+        let mut fields = row.fields.unpack();
+        if let Some(schema) = self.schemas.get(&row.plugin)
+            && let Some(Value::Object(config)) = fields.get_mut("config")
+        {
+            *config = canonicalize(schema, config);
+        }
+        Value::Object(fields)
     }
 
     /// Adds these paths, by plugin, to the secret fields that the schemas mark.

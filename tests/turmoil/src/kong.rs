@@ -14,16 +14,18 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use kctl_agent_core::gateway::{
-    Changes, ConfigChecks, Configurations, EnactError, Entities, Intent, KongObservation, Pace,
-    Preflight, Progress, Rehearsal, RehearsalReports, RouteSets, Runtime, Traffic, TrafficSample,
+    ChangeRehearsal, Changes, ConfigChecks, Configurations, EnactError, Entities, Intent,
+    KongObservation, Pace, Preflight, Progress, Rehearsal, RehearsalReports, RouteSets, Runtime,
+    Traffic, TrafficSample,
 };
-use kctl_agent_core::wanted::WantedPlugins;
+use kctl_agent_core::wanted::{PreviewedPlugins, ProvenPlugins, WantedPlugins};
 use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
 use kctl_kong_model::Conf;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::probe::Probe;
+use kctl_shared::rehearsal::RehearsalReport;
 use kctl_shared::routes::RouteWatches;
 use kctl_shared::spec::{Entity, Failure, LatePlane, PreflightCheck, StepWord};
 use rand::RngExt as _;
@@ -223,6 +225,20 @@ impl Changes for Kong {
             .keys()
             .map(|plugin| (plugin.clone(), Default::default()));
         Ok((check, reports.collect()))
+    }
+
+    /// No rehearsal of a change begins here, because this Kong compares no configurations.
+    fn proven_plugins(&self) -> Option<ProvenPlugins> {
+        None
+    }
+
+    async fn rehearse_change(
+        &self,
+        change: &ChangeRehearsal,
+        _: &ProvenPlugins,
+        _: Option<&PreviewedPlugins>,
+    ) -> RehearsalReport {
+        change.report_obstacle("this Kong serves no requests")
     }
 
     async fn preflight_start(

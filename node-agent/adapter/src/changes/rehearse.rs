@@ -1,15 +1,18 @@
 //! Gathers the inputs of a *rehearsal* from this node, and runs it beside the preflight. A rehearsal
 //! sends the same requests through the former and the new release; see `scratch/rehearsal.rs`.
 //!
-//! If it cannot run, the preflight alone decides, and the report says why.
+//! If it cannot run, the preflight alone decides, and the report says why. `change` rehearses
+//! configurations, removals and coming releases, without a preflight.
 //!
 //! The *preflight* tests that the new release loads. Both run in *scratch* (temporary) Kongs, and
 //! those of a rehearsal are *sealed* off from the network. The *plan* has the requests, and a
 //! *document*: the declarative configuration with their routes.
 
+mod change;
 mod obstacle;
 mod proxy;
 mod setup;
+mod sides;
 
 use kctl_agent_core::gateway::{ConfigChecks, Preflight, Rehearsal, RehearsalReports};
 use kctl_agent_core::wanted::WantedPlugins;

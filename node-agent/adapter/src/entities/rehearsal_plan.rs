@@ -1,10 +1,14 @@
 //! Gives the planner of a rehearsal the node's entities, wherever the node keeps them.
 
+use async_trait::async_trait;
+use kctl_agent_core::gateway::ChangeRehearsal;
 use kctl_kong::conf::kong_env::KongEnv;
-use kctl_rehearsal::entities::{Kind, Store};
+use kctl_kong_config::exchange::KongSnapshot;
+use kctl_rehearsal::entities::{Kind, Query, Source, Store, Visitor};
 use kctl_rehearsal::plan::Plan;
-use kctl_rehearsal::planner::{self, Tasks};
+use kctl_rehearsal::planner::{self, GatewayChange, Tasks};
 use kctl_shared::spec::Failure;
+use serde_json::Value;
 
 use crate::Kong;
 
@@ -20,12 +24,26 @@ impl Kong {
     ) -> Result<Plan, Failure> {
         self.read_and_plan(prepared, tasks)
             .await
-            .map_err(|failure| {
-                Failure::new(
-                    failure.code,
-                    format!("the routes could not be read: {}", failure.message),
-                )
-            })
+            .map_err(explain_failed_read)
+    }
+
+    /// As [`Self::plan_rehearsal`], for a change of the gateway.
+    pub(crate) async fn plan_change_rehearsal(
+        &self,
+        change: &ChangeRehearsal,
+    ) -> Result<Plan, Failure> {
+        let api = self.api_with_load_timeout()?;
+        let source = SnapshotSource {
+            plugins: &change.kong,
+            others: api
+                .open_default_workspace()
+                .await
+                .map_err(explain_failed_read)?,
+        };
+        let change = describe_for_planner(change);
+        planner::plan_change(&source, &change)
+            .await
+            .map_err(explain_failed_read)
     }
 
     async fn read_and_plan(&self, prepared: &KongEnv, tasks: &Tasks) -> Result<Plan, Failure> {
@@ -54,5 +72,48 @@ impl Kong {
         let mut kinds = Kind::ALL.to_vec();
         kinds.retain(|kind| has_probes || !kind.is_credential());
         self.read_stored_entities(prepared, kinds).await
+    }
+}
+
+fn explain_failed_read(failure: Failure) -> Failure {
+    let message = format!("the routes could not be read: {}", failure.message);
+    Failure::new(failure.code, message)
+}
+
+fn describe_for_planner(change: &ChangeRehearsal) -> GatewayChange {
+    let bodies = change.configs.iter().flat_map(|config| &config.body);
+    let deletions = change.configs.iter().filter(|config| config.body.is_none());
+    GatewayChange {
+        written: bodies.map(|body| body.to_value()).collect(),
+        deleted: deletions.map(|config| config.id.clone()).collect(),
+        removed: change.request.removed.clone(),
+        replaced: change.request.list_coming_plugins(),
+    }
+}
+
+/// Takes the plugin entities from the comparison's snapshot. Listing thousands again takes seconds.
+struct SnapshotSource<'a, S> {
+    plugins: &'a KongSnapshot,
+    others: S,
+}
+
+#[async_trait]
+impl<S: Source> Source for SnapshotSource<'_, S> {
+    async fn scan(&self, query: Query<'_>, visit: &mut Visitor<'_>) -> Result<(), Failure> {
+        if !matches!(query, Query::All(Kind::Plugins)) {
+            return self.others.scan(query, visit).await;
+        }
+        for row in &self.plugins.rows {
+            if visit(self.plugins.restore_row(row)).is_break() {
+                break;
+            }
+            // The agent's only thread also sends the heartbeats.
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(())
+    }
+
+    async fn get(&self, kind: Kind, key: &str) -> Result<Option<Value>, Failure> {
+        self.others.get(kind, key).await
     }
 }

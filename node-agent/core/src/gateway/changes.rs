@@ -10,6 +10,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
+use kctl_kong_config::compare::Change;
+use kctl_kong_config::exchange::{KongSnapshot, RehearsalRequest};
+use kctl_kong_config::schema::Schema;
 use kctl_shared::configs::SecretFields;
 use kctl_shared::name::PluginName;
 use kctl_shared::operation_id::OperationId;
@@ -17,7 +20,7 @@ use kctl_shared::rehearsal::{RehearsalReport, RehearsalTask};
 use kctl_shared::spec::{Failure, PreflightCheck, Purpose, StepWord};
 use tokio_util::sync::CancellationToken;
 
-use crate::wanted::WantedPlugins;
+use crate::wanted::{PreviewedPlugins, ProvenPlugins, WantedPlugins};
 
 /// What the spec says about a change, besides its plugins.
 #[derive(Clone, Debug, Default)]
@@ -95,6 +98,35 @@ pub struct Rehearsal<'a> {
 
 pub type RehearsalReports = BTreeMap<PluginName, RehearsalReport>;
 
+/// A change of the gateway that is rehearsed outside an operation: of configurations, of plugins,
+/// or of both.
+#[derive(Debug)]
+pub struct ChangeRehearsal {
+    pub request: RehearsalRequest,
+    /// Kong's present configurations.
+    pub kong: KongSnapshot,
+    /// The changes to them that affect requests.
+    pub configs: Vec<Change>,
+    /// The schemas of the request's releases, by plugin, as far as they are known.
+    pub coming_schemas: BTreeMap<String, Schema>,
+}
+
+impl ChangeRehearsal {
+    /// `reason` continues "not rehearsed, because".
+    pub fn report_obstacle(&self, reason: impl Into<String>) -> RehearsalReport {
+        let plugins = &self.request.list_coming_plugins() | &self.request.removed;
+        let names: BTreeSet<&str> = plugins.iter().map(PluginName::as_str).collect();
+        let rows = self.kong.rows.iter();
+        let changed_ids: BTreeSet<&String> = rows
+            .filter(|row| names.contains(row.plugin.as_str()))
+            .map(|row| &row.id)
+            .chain(self.configs.iter().map(|change| &change.id))
+            .collect();
+        let count = u32::try_from(changed_ids.len()).unwrap_or(u32::MAX);
+        RehearsalReport::not_rehearsed(count, reason)
+    }
+}
+
 /// Callback that receives the current step.
 pub type Progress<'a> = &'a (dyn Fn(StepWord) + Send + Sync);
 
@@ -124,6 +156,18 @@ pub trait Changes: Send + Sync {
         plugins: &ConfigChecks,
         rehearsal: Rehearsal<'_>,
     ) -> Result<(PreflightCheck, RehearsalReports), Failure>;
+
+    /// `None` while Kong's configuration names other plugin files than the last proof.
+    fn proven_plugins(&self) -> Option<ProvenPlugins>;
+
+    /// Sends the same requests through the gateway before and after `change`. Without `previewed`,
+    /// both sides run the `proven` plugins. It may run beside any other method, and be dropped.
+    async fn rehearse_change(
+        &self,
+        change: &ChangeRehearsal,
+        proven: &ProvenPlugins,
+        previewed: Option<&PreviewedPlugins>,
+    ) -> RehearsalReport;
 
     /// Like [`Self::preflight`], for a change of `plugin` while Kong is down. Other plugins may be
     /// broken too. So if the present list also fails, it is enough that `plugin` loads beside

@@ -136,7 +136,7 @@ impl AdminApi {
     }
 
     /// The URL prefix of the workspace `default`, or of the first one if Kong does not list that.
-    async fn default_base(&self) -> Result<String, Failure> {
+    pub(super) async fn default_base(&self) -> Result<String, Failure> {
         let workspaces = self.workspaces().await?;
         let workspace = workspaces
             .iter()

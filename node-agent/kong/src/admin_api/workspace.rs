@@ -18,6 +18,14 @@ pub struct Workspace<'a> {
 }
 
 impl AdminApi {
+    /// The workspace whose configurations kctl manages.
+    pub async fn open_default_workspace(&self) -> Result<Workspace<'_>, Failure> {
+        Ok(Workspace {
+            api: self,
+            path: self.default_base().await?,
+        })
+    }
+
     pub async fn open_workspaces(&self) -> Result<Vec<Workspace<'_>>, Failure> {
         let names = self.workspaces().await?;
         Ok(names

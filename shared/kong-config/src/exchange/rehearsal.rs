@@ -22,6 +22,18 @@ impl RehearsalRequest {
     /// After this time, the agent answers that it has not rehearsed the change. It covers the wait
     /// for another rehearsal, the downloads, and the shorter limits on sending requests.
     pub const TIME_LIMIT: Duration = Duration::from_secs(90);
+
+    pub fn changes_code(&self) -> bool {
+        !self.removed.is_empty() || !self.releases.is_empty()
+    }
+
+    /// The plugins that get a release.
+    pub fn list_coming_plugins(&self) -> BTreeSet<PluginName> {
+        self.releases
+            .iter()
+            .map(|coming| coming.plugin.clone())
+            .collect()
+    }
 }
 
 /// A release that the change installs. Members must serve its artifact.

@@ -157,3 +157,21 @@ fn a_change_is_made_only_in_an_entity_with_its_plugin_scope_and_values() {
         );
     }
 }
+
+#[test]
+fn an_adoption_affects_requests_only_with_another_value() {
+    for (value_in_kong, affects_requests) in [(1, false), (2, true)] {
+        let mut kong = kong();
+        let config = json!({"x": value_in_kong});
+        kong.add_row(&json!({"id": "1", "name": "p", "route": {"id": "a"}, "config": config}));
+        let question = Question {
+            request: Request {
+                adopt: true,
+                ..request("ra")
+            },
+            ..Question::default()
+        };
+        let changes = question.answer(&kong).comparison.changes;
+        assert_eq!(changes[0].affects_requests(), affects_requests);
+    }
+}

@@ -3,7 +3,7 @@
 use kctl_kong::scratch::memory;
 use kctl_kong::scratch::rehearsal::{Side, StartError};
 use kctl_rehearsal::compare::scrub;
-use kctl_rehearsal::plan::Plan;
+use kctl_rehearsal::plan::{Plan, Subject};
 use kctl_shared::spec::Failure;
 
 use crate::Kong;
@@ -24,6 +24,10 @@ pub(super) enum Obstacle {
     FormerRelease(String),
     #[error("the new release does not start in a sealed Kong without a database: {0}")]
     NewRelease(String),
+    #[error("the present gateway does not start in a sealed Kong without a database: {0}")]
+    FormerGateway(String),
+    #[error("the changed gateway does not start in a sealed Kong without a database: {0}")]
+    NewGateway(String),
 }
 
 impl Kong {
@@ -40,13 +44,14 @@ impl Kong {
 
 /// Says why a scratch Kong did not start. Masks the secrets of `plan` in Kong's message.
 pub(super) fn explain_failed_start(side: Side, error: StartError, plan: &Plan) -> Obstacle {
-    match (side, error) {
-        (Side::Former, StartError::Failed(failure)) => {
-            Obstacle::FormerRelease(scrub(plan, &failure.message))
-        }
-        (Side::New, StartError::Failed(failure)) => {
-            Obstacle::NewRelease(scrub(plan, &failure.message))
-        }
-        (_, error) => Obstacle::Seal(error),
+    let StartError::Failed(failure) = error else {
+        return Obstacle::Seal(error);
+    };
+    let message = scrub(plan, &failure.message);
+    match (&plan.subject, side) {
+        (Subject::Releases, Side::Former) => Obstacle::FormerRelease(message),
+        (Subject::Releases, Side::New) => Obstacle::NewRelease(message),
+        (Subject::Configurations(_), Side::Former) => Obstacle::FormerGateway(message),
+        (Subject::Configurations(_), Side::New) => Obstacle::NewGateway(message),
     }
 }

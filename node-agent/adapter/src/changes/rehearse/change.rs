@@ -1,0 +1,129 @@
+//! Rehearses a change of the gateway: edited configurations, removed plugins and coming releases,
+//! in any mix. It changes nothing on the node, and so runs beside the agent's loop.
+
+use kctl_agent_core::gateway::ChangeRehearsal;
+use kctl_agent_core::wanted::{PreviewedPlugins, ProvenPlugins};
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::logs::kong_messages::{find_quotation, find_unloadable_plugin};
+use kctl_kong::scratch::rehearsal::{Rehearser, Side, StartError};
+use kctl_kong_config::exchange::RehearsalRequest;
+use kctl_rehearsal::compare::{report_unrun_change, scrub};
+use kctl_rehearsal::plan::Plan;
+use kctl_shared::codes::Code;
+use kctl_shared::rehearsal::{
+    Difference, DifferenceKind, IntendedEffects, RehearsalReport, Severity,
+};
+use kctl_shared::spec::Failure;
+use serde_json::json;
+
+use super::obstacle::{Obstacle, explain_failed_start};
+use super::sides::Sides;
+use crate::Kong;
+
+impl Kong {
+    pub(in crate::changes) async fn compare_gateways(
+        &self,
+        change: &ChangeRehearsal,
+        proven: &ProvenPlugins,
+        previewed: Option<&PreviewedPlugins>,
+    ) -> RehearsalReport {
+        self.plan_and_run_change(change, proven, previewed)
+            .await
+            .unwrap_or_else(|obstacle| change.report_obstacle(obstacle.to_string()))
+    }
+
+    async fn plan_and_run_change(
+        &self,
+        change: &ChangeRehearsal,
+        proven: &ProvenPlugins,
+        previewed: Option<&PreviewedPlugins>,
+    ) -> Result<RehearsalReport, Obstacle> {
+        let prepared = self.read_prepared_cached()?;
+        let plan = Box::pin(self.plan_change_rehearsal(change)).await?;
+        let plan = self.add_node_settings(plan, &prepared);
+        if plan.requests.is_empty() && !self.may_break_other_plugins(&change.request, &prepared) {
+            return Ok(report_unrun_change(&plan));
+        }
+
+        self.check_can_rehearse()?;
+        let sides = self.build_sides(&plan, change, proven, previewed, &prepared)?;
+        // With the unedited file, the variables come from the cache that reloads also use.
+        let conf = self.read_conf()?.text;
+        let command = self.find_kong_command(&conf, &proven.plugins).await?;
+        let rehearser = self.build_rehearser(&command);
+        let intended = change.request.intended;
+        let result = if plan.requests.is_empty() {
+            Box::pin(test_loading(&rehearser, sides, &plan)).await
+        } else {
+            Box::pin(rehearser.compare_configs(&sides.former, &sides.new, &plan, intended)).await
+        };
+
+        match result {
+            Ok(report) => Ok(report),
+            // Other failures may come from the seal, or from the missing database.
+            Err((Side::New, StartError::Failed(failure)))
+                if previewed.is_some() && failure.code == Code::MISSING_DEPENDENCY =>
+            {
+                Ok(RehearsalReport {
+                    differences: vec![describe_missing_module(&failure, &plan, intended)],
+                    ..change.report_obstacle("the changed gateway does not start")
+                })
+            }
+            Err((side, error)) => Err(explain_failed_start(side, error, &plan)),
+        }
+    }
+
+    /// Whether a plugin goes while a custom one stays or comes, which could require its modules.
+    fn may_break_other_plugins(&self, request: &RehearsalRequest, prepared: &KongEnv) -> bool {
+        let dialect = self.dialect();
+        let mut staying = dialect.expand_bundled(&prepared.plugins().unwrap_or_default());
+        for plugin in &request.removed {
+            staying.remove(plugin.as_str());
+        }
+        let keeps_custom_plugin = staying.iter().any(|name| !dialect.bundles(name));
+        !request.removed.is_empty() && (keeps_custom_plugin || !request.releases.is_empty())
+    }
+}
+
+/// For a plan without requests: tests only that the new side's plugins load.
+async fn test_loading(
+    rehearser: &Rehearser<'_>,
+    mut sides: Sides,
+    plan: &Plan,
+) -> Result<RehearsalReport, (Side, StartError)> {
+    for setup in [&mut sides.former, &mut sides.new] {
+        setup.document = json!({"_format_version": "3.0"});
+    }
+    let Err(error) = rehearser.run_once(&sides.new, plan).await else {
+        return Ok(report_unrun_change(plan));
+    };
+    match rehearser.run_once(&sides.former, plan).await {
+        Ok(_) => Err((Side::New, error)),
+        Err(former_error) => Err((Side::Former, former_error)),
+    }
+}
+
+fn describe_missing_module(
+    failure: &Failure,
+    plan: &Plan,
+    intended: IntendedEffects,
+) -> Difference {
+    let kongs_words = find_quotation(&failure.message).unwrap_or(&failure.message);
+    Difference {
+        severity: if intended.findings {
+            Severity::Warning
+        } else {
+            Severity::Failure
+        },
+        kind: DifferenceKind::Error,
+        place: match find_unloadable_plugin(kongs_words) {
+            Some(plugin) => format!("plugin {plugin}"),
+            None => "a plugin".to_owned(),
+        },
+        request: String::new(),
+        change: scrub(plan, &format!("does not load: {kongs_words}")),
+        repeats: 0,
+        assumptions: Vec::new(),
+        command: String::new(),
+    }
+}

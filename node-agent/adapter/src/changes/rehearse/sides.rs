@@ -1,0 +1,161 @@
+//! Builds the two *sides* of a rehearsed change: the present gateway, and the changed one.
+//!
+//! Their plugins and Lua paths come from the *prepared* settings, which Kong runs with. If kctl has
+//! installed no plugin on a node, kong.conf may lack both: they can be defaults or variables.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use kctl_agent_core::gateway::ChangeRehearsal;
+use kctl_agent_core::wanted::{PreviewedPlugins, ProvenPlugins, WantedPlugins};
+use kctl_conf_editor::kong_conf::{ConfChange, KongConf, ManagedLuaPath};
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::installation::resolve;
+use kctl_kong::scratch::rehearsal::Setup;
+use kctl_rehearsal::plan::Plan;
+use kctl_shared::spec::Failure;
+use serde_json::Value;
+
+use super::setup::{fit_to_schemas, list_plugins_in_use, list_tested_modules};
+use crate::Kong;
+
+pub(super) struct Sides {
+    pub former: Setup,
+    pub new: Setup,
+}
+
+/// The code that one side loads.
+#[derive(Clone)]
+struct SideCode<'a> {
+    managed: &'a WantedPlugins,
+    lua_dir: &'a Path,
+    /// The setting `plugins`.
+    names: BTreeSet<String>,
+    lua_path: String,
+}
+
+impl Kong {
+    pub(in crate::changes) fn read_proven_plugins(&self) -> Option<ProvenPlugins> {
+        let prepared = self.read_prepared_cached().ok()?;
+        let proof = self.state_file.snapshot().proof;
+        let plugins = proof.map(|proof| proof.wanted).unwrap_or_default();
+        if plugins.link_dir != self.managed_path.link_dir_in(prepared.lua_path()) {
+            return None;
+        }
+        let users_lua_path = self.managed_path.strip_from(prepared.lua_path());
+        Some(ProvenPlugins {
+            plugins,
+            users_lua_path: resolve::absolute(&users_lua_path, &self.working_dir()),
+        })
+    }
+
+    pub(super) fn build_sides(
+        &self,
+        plan: &Plan,
+        change: &ChangeRehearsal,
+        proven: &ProvenPlugins,
+        previewed: Option<&PreviewedPlugins>,
+        prepared: &KongEnv,
+    ) -> Result<Sides, Failure> {
+        let former = SideCode {
+            managed: &proven.plugins,
+            lua_dir: &self.config.lua_dir,
+            names: BTreeSet::from_iter(prepared.plugins()?),
+            lua_path: prepared.lua_path().to_owned(),
+        };
+        let new = match previewed {
+            Some(previewed) => self.describe_previewed_code(&former, previewed)?,
+            None => former.clone(),
+        };
+        let new_document = fit_to_schemas(plan.new_document(), &change.coming_schemas);
+        Ok(Sides {
+            former: self.set_up_side(plan, plan.document.clone(), &former, &new)?,
+            new: self.set_up_side(plan, new_document, &new, &former)?,
+        })
+    }
+
+    fn describe_previewed_code<'a>(
+        &self,
+        former: &SideCode<'_>,
+        previewed: &'a PreviewedPlugins,
+    ) -> Result<SideCode<'a>, Failure> {
+        let PreviewedPlugins { plugins, lua_dir } = previewed;
+        let mut names = former.names.clone();
+        names.extend(plugins.listed.keys().map(ToString::to_string));
+        for plugin in &plugins.unlisted {
+            names.remove(plugin.as_str());
+        }
+        let mut lua_path = self.managed_path.strip_from(&former.lua_path);
+        if let Some(link_dir) = &plugins.link_dir {
+            lua_path.insert_str(0, &ManagedLuaPath::new(lua_dir).entries(link_dir)?);
+        }
+        Ok(SideCode {
+            managed: plugins,
+            lua_dir,
+            names,
+            lua_path,
+        })
+    }
+
+    fn set_up_side(
+        &self,
+        plan: &Plan,
+        document: Value,
+        code: &SideCode<'_>,
+        other_side: &SideCode<'_>,
+    ) -> Result<Setup, Failure> {
+        // The plan names the plugins of both sides.
+        let absent = &other_side.names - &code.names;
+        let plugins_in_use = &list_plugins_in_use(plan) - &absent;
+        let tested = plan
+            .coverage
+            .keys()
+            .filter(|plugin| !absent.contains(plugin.as_str()));
+        // The editor accepts only the node's own link directories.
+        let edit = ConfChange {
+            link_dir: None,
+            ..self.change_for(code.managed)
+        };
+        let (_, conf) = self.read_and_edit_conf(&edit)?;
+        Ok(Setup {
+            conf: replace_code_settings(&conf, &code.names, &code.lua_path)?,
+            document,
+            go_plugins: self.list_go_plugins(code.managed, code.lua_dir, &plugins_in_use),
+            plugins_in_use: Some(plugins_in_use),
+            tested: list_tested_modules(code.managed, tested),
+        })
+    }
+}
+
+/// The text of a kong.conf with these plugins and this Lua path.
+fn replace_code_settings(
+    conf: &[u8],
+    names: &BTreeSet<String>,
+    lua_path: &str,
+) -> Result<Vec<u8>, Failure> {
+    let plugins = if names.is_empty() {
+        "off".to_owned()
+    } else {
+        Vec::from_iter(names.iter().map(String::as_str)).join(",")
+    };
+    let lua_path = lua_path.replace('#', r"\#");
+    let mut text = format!("plugins = {plugins}\nlua_package_path = {lua_path}\n").into_bytes();
+    let conf = KongConf::parse(conf)?;
+    text.extend(conf.filter_lines(|key| !matches!(key, "plugins" | "lua_package_path")));
+    Ok(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_running_plugins_and_path_replace_those_of_the_file() {
+        let names = BTreeSet::from(["bundled".to_owned(), "own".to_owned()]);
+        let text = replace_code_settings(b"plugins = old\nheaders = off\n", &names, "/o/?.lua;");
+        assert_eq!(
+            String::from_utf8(text.unwrap()).unwrap(),
+            "plugins = bundled,own\nlua_package_path = /o/?.lua;\nheaders = off\n"
+        );
+    }
+}

@@ -191,12 +191,22 @@ async fn run_agent(config: Config, ports: Ports, shutdown: CancellationToken) ->
         current: member_rx.clone(),
         dialer: dialer.clone(),
     });
+    let artifacts = Arc::new(Downloads {
+        current: member_rx,
+        dialer: dialer.clone(),
+    });
+    let rehearsals = configs::Rehearsals::new(
+        gateway.clone(),
+        artifacts.clone(),
+        packages.clone(),
+        config.signed_by.clone(),
+    );
     let traffic_monitor = Arc::default();
     let session = Session {
         identity,
         members: Members::open(control_plane, &config.state_dir, dialer.clone()),
         certificates,
-        dialer: dialer.clone(),
+        dialer,
         specs: specs_tx,
         accepted: accepted_spec_rx.clone(),
         status: status_rx,
@@ -205,7 +215,11 @@ async fn run_agent(config: Config, ports: Ports, shutdown: CancellationToken) ->
         rejection,
         packages: packages.clone(),
         references: Some(References::new(gateway.clone())),
-        configs: Some(configs::Questions::new(gateway.clone(), leader.clone())),
+        configs: Some(configs::Questions::new(
+            gateway.clone(),
+            leader.clone(),
+            rehearsals,
+        )),
         monitor: Some(Arc::clone(&traffic_monitor)),
     };
     let session = tokio::spawn(session.run(shutdown.clone()));
@@ -230,10 +244,7 @@ async fn run_agent(config: Config, ports: Ports, shutdown: CancellationToken) ->
     // The main loop runs in this task.
     let agent = Agent {
         gateway,
-        artifacts: Arc::new(Downloads {
-            current: member_rx,
-            dialer,
-        }),
+        artifacts,
         packages,
         ledger,
         specs: specs_rx,

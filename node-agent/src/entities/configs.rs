@@ -17,6 +17,7 @@ pub mod exchange;
 mod messages;
 mod permission;
 mod question;
+mod rehearsal;
 mod round;
 
 use std::sync::Arc;
@@ -32,6 +33,7 @@ use tokio_util::sync::CancellationToken;
 use crate::entities::lease::Lease;
 use exchange::Exchange;
 pub use question::Questions;
+pub use rehearsal::Rehearsals;
 use round::{ConfigWorker, RoundOutcome};
 
 /// Pause while Kong matches the revision. It is long, because a comparison reads all plugin

@@ -16,6 +16,7 @@ use kctl_shared::spec::{KongLibraries, NodeSpec, NodeStatus};
 use kctl_shared::word::{Tone, mark};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
+use tokio_util::sync::CancellationToken;
 
 use super::{Session, SessionEnd};
 use crate::certificates::AfterRenewal;
@@ -45,6 +46,8 @@ pub(super) struct OpenStream<'a> {
     trusted_authorities: String,
     reported_certificate: Option<CertificateReport>,
     reported_rocks: Option<Arc<KongLibraries>>,
+    /// Cancelled when the stream ends.
+    end: CancellationToken,
 }
 
 impl<'a> OpenStream<'a> {
@@ -68,6 +71,7 @@ impl<'a> OpenStream<'a> {
             trusted_authorities: String::new(),
             reported_certificate: None,
             reported_rocks: None,
+            end: CancellationToken::new(),
         }
     }
 
@@ -75,6 +79,7 @@ impl<'a> OpenStream<'a> {
         mut self,
         incoming: &mut tonic::Streaming<pb::ControlMessage>,
     ) -> SessionEnd {
+        let _end_guard = self.end.clone().drop_guard();
         loop {
             // All three waits are cancel-safe. tonic's `message` keeps a partly read frame.
             let outcome = tokio::select! {
@@ -162,7 +167,8 @@ impl<'a> OpenStream<'a> {
             ControlBody::FindReferences(request) => self.spawn_reference_search(request),
             ControlBody::CompareConfigs(request) => {
                 if let Some(configs) = session.configs.clone() {
-                    tokio::spawn(async move { configs.answer(request.question).await });
+                    let end = self.end.clone();
+                    tokio::spawn(async move { configs.answer(request.question, &end).await });
                 }
             }
             ControlBody::FinishMigrations(_) => {

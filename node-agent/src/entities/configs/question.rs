@@ -14,21 +14,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use kctl_agent_core::gateway::Configurations;
+use kctl_agent_core::gateway::{ChangeRehearsal, Configurations};
 use kctl_kong_config::PackedJson;
-use kctl_kong_config::compare::Comparison;
+use kctl_kong_config::compare::{Change, Comparison};
 use kctl_kong_config::exchange::{Answer, Forecast, KongSnapshot, Question};
 use kctl_kong_config::problem::EntryProblem;
 use kctl_kong_config::schema::Schema;
 use kctl_kong_config::scope::ScopeKind;
 use kctl_kong_config::secret::{MASK, Secrets, contains_mask};
 use kctl_shared::codes::Code;
+use kctl_shared::rehearsal::RehearsalReport;
 use kctl_shared::spec::Failure;
 use serde_json::Value;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use super::exchange::Exchange;
+use super::rehearsal::Rehearsals;
 
 /// Time limit for downloading a question.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -37,42 +40,54 @@ const CONCURRENT_VALIDATIONS: usize = 8;
 /// An answer has a digest of Kong's entities. This value means that it has none.
 const NO_DIGEST: u64 = 0;
 
-/// Answers questions. Clones share the limit of one question at a time.
+/// Answers questions. Clones share the limit of one comparison at a time.
 #[derive(Clone)]
 #[expect(missing_debug_implementations, reason = "gateways have none")]
 pub struct Questions {
     gateway: Arc<dyn Configurations>,
     exchange: Arc<dyn Exchange>,
-    /// Each question reads all plugin entities, so only one is answered at a time.
+    rehearsals: Arc<Rehearsals>,
+    /// Each question reads all plugin entities, so only one is compared at a time.
     permits: Arc<Semaphore>,
 }
 
 impl Questions {
-    pub fn new(gateway: Arc<dyn Configurations>, exchange: Arc<dyn Exchange>) -> Self {
+    pub fn new(
+        gateway: Arc<dyn Configurations>,
+        exchange: Arc<dyn Exchange>,
+        rehearsals: Rehearsals,
+    ) -> Self {
         Self {
             gateway,
             exchange,
+            rehearsals: Arc::new(rehearsals),
             permits: Arc::new(Semaphore::new(1)),
         }
     }
 
-    /// Fetches the question `id`, and sends its answer or a failure to the leader.
-    pub async fn answer(&self, id: u64) {
-        let answer = self.answer_in_time(id).await;
+    /// Fetches the question `id`, and sends its answer or a failure to the leader. `session_end`
+    /// ends its rehearsal.
+    pub async fn answer(&self, id: u64, session_end: &CancellationToken) {
+        let answer = self.answer_in_time(id, session_end).await;
         if let Err(failure) = self.exchange.send_answer(id, answer).await {
             tracing::warn!(%failure, "cannot send the comparison of plugin configurations");
         }
     }
 
-    async fn answer_in_time(&self, id: u64) -> Result<Answer, Failure> {
+    async fn answer_in_time(
+        &self,
+        id: u64,
+        session_end: &CancellationToken,
+    ) -> Result<Answer, Failure> {
         let Ok(question) = timeout(FETCH_TIMEOUT, self.exchange.fetch_question(id)).await else {
             let message = "the leader did not send the request in time";
             return Err(Failure::new(Code::UNREACHABLE, message));
         };
         let question = question?;
 
-        let time_limit = question.time_limit();
-        let Ok(answer) = timeout(time_limit, self.compute_answer(question)).await else {
+        let is_blind = question.blind;
+        let time_limit = question.comparison_time_limit();
+        let Ok(compared) = timeout(time_limit, self.compare(question)).await else {
             // An unreachable Kong would have failed a single request long before. So it is slow.
             let message = format!(
                 "the comparison took more than {} s; Kong or its machine is too busy",
@@ -80,21 +95,62 @@ impl Questions {
             );
             return Err(Failure::new(Code::NODE_DEADLINE, message));
         };
-        answer
+        let (mut answer, change) = compared?;
+
+        if let Some(change) = change
+            && answer.comparison.problems.is_empty()
+        {
+            answer.rehearsal = Some(if is_blind {
+                // The results of requests depend on the values of secrets.
+                RehearsalReport::not_rehearsed(0, "that needs the role operator")
+            } else {
+                self.rehearsals.run(&change, session_end).await
+            });
+        }
+        Ok(answer)
     }
 
-    async fn compute_answer(&self, question: Question) -> Result<Answer, Failure> {
+    /// Returns the answer without a rehearsal, and the change to rehearse if the question asks.
+    async fn compare(
+        &self,
+        mut question: Question,
+    ) -> Result<(Answer, Option<ChangeRehearsal>), Failure> {
         let _permit = self.permits.acquire().await;
         let mut kong = self.gateway.configuration(&question.needs()).await?;
         kong.mark_secret(&question.secrets);
 
         reject_secret_guess(&question, &kong)?;
+        let Some(request) = question.rehearsal.take() else {
+            return Ok((self.compute_answer(question, &mut kong).await?, None));
+        };
 
+        let mut assumed_kong = kong.clone();
+        let assumed_plugins: Vec<String> = question.assumptions.schemas.keys().cloned().collect();
+        let answer = self.compute_answer(question, &mut assumed_kong).await?;
+        let mut coming_schemas = assumed_kong.schemas;
+        coming_schemas.retain(|plugin, _| assumed_plugins.contains(plugin));
+        let mut configs = answer.comparison.changes.clone();
+        configs.retain(Change::affects_requests);
+        let change = ChangeRehearsal {
+            request,
+            kong,
+            configs,
+            coming_schemas,
+        };
+        Ok((answer, Some(change)))
+    }
+
+    /// Applies the question's assumptions to `kong`, and compares with the result.
+    async fn compute_answer(
+        &self,
+        question: Question,
+        kong: &mut KongSnapshot,
+    ) -> Result<Answer, Failure> {
         let forecast = question
             .assumptions
-            .apply_to(&mut kong, &question.secrets, question.blind);
+            .apply_to(kong, &question.secrets, question.blind);
         let checks = KongChecks::choose(&question, &forecast);
-        let mut answer = question.answer(&kong);
+        let mut answer = question.answer(kong);
         answer.forecast = forecast;
         // Without a database, the digest of Kong's entities differs between the nodes of a group.
         // It would not identify the group's state, so leave it out.
@@ -110,7 +166,7 @@ impl Questions {
             return Ok(answer);
         }
 
-        answer.comparison.problems = self.run_checks(&checks, &answer, &kong).await?;
+        answer.comparison.problems = self.run_checks(&checks, &answer, kong).await?;
         Ok(answer)
     }
 

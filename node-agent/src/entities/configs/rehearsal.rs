@@ -1,0 +1,128 @@
+//! Rehearses the change that a question describes, and fetches its releases for that.
+//!
+//! A rehearsal holds nothing that another question, a write or the agent's loop needs. If it cannot
+//! run, its report says why, and the question still gets its answer.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use kctl_agent_core::gateway::{ChangeRehearsal, Changes};
+use kctl_agent_core::wanted::ProvenPlugins;
+use kctl_kong_config::exchange::{ComingRelease, RehearsalRequest};
+use kctl_shared::rehearsal::RehearsalReport;
+use kctl_shared::spec::Failure;
+use tokio::sync::Semaphore;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use crate::artifact_source::ArtifactSource;
+use crate::packages::{Packages, Preview};
+
+/// Each runs two Kongs. Two rehearsals that start together would also count on the same free memory.
+const CONCURRENT_REHEARSALS: usize = 1;
+
+/// Users see each message after the words "not rehearsed, because".
+#[derive(Debug, thiserror::Error)]
+enum Obstacle {
+    #[error("the node's plugins were changing, or are not verified")]
+    UnprovenPlugins,
+    #[error("the node cannot prepare the plugins' files: {}", .0.message)]
+    Files(#[from] Failure),
+    #[error("the node needed more than {} s", RehearsalRequest::TIME_LIMIT.as_secs())]
+    TimeLimit,
+    #[error("the node lost its connection to the leader")]
+    SessionEnded,
+}
+
+#[expect(missing_debug_implementations, reason = "gateways have none")]
+pub struct Rehearsals {
+    gateway: Arc<dyn Changes>,
+    artifacts: Arc<dyn ArtifactSource>,
+    packages: Packages,
+    /// The node's own public keys. If it has any, one of them must have signed each release.
+    signers: BTreeSet<String>,
+    permits: Semaphore,
+}
+
+impl Rehearsals {
+    pub fn new(
+        gateway: Arc<dyn Changes>,
+        artifacts: Arc<dyn ArtifactSource>,
+        packages: Packages,
+        signers: BTreeSet<String>,
+    ) -> Self {
+        Self {
+            gateway,
+            artifacts,
+            packages,
+            signers,
+            permits: Semaphore::new(CONCURRENT_REHEARSALS),
+        }
+    }
+
+    pub(super) async fn run(
+        &self,
+        change: &ChangeRehearsal,
+        session_end: &CancellationToken,
+    ) -> RehearsalReport {
+        if change.configs.is_empty() && !change.request.changes_code() {
+            return RehearsalReport::default();
+        }
+        // Dropping a rehearsal ends its Kongs and deletes its files.
+        let result = tokio::select! {
+            result = Box::pin(self.run_in_turn(change)) => result,
+            () = sleep(RehearsalRequest::TIME_LIMIT) => Err(Obstacle::TimeLimit),
+            () = session_end.cancelled() => Err(Obstacle::SessionEnded),
+        };
+        result.unwrap_or_else(|obstacle| change.report_obstacle(obstacle.to_string()))
+    }
+
+    async fn run_in_turn(&self, change: &ChangeRehearsal) -> Result<RehearsalReport, Obstacle> {
+        let _permit = self.permits.acquire().await;
+        let proven = self
+            .gateway
+            .proven_plugins()
+            .ok_or(Obstacle::UnprovenPlugins)?;
+        let preview = self.create_preview(&change.request, &proven).await?;
+        let previewed = preview.as_ref().map(Preview::link).transpose()?;
+        let report = self
+            .gateway
+            .rehearse_change(change, &proven, previewed.as_ref())
+            .await;
+
+        // The agent's loop does not wait for a rehearsal. If it has deleted the files that the
+        // Kongs were using, their errors say nothing about the change.
+        let link_dir = proven.plugins.link_dir.as_ref();
+        if link_dir.is_some_and(|link_dir| !link_dir.exists()) {
+            return Err(Obstacle::UnprovenPlugins);
+        }
+        Ok(report)
+    }
+
+    /// `None` if only configurations change.
+    async fn create_preview<'a>(
+        &'a self,
+        request: &RehearsalRequest,
+        proven: &'a ProvenPlugins,
+    ) -> Result<Option<Preview<'a>>, Failure> {
+        if !request.changes_code() {
+            return Ok(None);
+        }
+        let mut preview = Preview::create(&self.packages, proven)?;
+        let staging_dir = self.packages.staging_dir();
+        for ComingRelease {
+            plugin,
+            release,
+            signed,
+        } in &request.releases
+        {
+            signed.check(&self.signers, plugin, &release.digest)?;
+            let artifact = self.artifacts.fetch(&release.digest, &staging_dir).await?;
+            preview.install(plugin, release, artifact).await?;
+        }
+        for plugin in &request.removed {
+            preview.remove(plugin)?;
+        }
+        Ok(Some(preview))
+    }
+}

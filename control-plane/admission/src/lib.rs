@@ -13,6 +13,7 @@
 #![deny(clippy::disallowed_methods)]
 
 pub mod change;
+pub mod coming_releases;
 pub mod configs;
 mod executables;
 pub mod hybrid;

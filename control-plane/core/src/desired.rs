@@ -15,8 +15,10 @@ mod plugin;
 mod tasks;
 
 use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::rehearsal::{IntendedEffects, RehearsalTask};
-use kctl_shared::spec::{Grant, HoldSpec, NodeSpec, PluginSpec, Purpose, SignaturePolicy};
+use kctl_shared::rehearsal::RehearsalTask;
+use kctl_shared::spec::{
+    Grant, HoldSpec, NodeSpec, PluginSpec, Purpose, ReleaseRef, SignaturePolicy,
+};
 
 use self::plugin::{installed_release, plugin_spec};
 use self::tasks::{choose_entity_task, config_task, list_more_tasks};
@@ -86,7 +88,8 @@ fn add_group_state(
     postpone_conflicting_releases(state, group, spec);
 
     // Signatures follow the staged releases, so the plugins must be complete by now.
-    spec.signed = signature_policy(state, group, spec);
+    let staged = spec.plugins.values().flat_map(|plugin| &plugin.staged);
+    spec.signed = signature_policy(state, group, staged);
 
     // Several operations may have a task for the node, and one comes first. A tie goes to the
     // last plugin here, and to the first on a leaving node. Neither order may change, because
@@ -172,10 +175,13 @@ fn add_plugin(
     spec.plugins.insert(name.clone(), plugin_spec);
 }
 
-/// The group's keys, and the signatures of all releases that `spec` stages.
-fn signature_policy(state: &ClusterState, group: &Group, spec: &NodeSpec) -> SignaturePolicy {
-    let staged_releases = spec.plugins.values().flat_map(|plugin| &plugin.staged);
-    let signatures = staged_releases.filter_map(|release| {
+/// The group's keys, and the signatures of `releases`.
+pub fn signature_policy<'a>(
+    state: &ClusterState,
+    group: &Group,
+    releases: impl IntoIterator<Item = &'a ReleaseRef>,
+) -> SignaturePolicy {
+    let signatures = releases.into_iter().filter_map(|release| {
         let signatures = &state.releases.get(&release.digest)?.signatures;
         (!signatures.is_empty()).then(|| (release.digest, signatures.clone()))
     });
@@ -268,11 +274,6 @@ fn rehearsal_task(operation: &Operation, node: &NodeId, grant: Grant) -> Option<
     let policy = &operation.policy;
     (rehearser.grant == grant && rehearser.node == *node).then(|| RehearsalTask {
         probes: policy.probes.clone(),
-        intended: IntendedEffects {
-            open: policy.accept.contains(&Accepted::Open),
-            rejections: policy.accept.contains(&Accepted::Rejections),
-            slower: policy.accept.contains(&Accepted::Slower),
-            findings: policy.accept.contains(&Accepted::Rehearsal),
-        },
+        intended: Accepted::collect_effects(&policy.accept),
     })
 }

@@ -28,7 +28,7 @@ use super::on_failure::pause_or_roll_back;
 use super::round::{PlanningRound, WaveGate};
 use super::{batch, limits, runbook};
 
-pub use self::choice::{Obstacle, choose_node, runs_former_release};
+pub use self::choice::{Obstacle, choose_node, runs_former_release, sort_for_configs};
 
 /// Only a rehearsing agent counts the plugin's configurations, so the leader's own reports have 0.
 const UNCOUNTED_CONFIGS: u32 = 0;

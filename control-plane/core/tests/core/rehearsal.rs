@@ -9,7 +9,7 @@ use kctl_core::state::operation::{
     Accepted, Intervention, OnFailure, Phase, Rehearsal, StepKind, TrafficCheck,
 };
 use kctl_core::state::target::Target;
-use kctl_rollout::rehearsal::choose_node;
+use kctl_rollout::rehearsal::{choose_node, sort_for_configs};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::level::Level;
@@ -20,7 +20,7 @@ use kctl_shared::spec::{KongFacts, KongRole, KongState, NodeSpec};
 
 use crate::people::ActionCounts;
 use crate::pods::Pods;
-use crate::world::{World, node};
+use crate::world::{World, group, node};
 
 const NODES: usize = 4;
 /// The only node without an Admin API in the state, so it is the first wave.
@@ -124,6 +124,18 @@ fn a_control_plane_is_preferred_to_data_planes() {
         world.set_kong_facts(n, kong);
     }
     assert_eq!(upgrade_until_assigned(&mut world), node(1));
+}
+
+#[test]
+fn a_current_agent_with_the_groups_releases_rehearses_configurations() {
+    let mut world = world_that_finds(1, &passed());
+    let reports = &mut world.fleet.reports;
+    reports.get_mut(&node(0)).unwrap().build.level = Some(Level::FIVE);
+    reports.get_mut(&node(1)).unwrap().status.plugins.clear();
+
+    let mut nodes = [0, 1, 3].map(node);
+    sort_for_configs(&world.state, &world.fleet, &group(), &mut nodes);
+    assert_eq!(nodes, [3, 1, 0].map(node));
 }
 
 #[test]

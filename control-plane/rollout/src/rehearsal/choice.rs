@@ -6,8 +6,9 @@
 
 use kctl_core::state::model::ClusterState;
 use kctl_core::state::operation::{Accepted, Operation, Rehearsal};
+use kctl_shared::digest::Digest;
 use kctl_shared::level::Level;
-use kctl_shared::name::NodeId;
+use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::spec::{KongFacts, KongRole, NodeStatus};
 use kctl_shared::time::Timestamp;
 
@@ -15,7 +16,8 @@ use crate::fleet::Fleet;
 
 /// The feature level from which an agent can rehearse.
 const MIN_AGENT_LEVEL: Level = Level::FIVE;
-/// The level from which an agent varies its requests, and obeys `--accept rehearsal`.
+/// The level from which an agent varies its requests, obeys `--accept rehearsal`, and rehearses
+/// configurations.
 const EXPLORING_AGENT_LEVEL: Level = Level::SIX;
 
 /// Why a node cannot rehearse. The further down, the closer the node is to being able.
@@ -166,9 +168,47 @@ pub fn runs_former_release(operation: &Operation, status: &NodeStatus) -> bool {
             .iter()
             .any(|copy| copy.plugin == operation.plugin && copy.digest != Some(operation.release));
     };
-    status
-        .plugins
-        .get(&operation.plugin)
-        .and_then(|plugin| plugin.loaded.as_ref())
-        .is_some_and(|loaded| loaded.digest == previous)
+    find_loaded_release(status, &operation.plugin) == Some(previous)
+}
+
+fn find_loaded_release(status: &NodeStatus, plugin: &PluginName) -> Option<Digest> {
+    Some(status.plugins.get(plugin)?.loaded.as_ref()?.digest)
+}
+
+/// Orders the nodes for a change of configurations, as [`Rank`] does for an upgrade.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ConfigsRank {
+    has_older_agent: bool,
+    is_held: bool,
+    runs_other_releases: bool,
+    suitability: Option<Suitability>,
+}
+
+/// Puts the node first that best rehearses a change of configurations. The others can still
+/// compare it.
+pub fn sort_for_configs(
+    state: &ClusterState,
+    fleet: &Fleet,
+    group: &GroupName,
+    nodes: &mut [NodeId],
+) {
+    nodes.sort_by_cached_key(|node| {
+        let status = fleet.status(node);
+        ConfigsRank {
+            has_older_agent: fleet.level(node) < Some(EXPLORING_AGENT_LEVEL),
+            is_held: state.is_held(node),
+            runs_other_releases: status
+                .is_none_or(|status| runs_other_releases(state, group, status)),
+            suitability: status.map(|status| Suitability::of(&status.kong)),
+        }
+    });
+}
+
+fn runs_other_releases(state: &ClusterState, group: &GroupName, status: &NodeStatus) -> bool {
+    let mut plugins = state
+        .groups
+        .get(group)
+        .into_iter()
+        .flat_map(|group| &group.plugins);
+    plugins.any(|(name, plugin)| find_loaded_release(status, name) != plugin.release)
 }

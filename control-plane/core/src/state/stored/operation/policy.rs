@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
 use kctl_shared::probe::Probe;
+use kctl_shared::rehearsal::IntendedEffects;
 use kctl_shared::spec::Purpose;
 use kctl_shared::time::Timestamp;
 use kctl_shared::word_enum;
@@ -90,6 +91,18 @@ word_enum! {
         Open = "open",
         /// Every finding of the rehearsal, but no effect on traffic. From feature level 6.
         Rehearsal = "rehearsal",
+    }
+}
+
+impl Accepted {
+    /// The form in which a rehearsal takes them.
+    pub fn collect_effects(accepted: &BTreeSet<Self>) -> IntendedEffects {
+        IntendedEffects {
+            open: accepted.contains(&Self::Open),
+            rejections: accepted.contains(&Self::Rejections),
+            slower: accepted.contains(&Self::Slower),
+            findings: accepted.contains(&Self::Rehearsal),
+        }
     }
 }
 

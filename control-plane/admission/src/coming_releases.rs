@@ -1,0 +1,66 @@
+//! Admits the releases that the rehearsal of a whole change runs on a node.
+
+use std::collections::BTreeSet;
+
+use kctl_core::state::ensure_no_conflict;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::name::{GroupName, PluginName};
+use kctl_shared::proto::v1;
+use kctl_shared::spec::ReleaseRef;
+use kctl_views::ViewSources;
+
+use crate::{Decision, install, request};
+
+/// Checks each release as an install would, and returns the releases that the group lacks.
+///
+/// # Errors
+/// Those of an install, and `PLUGIN_TWICE`.
+pub fn admit(
+    sources: ViewSources<'_>,
+    group: &GroupName,
+    request: &v1::RehearseConfigsRequest,
+) -> Result<Vec<(PluginName, ReleaseRef)>, Fault> {
+    let changed_plugins = list_changed_plugins(request)?;
+    let mut admitted = Vec::new();
+    for coming in &request.releases {
+        if let Decision::Start(operation) = install(sources, &build_install(group, coming))?
+            && let Some(release) = sources.state.release_ref(operation.subject_release())
+        {
+            ensure_no_conflict(sources.state, group, &release.digest, &changed_plugins)?;
+            admitted.push((operation.plugin, release));
+        }
+    }
+    Ok(admitted)
+}
+
+fn list_changed_plugins(request: &v1::RehearseConfigsRequest) -> Result<Vec<PluginName>, Fault> {
+    let installed = request.releases.iter().map(|coming| &coming.plugin);
+    let mut plugins = BTreeSet::new();
+    for name in installed.chain(&request.removed_plugins) {
+        if !plugins.insert(request::parse_plugin(name)?) {
+            let message = format!("{name} is named twice");
+            return Err(Fault::new(Code::PLUGIN_TWICE, message).hint("name it once"));
+        }
+    }
+    Ok(Vec::from_iter(plugins))
+}
+
+/// Its operation is never proposed. It is no dry run, because the release must be uploaded.
+fn build_install(group: &GroupName, coming: &v1::ComingRelease) -> v1::InstallRequest {
+    v1::InstallRequest {
+        request_id: request::derive_request_id(&coming.digest, group.as_str(), &coming.plugin),
+        plugin: coming.plugin.clone(),
+        digest: coming.digest.clone(),
+        group: group.to_string(),
+        target: Some(v1::Target {
+            all_nodes: true,
+            nodes: Vec::new(),
+        }),
+        // Every operator may set these. They protect the live Kong, which a rehearsal leaves alone.
+        allow_downgrade: true,
+        allow_shadow: true,
+        adopt: true,
+        ..v1::InstallRequest::default()
+    }
+}

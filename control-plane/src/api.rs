@@ -63,6 +63,7 @@ use crate::status_publisher::StatusPublisher;
 pub use agent::AgentApi;
 pub use changes::StepObstacles;
 pub use comparisons::Comparisons;
+pub use configs::RecentRehearsals;
 pub use import::MAX_IMPORT_MESSAGE;
 
 /// The parts of a member that the services use.
@@ -82,6 +83,7 @@ pub struct Api {
     pub views: watch::Receiver<Arc<StatusView>>,
     /// Questions about plugin configurations that agents are answering.
     pub comparisons: Arc<Comparisons>,
+    pub rehearsals: RecentRehearsals,
     pub step_obstacles: StepObstacles,
     /// Addresses of this member.
     pub address: MemberAddress,

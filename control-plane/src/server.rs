@@ -236,6 +236,7 @@ async fn build_api(
         identity,
         views: senders.views.subscribe(),
         comparisons: Arc::default(),
+        rehearsals: Default::default(),
         step_obstacles: Default::default(),
         address: config.address()?,
         shutdown: shutdown.clone(),

@@ -14,19 +14,19 @@ use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
+use kctl_shared::rehearsal::IntendedEffects;
 use kctl_shared::spec::{KongState, Stage};
 use kctl_shared::suggestion::SuggestedCommand;
 use kctl_views::ViewSources;
 
-use crate::policy::{parse_accepted, reject_accepted_rehearsal};
+use crate::policy::parse_accepted;
 
 const USE_KONGPLUGIN: &str = "with the ingress controller, configure plugins in a KongPlugin or \
     KongClusterPlugin: kubectl explain kongplugin";
 
-/// Parses `--accept`. Its other effects are valid too, but never a problem of a configuration.
-pub fn accepts_denials(accept: &[String]) -> Result<bool, Fault> {
-    reject_accepted_rehearsal(accept, "a change of configurations")?;
-    Ok(parse_accepted(accept)?.contains(&Accepted::Rejections))
+/// Parses `--accept`.
+pub fn parse_intended(accept: &[String]) -> Result<IntendedEffects, Fault> {
+    Ok(Accepted::collect_effects(&parse_accepted(accept)?))
 }
 
 /// Checks that every node of the group loads those of `plugins` that kctl has installed. Kong

@@ -26,6 +26,7 @@ use futures_util::StreamExt as _;
 use kctl_inventory::AgentRequest;
 use kctl_kong_config::exchange::{Answer, ConfigSet, Json as _, Question};
 use kctl_rollout::fleet::Liveness;
+use kctl_rollout::rehearsal::sort_for_configs;
 use kctl_shared::codes::Code;
 use kctl_shared::configs::is_declarative_file_error;
 use kctl_shared::digest::Digest;
@@ -60,8 +61,30 @@ struct OpenComparisons {
 #[derive(Debug)]
 struct PendingComparison {
     node: NodeId,
-    question: Bytes,
+    question: EncodedQuestion,
     answer: oneshot::Sender<Result<Answer, Fault>>,
+}
+
+#[derive(Clone, Debug)]
+struct EncodedQuestion {
+    json: Bytes,
+    time_limit: Duration,
+    /// The coming releases of its rehearsal.
+    releases: Vec<Digest>,
+}
+
+impl EncodedQuestion {
+    fn new(question: &Question) -> Result<Self, Fault> {
+        let releases = question
+            .rehearsal
+            .iter()
+            .flat_map(|rehearsal| &rehearsal.releases);
+        Ok(Self {
+            json: Bytes::from(question.to_json().map_err(internal)?),
+            time_limit: question.time_limit(),
+            releases: releases.map(|coming| coming.release.digest).collect(),
+        })
+    }
 }
 
 impl Comparisons {
@@ -86,7 +109,16 @@ impl Comparisons {
             .questions
             .get(&id)
             .filter(|pending| pending.node.as_str() == node)
-            .map(|pending| pending.question.clone())
+            .map(|pending| pending.question.json.clone())
+    }
+
+    /// Whether a caller waits for `node` to rehearse the release.
+    pub(super) fn is_rehearsing(&self, node: &NodeId, release: &Digest) -> bool {
+        self.lock()
+            .questions
+            .values()
+            .filter(|pending| pending.node == *node && !pending.answer.is_closed())
+            .any(|pending| pending.question.releases.contains(release))
     }
 
     /// Closes a question, if it was put to `node`, and returns the channel for its answer.
@@ -141,6 +173,11 @@ impl Api {
                 .cloned()
                 .collect()
         });
+        if question.rehearsal.is_some() {
+            self.publisher.view(|sources| {
+                sort_for_configs(sources.state, sources.fleet, group, &mut candidates);
+            });
+        }
 
         let Some((level, purpose)) = find_required_level(question) else {
             return Ok(candidates);
@@ -161,7 +198,7 @@ impl Api {
         Ok(candidates)
     }
 
-    /// Has an agent of the group answer the question.
+    /// Has an agent of the group answer the question. Returns its node too.
     ///
     /// # Errors
     /// `ADMIN_API_UNREACHABLE` or `FEATURE_LEVEL` when no node can answer, or the reason of the
@@ -170,9 +207,9 @@ impl Api {
         &self,
         group: &GroupName,
         question: &Question,
-    ) -> Result<Answer, Fault> {
+    ) -> Result<(NodeId, Answer), Fault> {
         let candidates = self.find_nodes_to_ask(group, question)?;
-        let bytes = Bytes::from(question.to_json().map_err(internal)?);
+        let encoded = EncodedQuestion::new(question)?;
         let message = format!("no node of group {group} with a running Admin API can be reached");
         let mut last_error =
             Fault::new(Code::ADMIN_API_UNREACHABLE, message).hint("kctl node list");
@@ -183,10 +220,7 @@ impl Api {
                 break;
             };
             let has_substitute = unasked_nodes.len() > 0;
-            match self
-                .ask_node(node, bytes.clone(), question.time_limit(), has_substitute)
-                .await
-            {
+            match self.ask_node(node.clone(), &encoded, has_substitute).await {
                 Ok(mut answer) => {
                     let each_node_has_own_file = question.in_files;
                     if each_node_has_own_file && is_valid_change(&answer) {
@@ -194,7 +228,7 @@ impl Api {
                         self.add_conflicts_of_other_files(other_nodes, question, &mut answer)
                             .await?;
                     }
-                    return Ok(answer);
+                    return Ok((node, answer));
                 }
                 // Another node's answer would hide that this node's file is at fault.
                 Err(fault) if is_declarative_file_error(&fault.code) => return Err(fault),
@@ -217,19 +251,18 @@ impl Api {
         if nodes.is_empty() {
             return Ok(());
         }
-        let time_limit = question.time_limit();
         let question = Question {
-            // The first node has checked the entries against the schemas.
+            // The first node has checked the entries against the schemas, and rehearsed them.
             is_validated: true,
+            rehearsal: None,
             ..question.clone()
         };
-        let question = &Bytes::from(question.to_json().map_err(internal)?);
+        let question = &EncodedQuestion::new(&question)?;
         let is_dispensable = true;
         let mut answers = tokio_stream::iter(nodes)
             .map(|node| async move {
                 (
-                    self.ask_node(node.clone(), question.clone(), time_limit, is_dispensable)
-                        .await,
+                    self.ask_node(node.clone(), question, is_dispensable).await,
                     node,
                 )
             })
@@ -253,20 +286,21 @@ impl Api {
     }
 
     /// The wait for a dispensable node ends once its agent is silent. A machine that has died keeps
-    /// its connection open, and would delay an undo by the whole `time_limit`.
+    /// its connection open, and would delay an undo by the whole time limit. Every wait ends
+    /// once the agent has restarted, and so forgotten the question.
     async fn ask_node(
         &self,
         node: NodeId,
-        question: Bytes,
-        time_limit: Duration,
+        question: &EncodedQuestion,
         is_dispensable: bool,
     ) -> Result<Answer, Fault> {
         let (answer, receiver) = oneshot::channel();
         let id = self.comparisons.register(PendingComparison {
             node: node.clone(),
-            question,
+            question: question.clone(),
             answer,
         });
+        let boot = self.find_boot(&node);
         self.ask_agent(&node, AgentRequest::Configs { question: id })?;
 
         let is_silent = || {
@@ -274,8 +308,8 @@ impl Api {
                 .with_fleet(|fleet| fleet.liveness(&node, Timestamp::now()) != Liveness::Live)
         };
         let give_up = Poller::every(LIVENESS_INTERVAL)
-            .for_at_most(time_limit + TRANSFER_TIME)
-            .until(|| is_dispensable && is_silent());
+            .for_at_most(question.time_limit + TRANSFER_TIME)
+            .until(|| (is_dispensable && is_silent()) || self.find_boot(&node) != boot);
         let answer = tokio::select! {
             biased;
             answer = receiver => answer.ok(),
@@ -286,6 +320,11 @@ impl Api {
             return Err(Fault::new(Code::AGENT_UNREACHABLE, message).hint("kctl node list"));
         };
         answer.map_err(|fault| Fault::new(fault.code, format!("{node}: {}", fault.message)))
+    }
+
+    fn find_boot(&self, node: &NodeId) -> Option<u64> {
+        self.consensus
+            .with_state(|state| state.nodes.get(node).map(|record| record.boot))
     }
 
     /// Reads and unseals the set of a revision. `None` gives the empty set.

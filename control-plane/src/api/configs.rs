@@ -6,13 +6,16 @@
 //! [`compare`] has an agent compare a request with Kong, and [`apply`] turns the result into a
 //! revision. [`undo`] builds the request that restores an earlier revision. [`forecast`] compares
 //! with Kong as it will be after planned installs. [`edits`] keeps what each revision changed.
-//! [`step`] and [`revert`] make the revisions of a change with several steps.
+//! [`step`] and [`revert`] make the revisions of a change with several steps. [`rehearse`] tries
+//! a change on test requests before it is stored.
 
 mod accept;
 mod apply;
 mod compare;
 mod edits;
 mod forecast;
+mod rehearsal_result;
+mod rehearse;
 mod revert;
 mod step;
 mod undo;
@@ -20,7 +23,7 @@ mod undo_harm;
 mod views;
 
 use kctl_admission::change::parse_intent;
-use kctl_admission::configs::accepts_denials;
+use kctl_admission::configs::parse_intended;
 use kctl_admission::max_watch;
 use kctl_core::state::access::Role;
 use kctl_core::state::configs::ConfigRevision;
@@ -40,6 +43,7 @@ use super::{Api, request};
 use crate::access::{ensure_group_allowed, ensure_role};
 use crate::plugin_config;
 use apply::ConfigUpdate;
+pub use rehearse::RecentRehearsals;
 pub(super) use step::validate_config_step;
 use views::{config_view, revision_view};
 
@@ -67,6 +71,14 @@ impl ConfigService for Api {
         Ok(Response::new(self.forecast_configs(request).await?))
     }
 
+    async fn rehearse(
+        &self,
+        request: Request<v1::RehearseConfigsRequest>,
+    ) -> Result<Response<v1::ConfigComparison>, Status> {
+        let request = self.accept_as_leader(request).await?;
+        Ok(Response::new(self.rehearse_change(request).await?))
+    }
+
     async fn apply(
         &self,
         request: Request<v1::ApplyConfigsRequest>,
@@ -85,7 +97,7 @@ impl ConfigService for Api {
             approved_fingerprint: non_empty(request.fingerprint),
             check: choose_check(request.no_traffic_check),
             max_watch_ms: max_watch::validate(request.max_watch_ms)?,
-            accepts_denials: accepts_denials(&request.accept)?,
+            intended: parse_intended(&request.accept)?,
             intent: parse_intent(&request.intent)?,
             variable_values: request.variable_values,
             ..ConfigUpdate::new(parse_allowed_group(&configs.group)?, change, key)

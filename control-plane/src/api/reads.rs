@@ -147,8 +147,13 @@ impl MemberReads for Api {
         caller: Option<Caller>,
     ) -> Result<CachedArtifact, Fault> {
         let caller = caller.ok_or_else(no_caller)?;
-        self.consensus
-            .with_state(|state| ensure_artifact_allowed(&caller, state, &digest))?;
+        let is_for_rehearsal = caller
+            .node()
+            .is_some_and(|node| self.comparisons.is_rehearsing(node, &digest));
+        if !is_for_rehearsal {
+            self.consensus
+                .with_state(|state| ensure_artifact_allowed(&caller, state, &digest))?;
+        }
         self.artifacts.open_release(&digest).await
     }
 }

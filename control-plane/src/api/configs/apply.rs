@@ -3,7 +3,7 @@
 //! A *set* holds all configurations that kctl manages in a group, and a *revision* is a numbered
 //! version of it. The leader compares the request with Kong, stores the resulting set in encrypted
 //! form, and commits a revision that refers to it. Agents change Kong afterwards. If another
-//! request commits first, all this is retried.
+//! request commits first, all this is retried, but not the rehearsal.
 
 use std::collections::BTreeMap;
 
@@ -21,6 +21,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;
+use kctl_shared::rehearsal::IntendedEffects;
 use kctl_shared::routes::RouteScope;
 use kctl_shared::time::Timestamp;
 
@@ -30,8 +31,9 @@ use super::views::summarize;
 use crate::api::Api;
 use crate::api::comparisons::sealing_context;
 
-/// How often a request is merged anew when others commit first.
-const MAX_ATTEMPTS: usize = 8;
+/// How often a request is merged anew when others commit first. Among concurrent requests, the
+/// first attempt usually loses, because it includes the rehearsal.
+const MAX_ATTEMPTS: usize = 9;
 /// Agents report up to this many scopes of a revision separately. Each adds to every report.
 const MAX_SEPARATE_SCOPES: usize = 8;
 /// The revision in a response if nothing was stored. Real numbers begin at 1.
@@ -57,8 +59,8 @@ pub(super) struct ConfigUpdate {
     pub check: TrafficCheck,
     /// Limits the wait for traffic, in place of the group's setting.
     pub max_watch_ms: Option<u64>,
-    /// The user intends routes to deny requests that they have served.
-    pub accepts_denials: bool,
+    /// What the user has named with `--accept`.
+    pub intended: IntendedEffects,
     /// This and the next two are as in [`ConfigRevision`].
     pub reverts: Option<u32>,
     pub is_rescue: bool,
@@ -81,7 +83,7 @@ impl ConfigUpdate {
             base: None,
             check: TrafficCheck::Enforce,
             max_watch_ms: None,
-            accepts_denials: false,
+            intended: IntendedEffects::default(),
             reverts: None,
             is_rescue: false,
             intent: None,
@@ -91,6 +93,11 @@ impl ConfigUpdate {
 
     fn is_undo(&self) -> bool {
         self.undo_to.is_some() || self.reverts.is_some()
+    }
+
+    /// An undo is never held up, because it may be needed to stop harm to clients.
+    pub fn needs_rehearsal(&self) -> bool {
+        self.check == TrafficCheck::Enforce && !self.is_undo()
     }
 }
 
@@ -113,7 +120,7 @@ impl Api {
     }
 
     /// Makes one attempt. Stores nothing in a dry run, if nothing changes, or if the comparison
-    /// finds problems.
+    /// or the rehearsal finds problems.
     pub(super) async fn try_apply(
         &self,
         update: ConfigUpdate,
@@ -136,11 +143,7 @@ impl Api {
                 .view(|sources| kctl_admission::configs::ensure_writable(sources, &update.group))?;
         }
 
-        // Ask only for the differences, not for a list of all configurations.
-        let no_listing = None;
-        let compared = self
-            .compare_with_kong(update.group.clone(), update.request.clone(), no_listing)
-            .await?;
+        let compared = self.compare_and_rehearse(&update).await?;
         let newest_revision = compared.base;
         if update.base.is_some_and(|base| base != newest_revision) {
             let message = "a newer revision has come";
@@ -155,7 +158,7 @@ impl Api {
             ensure_plan_is_current(approved, &comparison, &compared)?;
         }
 
-        if update.dry_run || !needs_revision(&compared) {
+        if update.dry_run || !comparison.problems.is_empty() || !needs_revision(&compared) {
             return Ok(v1::ConfigsAccepted {
                 comparison: Some(comparison),
                 revision: NO_REVISION,
@@ -278,12 +281,9 @@ fn ensure_plan_is_current(
     Err(Fault::new(Code::CONFIG_PLAN_OUTDATED, message).hint("make a new plan: kctl config diff"))
 }
 
-/// Whether the request is valid, and changes the stored set or Kong.
+/// Whether the request changes the stored set or Kong.
 fn needs_revision(compared: &ComparedRequest) -> bool {
     let answer = &compared.answer;
-    if !answer.comparison.problems.is_empty() {
-        return false;
-    }
     let changes_set = !answer.set.has_entries_of(&compared.stored);
     let changes_kong = !answer.comparison.changes.is_empty();
     changes_set || changes_kong
@@ -306,8 +306,8 @@ fn build_watch(level: Level, update: &ConfigUpdate, changes: &[Change]) -> Optio
         watch.scopes = collect_scopes(changes.iter().map(routes_of));
     }
     if level >= Level::SIX {
-        watch.accepts_denials = update.accepts_denials;
-        if update.check == TrafficCheck::Enforce && !update.accepts_denials {
+        watch.accepts_denials = update.intended.rejections;
+        if update.check == TrafficCheck::Enforce && !watch.accepts_denials {
             watch.separate_scopes = separate_scopes(changes);
         }
     }

@@ -16,13 +16,16 @@ use kctl_core::state::configs::{ConfigRevision, is_outdated, is_suspended};
 use kctl_core::state::operation::TrafficCheck;
 use kctl_kong_config::Entry;
 use kctl_kong_config::compare::Comparison;
-use kctl_kong_config::exchange::{self, Answer, Assumptions, ConfigSet, Listing, Question};
+use kctl_kong_config::exchange::{
+    self, Answer, Assumptions, ConfigSet, Listing, Question, RehearsalRequest,
+};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;
 use sha2::{Digest as _, Sha256};
 
+use super::rehearsal_result::RehearsalResult;
 use super::views::{change_view, problem_view};
 use crate::access::ensure_role;
 use crate::api::Api;
@@ -36,12 +39,14 @@ pub(super) struct ComparedRequest {
     pub stored: ConfigSet,
     /// The differences, and the set that the request leads to.
     pub answer: Answer,
+    /// No fingerprint covers it.
+    pub rehearsal: Option<RehearsalResult>,
 }
 
 impl ComparedRequest {
     /// A hash of the whole comparison. It covers secret values, so a caller with the read-only role
     /// `viewer` must not get it: it would let them check guesses.
-    fn fingerprint(&self) -> String {
+    pub fn fingerprint(&self) -> String {
         let Answer {
             comparison, digest, ..
         } = &self.answer;
@@ -67,9 +72,11 @@ impl ComparedRequest {
             unchanged,
             ..
         } = &self.answer.comparison;
+        let rehearsal = self.rehearsal.as_ref();
+        let failure = rehearsal.and_then(RehearsalResult::find_problem);
         v1::ConfigComparison {
             changes: changes.iter().map(change_view).collect(),
-            problems: problems.iter().map(problem_view).collect(),
+            problems: problems.iter().map(problem_view).chain(failure).collect(),
             unchanged: u32::try_from(*unchanged).unwrap_or(u32::MAX),
             fingerprint: if can_read_secrets() {
                 self.fingerprint()
@@ -78,6 +85,7 @@ impl ComparedRequest {
             },
             traffic_warnings: Vec::new(),
             log_note: String::new(),
+            rehearsal: rehearsal.map(RehearsalResult::view),
         }
     }
 }
@@ -118,7 +126,8 @@ impl Api {
         request: exchange::Request,
         list: Option<Listing>,
     ) -> Result<ComparedRequest, Fault> {
-        self.compare_assuming(group, request, list, Assumptions::default())
+        let no_rehearsal = None;
+        self.compare_assuming(group, request, list, Assumptions::default(), no_rehearsal)
             .await
     }
 
@@ -130,6 +139,7 @@ impl Api {
         request: exchange::Request,
         list: Option<Listing>,
         assumptions: Assumptions,
+        rehearsal: Option<RehearsalRequest>,
     ) -> Result<ComparedRequest, Fault> {
         let plugins = list_plugins_that_must_be_loaded(&request, &assumptions);
         let storage = self.check_group(&group, &plugins)?;
@@ -156,6 +166,7 @@ impl Api {
             assumptions,
             // No node has run Kong's validator on this request yet.
             is_validated: false,
+            rehearsal,
         };
         let base = newest.map_or(0, |revision| revision.number);
         if question.list.is_none() {
@@ -163,12 +174,13 @@ impl Api {
         }
 
         // A listing also shows the suspended configurations, so the agent gets the whole set.
-        let answer = self.ask_about_configs(&group, &question).await?;
+        let (_, answer) = self.ask_about_configs(&group, &question).await?;
         Ok(ComparedRequest {
             group,
             base,
             stored: question.stored,
             answer,
+            rehearsal: None,
         })
     }
 
@@ -202,7 +214,11 @@ impl Api {
             stored: active_set,
             ..question
         };
-        let answer = self.ask_about_configs(&group, &active_question).await?;
+        let (node, answer) = self.ask_about_configs(&group, &active_question).await?;
+        let rehearsal = active_question
+            .rehearsal
+            .as_ref()
+            .and_then(|request| RehearsalResult::read(request, node, &answer));
 
         Ok(ComparedRequest {
             group,
@@ -212,6 +228,7 @@ impl Api {
                 set: append_entries(answer.set, &suspended_entries),
                 ..answer
             },
+            rehearsal,
         })
     }
 
@@ -294,7 +311,7 @@ impl Api {
             secrets,
             ..Question::default()
         };
-        let Ok(answer) = self.ask_about_configs(group, &question).await else {
+        let Ok((_, answer)) = self.ask_about_configs(group, &question).await else {
             return Ok(());
         };
         match answer.unknown_secrets.first() {

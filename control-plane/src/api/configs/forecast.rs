@@ -31,22 +31,18 @@ impl Api {
     ) -> Result<v1::ConfigForecast, Fault> {
         let change = request.configs.unwrap_or_default();
         let group = parse_allowed_group(&change.group)?;
-        let assumptions = Assumptions {
-            schemas: request
-                .schemas
-                .into_iter()
-                .map(parse_schema)
-                .collect::<Result<_, _>>()?,
-            objects: request
-                .objects
-                .into_iter()
-                .map(parse_object)
-                .collect::<Result<_, _>>()?,
-        };
+        let assumptions = parse_assumptions(request.schemas, request.objects)?;
         // The agent only compares, and need not list all configurations in Kong.
         let no_listing = None;
+        let no_rehearsal = None;
         let compared = self
-            .compare_assuming(group, parse_change(&change)?, no_listing, assumptions)
+            .compare_assuming(
+                group,
+                parse_change(&change)?,
+                no_listing,
+                assumptions,
+                no_rehearsal,
+            )
             .await?;
 
         let requested_ids = find_requested_ids(&compared, change.configs.len());
@@ -108,6 +104,22 @@ fn inherited_view(
         dropped: dropped.collect(),
         requested: requested_ids.contains(&config.id),
     }
+}
+
+pub(super) fn parse_assumptions(
+    schemas: Vec<v1::ComingSchema>,
+    objects: Vec<v1::ComingObject>,
+) -> Result<Assumptions, Fault> {
+    Ok(Assumptions {
+        schemas: schemas
+            .into_iter()
+            .map(parse_schema)
+            .collect::<Result<_, _>>()?,
+        objects: objects
+            .into_iter()
+            .map(parse_object)
+            .collect::<Result<_, _>>()?,
+    })
 }
 
 fn parse_schema(coming: v1::ComingSchema) -> Result<(String, Value), Fault> {

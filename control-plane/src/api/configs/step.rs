@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_admission::change::step_id;
-use kctl_admission::configs::accepts_denials;
+use kctl_admission::configs::parse_intended;
 use kctl_admission::max_watch;
 use kctl_core::state::ClusterState;
 use kctl_core::state::changes::Change;
@@ -27,7 +27,7 @@ use crate::api::Api;
 
 /// Checks what needs no Kong: the plugins may not be installed yet.
 pub(in crate::api) fn validate_config_step(step: &v1::ConfigStepRequest) -> Result<(), Fault> {
-    accepts_denials(&step.accept)?;
+    parse_intended(&step.accept)?;
     max_watch::validate(step.max_watch_ms)?;
     parse_step(step).map(drop)
 }
@@ -116,7 +116,7 @@ impl Api {
             base: Some(base),
             check: choose_check(step.no_traffic_check),
             max_watch_ms: step.max_watch_ms,
-            accepts_denials: accepts_denials(&step.accept)?,
+            intended: parse_intended(&step.accept)?,
             variable_values: step.variable_values.clone(),
             ..build_update(group, change, change.started, request)
         };
@@ -156,7 +156,8 @@ fn outdated(subject: &str) -> Fault {
     Fault::new(Code::CONFIG_PLAN_OUTDATED, message).hint("compare again: kctl diff -f FILE")
 }
 
-/// This error goes into the log. Kong's own message may quote a value, so it is left out.
+/// This error goes into the log. Kong's own message may quote a value, so it is left out. A
+/// rehearsal has masked the values in its finding.
 pub(super) fn ensure_no_problem(
     comparison: &v1::ConfigComparison,
     entries: &[Entry],
@@ -164,13 +165,15 @@ pub(super) fn ensure_no_problem(
     let Some(problem) = comparison.problems.first() else {
         return Ok(());
     };
+    let code = Code::parse(&problem.code);
+    if code == Code::REHEARSAL_FAILED {
+        return Err(Fault::new(code, &problem.message)
+            .hint("to see all findings: kctl diff -f FILE --rehearse"));
+    }
     let entry = problem.index.and_then(|index| entries.get(index as usize));
     let subject = entry.map_or("a configuration".to_owned(), |entry| {
         entry.scope.subject(&entry.name)
     });
-    Err(Fault::new(
-        Code::parse(&problem.code),
-        format!("{subject} cannot be written"),
-    )
-    .hint("to see why, repeat the command with --dry-run"))
+    Err(Fault::new(code, format!("{subject} cannot be written"))
+        .hint("to see why, repeat the command with --dry-run"))
 }

@@ -1,0 +1,161 @@
+//! Has a change *rehearsed*: the node that compares it also sends the same requests through the
+//! gateway before and after it, in temporary Kongs.
+//!
+//! Nothing of this enters the log. The leader keeps the [`recent`] reports in memory, so that one
+//! command rehearses once.
+
+mod recent;
+
+use kctl_admission::coming_releases;
+use kctl_admission::configs::parse_intended;
+use kctl_core::desired::signature_policy;
+use kctl_core::state::operation::TrafficCheck;
+use kctl_core::state::rejections::unknown_group;
+use kctl_kong_config::exchange::{Assumptions, ComingRelease, RehearsalRequest};
+use kctl_shared::fault::Fault;
+use kctl_shared::name::GroupName;
+use kctl_shared::proto::v1;
+use kctl_shared::rehearsal::IntendedEffects;
+use kctl_views::ViewSources;
+
+pub use self::recent::RecentRehearsals;
+use self::recent::{Conditions, Occasion};
+use super::compare::ComparedRequest;
+use super::forecast::parse_assumptions;
+use super::{ConfigUpdate, parse_allowed_group, parse_change};
+use crate::api::{Api, request};
+
+impl Api {
+    /// Serves `Rehearse`.
+    pub(super) async fn rehearse_change(
+        &self,
+        mut request: v1::RehearseConfigsRequest,
+    ) -> Result<v1::ConfigComparison, Fault> {
+        let change = request.change.take().unwrap_or_default();
+        let configs = change.configs.unwrap_or_default();
+        let group = parse_allowed_group(&configs.group)?;
+        let assumptions = parse_assumptions(change.schemas, change.objects)?;
+        let rehearsal = self
+            .publisher
+            .view(|sources| admit_rehearsal(sources, &group, &request))?;
+
+        let conditions = self.read_conditions(&group, rehearsal.intended);
+        let changes_code = rehearsal.changes_code();
+        let no_listing = None;
+        let compared = self
+            .compare_assuming(
+                group,
+                parse_change(&configs)?,
+                no_listing,
+                assumptions,
+                Some(rehearsal),
+            )
+            .await?;
+        // Otherwise an `Apply` with the same fingerprint would lead to another gateway.
+        if !changes_code && compared.answer.forecast.awaited.is_empty() {
+            self.remember_preview(conditions, &compared);
+        }
+        Ok(self.comparison_view(&compared, TrafficCheck::Enforce))
+    }
+
+    /// Compares the update with Kong. Rehearses it too, unless its preview or an earlier attempt has
+    /// passed a rehearsal.
+    pub(super) async fn compare_and_rehearse(
+        &self,
+        update: &ConfigUpdate,
+    ) -> Result<ComparedRequest, Fault> {
+        if !update.needs_rehearsal() {
+            return self.compare_update(update, None).await;
+        }
+        let conditions = self.read_conditions(&update.group, update.intended);
+        let occasion = match &update.approved_fingerprint {
+            Some(fingerprint) => Occasion::Preview(fingerprint.clone()),
+            None => Occasion::Request(update.key.clone()),
+        };
+        if let Some(result) = self.rehearsals.find_passed(&occasion, &conditions) {
+            let mut compared = self.compare_update(update, None).await?;
+            compared.rehearsal = Some(result);
+            return Ok(compared);
+        }
+
+        let rehearsal = RehearsalRequest {
+            intended: update.intended,
+            ..RehearsalRequest::default()
+        };
+        let compared = self.compare_update(update, Some(rehearsal)).await?;
+        if update.dry_run {
+            self.remember_preview(conditions, &compared);
+        } else if let Some(result) = &compared.rehearsal {
+            let occasion = Occasion::Request(update.key.clone());
+            self.rehearsals.add(occasion, conditions, result.clone());
+        }
+        Ok(compared)
+    }
+
+    async fn compare_update(
+        &self,
+        update: &ConfigUpdate,
+        rehearsal: Option<RehearsalRequest>,
+    ) -> Result<ComparedRequest, Fault> {
+        let no_listing = None;
+        self.compare_assuming(
+            update.group.clone(),
+            update.request.clone(),
+            no_listing,
+            Assumptions::default(),
+            rehearsal,
+        )
+        .await
+    }
+
+    /// A fingerprint covers neither routes nor a node's memory. So a preview that rehearsed
+    /// nothing gets a second chance.
+    fn remember_preview(&self, conditions: Conditions, compared: &ComparedRequest) {
+        if let Some(result) = &compared.rehearsal
+            && result.report.rehearsed > 0
+        {
+            let occasion = Occasion::Preview(compared.fingerprint());
+            self.rehearsals.add(occasion, conditions, result.clone());
+        }
+    }
+
+    fn read_conditions(&self, group: &GroupName, intended: IntendedEffects) -> Conditions {
+        let releases = self.consensus.with_state(|state| {
+            let plugins = state.groups.get(group)?.plugins.values();
+            Some(Vec::from_iter(plugins.filter_map(|plugin| plugin.release)))
+        });
+        Conditions {
+            group: group.clone(),
+            releases: releases.unwrap_or_default(),
+            intended,
+        }
+    }
+}
+
+fn admit_rehearsal(
+    sources: ViewSources<'_>,
+    group: &GroupName,
+    request: &v1::RehearseConfigsRequest,
+) -> Result<RehearsalRequest, Fault> {
+    let state = sources.state;
+    let record = state
+        .groups
+        .get(group)
+        .ok_or_else(|| unknown_group(group))?;
+    let releases = coming_releases::admit(sources, group, request)?
+        .into_iter()
+        .map(|(plugin, release)| ComingRelease {
+            plugin,
+            signed: signature_policy(state, record, [&release]),
+            release,
+        });
+    let removed = request
+        .removed_plugins
+        .iter()
+        .map(|name| request::parse_plugin(name));
+    Ok(RehearsalRequest {
+        intended: parse_intended(&request.accept)?,
+        removed: removed.collect::<Result<_, _>>()?,
+        releases: releases.collect(),
+    })
+}

@@ -1,0 +1,140 @@
+//! The leader's memory of recent rehearsals. A new leader starts without it, and rehearses again.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use kctl_core::state::operation::RequestKey;
+use kctl_shared::digest::Digest;
+use kctl_shared::name::GroupName;
+use kctl_shared::rehearsal::IntendedEffects;
+use tokio::time::Instant;
+
+use crate::api::configs::rehearsal_result::RehearsalResult;
+
+/// A report has a few kilobytes.
+const CAPACITY: usize = 64;
+/// Enough to read a preview and confirm it. Routes may change meanwhile, which the leader cannot see.
+const LIFETIME: Duration = Duration::from_secs(300);
+
+/// What was rehearsed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Occasion {
+    /// The comparison with this fingerprint.
+    Preview(String),
+    /// A request to write. It is tried again if another request commits first.
+    Request(RequestKey),
+}
+
+/// What else a report depends on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Conditions {
+    pub group: GroupName,
+    /// The group's installed releases.
+    pub releases: Vec<Digest>,
+    pub intended: IntendedEffects,
+}
+
+#[derive(Debug)]
+struct Entry {
+    occasion: Occasion,
+    conditions: Conditions,
+    result: RehearsalResult,
+    added_at: Instant,
+}
+
+/// The newest first. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct RecentRehearsals(Arc<Mutex<VecDeque<Entry>>>);
+
+impl RecentRehearsals {
+    pub(super) fn add(&self, occasion: Occasion, conditions: Conditions, result: RehearsalResult) {
+        let mut entries = self.lock_unexpired();
+        entries.push_front(Entry {
+            occasion,
+            conditions,
+            result,
+            added_at: Instant::now(),
+        });
+        entries.truncate(CAPACITY);
+    }
+
+    /// A failure is not reused, because the user may have removed its cause.
+    pub(super) fn find_passed(
+        &self,
+        occasion: &Occasion,
+        conditions: &Conditions,
+    ) -> Option<RehearsalResult> {
+        self.lock_unexpired()
+            .iter()
+            .find(|entry| entry.occasion == *occasion && entry.conditions == *conditions)
+            .filter(|entry| entry.result.find_problem().is_none())
+            .map(|entry| entry.result.clone())
+    }
+
+    fn lock_unexpired(&self) -> MutexGuard<'_, VecDeque<Entry>> {
+        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        entries.retain(|entry| entry.added_at.elapsed() < LIFETIME);
+        entries
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kctl_shared::name::NodeId;
+    use kctl_shared::rehearsal::RehearsalReport;
+
+    use super::*;
+
+    fn preview(number: usize) -> Occasion {
+        Occasion::Preview(number.to_string())
+    }
+
+    fn conditions() -> Conditions {
+        Conditions {
+            group: GroupName::parse("default").unwrap(),
+            releases: Vec::new(),
+            intended: IntendedEffects::default(),
+        }
+    }
+
+    fn remember_previews(count: usize) -> RecentRehearsals {
+        let recent = RecentRehearsals::default();
+        for number in 0..count {
+            let result = RehearsalResult {
+                node: NodeId::parse("kong-1").unwrap(),
+                report: RehearsalReport::default(),
+            };
+            recent.add(preview(number), conditions(), result);
+        }
+        recent
+    }
+
+    #[test]
+    fn a_report_holds_only_for_its_releases_and_accepted_effects() {
+        let recent = remember_previews(1);
+        assert!(recent.find_passed(&preview(0), &conditions()).is_some());
+
+        let mut upgraded = conditions();
+        upgraded.releases.push(Digest::of(b"2.0.0"));
+        assert!(recent.find_passed(&preview(0), &upgraded).is_none());
+
+        let mut accepting = conditions();
+        accepting.intended.findings = true;
+        assert!(recent.find_passed(&preview(0), &accepting).is_none());
+    }
+
+    #[test]
+    fn a_full_memory_forgets_its_oldest_report() {
+        let recent = remember_previews(CAPACITY + 1);
+        assert!(recent.find_passed(&preview(0), &conditions()).is_none());
+        assert!(recent.find_passed(&preview(1), &conditions()).is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_report_expires() {
+        let recent = remember_previews(1);
+        tokio::time::advance(LIFETIME).await;
+        assert!(recent.find_passed(&preview(0), &conditions()).is_none());
+    }
+}

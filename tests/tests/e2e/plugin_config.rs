@@ -239,6 +239,25 @@ fn changes_that_follow_each_other_at_once_all_reach_kong() {
 }
 
 #[test]
+fn concurrent_changes_are_all_rehearsed_and_written() {
+    let cluster = &start_cluster();
+    let routes = ["r0", "r1", "r2", "r3", "r4", "r5"];
+    std::thread::scope(|scope| {
+        for route in routes {
+            let mut set = cluster.command(&[
+                "config", "set", "golden", "--route", route, "-y", "-o", "json",
+            ]);
+            scope.spawn(move || {
+                let stdout = KctlOutput::from(set.output().unwrap()).ok();
+                let result: Value = serde_json::from_str(&stdout).unwrap();
+                assert_eq!(result["rehearsal"]["rehearsed"], 1, "{result}");
+            });
+        }
+    });
+    assert_eq!(entities(cluster).len(), routes.len());
+}
+
+#[test]
 fn a_plan_is_rejected_once_kong_changed_and_an_undo_restores_the_revision_before() {
     let cluster = start_cluster();
     let first = write_deck_file(

@@ -225,6 +225,14 @@ fn traffic_stops_a_release_whose_rehearsal_was_accepted() {
 }
 
 #[test]
+fn a_value_that_fails_its_rehearsal_leaves_no_trace() {
+    assert_passes(&Script::parse(
+        "hybrid cluster lua few-routes short-requests
+         apply-neighbours fail-config-rehearsal rehearse-diff apply-latent",
+    ));
+}
+
+#[test]
 fn config_undo_does_not_return_to_a_value_that_threw() {
     assert_passes(&Script::parse(
         "db-less cluster lua few-routes short-requests

@@ -82,7 +82,10 @@ fn a_configuration_that_kctl_took_back_returns_only_by_its_number() {
     let cluster = &start(1);
     let clients = Clients::start(&cluster.nodes());
     clients.wait_for_more_requests(100);
-    let set = run(cluster, "config set gate header=x-throws -y");
+    let set = run(
+        cluster,
+        "config set gate header=x-throws -y --accept rehearsal",
+    );
     assert_eq!(set.code, exit_code::OPERATION_FAILED, "{set:?}");
     drop(clients);
     assert_contains(&run(cluster, "history 2").ok(), "PLUGIN_THROWS");

@@ -199,6 +199,7 @@ fn a_harmful_configuration_is_undone_each_time_with_or_without_an_access_log() {
             "set",
             "moody",
             "header=bad",
+            "--accept=rehearsal",
             "--route",
             "r",
             "--yes",

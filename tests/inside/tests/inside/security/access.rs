@@ -12,6 +12,7 @@ mod groups;
 mod import;
 mod lagging_follower;
 mod machines;
+mod rehearsals;
 mod rest;
 mod sealing;
 mod tokens;

@@ -389,6 +389,8 @@ impl Model {
             }
             Command::ApplyMixed | Command::SetRightKey => self.installed(Plugin::Right).is_some(),
             Command::SetThrowingKey
+            | Command::FailConfigRehearsal
+            | Command::RehearseDiff
             | Command::SetLatentKey
             | Command::ApplyLatent
             | Command::DenyAndAccept => self.config(Route::Left).is_some(),
@@ -519,6 +521,8 @@ impl Model {
             | Command::DetachAndAbort
             | Command::FailRehearsal
             | Command::AcceptRehearsal
+            | Command::FailConfigRehearsal
+            | Command::RehearseDiff
             | Command::DryRun
             | Command::Try
             | Command::History

@@ -130,7 +130,7 @@ word_enum! {
         /// `apply-mixed` if that is possible, else `apply-neighbours`; a signal interrupts it.
         InterruptApply = "interrupt-apply",
         SetRightKey = "set-right-key",
-        /// Sets a value that throws under traffic, so that kctl undoes it.
+        /// Sets a value that throws under traffic, with `--accept rehearsal`. kctl undoes it.
         SetThrowingKey = "set-throwing-key",
         /// Sets a value that does not throw until `trigger-and-fix`.
         SetLatentKey = "set-latent-key",
@@ -159,6 +159,10 @@ word_enum! {
         UndoConfigToHarm = "undo-config-to-harm",
         /// A throwing release passes with `--accept rehearsal`, and the check on traffic stops it.
         AcceptRehearsal = "accept-rehearsal",
+        /// Sets a value that throws on an idle route, and its rehearsal stops it.
+        FailConfigRehearsal = "fail-config-rehearsal",
+        /// `kctl diff --rehearse` of a new release with a value that throws.
+        RehearseDiff = "rehearse-diff",
     }
 }
 

@@ -7,6 +7,7 @@
 
 mod harm;
 mod interruptions;
+mod rehearsals;
 mod undos;
 
 use std::path::{Path, PathBuf};
@@ -22,7 +23,6 @@ use serde_json::json;
 use super::checks;
 use super::gateway::{Gateway, create};
 use super::model::changes::{KEPT_CHANGES, Rejection};
-use super::model::neighbours::LATENT_KEY;
 use super::model::{ApplyFile, Flaw, Model, Plugin, Release, Route};
 use super::releases::{write_empty_file, write_file, write_release};
 use super::script::{Command, Connections, Control, Language, Setup, Store};
@@ -34,7 +34,7 @@ const TIMEOUT: &str = "100s";
 const MAX_OLD_WORKER_SETS: usize = 4;
 /// A new configuration denies the wrong keys of the checks, which succeeded until then.
 const ACCEPT_DENIALS: &str = "--accept=4xx";
-/// Lets a flawed release past its rehearsal, so that the checks on traffic have to find the flaw.
+/// Lets a flawed release or value past its rehearsal, so that only traffic can show the flaw.
 const ACCEPT_REHEARSAL: &str = "--accept=rehearsal";
 /// Enough requests for kctl to see that a node has traffic.
 const WARM_UP_REQUESTS: u64 = 40;
@@ -315,10 +315,9 @@ impl User {
             Command::InterruptApply => self.interrupt_apply(before),
             Command::SetRightKey => self.set_config(Route::Right, &key),
             Command::SetThrowingKey => self.set_throwing_key(before),
-            Command::SetLatentKey => self.set_config(
-                Route::Left,
-                &format!("key={}", before.new_harmful_key(LATENT_KEY)),
-            ),
+            Command::SetLatentKey => self.set_latent_key(before),
+            Command::FailConfigRehearsal => self.assert_throwing_key_is_rejected(before),
+            Command::RehearseDiff => self.assert_diff_finds_throwing_key(),
             Command::TriggerAndFix => self.trigger_and_fix(),
             Command::DenyAndAccept => self.deny_and_accept(before),
             Command::History => self.check_history(before),

@@ -105,7 +105,7 @@ impl<'a> Curl<'a> {
     }
 }
 
-fn build_package(cluster: &Cluster, name: &str) -> Package {
+pub fn build_package(cluster: &Cluster, name: &str) -> Package {
     load(
         &plugins::working(cluster.temp(), name, "1.0.0"),
         &LoadOptions::default(),

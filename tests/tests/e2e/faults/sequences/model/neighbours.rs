@@ -46,6 +46,18 @@ impl Model {
         }
     }
 
+    /// A file with a sound release of the left plugin, and a key that makes it throw.
+    pub fn new_throwing_file(&self) -> ApplyFile {
+        let config = Config {
+            key: self.new_harmful_key(THROWING_KEY),
+            extra: None,
+        };
+        ApplyFile {
+            releases: vec![self.new_neighbour(Plugin::Left, None)],
+            configs: [(Route::Left, config)].into(),
+        }
+    }
+
     fn new_neighbour(&self, plugin: Plugin, flaw: Option<Flaw>) -> Release {
         Release {
             plugin,

@@ -8,10 +8,10 @@ use kctl_tests::until;
 use serde_json::Value;
 
 use super::super::checks::{self, items, text};
-use super::super::model::neighbours::THROWING_KEY;
+use super::super::model::neighbours::{LATENT_KEY, THROWING_KEY};
 use super::super::model::{Model, Plugin, Route};
 use super::super::releases::TRIGGER;
-use super::{User, WARM_UP_REQUESTS};
+use super::{ACCEPT_DENIALS, ACCEPT_REHEARSAL, User, WARM_UP_REQUESTS};
 
 /// Enough requests for kctl to call a route's successes steady.
 const STEADY_REQUESTS: u64 = 200;
@@ -21,7 +21,16 @@ impl User {
         let clients = self.start_valid_clients(before);
         clients.wait_for_more_requests(WARM_UP_REQUESTS);
         let value = format!("key={}", before.new_harmful_key(THROWING_KEY));
-        self.try_config(Route::Left, &[&value], OPERATION_FAILED);
+        self.try_config(Route::Left, &[&value, ACCEPT_REHEARSAL], OPERATION_FAILED);
+    }
+
+    pub(super) fn set_latent_key(&mut self, before: &Model) {
+        let value = format!("key={}", before.new_harmful_key(LATENT_KEY));
+        self.try_config(
+            Route::Left,
+            &[&value, ACCEPT_DENIALS, ACCEPT_REHEARSAL],
+            SUCCESS,
+        );
     }
 
     /// Changes the key that clients use, and accepts that they are locked out.

@@ -79,7 +79,10 @@ fn measure(cluster: &Cluster, node: &DevNode, count: usize, rounds: usize) -> Me
     let file = cluster.temp().join("kong.json");
     std::fs::write(&file, build_deck_file(count).to_string()).unwrap();
     let file = file.to_str().unwrap();
-    cluster.kctl(&["apply", "-f", file, "-y"]).ok();
+    // A rehearsal would count for the peak memory of the comparison.
+    cluster
+        .kctl(&["apply", "-f", file, "-y", "--no-traffic-check"])
+        .ok();
 
     let mut diff_times = Vec::new();
     let mut read_times = Vec::new();

@@ -1,6 +1,7 @@
-//! Measures the time that a rehearsal adds to an upgrade on three idle nodes. Its unit is a *bare
-//! reload* of one of these nodes: SIGHUP, and the wait for the new workers.
+//! Measures the time that a rehearsal adds to an upgrade and to `config set`, on three idle nodes.
+//! Its unit is a *bare reload* of one of these nodes: SIGHUP, and the wait for the new workers.
 
+mod configs;
 pub(super) mod routes;
 mod trial;
 
@@ -20,9 +21,11 @@ use crate::harness::{self, RealKong};
 const IN_USE_TARGET: Target = Target::AtMost(2.5);
 /// An unused plugin should add nothing. This allows for the noise between two upgrades.
 const UNUSED_TARGET: Target = Target::AtMost(0.25);
+const CONFIG_TARGET: Target = Target::AtMost(1.5);
 const NAME: &str = "rehearsed";
 const HANDLER: &str = include_str!("rehearsal/handler.lua");
 const FEW_ROUTES: usize = 10;
+const EVERYDAY_ROUTES: usize = 30;
 const MANY_ROUTES: usize = 5_000;
 const FEW_CONFIGURATIONS: usize = 3;
 
@@ -71,18 +74,22 @@ pub fn run(report: &mut Report, real_kong: Option<RealKong<'_>>, rounds: usize) 
     upgrades.measure(&few, Case::SameBehaviour);
     upgrades.measure(&format!("{few}, a release that differs"), Case::OtherHeader);
 
+    routes::add(&cluster, FEW_ROUTES..EVERYDAY_ROUTES);
+    upgrades.measure_config_set(EVERYDAY_ROUTES);
+
     let many = format!("{MANY_ROUTES} routes");
     if real_kong.is_none() {
         return report.skip(&many, "needs --kong and --pg");
     }
-    routes::import(&cluster, FEW_ROUTES..MANY_ROUTES, routes::build_route);
+    routes::import(&cluster, EVERYDAY_ROUTES..MANY_ROUTES, routes::build_route);
     upgrades.reload_all();
     upgrades.measure(&many, Case::SameBehaviour);
+    upgrades.measure_config_set(MANY_ROUTES);
 
-    routes::configure(&cluster, FEW_CONFIGURATIONS..FEW_ROUTES);
+    routes::configure(&cluster, FEW_CONFIGURATIONS..EVERYDAY_ROUTES);
     routes::import(
         &cluster,
-        FEW_ROUTES..MANY_ROUTES,
+        EVERYDAY_ROUTES..MANY_ROUTES,
         routes::build_route_with_plugin,
     );
     upgrades.reload_all();
@@ -92,7 +99,6 @@ pub fn run(report: &mut Report, real_kong: Option<RealKong<'_>>, rounds: usize) 
 impl Upgrades<'_> {
     fn measure(&mut self, label: &str, case: Case) {
         let mut added = Vec::new();
-        let mut reloads = Vec::new();
         for _ in 0..self.rounds {
             let (without, operation) = self.time_upgrade(case, &["--no-traffic-check"]);
             assert_eq!(count_rehearsed(&operation), 0, "{operation}");
@@ -100,19 +106,35 @@ impl Upgrades<'_> {
             assert_found(&operation, case);
             added.push(with - without);
         }
-        for node in self.cluster.nodes() {
-            reloads.push(self.time_reload(&node));
-        }
 
         let target = match case {
             Case::Unused => UNUSED_TARGET,
             Case::SameBehaviour | Case::OtherHeader => IN_USE_TARGET,
         };
+        self.add_rows(label, &added, target);
+    }
+
+    fn measure_config_set(&mut self, routes: usize) {
+        configs::create(self.cluster);
+        let added =
+            Vec::from_iter((0..self.rounds).map(|_| configs::measure_added_time(self.cluster)));
+        self.add_rows(
+            &format!("{routes} routes, `config set`"),
+            &added,
+            CONFIG_TARGET,
+        );
+        configs::delete(self.cluster);
+    }
+
+    /// Reports the added seconds, and compares them with a bare reload.
+    fn add_rows(&mut self, label: &str, added: &[f64], target: Target) {
+        let nodes = self.cluster.nodes();
+        let reloads = Vec::from_iter(nodes.iter().map(|node| self.time_reload(node)));
         self.report
-            .figure(&format!("{label}: added time"), median(&added), "s");
+            .figure(&format!("{label}: added time"), median(added), "s");
         self.report.check(
             &format!("{label}: added time ÷ bare reload"),
-            median(&added) / median(&reloads),
+            median(added) / median(&reloads),
             "×",
             self.has_targets.then_some(target),
         );

@@ -18,6 +18,11 @@ pub fn create(cluster: &Cluster, numbers: Range<usize>) {
         "/services",
         json!({"name": "few", "url": UPSTREAM}),
     );
+    add(cluster, numbers);
+}
+
+/// Adds routes to the service that [`create`] has made.
+pub fn add(cluster: &Cluster, numbers: Range<usize>) {
     for number in numbers {
         create_entity(cluster, "/services/few/routes", build_route(number));
     }

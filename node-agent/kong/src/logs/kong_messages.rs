@@ -88,12 +88,6 @@ pub fn find_quotation(message: &str) -> Option<&str> {
         .map(|(_, quotation)| quotation)
 }
 
-/// The plugin whose module has thrown while Kong loaded it, according to Kong's `message`.
-pub fn find_unloadable_plugin(message: &str) -> Option<&str> {
-    let (_, module) = message.split_once(phrases::PLUGIN_MODULE_DOES_NOT_LOAD)?;
-    module.split(['.', '\'']).next()
-}
-
 /// The text after the last `Error: ` at the beginning of a line.
 fn after_error(text: &str) -> &str {
     match text.rsplit_once("\nError: ") {

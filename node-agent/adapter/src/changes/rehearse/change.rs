@@ -4,7 +4,8 @@
 use kctl_agent_core::gateway::ChangeRehearsal;
 use kctl_agent_core::wanted::{PreviewedPlugins, ProvenPlugins};
 use kctl_kong::conf::kong_env::KongEnv;
-use kctl_kong::logs::kong_messages::{find_quotation, find_unloadable_plugin};
+use kctl_kong::logs::kong_messages::find_quotation;
+use kctl_kong::logs::subject::find_plugin_name;
 use kctl_kong::scratch::rehearsal::{Rehearser, Side, StartError};
 use kctl_kong_config::exchange::RehearsalRequest;
 use kctl_rehearsal::compare::{report_unrun_change, scrub};
@@ -116,7 +117,7 @@ fn describe_missing_module(
             Severity::Failure
         },
         kind: DifferenceKind::Error,
-        place: match find_unloadable_plugin(kongs_words) {
+        place: match find_plugin_name(kongs_words) {
             Some(plugin) => format!("plugin {plugin}"),
             None => "a plugin".to_owned(),
         },

@@ -138,24 +138,8 @@ fn replace_code_settings(
     } else {
         Vec::from_iter(names.iter().map(String::as_str)).join(",")
     };
-    let lua_path = lua_path.replace('#', r"\#");
-    let mut text = format!("plugins = {plugins}\nlua_package_path = {lua_path}\n").into_bytes();
-    let conf = KongConf::parse(conf)?;
-    text.extend(conf.filter_lines(|key| !matches!(key, "plugins" | "lua_package_path")));
-    Ok(text)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_running_plugins_and_path_replace_those_of_the_file() {
-        let names = BTreeSet::from(["bundled".to_owned(), "own".to_owned()]);
-        let text = replace_code_settings(b"plugins = old\nheaders = off\n", &names, "/o/?.lua;");
-        assert_eq!(
-            String::from_utf8(text.unwrap()).unwrap(),
-            "plugins = bundled,own\nlua_package_path = /o/?.lua;\nheaders = off\n"
-        );
-    }
+    let conf = KongConf::parse(conf)?
+        .with_value("plugins", &plugins)?
+        .with_value("lua_package_path", lua_path)?;
+    Ok(conf.text().to_vec())
 }

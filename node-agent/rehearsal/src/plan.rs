@@ -1,6 +1,6 @@
 //! The plan of a *rehearsal*, which sends the same requests through temporary Kongs with the former
-//! and the new release of a plugin. The plan has their configuration and the requests. It holds
-//! secrets, and never leaves the node.
+//! and the new releases or configurations of plugins. The plan has the Kongs' documents and the
+//! requests. It holds secrets, and never leaves the node.
 //!
 //! There are two kinds of request: kctl *generates* some for each distinct configuration of a
 //! plugin, and the user may add *probes* with `--probe`. While the Kongs run, [`crate::explore`]
@@ -19,13 +19,15 @@ use crate::stubs::StubAnswers;
 
 #[derive(Clone, Debug, Default)]
 pub struct Plan {
-    /// A flat declarative configuration: each kind of entity is a list at the top.
+    pub subject: Subject,
+    /// A flat declarative configuration: each kind of entity is a list at the top. It is the
+    /// former side's, if the sides [differ](Self::new_document).
     pub document: Value,
     /// The document's routes, by id.
     pub routes: BTreeMap<String, Route>,
     /// In the order of sending: generated requests, probes, and then variants.
     pub requests: Vec<Request>,
-    /// An entry for each plugin that is upgraded.
+    /// An entry for each plugin that is upgraded, or has changed configurations.
     pub coverage: BTreeMap<PluginName, Coverage>,
     /// Further values that a report must not quote, such as those of Kong's variables.
     pub secrets: Vec<String>,
@@ -38,6 +40,14 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// The declarative configuration of the new side.
+    pub fn new_document(&self) -> &Value {
+        match &self.subject {
+            Subject::Releases => &self.document,
+            Subject::Configurations(changed) => &changed.new_document,
+        }
+    }
+
     /// Whether the request at `position` lacks credentials, and the plan has a *twin* with invented
     /// ones. The twin gets past Kong's authentication, so this request needs no bypass.
     pub fn has_twin(&self, position: usize) -> bool {
@@ -59,6 +69,22 @@ impl Plan {
     }
 }
 
+/// What differs between the two sides of a rehearsal.
+#[derive(Clone, Debug, Default)]
+pub enum Subject {
+    /// Only the code of plugins.
+    #[default]
+    Releases,
+    /// The configurations of plugins, and perhaps their code too.
+    Configurations(ChangedConfigs),
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct ChangedConfigs {
+    /// It has the routes, consumers and credentials of [`Plan::document`].
+    pub new_document: Value,
+}
+
 /// Each port with the address at which the node reaches it. `None` stands for Kong's default.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ProxyPorts {
@@ -70,8 +96,11 @@ pub struct ProxyPorts {
 pub struct Route {
     /// Its name, or else its id.
     pub label: String,
-    /// All plugins that apply to it on the real gateway, even if the document leaves them out.
+    /// All plugins that apply to it on the real gateway, before or after the change, even if the
+    /// documents leave them out.
     pub plugins: BTreeSet<String>,
+    /// The plugins that apply only after the change.
+    pub added: BTreeSet<String>,
     /// The plugins that the document leaves out, although other plugins could read their results.
     /// Each has its priority, if kctl knows it.
     pub left_out: BTreeMap<String, Option<i64>>,
@@ -82,7 +111,7 @@ pub struct Route {
 /// How many configurations one plugin has, and which of them the plan leaves out.
 #[derive(Clone, Debug, Default)]
 pub struct Coverage {
-    /// The number of its enabled configurations.
+    /// The number of its enabled configurations; for [`Subject::Configurations`], of the changed ones.
     pub configurations: u32,
     /// Why some configurations or probes have no request.
     pub gaps: Vec<Gap>,

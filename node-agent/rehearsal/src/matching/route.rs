@@ -43,6 +43,10 @@ impl Route {
     pub fn for_rehearsal(row: Value) -> Self {
         let mut route = Self::unchanged(row);
         route.row["snis"] = Value::Null;
+        // From Kong Enterprise 3.14, the default is HTTPS alone.
+        if row::texts(&route.row["protocols"]).is_empty() {
+            route.row["protocols"] = json!(["http", "https"]);
+        }
         // Kong rejects a route that has nothing left to match by.
         if route.expression().is_none() && route.matcher_count() == 0 {
             route.row["paths"] = json!(["/"]);

@@ -42,12 +42,32 @@ const UPSTREAMS: &[&str] = &[
     "forward-proxy",
     "kafka-upstream",
 ];
+/// They send requests to a language model, whose answers no stub can imitate.
+const MODEL_CLIENTS: &[&str] = &[
+    "ai-proxy",
+    "ai-proxy-advanced",
+    "ai-request-transformer",
+    "ai-response-transformer",
+];
+/// These stateful plugins can count in memory, and kctl knows how to lift their limits.
+const LOCAL_LIMITERS: &[&str] = &["rate-limiting", "response-ratelimiting"];
 /// Parts of the names of plugins that demand credentials.
 const AUTH_WORDS: [&str; 6] = ["auth", "jwt", "acl", "oidc", "openid", "saml"];
 
-/// Whether a rehearsal runs without this plugin, unless it is the upgraded one.
+/// Whether a rehearsal runs without this plugin, unless the change is about it.
 pub fn is_left_out(plugin: &str) -> bool {
     OBSERVING.contains(&plugin) || STATEFUL.contains(&plugin) || UPSTREAMS.contains(&plugin)
+}
+
+/// Whether a rehearsal runs without this plugin even if its configuration changes. An observer does
+/// run then, because its `custom_fields_by_lua` can throw.
+pub fn is_left_out_when_changed(plugin: &str) -> bool {
+    let needs_state = STATEFUL.contains(&plugin) && !is_local_limiter(plugin);
+    needs_state || UPSTREAMS.contains(&plugin) || MODEL_CLIENTS.contains(&plugin)
+}
+
+pub fn is_local_limiter(plugin: &str) -> bool {
+    LOCAL_LIMITERS.contains(&plugin)
 }
 
 /// Whether other plugins could read what this left-out plugin does: its headers, its shared values

@@ -1,8 +1,12 @@
 //! The *catalog*: all enabled plugin configurations of a workspace, read in one scan. It is the
-//! input for planning a *rehearsal*, which tests upgraded plugins in temporary Kongs.
+//! input for planning a *rehearsal*, which tests a change in temporary Kongs. It holds the
+//! configurations of both *sides*: before and after the change.
 //!
 //! A *scope* is a route, service and consumer, each of them optional. A configuration's scope says
 //! where it applies; the empty scope is global. A request's scope says what it has matched.
+
+mod change;
+mod config;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
@@ -15,6 +19,8 @@ use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 use serde_json::{Value, json};
 
+pub use self::change::GatewayChange;
+pub use self::config::{Config, Role, Side};
 use super::{Tasks, bundled};
 use crate::entities::row;
 use crate::entities::{Kind, Query, Source, read_all, stop_if};
@@ -26,43 +32,11 @@ const CONFIG_BYTES: usize = 500;
 const VAULT_SCHEME: &str = "{vault://";
 const ENV_VAULT: &str = "env";
 
-/// One plugin configuration.
-pub struct Config {
-    pub id: String,
-    pub plugin: String,
-    pub instance_name: Option<String>,
-    /// It names entities by their ids.
-    pub scope: Scope,
-    /// Kong runs a plugin for HTTP requests if it has any protocol of nginx's HTTP subsystem.
-    pub is_http: bool,
-    /// The fields that decide its behavior, as JSON with sorted keys. Equal configurations share
-    /// the text. `None` if it [is left out](Self::is_left_out).
-    pub settings: Option<Arc<str>>,
-}
-
-impl Config {
-    /// Whether the rehearsal runs without this plugin, as it does without loggers and rate limits.
-    pub fn is_left_out(&self) -> bool {
-        self.settings.is_none()
-    }
-
-    pub fn parse_settings(&self) -> Value {
-        self.settings
-            .as_deref()
-            .and_then(|text| serde_json::from_str(text).ok())
-            .unwrap_or_default()
-    }
-
-    fn mentions_vault(&self) -> bool {
-        self.settings
-            .as_deref()
-            .is_some_and(|text| text.contains(VAULT_SCHEME))
-    }
-}
-
 #[derive(Default)]
 pub struct Catalog {
     by_scope: BTreeMap<Scope, Vec<Config>>,
+    /// The plugins that get another release.
+    upgraded_plugins: BTreeSet<String>,
     distinct_settings: HashSet<Arc<str>>,
     /// Its estimated memory.
     bytes: usize,
@@ -71,45 +45,79 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    pub async fn read(source: &dyn Source, upgraded_plugins: &Tasks) -> Result<Self, Failure> {
-        let mut catalog = Self::default();
+    /// Reads the catalog for an upgrade of the plugins in `tasks`.
+    pub async fn read(source: &dyn Source, tasks: &Tasks) -> Result<Self, Failure> {
+        let mut catalog = Self::new(tasks.keys());
+        // The rehearsal drops bundled loggers and rate limits, unless it tests that very plugin.
+        let is_kept = |config: &Config| {
+            config.role == Role::Upgraded || !bundled::is_left_out(&config.plugin)
+        };
+        catalog.read_configs(source, is_kept).await?;
+        catalog.read_vaults(source).await?;
+        Ok(catalog)
+    }
+
+    fn new<'a>(upgraded_plugins: impl Iterator<Item = &'a PluginName>) -> Self {
+        Self {
+            upgraded_plugins: upgraded_plugins.map(PluginName::to_string).collect(),
+            ..Self::default()
+        }
+    }
+
+    async fn read_configs(
+        &mut self,
+        source: &dyn Source,
+        is_kept: fn(&Config) -> bool,
+    ) -> Result<(), Failure> {
         let mut add = |row: Value| {
             if row::is_enabled(&row) {
-                catalog.add(row, upgraded_plugins);
+                let mut config = self.parse_without_settings(&row);
+                config.settings = is_kept(&config).then(|| self.intern_settings(&row));
+                self.add(config);
             }
-            stop_if(catalog.bytes > MAX_BYTES)
+            stop_if(self.bytes > MAX_BYTES)
         };
         source.scan(Query::All(Kind::Plugins), &mut add).await?;
-        if catalog.bytes > MAX_BYTES {
+        if self.bytes > MAX_BYTES {
             let message = format!(
                 "Kong's plugin configurations take more than {} MiB",
                 MAX_BYTES >> 20
             );
             return Err(Failure::new(Code::ADMIN_API_BAD_ANSWER, message));
         }
-
-        if catalog.all().any(Config::mentions_vault) {
-            catalog.env_vaults = read_all(source, Query::All(Kind::Vaults)).await?;
-            catalog
-                .env_vaults
-                .retain(|vault| vault["name"] == ENV_VAULT);
-        }
-        Ok(catalog)
+        Ok(())
     }
 
-    fn add(&mut self, row: Value, upgraded_plugins: &Tasks) {
-        let plugin = row["name"].as_str().unwrap_or_default().to_owned();
-        let is_upgraded = upgraded_plugins.keys().any(|name| name.as_str() == plugin);
-        // The rehearsal drops bundled loggers and rate limits, unless it tests that very plugin.
-        let is_kept = is_upgraded || !bundled::is_left_out(&plugin);
-        let config = Config {
-            id: row::id(&row).to_owned(),
-            plugin,
+    async fn read_vaults(&mut self, source: &dyn Source) -> Result<(), Failure> {
+        let is_needed = self
+            .distinct_settings
+            .iter()
+            .any(|text| text.contains(VAULT_SCHEME));
+        if is_needed {
+            self.env_vaults = read_all(source, Query::All(Kind::Vaults)).await?;
+            self.env_vaults.retain(|vault| vault["name"] == ENV_VAULT);
+        }
+        Ok(())
+    }
+
+    fn parse_without_settings(&self, row: &Value) -> Config {
+        let plugin = row["name"].as_str().unwrap_or_default();
+        Config {
+            id: row::id(row).to_owned(),
+            plugin: plugin.to_owned(),
+            role: if self.is_upgraded(plugin) {
+                Role::Upgraded
+            } else {
+                Role::Unchanged
+            },
             instance_name: row["instance_name"].as_str().map(str::to_owned),
-            scope: Scope::from_fn(|kind| row::parent(&row, kind.as_str()).map(str::to_owned)),
-            is_http: row::has_protocol(&row, &["http", "https", "grpc", "grpcs"]),
-            settings: is_kept.then(|| self.intern_settings(&row)),
-        };
+            scope: Scope::from_fn(|kind| row::parent(row, kind.as_str()).map(str::to_owned)),
+            is_http: row::has_protocol(row, &["http", "https", "grpc", "grpcs"]),
+            settings: None,
+        }
+    }
+
+    fn add(&mut self, config: Config) {
         self.bytes += CONFIG_BYTES;
         // Most scopes have one configuration, and a list would reserve room for four.
         self.by_scope
@@ -142,19 +150,35 @@ impl Catalog {
         self.by_scope.keys()
     }
 
-    pub fn count(&self, plugin: &PluginName) -> u32 {
-        self.all()
-            .filter(|config| config.plugin == plugin.as_str())
-            .count() as u32
+    pub fn is_upgraded(&self, plugin: &str) -> bool {
+        self.upgraded_plugins.contains(plugin)
     }
 
-    /// The configurations that match an HTTP request with this route, service and consumer.
+    pub fn list_tested(&self, plugin: &PluginName) -> Vec<&Config> {
+        self.all()
+            .filter(|config| config.role.is_tested() && config.plugin == plugin.as_str())
+            .collect()
+    }
+
+    /// Counts the plugin's tested configurations.
+    pub fn count(&self, plugin: &PluginName) -> u32 {
+        self.list_tested(plugin).len() as u32
+    }
+
+    /// The configuration that has the plugin and the scope of `config` before the change.
+    pub fn find_former(&self, config: &Config) -> Option<&Config> {
+        let mut others = self.by_scope.get(&config.scope)?.iter();
+        others.find(|other| other.plugin == config.plugin && other.role.is_on(Side::Former))
+    }
+
+    /// The configurations of both sides that match an HTTP request with this route, service and
+    /// consumer.
     pub fn matching(&self, request: &Scope) -> Vec<&Config> {
         list_covering_scopes(request)
             .iter()
             .filter_map(|scope| self.by_scope.get(scope))
             .flatten()
-            .filter(|config| config.is_http)
+            .filter(|config| config.is_http && config.role != Role::Withheld)
             .collect()
     }
 
@@ -166,28 +190,36 @@ impl Catalog {
             .collect()
     }
 
-    /// Whether Kong uses `config` on this route and service. Of a plugin's matching configurations,
-    /// it uses only the most specific.
-    pub fn is_effective(&self, config: &Config, route_and_service: &Scope) -> bool {
+    /// The plugin's configuration that Kong uses for such a request, before and after the change.
+    pub fn find_effective(&self, plugin: &str, request: &Scope) -> [Option<&Config>; 2] {
+        let matching = self.matching(request);
+        Side::BOTH.map(|side| find_most_specific(&matching, plugin, request, side))
+    }
+
+    /// Whether Kong uses `config` on this route and service, and the change gives the plugin other
+    /// code or other settings there.
+    pub fn has_effect(&self, config: &Config, route_and_service: &Scope) -> bool {
         // A consumer's configuration is tested with a request of that consumer.
         let request = Scope {
             consumer: config.scope.consumer.clone(),
             ..route_and_service.clone()
         };
-        let matching_scopes: Vec<Scope> = self
-            .matching(&request)
-            .into_iter()
-            .filter(|other| other.plugin == config.plugin)
-            .map(|other| other.scope.clone())
-            .collect();
-        find_most_specific(&matching_scopes, request) == Some(&config.scope)
+        let effective = self.find_effective(&config.plugin, &request);
+        let is_used = effective
+            .iter()
+            .flatten()
+            .any(|used| used.scope == config.scope);
+        let [former, new] = effective.map(|used| used.map(|used| &used.settings));
+        is_used && (former != new || self.is_upgraded(&config.plugin))
     }
 
     /// The configurations that Kong uses on this route and service, before it knows a consumer.
-    pub fn list_effective(&self, route_and_service: &Scope) -> Vec<&Config> {
-        let mut configs = self.matching(route_and_service);
-        configs.retain(|config| self.is_effective(config, route_and_service));
-        configs
+    pub fn list_effective(&self, route_and_service: &Scope, side: Side) -> Vec<&Config> {
+        let matching = self.matching(route_and_service);
+        self.plugins_at(route_and_service)
+            .into_iter()
+            .filter_map(|plugin| find_most_specific(&matching, plugin, route_and_service, side))
+            .collect()
     }
 
     /// Whether `config` refers to a vault other than the environment.
@@ -221,14 +253,23 @@ fn list_covering_scopes(request: &Scope) -> Vec<Scope> {
     scopes
 }
 
-fn find_most_specific(scopes: &[Scope], request: Scope) -> Option<&Scope> {
+/// Of a plugin's matching configurations, Kong uses only the most specific.
+fn find_most_specific<'a>(
+    matching: &[&'a Config],
+    plugin: &str,
+    request: &Scope,
+    side: Side,
+) -> Option<&'a Config> {
+    let mut rivals = matching.to_vec();
+    rivals.retain(|config| config.plugin == plugin && config.role.is_on(side));
+    let scopes = Vec::from_iter(rivals.iter().map(|config| config.scope.clone()));
     let request = effective::Request {
-        service: request.service,
-        route: request.route,
-        consumer: request.consumer,
+        service: request.service.clone(),
+        route: request.route.clone(),
+        consumer: request.consumer.clone(),
         consumer_groups: Vec::new(),
     };
-    effective(scopes, &request).map(|ranking| &scopes[ranking.winner])
+    effective(&scopes, &request).map(|ranking| rivals[ranking.winner])
 }
 
 /// The `aws` of `{vault://aws/key}`.

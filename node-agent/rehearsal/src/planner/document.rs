@@ -11,11 +11,11 @@ use kctl_kong_config::compare::named_id;
 use kctl_shared::spec::Failure;
 use serde_json::{Value, json};
 
-use super::bundled;
-use super::catalog::{Catalog, Config};
+use super::catalog::{Catalog, Config, Side};
 use super::credentials::Credential;
 use super::login::Inventions;
 use super::lookup::{Lookup, concurrently};
+use super::{bundled, stand_ins};
 use crate::entities::row;
 use crate::entities::{Kind, Query, read_all};
 use crate::matching::route::Route;
@@ -47,8 +47,9 @@ impl Contents {
         self.credentials.extend(credentials);
     }
 
-    /// Writes the document. Afterwards, `consumer_ids` has exactly its real consumers.
-    pub async fn write_document(&mut self, lookup: &Lookup<'_>) -> Result<Value, Failure> {
+    /// Writes the documents of the former and the new side, which differ only in their plugins.
+    /// Afterwards, `consumer_ids` has exactly their real consumers.
+    pub async fn write_documents(&mut self, lookup: &Lookup<'_>) -> Result<[Value; 2], Failure> {
         let consumers = self.read_consumers(lookup).await?;
         self.consumer_ids = consumers.iter().map(row::id).map(str::to_owned).collect();
 
@@ -58,10 +59,22 @@ impl Contents {
         self.write_credentials(&mut tables);
         self.write_inventions(&mut tables);
         for route in self.routes.values() {
-            self.write_route(route, lookup, &mut tables).await?;
+            if let Some(id) = row::parent(&route.row, "service") {
+                tables.add(Kind::Services, lookup.get(Kind::Services, id).await?);
+            }
+            tables.add(Kind::Routes, [route.row.clone()]);
         }
         tables.add(Kind::Vaults, lookup.catalog.env_vaults.clone());
+        Ok(Side::BOTH.map(|side| self.complete_document(lookup, tables.clone(), side)))
+    }
 
+    fn complete_document(&self, lookup: &Lookup<'_>, mut tables: Tables, side: Side) -> Value {
+        for route in self.routes.values() {
+            tables.add(
+                Kind::Plugins,
+                self.write_plugins(lookup.catalog, route, side),
+            );
+        }
         let mut document = json!({
             "_format_version": "3.0",
             // Tells Kong to hash the passwords, which must not happen twice.
@@ -70,7 +83,7 @@ impl Contents {
         for (table, rows) in tables.0 {
             document[table] = rows.into_values().collect();
         }
-        Ok(document)
+        document
     }
 
     /// Reads the chosen consumers, and those that auth plugins fall back to in their field
@@ -79,7 +92,7 @@ impl Contents {
         let mut ids_or_names = self.consumer_ids.clone();
         for route in self.routes.values() {
             for config in self.list_configs(lookup.catalog, route) {
-                if let Some(anonymous) = config.parse_settings()["config"]["anonymous"].as_str() {
+                if let Some(anonymous) = config.parse_fields()["anonymous"].as_str() {
                     ids_or_names.insert(anonymous.to_owned());
                 }
             }
@@ -120,26 +133,21 @@ impl Contents {
         }
     }
 
-    /// Writes a route with its service and its plugins.
-    async fn write_route(
-        &self,
-        route: &Route,
-        lookup: &Lookup<'_>,
-        tables: &mut Tables,
-    ) -> Result<(), Failure> {
-        if let Some(id) = row::parent(&route.row, "service") {
-            tables.add(Kind::Services, lookup.get(Kind::Services, id).await?);
-        }
-        tables.add(Kind::Routes, [route.row.clone()]);
-        for config in self.list_configs(lookup.catalog, route) {
-            // A rehearsal runs without some plugins, such as loggers and rate limits.
-            if !config.is_left_out() {
-                let mut row = write_plugin(config, route);
-                self.inventions.relax(&config.id, &mut row);
-                tables.add(Kind::Plugins, [row]);
+    fn write_plugins(&self, catalog: &Catalog, route: &Route, side: Side) -> Vec<Value> {
+        let mut rows = Vec::new();
+        for config in self.list_configs(catalog, route) {
+            if config.is_left_out() || !config.role.is_on(side) {
+                continue;
             }
+            let mut row = write_plugin(config, route);
+            self.inventions.relax(&config.id, &mut row);
+            // A fork may have the name of one of Kong's plugins, and another schema.
+            if !catalog.is_upgraded(&config.plugin) {
+                stand_ins::substitute(&config.plugin, &mut row);
+            }
+            rows.push(row);
         }
-        Ok(())
+        rows
     }
 
     /// Lists the name and the plugins of each route, by its id in the document.
@@ -159,9 +167,14 @@ impl Contents {
             .filter(|plugin| bundled::has_readable_results(plugin))
             .map(|plugin| (plugin.to_owned(), bundled::find_priority(plugin)))
             .collect();
+        let [former, new] = Side::BOTH.map(|side| {
+            let present = configs.iter().filter(|config| config.role.is_on(side));
+            BTreeSet::from_iter(present.map(|config| config.plugin.clone()))
+        });
         plan::Route {
             label: route.label.clone(),
-            plugins: configs.iter().map(|config| config.plugin.clone()).collect(),
+            plugins: former.union(&new).cloned().collect(),
+            added: new.difference(&former).cloned().collect(),
             left_out,
             has_lost_captures: route.has_lost_captures,
         }
@@ -207,7 +220,7 @@ fn write_plugin(config: &Config, route: &Route) -> Value {
 }
 
 /// The document's entities, by table and id.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Tables(BTreeMap<&'static str, BTreeMap<String, Value>>);
 
 impl Tables {

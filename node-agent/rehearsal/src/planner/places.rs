@@ -1,4 +1,4 @@
-//! Chooses where to look for routes on which a new release of a plugin can be tested.
+//! Chooses where to look for routes on which a change of a plugin can be tested.
 //!
 //! A *place* is a configuration of the plugin, with a part of the gateway in which it applies. The
 //! test should meet many different sets of other plugins. The [`Catalog`] of all configurations is
@@ -78,7 +78,7 @@ fn list_places<'a>(catalog: &'a Catalog, equal_configs: &[&'a Config]) -> Vec<Pl
         let areas = catalog
             .scopes()
             .filter(|area| area.route.is_some() || area.service.is_some())
-            .filter(|area| catalog.is_effective(config, area));
+            .filter(|area| catalog.has_effect(config, area));
         places.extend(areas.map(|area| Place { config, area }));
     }
     places

@@ -1,0 +1,130 @@
+//! Enters a change of the gateway into the catalog, by giving each configuration its [`Role`].
+
+use std::collections::BTreeSet;
+
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::Failure;
+use serde_json::Value;
+
+use super::{Catalog, Config, Role, Side};
+use crate::entities::{Source, row};
+use crate::planner::{bundled, stand_ins};
+
+/// Edited configurations, removed plugins and coming releases, in any mix.
+#[derive(Clone, Debug, Default)]
+pub struct GatewayChange {
+    /// Plugin rows as the Admin API takes them, with `id`, `name` and foreign keys such as
+    /// `route: {id}`. Defaults may be missing. Each replaces the row of its id, and the row of its
+    /// plugin and scope.
+    pub written: Vec<Value>,
+    /// The ids of plugin rows.
+    pub deleted: BTreeSet<String>,
+    /// These plugins lose all their configurations.
+    pub removed: BTreeSet<PluginName>,
+    /// These plugins get another release, so all their configurations count as changed.
+    pub replaced: BTreeSet<PluginName>,
+}
+
+impl GatewayChange {
+    fn removes(&self, plugin: &str) -> bool {
+        self.removed.iter().any(|name| name.as_str() == plugin)
+    }
+}
+
+impl Catalog {
+    pub async fn read_change(source: &dyn Source, change: &GatewayChange) -> Result<Self, Failure> {
+        let mut catalog = Self::new(change.replaced.iter());
+        // Only the scan tells to which plugins the deleted ids belong, so all settings are kept.
+        catalog.read_configs(source, |_| true).await?;
+        catalog.mark_deleted(change);
+        let written = catalog.parse_written(change);
+        catalog.read_vaults(source).await?;
+        for config in written {
+            catalog.write(config);
+        }
+        catalog.leave_out_plugins();
+        Ok(catalog)
+    }
+
+    /// The plugins that have a tested configuration.
+    pub fn list_changed_plugins(&self) -> BTreeSet<String> {
+        let tested = self.all().filter(|config| config.role.is_tested());
+        tested.map(|config| config.plugin.clone()).collect()
+    }
+
+    /// Also marks the rows that are written. [`Self::write`] corrects that if they stay in place.
+    fn mark_deleted(&mut self, change: &GatewayChange) {
+        let mut ids = BTreeSet::from_iter(change.deleted.iter().map(String::as_str));
+        ids.extend(change.written.iter().map(row::id));
+        for config in self.by_scope.values_mut().flatten() {
+            if ids.contains(config.id.as_str()) || change.removes(&config.plugin) {
+                config.role = Role::Deleted;
+            }
+        }
+    }
+
+    /// Returns the written configurations that Kong will run. The others count as deletions.
+    fn parse_written(&mut self, change: &GatewayChange) -> Vec<Config> {
+        let mut written = Vec::new();
+        for row in &change.written {
+            let mut config = self.parse_without_settings(row);
+            let former = self.find_former(&config);
+            let leaves_http = !config.is_http && former.is_some_and(|former| former.is_http);
+            if !row::is_enabled(row) || leaves_http || change.removes(&config.plugin) {
+                self.set_former_role(&config, Role::Deleted);
+                continue;
+            }
+            let mut row = row.clone();
+            if let Some(former) = former {
+                stand_ins::keep_generated_secret(former, &mut row);
+            }
+            config.settings = Some(self.intern_settings(&row));
+            written.push(config);
+        }
+        written
+    }
+
+    /// `config` comes with the role that it would have without being written.
+    fn write(&mut self, mut config: Config) {
+        let former = self.find_former(&config);
+        // The id of another deleted row may have moved, and must be unique in a document.
+        let kept = former.filter(|former| former.id == config.id || former.role != Role::Deleted);
+        if kept.is_some_and(|former| former.settings == config.settings) {
+            self.set_former_role(&config, config.role);
+            return;
+        }
+        if self.needs_remote_vault(&config) {
+            if kept.is_some() {
+                self.set_former_role(&config, Role::Unchanged);
+            }
+            config.role = Role::Withheld;
+        } else {
+            self.set_former_role(&config, Role::Overwritten);
+            config.role = Role::Written;
+        }
+        self.add(config);
+    }
+
+    fn set_former_role(&mut self, written: &Config, role: Role) {
+        for config in self.by_scope.get_mut(&written.scope).into_iter().flatten() {
+            if config.plugin == written.plugin && config.role.is_on(Side::Former) {
+                config.role = role;
+            }
+        }
+    }
+
+    /// A plugin runs with all its configurations or with none, so that Kong's precedence holds.
+    fn leave_out_plugins(&mut self) {
+        let changed_plugins = self.list_changed_plugins();
+        for config in self.by_scope.values_mut().flatten() {
+            let is_left_out = if changed_plugins.contains(&config.plugin) {
+                bundled::is_left_out_when_changed(&config.plugin)
+            } else {
+                bundled::is_left_out(&config.plugin)
+            };
+            if is_left_out && !self.upgraded_plugins.contains(&config.plugin) {
+                config.settings = None;
+            }
+        }
+    }
+}

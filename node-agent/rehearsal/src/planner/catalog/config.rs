@@ -1,0 +1,90 @@
+//! One plugin configuration, and its part in a rehearsal.
+
+use std::sync::Arc;
+
+use kctl_kong_config::Scope;
+use serde_json::Value;
+
+use super::VAULT_SCHEME;
+
+/// The gateway before or after the change.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Side {
+    Former,
+    New,
+}
+
+impl Side {
+    pub const BOTH: [Self; 2] = [Self::Former, Self::New];
+}
+
+/// What the change does to a configuration.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Role {
+    Unchanged,
+    /// Its plugin gets another release.
+    Upgraded,
+    Written,
+    /// A written configuration takes its place, and is tested for both.
+    Overwritten,
+    /// It is deleted, disabled, or moved to another scope.
+    Deleted,
+    /// It is written, but would fail without its vault. The rehearsal keeps the former state.
+    Withheld,
+}
+
+impl Role {
+    pub fn is_on(self, side: Side) -> bool {
+        match self {
+            Self::Unchanged | Self::Upgraded => true,
+            Self::Written => side == Side::New,
+            Self::Overwritten | Self::Deleted => side == Side::Former,
+            Self::Withheld => false,
+        }
+    }
+
+    /// Whether the report counts the configuration, as rehearsed or as a gap.
+    pub fn is_tested(self) -> bool {
+        !matches!(self, Self::Unchanged | Self::Overwritten)
+    }
+}
+
+/// One plugin configuration.
+pub struct Config {
+    pub id: String,
+    pub plugin: String,
+    pub role: Role,
+    pub instance_name: Option<String>,
+    /// It names entities by their ids.
+    pub scope: Scope,
+    /// Kong runs a plugin for HTTP requests if it has any protocol of nginx's HTTP subsystem.
+    pub is_http: bool,
+    /// The fields that decide its behavior, as JSON with sorted keys. Equal configurations share
+    /// the text. `None` if it [is left out](Self::is_left_out).
+    pub settings: Option<Arc<str>>,
+}
+
+impl Config {
+    /// Whether the rehearsal runs without this plugin, as it does without loggers and rate limits.
+    pub fn is_left_out(&self) -> bool {
+        self.settings.is_none()
+    }
+
+    pub fn parse_settings(&self) -> Value {
+        self.settings
+            .as_deref()
+            .and_then(|text| serde_json::from_str(text).ok())
+            .unwrap_or_default()
+    }
+
+    /// Its `config`. Fields that have their defaults may be missing.
+    pub fn parse_fields(&self) -> Value {
+        self.parse_settings()["config"].take()
+    }
+
+    pub(super) fn mentions_vault(&self) -> bool {
+        self.settings
+            .as_deref()
+            .is_some_and(|text| text.contains(VAULT_SCHEME))
+    }
+}

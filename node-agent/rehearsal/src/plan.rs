@@ -142,6 +142,20 @@ pub struct InventedCredential {
     pub plugin: String,
     /// The headers or arguments that carry it.
     pub inputs: Vec<Input>,
+    pub holder: Holder,
+}
+
+/// The kind of client that a credential stands for. A change may treat each kind differently.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Holder {
+    #[default]
+    Usual,
+    /// It sends the credential as the new configuration wants it, unlike today's clients.
+    Migrated,
+    /// The former `acl` admits its group, and the new one denies it.
+    NewlyDenied,
+    /// The former `acl` denies its group, and the new one admits it.
+    NewlyAdmitted,
 }
 
 impl Request {

@@ -4,7 +4,7 @@
 use super::inputs::{find_name, is_of_client};
 use super::recipe::Edit;
 use super::text::{Claims, Core, Text};
-use crate::plan::Request;
+use crate::plan::{Holder, InventedCredential, Request};
 use crate::run::Input;
 use crate::stubs::StubAnswers;
 
@@ -16,8 +16,7 @@ const LARGE_BYTES: usize = 2048;
 /// Such as `GET with an invented header x-key`. It says nothing about the stubs.
 pub fn describe(request: &Request) -> String {
     let credentials = request.credentials.iter();
-    let mut features =
-        Vec::from_iter(credentials.map(|credential| describe_credential(&credential.plugin)));
+    let mut features = Vec::from_iter(credentials.map(describe_credential));
     // The name of a generated request begins with its method.
     let edits = Vec::from_iter(list_edits(request).filter(|(input, _)| {
         is_of_client(input) && (request.is_probe() || **input != Input::Method)
@@ -89,7 +88,8 @@ fn rate_oddity(edit: &Edit) -> usize {
     of_value + usize::from(matches!(edit, Edit::Repeated(_)))
 }
 
-fn describe_credential(plugin: &str) -> String {
+fn describe_credential(credential: &InventedCredential) -> String {
+    let plugin = credential.plugin.as_str();
     let noun = match plugin {
         "key-auth" => "key",
         "basic-auth" => "password",
@@ -97,7 +97,13 @@ fn describe_credential(plugin: &str) -> String {
         "jwt" | "oauth2" => "token",
         _ => "credential",
     };
-    format!("a valid {noun} for {plugin}")
+    let remark = match credential.holder {
+        Holder::Usual => "",
+        Holder::Migrated => " (sent the new way)",
+        Holder::NewlyDenied => " (of a newly denied group)",
+        Holder::NewlyAdmitted => " (of a newly allowed group)",
+    };
+    format!("a valid {noun} for {plugin}{remark}")
 }
 
 /// Continues "with".

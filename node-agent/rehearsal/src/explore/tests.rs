@@ -208,6 +208,7 @@ fn variants_derive_from_the_twin_and_keep_its_credential() {
     let mut twin = plan.requests[0].clone();
     twin.head.headers.push(credential.clone());
     twin.credentials.push(InventedCredential {
+        holder: crate::plan::Holder::Usual,
         plugin: "key-auth".into(),
         inputs: vec![Input::Header("apikey".into())],
     });

@@ -4,10 +4,14 @@
 //! | Module | Job |
 //! |---|---|
 //! | `guard` | Finds the *guards* of a route: the plugins that look up a credential |
+//! | `groups` | Chooses the ACL groups of the consumers |
 //! | `account` | Invents a consumer and its credentials, as Kong stores them |
 //! | `present` | Puts a credential into a request, where its guard looks for it |
+//! | `demands` | Relaxes a guard's configuration, so that the credential is always valid |
 
 mod account;
+mod demands;
+mod groups;
 mod guard;
 mod present;
 
@@ -17,16 +21,14 @@ use serde_json::Value;
 
 use self::account::Account;
 pub use self::account::InventedRow;
+pub use self::demands::list_hidden_changes;
 use self::guard::{Guard, GuardFinder, Mechanism};
-use super::Tasks;
+use super::catalog::Side;
 use super::lookup::Lookup;
 use super::samples::Choice;
 use crate::entities::{Kind, row};
 use crate::matching::draft::Draft;
-use crate::plan::InventedCredential;
-
-/// The ACL group for a route that only denies certain groups.
-const NEUTRAL_GROUP: &str = "kctl-rehearsal";
+use crate::plan::{Holder, InventedCredential};
 
 /// A request, and the invented credentials in it.
 pub struct Attempt {
@@ -40,6 +42,14 @@ impl Attempt {
             draft: draft.clone(),
             credentials: Vec::new(),
         }
+    }
+
+    /// Marks only the last credential, so that the request's name has the remark once.
+    fn held_by(mut self, holder: Holder) -> Self {
+        if let Some(credential) = self.credentials.last_mut() {
+            credential.holder = holder;
+        }
+        self
     }
 }
 
@@ -57,7 +67,7 @@ impl Inventions {
     /// Drops the demands of a configuration that an invented credential cannot meet.
     pub fn relax(&self, config_id: &str, plugin_row: &mut Value) {
         if let Some(mechanism) = self.guards.get(config_id) {
-            present::relax(*mechanism, plugin_row);
+            demands::relax(*mechanism, plugin_row);
         }
     }
 }
@@ -71,10 +81,10 @@ pub struct Logins<'a> {
 }
 
 impl<'a> Logins<'a> {
-    pub fn new(lookup: &'a Lookup<'a>, tasks: &'a Tasks) -> Self {
+    pub fn new(lookup: &'a Lookup<'a>) -> Self {
         Self {
             lookup,
-            finder: GuardFinder::new(lookup, tasks),
+            finder: GuardFinder::new(lookup),
             accounts: BTreeMap::new(),
             inventions: Inventions::default(),
         }
@@ -83,29 +93,71 @@ impl<'a> Logins<'a> {
     /// Returns the requests of a sample: first without credentials, and then with them.
     pub async fn plan_attempts(&mut self, sample: &Choice, drafts: &[Draft]) -> Vec<Attempt> {
         let mut attempts = Vec::from_iter(drafts.iter().map(Attempt::without_credentials));
-        let guards = self.finder.find(&sample.route).await;
-        if guards.is_empty() || self.is_for_anonymous(sample, &guards).await {
+        let former = self.finder.find(&sample.route, Side::Former).await;
+        let new = self.finder.find(&sample.route, Side::New).await;
+        let is_unguarded = former.is_empty() && new.is_empty();
+        if is_unguarded || self.is_for_anonymous(sample, &new).await {
             return attempts;
         }
 
-        let account = match &sample.consumer_id {
-            Some(id) => Account::of(id),
-            None => self.invent_account(sample),
-        };
-        let logins = list_logins(&guards, &account, drafts);
+        let sides = [former.as_slice(), new.as_slice()];
+        let mut logins = Vec::new();
+        for (holder, account) in self.list_accounts(sample) {
+            logins.extend(self.log_in(sides, holder, &account, drafts));
+        }
         if logins.is_empty() {
             return attempts;
         }
-        self.store_credentials(&guards, &account);
 
-        if sample.consumer_id.is_some() && guards.iter().any(|guard| guard.is_bundled) {
+        let has_bundled_guard = former.iter().chain(&new).any(|guard| guard.is_bundled);
+        let denies_strangers = |guards: &[Guard]| guards.iter().any(Guard::surely_denies_strangers);
+        if sample.consumer_id.is_some() && has_bundled_guard {
             // Only the credential selects the consumer's configuration.
             attempts.clear();
-        } else if guards.iter().any(Guard::surely_denies_strangers) {
+        } else if sides.into_iter().all(denies_strangers) {
             attempts.truncate(1);
         }
         attempts.extend(logins);
         attempts
+    }
+
+    /// Returns the account's requests for the former guards, and for the new guards if they differ.
+    fn log_in(
+        &mut self,
+        [former, new]: [&[Guard]; 2],
+        holder: Holder,
+        account: &Account,
+        drafts: &[Draft],
+    ) -> Vec<Attempt> {
+        let former_logins = list_logins(former, account, drafts);
+        let mut new_logins = list_logins(new, account, drafts);
+        if former_logins.is_empty() && new_logins.is_empty() {
+            return Vec::new();
+        }
+        self.store_credentials(former, account);
+        self.store_credentials(new, account);
+
+        let heads = Vec::from_iter(former_logins.iter().map(|login| login.draft.to_head()));
+        new_logins.retain(|login| !heads.contains(&login.draft.to_head()));
+        let new_holder = match holder {
+            Holder::Usual if !former.is_empty() => Holder::Migrated,
+            _ => holder,
+        };
+        let former_logins = former_logins.into_iter().map(|login| login.held_by(holder));
+        let new_logins = new_logins
+            .into_iter()
+            .map(|login| login.held_by(new_holder));
+        former_logins.chain(new_logins).collect()
+    }
+
+    fn list_accounts(&mut self, sample: &Choice) -> Vec<(Holder, Account)> {
+        if let Some(id) = &sample.consumer_id {
+            return vec![(Holder::Usual, Account::of(id))];
+        }
+        groups::choose(self.lookup.catalog, &sample.route)
+            .into_iter()
+            .map(|(holder, group)| (holder, self.invent_account(group)))
+            .collect()
     }
 
     /// Whether the sample belongs to the consumer that stands for clients without credentials.
@@ -125,8 +177,7 @@ impl<'a> Logins<'a> {
         false
     }
 
-    fn invent_account(&mut self, sample: &Choice) -> Account {
-        let group = self.choose_group(sample);
+    fn invent_account(&mut self, group: Option<String>) -> Account {
         if let Some(account) = self.accounts.get(&group) {
             return account.clone();
         }
@@ -137,15 +188,6 @@ impl<'a> Logins<'a> {
         }
         self.accounts.insert(group, account.clone());
         account
-    }
-
-    /// A group that the route's `acl` admits. Without that plugin, Kong may lack the table.
-    fn choose_group(&self, sample: &Choice) -> Option<String> {
-        let configs = self.lookup.catalog.list_effective(&sample.route.scope());
-        let acl = configs.into_iter().find(|config| config.plugin == "acl")?;
-        let settings = acl.parse_settings();
-        let allowed = settings["config"]["allow"][0].as_str();
-        Some(allowed.unwrap_or(NEUTRAL_GROUP).to_owned())
     }
 
     fn store_credentials(&mut self, guards: &[Guard], account: &Account) {

@@ -41,6 +41,7 @@ fn a_left_out_plugin_that_runs_later_excuses_no_error() {
 
 fn throw_among_inventions(needs: &[Need]) -> Scene {
     let credential = InventedCredential {
+        holder: crate::plan::Holder::Usual,
         plugin: "key-auth".into(),
         inputs: Vec::new(),
     };

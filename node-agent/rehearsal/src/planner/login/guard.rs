@@ -8,8 +8,7 @@ use serde_json::Value;
 
 use crate::entities::{Kind, Query};
 use crate::matching::route::Route;
-use crate::planner::Tasks;
-use crate::planner::catalog::Config;
+use crate::planner::catalog::{Config, Side};
 use crate::planner::credentials::guess_kind;
 use crate::planner::lookup::Lookup;
 
@@ -35,7 +34,7 @@ impl Mechanism {
             .find(|mechanism| mechanism.kind() == Some(kind))
     }
 
-    fn bundled_plugin(self) -> &'static str {
+    pub fn bundled_plugin(self) -> &'static str {
         match self {
             Self::Oauth2 => "oauth2",
             Self::Jwt => "jwt",
@@ -62,6 +61,8 @@ pub struct Guard {
     pub config_id: String,
     /// Its `config`. A declarative file leaves out the fields that have their defaults.
     pub fields: Value,
+    /// Its `config` on this route after the change; the same as `fields` if the plugin goes.
+    pub new_fields: Value,
     pub mechanism: Mechanism,
     pub is_bundled: bool,
 }
@@ -79,25 +80,23 @@ impl Guard {
 
 pub struct GuardFinder<'a> {
     lookup: &'a Lookup<'a>,
-    tasks: &'a Tasks,
     /// The results of [`Self::has_credentials`].
     checked_tables: BTreeMap<Kind, bool>,
 }
 
 impl<'a> GuardFinder<'a> {
-    pub fn new(lookup: &'a Lookup<'a>, tasks: &'a Tasks) -> Self {
+    pub fn new(lookup: &'a Lookup<'a>) -> Self {
         Self {
             lookup,
-            tasks,
             checked_tables: BTreeMap::new(),
         }
     }
 
     /// Lists at most one guard for each mechanism, the bundled ones first. Beside `jwt`, a plugin
     /// such as `jwt-claims` reads the same token, and Kong would reject a second one.
-    pub async fn find(&mut self, route: &Route) -> Vec<Guard> {
+    pub async fn find(&mut self, route: &Route, side: Side) -> Vec<Guard> {
         let mut guards = Vec::new();
-        for guard in self.list_candidates(route) {
+        for guard in self.list_candidates(route, side) {
             if guard.is_bundled || self.has_credentials(guard.mechanism).await {
                 guards.push(guard);
             }
@@ -105,11 +104,11 @@ impl<'a> GuardFinder<'a> {
         guards
     }
 
-    fn list_candidates(&self, route: &Route) -> Vec<Guard> {
-        let configs = self.lookup.catalog.list_effective(&route.scope());
+    fn list_candidates(&self, route: &Route, side: Side) -> Vec<Guard> {
+        let configs = self.lookup.catalog.list_effective(&route.scope(), side);
         let mut guards: Vec<Guard> = configs
             .into_iter()
-            .filter_map(|config| self.recognize(config))
+            .filter_map(|config| self.recognize(config, route))
             .collect();
         guards.sort_by_key(|guard| (guard.mechanism, !guard.is_bundled));
         guards.dedup_by_key(|guard| guard.mechanism);
@@ -117,15 +116,18 @@ impl<'a> GuardFinder<'a> {
         guards
     }
 
-    fn recognize(&self, config: &Config) -> Option<Guard> {
-        let fields = config.parse_settings()["config"].clone();
+    fn recognize(&self, config: &Config, route: &Route) -> Option<Guard> {
+        let fields = config.parse_fields();
         let mechanism = Mechanism::guess(&config.plugin, &fields)?;
+        let catalog = self.lookup.catalog;
+        let [_, new] = catalog.find_effective(&config.plugin, &route.scope());
         // A fork may even keep the name.
-        let is_upgraded = self.tasks.keys().any(|name| name.as_str() == config.plugin);
+        let is_upgraded = catalog.is_upgraded(&config.plugin);
         Some(Guard {
             plugin: config.plugin.clone(),
             config_id: config.id.clone(),
             fields,
+            new_fields: new.unwrap_or(config).parse_fields(),
             mechanism,
             is_bundled: config.plugin == mechanism.bundled_plugin() && !is_upgraded,
         })

@@ -1,7 +1,4 @@
 //! Puts invented credentials into a request, where each *guard* (a plugin that checks one) looks.
-//!
-//! A credential must stay valid at any time, and with any method, path and body. So [`relax`]
-//! drops the demands that depend on these from the rehearsal's copy of a configuration.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -14,7 +11,7 @@ use super::account::{Account, CREATED_AT};
 use super::guard::{Guard, Mechanism};
 use crate::entities::row;
 use crate::matching::draft::{Draft, Field};
-use crate::plan::InventedCredential;
+use crate::plan::{Holder, InventedCredential};
 use crate::planner::credentials::{DEFAULT_KEY_CLAIM, DEFAULT_KEY_NAME};
 use crate::run::Input;
 
@@ -24,7 +21,7 @@ const AUTHORIZATIONS: [&str; 2] = [AUTHORIZATION, "proxy-authorization"];
 /// [`CREATED_AT`] as an HTTP date.
 const DATE: &str = "Mon, 01 Jan 2024 00:00:00 GMT";
 /// About sixty years, in seconds.
-const LIFETIME: u64 = 2_000_000_000;
+pub const LIFETIME: u64 = 2_000_000_000;
 
 /// One way to send a credential.
 struct Carrier {
@@ -71,24 +68,6 @@ impl Carrier {
     }
 }
 
-pub fn relax(mechanism: Mechanism, plugin_row: &mut Value) {
-    let config = &mut plugin_row["config"];
-    if !config.is_object() {
-        *config = json!({});
-    }
-    // Kong's defaults for the removed fields demand nothing.
-    match mechanism {
-        Mechanism::Key | Mechanism::Basic => {}
-        Mechanism::Oauth2 => config["global_credentials"] = json!(true),
-        Mechanism::Jwt => row::remove_fields(config, &["maximum_expiration"]),
-        Mechanism::Hmac => {
-            let demands = ["algorithms", "enforce_headers", "validate_request_body"];
-            row::remove_fields(config, &demands);
-            config["clock_skew"] = json!(LIFETIME);
-        }
-    }
-}
-
 /// Adds as many credentials as fit. The guards compete for headers, so their order matters.
 pub fn present_all(guards: &[Guard], account: &Account, draft: &Draft) -> Attempt {
     let forwards = present_in_order(guards.iter(), account, draft);
@@ -113,7 +92,7 @@ fn present_in_order<'a>(
 }
 
 fn present(guard: &Guard, account: &Account, draft: &mut Draft) -> Option<InventedCredential> {
-    let mut carriers = list_carriers(guard, account).into_iter();
+    let mut carriers = rank_carriers(guard, account).into_iter();
     let mut inputs = vec![carriers.find_map(|carrier| carrier.add_to(draft))?];
     if guard.mechanism == Mechanism::Hmac {
         inputs.extend(Carrier::header("date", DATE).add_to(draft));
@@ -121,15 +100,23 @@ fn present(guard: &Guard, account: &Account, draft: &mut Draft) -> Option<Invent
     Some(InventedCredential {
         plugin: guard.plugin.clone(),
         inputs,
+        holder: Holder::Usual,
     })
 }
 
-/// The ways in which `guard` accepts the credential, the most usual first.
-fn list_carriers(guard: &Guard, account: &Account) -> Vec<Carrier> {
-    let fields = &guard.fields;
+/// The ways that the change closes come first, because some clients may use them.
+fn rank_carriers(guard: &Guard, account: &Account) -> Vec<Carrier> {
+    let remaining = list_carriers(guard, &guard.new_fields, account);
+    let mut carriers = list_carriers(guard, &guard.fields, account);
+    carriers.sort_by_key(|carrier| remaining.iter().any(|other| other.input == carrier.input));
+    carriers
+}
+
+/// The ways in which `guard` accepts the credential with these fields, the most usual first.
+fn list_carriers(guard: &Guard, fields: &Value, account: &Account) -> Vec<Carrier> {
     match guard.mechanism {
         Mechanism::Key => list_key_carriers(fields, &account.secret),
-        Mechanism::Jwt => list_jwt_carriers(fields, &write_jwt(fields, account)),
+        Mechanism::Jwt => list_jwt_carriers(fields, &write_jwt(guard, account)),
         Mechanism::Oauth2 => {
             let name = fields["auth_header_name"].as_str().unwrap_or(AUTHORIZATION);
             let token = account.derive_token(guard);
@@ -186,8 +173,9 @@ fn list_names<'a>(fields: &'a Value, list: &str, default: &'a str) -> Vec<&'a st
     fields.get(list).map_or_else(|| vec![default], row::texts)
 }
 
-fn write_jwt(fields: &Value, account: &Account) -> String {
-    let header = json!({"alg": "HS256", "typ": "JWT", "kid": account.name});
+fn write_jwt(guard: &Guard, account: &Account) -> String {
+    let fields = &guard.fields;
+    let mut header = json!({"alg": "HS256", "typ": "JWT", "kid": account.name});
     let mut claims = json!({
         "iss": account.name,
         "sub": account.name,
@@ -195,8 +183,13 @@ fn write_jwt(fields: &Value, account: &Account) -> String {
         "nbf": CREATED_AT,
         "exp": CREATED_AT + LIFETIME,
     });
-    let key_claim = fields["key_claim_name"].as_str();
-    claims[key_claim.unwrap_or(DEFAULT_KEY_CLAIM)] = json!(account.name);
+    claims[read_key_claim(fields)] = json!(account.name);
+
+    // Today's tokens may lack a claim that only the new configuration demands.
+    let mut lacking = list_demanded_claims(&guard.new_fields);
+    lacking.retain(|claim| !list_demanded_claims(fields).contains(claim));
+    row::remove_fields(&mut header, &lacking);
+    row::remove_fields(&mut claims, &lacking);
 
     let key = if fields["secret_is_base64"] == true {
         STANDARD.decode(&account.secret).unwrap_or_default()
@@ -206,6 +199,18 @@ fn write_jwt(fields: &Value, account: &Account) -> String {
     let parts = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string()));
     let content = parts.join(".");
     format!("{content}.{}", URL_SAFE_NO_PAD.encode(sign(&key, &content)))
+}
+
+fn read_key_claim(fields: &Value) -> &str {
+    fields["key_claim_name"]
+        .as_str()
+        .unwrap_or(DEFAULT_KEY_CLAIM)
+}
+
+fn list_demanded_claims(fields: &Value) -> Vec<&str> {
+    let mut claims = row::texts(&fields["claims_to_verify"]);
+    claims.push(read_key_claim(fields));
+    claims
 }
 
 fn sign(key: &[u8], text: &str) -> Vec<u8> {

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | Read all plugin configurations into a *catalog* | `catalog` |
 //! | Choose the *samples*: distinct configurations, each with a route that uses it | `samples` |
+//! | For a change of configurations, merge the samples and add further routes | `affected` |
 //! | Find the routes and credentials of the *probes*, the user's own requests | `probes` |
 //! | Generate requests that reach the routes of the samples | `routing` |
 //! | Invent credentials that take them past Kong's authentication | `login` |
@@ -11,6 +12,8 @@
 //!
 //! What a step has to leave out becomes a *gap*, which the report names with its reason.
 
+mod affected;
+mod blind_spots;
 mod bundled;
 mod catalog;
 mod credentials;
@@ -24,6 +27,7 @@ mod probes;
 mod route_search;
 mod routing;
 mod samples;
+mod stand_ins;
 mod variety;
 
 use std::collections::BTreeMap;
@@ -34,16 +38,17 @@ use kctl_shared::spec::Failure;
 
 use crate::entities::Source;
 use crate::matching::draft::Scheme;
-use crate::plan::{Coverage, Origin, Plan, Request, Sample};
+use crate::plan::{ChangedConfigs, Coverage, Origin, Plan, Request, Sample, Subject};
 use crate::stubs::StubAnswers;
 use catalog::Catalog;
 use document::Contents;
 use gaps::{Gaps, Reason};
 use login::{Attempt, Logins};
 use lookup::Lookup;
-use samples::Choice;
+use samples::{Choice, Methods};
 
 pub(crate) use bundled::replaces_upstream;
+pub use catalog::GatewayChange;
 pub use samples::MAX_SAMPLES;
 
 /// The plugins to rehearse.
@@ -86,6 +91,57 @@ pub async fn plan(workspaces: &[impl Source], tasks: &Tasks) -> Result<Plan, Fai
     }
 }
 
+/// Plans the rehearsal of a change in one workspace. If the change leaves the settings of all enabled
+/// configurations as they are, the plan has no coverage. A moved configuration counts in both scopes.
+///
+/// # Errors
+/// Those of [`plan`], and `NAME_INVALID` for the name of a changed plugin.
+pub async fn plan_change(source: &impl Source, change: &GatewayChange) -> Result<Plan, Failure> {
+    let catalog = Catalog::read_change(source, change).await?;
+    let lookup = Lookup::new(source, &catalog);
+    let mut gaps = BTreeMap::new();
+    for name in catalog.list_changed_plugins() {
+        let plugin = PluginName::parse_original(&name)
+            .map_err(|fault| Failure::new(fault.code, fault.message))?;
+        gaps.insert(plugin, Gaps::default());
+    }
+    let samples = affected::choose(&lookup, &mut gaps).await?;
+    let coverage = describe_coverage(&lookup, &samples, gaps).await?;
+
+    let mut contents = Contents::default();
+    let requests = plan_samples(Logins::new(&lookup), &samples, &[], &mut contents).await;
+    let [document, new_document] = contents.write_documents(&lookup).await?;
+    Ok(Plan {
+        subject: Subject::Configurations(ChangedConfigs { new_document }),
+        document,
+        routes: contents.describe_routes(&catalog),
+        requests,
+        coverage,
+        ..Plan::default()
+    })
+}
+
+async fn describe_coverage(
+    lookup: &Lookup<'_>,
+    samples: &[Choice],
+    gaps_by_plugin: BTreeMap<PluginName, Gaps>,
+) -> Result<BTreeMap<PluginName, Coverage>, Failure> {
+    let mut coverage = BTreeMap::new();
+    for (plugin, gaps) in gaps_by_plugin {
+        let configurations = lookup.catalog.count(&plugin);
+        let mut gaps = gaps.describe(lookup, &plugin).await?;
+        gaps.extend(blind_spots::list(lookup.catalog, plugin.as_str(), samples));
+        coverage.insert(
+            plugin,
+            Coverage {
+                configurations,
+                gaps,
+            },
+        );
+    }
+    Ok(coverage)
+}
+
 /// `coverage` comes with the number of each plugin's configurations in all workspaces.
 async fn plan_workspace(
     lookup: &Lookup<'_>,
@@ -102,18 +158,20 @@ async fn plan_workspace(
             gaps.add(Reason::OtherWorkspace, "other workspaces".into());
         }
         if configurations_here > 0 {
-            samples.extend(samples::choose(lookup, plugin, &mut gaps).await?);
+            let configs = samples::list_usable(lookup.catalog, plugin, &mut gaps);
+            samples
+                .extend(samples::choose(lookup, plugin, &configs, MAX_SAMPLES, &mut gaps).await?);
             let probes = &tasks[plugin].probes;
             let requests = probes::plan(lookup, plugin, probes, &mut contents, &mut gaps).await?;
             probe_requests.extend(requests);
         }
-        coverage.gaps = gaps.describe(lookup).await?;
+        coverage.gaps = gaps.describe(lookup, plugin).await?;
     }
 
-    let logins = Logins::new(lookup, tasks);
+    let logins = Logins::new(lookup);
     let mut requests = plan_samples(logins, &samples, &probe_requests, &mut contents).await;
     requests.extend(probe_requests);
-    let document = contents.write_document(lookup).await?;
+    let [document, _] = contents.write_documents(lookup).await?;
     Ok(Plan {
         document,
         routes: contents.describe_routes(lookup.catalog),
@@ -137,7 +195,11 @@ async fn plan_samples(
         let visit = &visits[&sample.route.real_id];
         contents.add_route(visit.route.clone());
         contents.consumer_ids.extend(sample.consumer_id.clone());
-        let attempts = logins.plan_attempts(sample, &visit.requests).await;
+        let drafts = match sample.methods {
+            Methods::All => visit.requests.as_slice(),
+            Methods::First => visit.requests.get(..1).unwrap_or_default(),
+        };
+        let attempts = logins.plan_attempts(sample, drafts).await;
         requests.extend(list_requests(sample, visit.route.id(), attempts));
     }
     contents.inventions = logins.inventions;

@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 
 use kctl_kong_config::Scope;
+use kctl_shared::name::PluginName;
 use kctl_shared::rehearsal::Gap;
 use kctl_shared::spec::Failure;
 
-use super::MAX_SAMPLES;
+use super::affected::MAX_ROUTES;
 use super::catalog::Config;
 use super::credentials::MAX_SCANNED_KEYS;
 use super::lookup::Lookup;
@@ -17,12 +18,17 @@ use crate::entities::row;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
-    OverLimit,
+    /// With the most samples of a plugin.
+    OverLimit(usize),
+    ManyRoutes,
+    LeftOut,
     OtherWorkspace,
     NotHttp,
     ConsumerGroup,
     RemoteVault,
     NoRoute,
+    NoEffect,
+    MissingParent,
     NoConsumer,
     ServiceDisabled,
     ProbeWithoutRoute,
@@ -33,16 +39,20 @@ pub enum Reason {
 
 impl Reason {
     /// Continues "not rehearsed, because …".
-    fn describe(self) -> String {
+    fn describe(self, plugin: &PluginName) -> String {
         match self {
-            Self::OverLimit => {
-                format!("the limit is {MAX_SAMPLES} distinct configurations of a plugin")
+            Self::OverLimit(limit) => {
+                format!("the limit is {limit} distinct configurations of a plugin")
             }
+            Self::ManyRoutes => format!("kctl takes a sample of at most {MAX_ROUTES} routes"),
+            Self::LeftOut => format!("{plugin} needs its real storage or service"),
             Self::OtherWorkspace => "a rehearsal covers only one workspace".into(),
             Self::NotHttp => "a rehearsal sends no gRPC or stream traffic".into(),
             Self::ConsumerGroup => "a rehearsal has no consumer groups".into(),
             Self::RemoteVault => "the configuration needs a vault other than env".into(),
             Self::NoRoute => "no HTTP route uses the configuration".into(),
+            Self::NoEffect => format!("this change of {plugin} affects no HTTP route"),
+            Self::MissingParent => "its route, service or consumer does not exist yet".into(),
             Self::NoConsumer => "the consumer was not found".into(),
             Self::ServiceDisabled => "the service is disabled".into(),
             Self::ProbeWithoutRoute => "no HTTP route matches it".into(),
@@ -92,7 +102,11 @@ impl Gaps {
             });
     }
 
-    pub async fn describe(self, lookup: &Lookup<'_>) -> Result<Vec<Gap>, Failure> {
+    pub async fn describe(
+        self,
+        lookup: &Lookup<'_>,
+        plugin: &PluginName,
+    ) -> Result<Vec<Gap>, Failure> {
         let mut gaps = Vec::new();
         for (reason, Subjects { first, others }) in self.0 {
             let mut place = match first {
@@ -104,7 +118,7 @@ impl Gaps {
             }
             gaps.push(Gap {
                 place,
-                reason: reason.describe(),
+                reason: reason.describe(plugin),
             });
         }
         Ok(gaps)

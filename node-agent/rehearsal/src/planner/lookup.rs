@@ -14,7 +14,7 @@ use crate::entities::{Kind, Query, Source, stop_if};
 use crate::matching::route::Route;
 
 /// The workers that answer lookups also serve clients.
-const CONCURRENT_LOOKUPS: usize = 8;
+pub const CONCURRENT_LOOKUPS: usize = 8;
 /// A scan of routes stops when it has so many to choose from.
 pub const MAX_SCANNED_ROUTES: usize = 50;
 

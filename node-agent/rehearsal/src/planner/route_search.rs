@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use kctl_kong_config::Scope;
 use kctl_shared::spec::Failure;
 
-use super::catalog::Config;
+use super::catalog::{Config, Role};
 use super::gaps::Reason;
 use super::lookup::{Lookup, MAX_SCANNED_ROUTES};
 use super::places::Access;
@@ -22,9 +22,7 @@ pub enum Found {
 /// Finds the routes in `area` on which Kong uses `config`. Routes with the same set of plugins would
 /// test the same thing, so it returns only one of them.
 pub async fn find(lookup: &Lookup<'_>, config: &Config, area: &Scope) -> Result<Found, Failure> {
-    if let Some(id) = &config.scope.consumer
-        && lookup.get(Kind::Consumers, id).await?.is_none()
-    {
+    if lacks_consumer(lookup, config).await? {
         return Ok(Found::Nothing(Reason::NoConsumer));
     }
     let mut candidates = list_candidates(lookup, config, area).await?;
@@ -33,7 +31,10 @@ pub async fn find(lookup: &Lookup<'_>, config: &Config, area: &Scope) -> Result<
 
     let mut routes = Vec::new();
     let mut covered_plugin_sets = BTreeSet::new();
-    let mut last_obstacle = Reason::NoRoute;
+    let mut last_obstacle = match config.role {
+        Role::Upgraded => Reason::NoRoute,
+        _ => Reason::NoEffect,
+    };
     for route in candidates {
         let plugins = lookup.catalog.plugins_at(&route.scope());
         if covered_plugin_sets.contains(&plugins) {
@@ -50,6 +51,22 @@ pub async fn find(lookup: &Lookup<'_>, config: &Config, area: &Scope) -> Result<
         return Ok(Found::Nothing(last_obstacle));
     }
     Ok(Found::Routes(routes))
+}
+
+/// Lists some routes on which `config` has an effect, also with equal sets of plugins. They may
+/// have an [obstacle](find_obstacle).
+pub async fn list_affected(lookup: &Lookup<'_>, config: &Config) -> Result<Vec<Route>, Failure> {
+    if lacks_consumer(lookup, config).await? {
+        return Ok(Vec::new());
+    }
+    list_candidates(lookup, config, &config.scope).await
+}
+
+async fn lacks_consumer(lookup: &Lookup<'_>, config: &Config) -> Result<bool, Failure> {
+    match &config.scope.consumer {
+        Some(id) => Ok(lookup.get(Kind::Consumers, id).await?.is_none()),
+        None => Ok(false),
+    }
 }
 
 /// Tells why no HTTP request can pass through `route`; `None` if one can.
@@ -75,13 +92,13 @@ pub async fn find_obstacle(lookup: &Lookup<'_>, route: &Route) -> Result<Option<
     Ok(None)
 }
 
-/// Lists some routes in `area` on which no more specific configuration overrides `config`.
+/// Lists some routes in `area` on which `config` has an effect.
 async fn list_candidates(
     lookup: &Lookup<'_>,
     config: &Config,
     area: &Scope,
 ) -> Result<Vec<Route>, Failure> {
-    let uses_config = |route: &Route| lookup.catalog.is_effective(config, &route.scope());
+    let uses_config = |route: &Route| lookup.catalog.has_effect(config, &route.scope());
     if let Some(id) = &area.route {
         let row = lookup.get(Kind::Routes, id).await?;
         let route = row.map(Route::for_rehearsal).filter(uses_config);

@@ -23,9 +23,10 @@ use crate::matching::route::Route;
 /// The most samples of one plugin. Each costs a few lookups, and a few requests in every run.
 pub const MAX_SAMPLES: usize = 50;
 /// Limits the lookups if most configurations turn out to have no route.
-const MAX_SEARCHES: usize = 4 * MAX_SAMPLES;
+const SEARCHES_PER_SAMPLE: usize = 4;
 
 /// A chosen sample.
+#[derive(Clone)]
 pub struct Choice {
     pub plugin: PluginName,
     pub route: Route,
@@ -33,29 +34,43 @@ pub struct Choice {
     /// How many configurations the sample stands for. A group's first sample stands for all of the
     /// group's, and further samples for 0, so that each configuration counts once.
     pub configurations: u32,
+    pub methods: Methods,
 }
 
-pub async fn choose(
-    lookup: &Lookup<'_>,
+/// Which of its route's requests a sample gets.
+#[derive(Clone, Copy)]
+pub enum Methods {
+    All,
+    /// Enough to show that the route is affected like an earlier sample.
+    First,
+}
+
+/// Chooses at most `limit` samples for `configs`, which are [usable](list_usable).
+pub async fn choose<'a>(
+    lookup: &Lookup<'a>,
     plugin: &PluginName,
+    configs: &[&'a Config],
+    limit: usize,
     gaps: &mut Gaps,
 ) -> Result<Vec<Choice>, Failure> {
-    let configs = list_usable(lookup.catalog, plugin, gaps);
-    let groups = variety::group_and_order(configs);
-    let mut searches = find_first_routes(lookup, groups, gaps).await?;
-    find_further_routes(lookup, &mut searches).await?;
-    Ok(take_in_turns(&searches, plugin))
+    let groups = variety::group_and_order(lookup.catalog, configs);
+    let mut searches = find_first_routes(lookup, groups, limit, gaps).await?;
+    find_further_routes(lookup, &mut searches, limit).await?;
+    Ok(take_in_turns(&searches, plugin, limit))
 }
 
-/// Lists the plugin's configurations that can run in a rehearsal. The others become gaps.
-fn list_usable<'a>(catalog: &'a Catalog, plugin: &PluginName, gaps: &mut Gaps) -> Vec<&'a Config> {
+/// Lists the plugin's tested configurations that can run in a rehearsal. The others become gaps.
+pub fn list_usable<'a>(
+    catalog: &'a Catalog,
+    plugin: &PluginName,
+    gaps: &mut Gaps,
+) -> Vec<&'a Config> {
     let mut usable = Vec::new();
-    for config in catalog
-        .all()
-        .filter(|config| config.plugin == plugin.as_str())
-    {
+    for config in catalog.list_tested(plugin) {
         if !config.is_http {
             gaps.add_configs(Reason::NotHttp, &[config]);
+        } else if config.is_left_out() {
+            gaps.add_configs(Reason::LeftOut, &[config]);
         } else if config.scope.consumer_group.is_some() {
             gaps.add_configs(Reason::ConsumerGroup, &[config]);
         } else if catalog.needs_remote_vault(config) {
@@ -72,17 +87,18 @@ fn list_usable<'a>(catalog: &'a Catalog, plugin: &PluginName, gaps: &mut Gaps) -
 async fn find_first_routes<'a>(
     lookup: &Lookup<'a>,
     groups: Vec<Group<'a>>,
+    limit: usize,
     gaps: &mut Gaps,
 ) -> Result<Vec<Search<'a>>, Failure> {
     let mut remaining_groups = VecDeque::from(groups);
     let mut searches = Vec::new();
     let mut started_count = 0;
     while !remaining_groups.is_empty()
-        && searches.len() < MAX_SAMPLES
-        && started_count < MAX_SEARCHES
+        && searches.len() < limit
+        && started_count < SEARCHES_PER_SAMPLE * limit
     {
         // Start only as many searches as would fit if they all found a route.
-        let room = MAX_SAMPLES - searches.len();
+        let room = limit - searches.len();
         let count = remaining_groups.len().min(room);
         started_count += count;
         let batch = remaining_groups
@@ -98,7 +114,7 @@ async fn find_first_routes<'a>(
         }
     }
     for group in remaining_groups {
-        gaps.add_configs(Reason::OverLimit, &group);
+        gaps.add_configs(Reason::OverLimit(limit), &group);
     }
     Ok(searches)
 }
@@ -107,8 +123,9 @@ async fn find_first_routes<'a>(
 async fn find_further_routes<'a>(
     lookup: &Lookup<'a>,
     searches: &mut [Search<'a>],
+    limit: usize,
 ) -> Result<(), Failure> {
-    let room = MAX_SAMPLES - searches.len();
+    let room = limit - searches.len();
     let unfinished = searches
         .iter()
         .filter(|search| !search.places.is_empty())
@@ -121,9 +138,9 @@ async fn find_further_routes<'a>(
 }
 
 /// Takes the best route of every group, then the second best of every group, and so on.
-fn take_in_turns(searches: &[Search<'_>], plugin: &PluginName) -> Vec<Choice> {
+fn take_in_turns(searches: &[Search<'_>], plugin: &PluginName, limit: usize) -> Vec<Choice> {
     let mut choices = Vec::new();
-    for turn in 0..MAX_SAMPLES {
+    for turn in 0..limit {
         for search in searches {
             let Some((config, route)) = search.routes.get(turn) else {
                 continue;
@@ -134,8 +151,9 @@ fn take_in_turns(searches: &[Search<'_>], plugin: &PluginName) -> Vec<Choice> {
                 route: route.clone(),
                 consumer_id: config.scope.consumer.clone(),
                 configurations: configurations as u32,
+                methods: Methods::All,
             });
-            if choices.len() == MAX_SAMPLES {
+            if choices.len() == limit {
                 return choices;
             }
         }

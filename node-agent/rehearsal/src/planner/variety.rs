@@ -16,13 +16,13 @@ use std::hash::{DefaultHasher, Hash, Hasher as _};
 use kctl_kong_config::scope::ScopeKind;
 use serde_json::Value;
 
-use super::catalog::Config;
+use super::catalog::{Catalog, Config};
 use crate::entities::row;
 
 /// A field with more distinct values than this is no mode.
 const MAX_VALUES_OF_MODE: usize = 12;
 
-/// Configurations with the same settings and kind of scope; never empty.
+/// Configurations with the same kind of scope, and the same settings on each side; never empty.
 pub type Group<'a> = Vec<&'a Config>;
 type Shape = BTreeSet<u64>;
 
@@ -35,16 +35,17 @@ enum Novelty {
     NthOfItsShape(usize),
 }
 
-pub fn group_and_order(configs: Vec<&Config>) -> Vec<Group<'_>> {
-    let mut groups = group_equal(configs);
+pub fn group_and_order<'a>(catalog: &Catalog, configs: &[&'a Config]) -> Vec<Group<'a>> {
+    let mut groups = group_equal(catalog, configs);
     groups.sort_by_key(|group| Reverse(group.len()));
     order_by_novelty(groups)
 }
 
-fn group_equal(configs: Vec<&Config>) -> Vec<Group<'_>> {
+fn group_equal<'a>(catalog: &Catalog, configs: &[&'a Config]) -> Vec<Group<'a>> {
     let mut groups = BTreeMap::<_, Group>::new();
-    for config in configs {
-        let content = (scope_kinds(config), &config.settings);
+    for &config in configs {
+        let former = catalog.find_former(config).map(|former| &former.settings);
+        let content = (scope_kinds(config), &config.settings, former, config.role);
         groups.entry(content).or_default().push(config);
     }
     groups.into_values().collect()

@@ -1,0 +1,203 @@
+//! Chooses the routes for a change of configurations.
+//!
+//! It starts from the samples of each changed plugin. People also want to see which routes a change
+//! affects, so further routes fill the remaining room, even if they test nothing new.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::Failure;
+
+use super::catalog::Config;
+use super::gaps::{Gaps, Reason};
+use super::lookup::{CONCURRENT_LOOKUPS, Lookup, MAX_SCANNED_ROUTES, concurrently};
+use super::samples::{self, Choice, Methods};
+use super::{bundled, route_search};
+use crate::entities::Kind;
+
+/// A person waits for this rehearsal. A route counts again for each consumer's configuration.
+pub const MAX_ROUTES: usize = 30;
+/// The changed plugins share so many samples, which limits the lookups of a large change.
+const MAX_CANDIDATES: usize = 4 * MAX_ROUTES;
+
+/// Chooses the samples of the plugins that `gaps` has an entry for.
+pub async fn choose(
+    lookup: &Lookup<'_>,
+    gaps: &mut BTreeMap<PluginName, Gaps>,
+) -> Result<Vec<Choice>, Failure> {
+    let limit = MAX_CANDIDATES.div_ceil(gaps.len().max(1)).min(MAX_ROUTES);
+    let mut configs_by_plugin = Vec::new();
+    let mut candidates = Vec::new();
+    for (plugin, gaps) in gaps.iter_mut() {
+        let usable = samples::list_usable(lookup.catalog, plugin, gaps);
+        let configs = drop_orphans(lookup, &usable, limit, gaps).await?;
+        let choices = samples::choose(lookup, plugin, &configs, limit, gaps).await?;
+        candidates.extend(choices.into_iter().enumerate());
+        configs_by_plugin.push((plugin.clone(), configs));
+    }
+
+    // The plugins take turns, and each distinct configuration gets a route before any gets two.
+    candidates.sort_by_key(|(turn, choice)| (choice.configurations == 0, *turn));
+    let mut selection = Selection::default();
+    for (_, choice) in candidates {
+        selection.add(choice);
+    }
+    for (plugin, configs) in &configs_by_plugin {
+        selection.fill(lookup, plugin, configs).await?;
+    }
+    for plugin in selection.incomplete_plugins {
+        let place = format!("{plugin} on further routes");
+        gaps.entry(plugin)
+            .or_default()
+            .add(Reason::ManyRoutes, place);
+    }
+    Ok(selection.choices)
+}
+
+/// Drops the *orphans* among the first `limit` configurations: Kong lacks their route, service or
+/// consumer. Otherwise, the sample of an equal configuration would count them as rehearsed.
+async fn drop_orphans<'a>(
+    lookup: &Lookup<'_>,
+    configs: &[&'a Config],
+    limit: usize,
+    gaps: &mut Gaps,
+) -> Result<Vec<&'a Config>, Failure> {
+    let (checked, unchecked) = configs.split_at(limit.min(configs.len()));
+    let lookups = checked
+        .iter()
+        .map(|config| is_orphan(lookup, config))
+        .collect();
+    let answers = concurrently(lookups).await?;
+    let mut kept = Vec::new();
+    for (&config, is_orphan) in checked.iter().zip(answers) {
+        if is_orphan {
+            gaps.add_configs(Reason::MissingParent, &[config]);
+        } else {
+            kept.push(config);
+        }
+    }
+    kept.extend_from_slice(unchecked);
+    Ok(kept)
+}
+
+async fn is_orphan(lookup: &Lookup<'_>, config: &Config) -> Result<bool, Failure> {
+    let parents = [
+        (Kind::Routes, &config.scope.route),
+        (Kind::Services, &config.scope.service),
+        (Kind::Consumers, &config.scope.consumer),
+    ];
+    for (kind, id) in parents {
+        if let Some(id) = id
+            && lookup.get(kind, id).await?.is_none()
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+#[derive(Default)]
+struct Selection {
+    /// One for each route and consumer. Its requests pass all changed plugins of the route.
+    choices: Vec<Choice>,
+    /// The plugins whose change may affect more routes.
+    incomplete_plugins: BTreeSet<PluginName>,
+}
+
+impl Selection {
+    fn add(&mut self, choice: Choice) {
+        let position = self.choices.iter().position(|other| {
+            other.route.real_id == choice.route.real_id && other.consumer_id == choice.consumer_id
+        });
+        match position {
+            Some(position) => merge(&mut self.choices[position], choice),
+            None if self.choices.len() < MAX_ROUTES => self.choices.push(choice),
+            None => {
+                self.incomplete_plugins.insert(choice.plugin);
+            }
+        }
+    }
+
+    /// Adds the routes that `configs` affect, until a route does not fit.
+    async fn fill(
+        &mut self,
+        lookup: &Lookup<'_>,
+        plugin: &PluginName,
+        configs: &[&Config],
+    ) -> Result<(), Failure> {
+        let (visited, unvisited) = configs.split_at(MAX_CANDIDATES.min(configs.len()));
+        for batch in visited.chunks(CONCURRENT_LOOKUPS) {
+            if self.incomplete_plugins.contains(plugin) {
+                return Ok(());
+            }
+            let choices = list_further_choices(lookup, plugin, batch).await?;
+            self.add_usable(lookup, &choices).await?;
+        }
+        if !unvisited.is_empty() || may_affect_unread_routes(lookup, configs).await? {
+            self.incomplete_plugins.insert(plugin.clone());
+        }
+        Ok(())
+    }
+
+    /// `choices` belong to one plugin. Each may cost a lookup of its service.
+    async fn add_usable(&mut self, lookup: &Lookup<'_>, choices: &[Choice]) -> Result<(), Failure> {
+        for batch in choices.chunks(CONCURRENT_LOOKUPS) {
+            if self.incomplete_plugins.contains(&batch[0].plugin) {
+                break;
+            }
+            let lookups = batch
+                .iter()
+                .map(|choice| route_search::find_obstacle(lookup, &choice.route))
+                .collect();
+            let obstacles = concurrently(lookups).await?;
+            for (choice, obstacle) in batch.iter().zip(obstacles) {
+                if obstacle.is_none() {
+                    self.add(choice.clone());
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn merge(kept: &mut Choice, other: Choice) {
+    kept.configurations += other.configurations;
+    // The rehearsal takes a request as far as its plugin, so name the plugin behind the login.
+    if bundled::demands_credentials(kept.plugin.as_str()) {
+        kept.plugin = other.plugin;
+    }
+}
+
+async fn list_further_choices(
+    lookup: &Lookup<'_>,
+    plugin: &PluginName,
+    configs: &[&Config],
+) -> Result<Vec<Choice>, Failure> {
+    let lookups = configs
+        .iter()
+        .map(|config| route_search::list_affected(lookup, config))
+        .collect();
+    let routes_by_config = concurrently(lookups).await?;
+    let mut choices = Vec::new();
+    for (config, routes) in configs.iter().zip(routes_by_config) {
+        choices.extend(routes.into_iter().map(|route| Choice {
+            plugin: plugin.clone(),
+            route,
+            consumer_id: config.scope.consumer.clone(),
+            configurations: 0,
+            methods: Methods::First,
+        }));
+    }
+    Ok(choices)
+}
+
+/// For a configuration without a route and a service, the search reads only the first routes.
+async fn may_affect_unread_routes(
+    lookup: &Lookup<'_>,
+    configs: &[&Config],
+) -> Result<bool, Failure> {
+    let applies_everywhere = configs
+        .iter()
+        .any(|config| config.scope.route.is_none() && config.scope.service.is_none());
+    Ok(applies_everywhere && lookup.list_first_routes().await?.len() == MAX_SCANNED_ROUTES)
+}

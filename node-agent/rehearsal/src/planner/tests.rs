@@ -1,3 +1,4 @@
+mod change;
 mod login;
 mod pin;
 
@@ -286,4 +287,13 @@ proptest! {
         prop_assert!(regex.is_match(plan.requests[0].head.path.as_bytes()));
         prop_assert!(!has_pin(&plan));
     }
+}
+
+#[test]
+fn a_route_does_not_depend_on_kongs_default_protocols() {
+    let plan = plan_route(route("a", &[]));
+    assert_eq!(
+        plan.document["routes"][0]["protocols"],
+        json!(["http", "https"])
+    );
 }

@@ -17,6 +17,12 @@ const IGNORED_HEADERS: [&str; 7] = [
     "x-kong-response-latency",
     "x-kong-upstream-latency",
 ];
+/// Prefixes of headers whose values follow from the clock and from the rehearsal's own volume.
+const COUNTERS: [&str; 3] = [
+    "ratelimit-remaining",
+    "ratelimit-reset",
+    "x-ratelimit-remaining-",
+];
 
 /// The value of each detail. The values of a repeated header or argument are joined with commas.
 pub(super) type Details = BTreeMap<Detail, String>;
@@ -84,7 +90,9 @@ impl<'a> Splitter<'a> {
 
     fn add_message(&mut self, message: &Message) {
         for (name, value) in &message.headers {
-            if !IGNORED_HEADERS.contains(&name.as_str()) {
+            if COUNTERS.iter().any(|prefix| name.starts_with(prefix)) {
+                self.add(Part::Header(name.clone()), "counted");
+            } else if !IGNORED_HEADERS.contains(&name.as_str()) {
                 self.add(Part::Header(name.clone()), value);
             }
         }

@@ -44,17 +44,19 @@ use self::queue::{Cost, MAX_COST, SHRINKING};
 use self::recipe::{Edit, Edits};
 use self::search::Search;
 use crate::plan::{Plan, Request};
-use crate::run::Run;
+use crate::run::{Input, Run};
 use crate::stubs::Stage;
 
 /// The most variants of one rehearsal. At 2 ms each, they take less than a second.
 pub const MAX_VARIANTS: usize = 400;
-/// If a plugin calls a service, so many variants are saved for a denial of each configuration.
-const FALSE_FIELDS_SHARE: usize = 56;
-/// And so many for the code that runs only after an approval.
-const APPROVAL_SHARE: usize = 112;
+/// A change of configurations has less time, and mostly concerns a few inputs.
+const MAX_VARIANTS_FOR_CONFIGS: usize = 100;
+/// If a plugin calls a service, this share of the budget is saved for a denial of each configuration.
+const FALSE_FIELDS_PERCENT: usize = 14;
+/// And this share for the code that runs only after an approval.
+const APPROVAL_PERCENT: usize = 28;
 /// The end of each stage's budget serves only to shrink the requests that differ.
-const SHRINKING_RESERVE: usize = 16;
+const SHRINKING_PERCENT: usize = 4;
 
 /// How a request derives from a request of the planner.
 #[derive(Clone, Debug)]
@@ -79,6 +81,13 @@ impl Variant {
         }
     }
 
+    /// Whether the client sends something repeated, large, empty, malformed or of another type.
+    pub(crate) fn has_unusual_form(&self) -> bool {
+        self.edits.iter().any(|(input, edit)| {
+            inputs::is_of_client(input) && *input != Input::Method && edit.is_unusual()
+        })
+    }
+
     /// The values that its edits take or derive from configurations and variables.
     pub(crate) fn list_secrets(&self) -> impl Iterator<Item = String> {
         self.edits
@@ -93,6 +102,7 @@ pub struct Explorer {
     /// One for each plugin.
     searches: Vec<Search>,
     stage: Stage,
+    budget: usize,
     spent: usize,
     /// The search that waits for the result of the plan's last request.
     waiting: Option<usize>,
@@ -118,6 +128,11 @@ impl Explorer {
         Self {
             searches: searches.collect(),
             stage: Stage::Refusal,
+            budget: if plan.changes_configs() {
+                MAX_VARIANTS_FOR_CONFIGS
+            } else {
+                MAX_VARIANTS
+            },
             spent: 0,
             waiting: None,
         }
@@ -164,7 +179,7 @@ impl Explorer {
         let search = &mut self.searches[self.waiting.take()?];
         let is_kept = search.learn_from_last(plan, runs);
         let request = plan.requests.last()?;
-        (is_kept && self.spent < MAX_VARIANTS).then(|| request.clone())
+        (is_kept && self.spent < self.budget).then(|| request.clone())
     }
 
     fn choose(&mut self, plan: &Plan) -> Option<Request> {
@@ -193,14 +208,18 @@ impl Explorer {
     /// `None` if the stage has spent its budget. It leaves a share to later stages that have work.
     fn find_affordable_cost(&self) -> Option<Cost> {
         let has_later_work = self.searches.iter().any(Search::has_seen_service);
-        let limit = match self.stage {
-            Stage::Refusal if has_later_work => MAX_VARIANTS - FALSE_FIELDS_SHARE - APPROVAL_SHARE,
-            Stage::FalseFields => MAX_VARIANTS - APPROVAL_SHARE,
-            Stage::Refusal | Stage::Approval => MAX_VARIANTS,
+        let saved_percent = match self.stage {
+            Stage::Refusal if has_later_work => FALSE_FIELDS_PERCENT + APPROVAL_PERCENT,
+            Stage::FalseFields => APPROVAL_PERCENT,
+            Stage::Refusal | Stage::Approval => 0,
         };
-        match limit.saturating_sub(self.spent) {
+        let share = |percent: usize| self.budget * percent / 100;
+        match self
+            .budget
+            .saturating_sub(self.spent + share(saved_percent))
+        {
             0 => None,
-            1..=SHRINKING_RESERVE => Some(SHRINKING),
+            left if left <= share(SHRINKING_PERCENT) => Some(SHRINKING),
             _ => Some(MAX_COST),
         }
     }

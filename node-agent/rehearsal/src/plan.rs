@@ -60,6 +60,23 @@ impl Plan {
         base.credentials.is_empty() && with_credentials.any(|other| other.shares_sample_with(base))
     }
 
+    pub(crate) fn changes_configs(&self) -> bool {
+        matches!(self.subject, Subject::Configurations(_))
+    }
+
+    /// Whether the plugin is upgraded, or has changed configurations.
+    pub(crate) fn changes_plugin(&self, plugin: &str) -> bool {
+        self.coverage.keys().any(|name| name.as_str() == plugin)
+    }
+
+    /// The former document, and the new one if the sides differ.
+    pub(crate) fn list_documents(&self) -> Vec<&Value> {
+        match &self.subject {
+            Subject::Releases => vec![&self.document],
+            Subject::Configurations(changed) => vec![&self.document, &changed.new_document],
+        }
+    }
+
     /// Fills [`Self::read_inputs`].
     pub fn note_inputs(&mut self, runs: [&Run; 2]) {
         for exchange in runs.iter().flat_map(|run| run.exchanges.values().flatten()) {

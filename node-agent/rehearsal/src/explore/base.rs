@@ -58,7 +58,7 @@ impl Base {
         let request = &plan.requests[position];
         let planned_route = request.sample().map(|sample| sample.route_id.clone());
         let route_id = planned_route.or_else(|| observation.route_id.clone());
-        let mut routes = list_rows(plan, "routes").iter();
+        let mut routes = list_rows(&plan.document, "routes").iter();
         let route = routes.find(|route| route["id"].as_str() == route_id.as_deref());
         let condition = route.map(|row| Route::unchanged(row.clone()).condition());
         Self {

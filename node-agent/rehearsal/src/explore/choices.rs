@@ -2,7 +2,7 @@
 
 use super::constants::{Ranked, extend_distinct};
 use super::inputs::is_named_by_client;
-use super::recipe::{Edit, FORM, JSON, Payload};
+use super::recipe::{Edit, FORM, JSON, OBJECT, Payload};
 use super::service::Stance;
 use super::text::{Claims, Core, Text};
 use super::upstream;
@@ -33,7 +33,6 @@ const MAX_COMBINED: usize = 3;
 const BEARER: &str = "Bearer ";
 /// Other words before a space are more often a part of a message.
 const SCHEMES: [&str; 5] = ["bearer ", "token ", "apikey ", "key ", "jwt "];
-const OBJECT: &str = r#"{"name":"example"}"#;
 const MULTIPART: &str =
     "--x\r\nContent-Disposition: form-data; name=\"name\"\r\n\r\nexample\r\n--x--\r\n";
 const DEFAULT_BODY_BUFFER_BYTES: usize = 8 << 10;

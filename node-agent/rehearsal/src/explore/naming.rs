@@ -94,7 +94,8 @@ fn describe_credential(credential: &InventedCredential) -> String {
         "key-auth" => "key",
         "basic-auth" => "password",
         "hmac-auth" => "signature",
-        "jwt" | "oauth2" => "token",
+        "jwt" => "token",
+        "oauth2" => "access token",
         _ => "credential",
     };
     let remark = match credential.holder {
@@ -103,7 +104,7 @@ fn describe_credential(credential: &InventedCredential) -> String {
         Holder::NewlyDenied => " (of a newly denied group)",
         Holder::NewlyAdmitted => " (of a newly allowed group)",
     };
-    format!("a valid {noun} for {plugin}{remark}")
+    format!("a valid {noun}{remark}")
 }
 
 /// Continues "with".

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::constants::extend_distinct;
 use crate::plan::Request;
-use crate::run::{Answer, Exchange, Input, Run};
+use crate::run::{Answer, Call, Exchange, Input, Need, Run};
 
 /// A line of code. The release and the file are positions in the runs and in their sources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,11 +57,16 @@ impl Observation {
         let as_sent = [former.or(new)?, new.or(former)?];
         let exchanges = as_sent.map(Exchange::bypassed);
         let endings = exchanges.map(|exchange| find_ending(request, exchange));
+        // In a single run, an error counts as a difference, so that its request is shrunk too.
+        let compared = match (former, endings) {
+            (None, [_, Ending::Broken]) => [Ending::Passed, Ending::Broken],
+            _ => endings,
+        };
         let mut observation = Self {
             inputs: Vec::new(),
             lines: BTreeSet::new(),
             endings,
-            divergence: find_divergence(exchanges, endings),
+            divergence: find_divergence(exchanges, compared),
             route_id: exchanges
                 .iter()
                 .find_map(|exchange| exchange.route_id.clone()),
@@ -80,6 +85,10 @@ impl Observation {
                     .extend(list_lines(exchange, plugin, run, release));
             }
         }
+        // Only other answers can show whether such an error depends on the upstream.
+        if exchanges[1].calls.iter().any(throws_after_reading_answer) {
+            extend_distinct(&mut observation.inputs, [Input::UpstreamStatus]);
+        }
         // A plugin that walks a Lua table reads in another order in each process.
         observation.inputs.sort();
         Some(observation)
@@ -90,6 +99,12 @@ impl Observation {
             .iter()
             .any(|ending| matches!(ending, Ending::Passed | Ending::Replaced(_)))
     }
+}
+
+fn throws_after_reading_answer(call: &Call) -> bool {
+    let has_read =
+        call.needs.contains(&Need::UpstreamStatus) || call.needs.contains(&Need::UpstreamAnswer);
+    has_read && call.error.is_some() && !call.is_timer
 }
 
 fn list_lines(exchange: &Exchange, plugin: &str, run: &Run, release: usize) -> Vec<Line> {

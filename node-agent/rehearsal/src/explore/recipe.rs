@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 
 use super::keys_in_code;
 use super::service::Stance;
-use super::text::{Core, Text};
+use super::text::{Claims, Core, Text};
 use crate::run::Input;
 use crate::stubs::{Reply, Stage};
 
 pub const JSON: &str = "application/json";
 pub const FORM: &str = "application/x-www-form-urlencoded";
+/// An ordinary body.
+pub const OBJECT: &str = r#"{"name":"example"}"#;
 
 pub type Edits = BTreeMap<Input, Edit>;
 
@@ -53,6 +55,20 @@ impl Edit {
             Self::Set(text) | Self::WholePath(text) | Self::Repeated(text) => Some(text),
             Self::Body(payload) => Some(&mut payload.text),
             _ => None,
+        }
+    }
+
+    pub fn is_unusual(&self) -> bool {
+        match self {
+            Self::Repeated(_) | Self::Valueless | Self::Json(_) => true,
+            Self::Body(payload) => {
+                payload.content_type != Some(JSON) || payload.text != Text::fixed(OBJECT)
+            }
+            Self::Set(text) | Self::WholePath(text) => matches!(
+                text.core,
+                Core::Empty | Core::Fixed(_) | Core::Padding(_) | Core::Jwt(Claims::OnlyId)
+            ),
+            Self::Absent | Self::Upstream(_) | Self::Service(_) => false,
         }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
-use kctl_shared::name::PluginName;
+use kctl_shared::name::{PluginName, is_bundled};
 
 use super::base::Base;
 use super::constants::Constants;
@@ -23,6 +23,8 @@ use crate::stubs::{Stage, StubAnswers};
 const SERVICE_COST_OF_SAMPLE: Cost = DECISIVE + Stance::ALL.len();
 /// For a further route of a configuration that another sample has too.
 const SURCHARGE_OF_COPY: Cost = 35;
+/// For an input that the changed values of a configuration do not name.
+const SURCHARGE_BESIDE_CHANGE: Cost = 3;
 
 pub struct Search {
     pub plugin: PluginName,
@@ -48,9 +50,10 @@ impl Search {
             plugin: plugin.clone(),
             spent: 0,
             hazards: Hazards::default(),
-            is_observed: runs
-                .iter()
-                .any(|run| run.sources.contains_key(plugin.as_str())),
+            is_observed: is_bundled(plugin.as_str())
+                || runs
+                    .iter()
+                    .any(|run| run.sources.contains_key(plugin.as_str())),
             bases: BTreeMap::new(),
             constants: Constants::collect(plan, plugin.as_str(), runs),
             service_fields: ServiceFields::default(),
@@ -188,6 +191,8 @@ impl Search {
             // A plugin that breaks on one answer of its service may well work with another.
             let total = if *input == Input::Service {
                 repetition
+            } else if base.configured.is_beside_change(input) {
+                surcharge + repetition + SURCHARGE_BESIDE_CHANGE
             } else {
                 surcharge + repetition
             };

@@ -212,7 +212,7 @@ fn variants_derive_from_the_twin_and_keep_its_credential() {
         plugin: "key-auth".into(),
         inputs: vec![Input::Header("apikey".into())],
     });
-    assert_eq!(describe(&twin), "GET with a valid key for key-auth");
+    assert_eq!(describe(&twin), "GET with a valid key");
     assert!(write_command(&plan, &twin).ends_with(r#"-H "apikey: ${APIKEY}""#));
     plan.requests.push(twin);
 

@@ -180,7 +180,7 @@ fn a_fault_behind_key_auth_stops_the_upgrade_without_a_probe() {
     let report = rehearse_failure(&gateway, MISSPELLS_FUNCTION);
     assert_contains(
         str_field(&report["differences"][0], "message"),
-        "route keyed, GET with a valid key for key-auth: 200 → 500",
+        "route keyed, GET with a valid key: 200 → 500",
     );
 }
 

@@ -1,25 +1,44 @@
 //! Finds uncaught errors, and tells which of them are the same.
 
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
 
+use kctl_shared::name::is_bundled;
+use regex::Regex;
+
+use super::upgrade::Case;
+use crate::plan::Plan;
 use crate::run::{Call, Exchange, Phase, Run};
 
 const PLUGINS_DIR: &str = "kong/plugins/";
+/// Lua names code without a file by its first characters, as in `[string "local a..."]:3: `.
+pub(super) static CHUNK_POSITION: LazyLock<Regex> = LazyLock::new(|| {
+    Regex::new(r#"\[string "(.*?)(?:\.\.\.)?"\]:([0-9]+): "#).expect("the pattern is valid")
+});
 
 /// Finds the first handler with an uncaught error that may be due to the tested plugin. Timers do
 /// not count, because they may or may not end before the exchange is recorded.
-pub(super) fn find<'a>(exchange: &'a Exchange, tested_plugin: &str) -> Option<&'a Call> {
+pub(super) fn find<'a>(
+    exchange: &'a Exchange,
+    plan: &Plan,
+    tested_plugin: &str,
+) -> Option<&'a Call> {
     let calls = exchange.calls.iter();
     let mut errors = calls.filter(|call| call.error.is_some() && !call.is_timer);
-    // Another plugin may throw because of what the tested one did to the request. That counts only
-    // if the client can notice it.
-    errors.find(|call| call.plugin == tested_plugin || call.phase != Phase::Log)
+    // Another plugin may throw because of what the tested one did to the request. In an upgrade,
+    // that counts only if the client can notice it.
+    errors.find(|call| {
+        plan.changes_configs() || call.plugin == tested_plugin || call.phase != Phase::Log
+    })
 }
 
 /// Identifies an error within one release. Its message is no help, because it may quote the input.
 pub(super) fn locate(call: &Call) -> String {
+    if let Some(code) = ConfiguredCode::find(call) {
+        return format!("{} {}:{}", call.plugin, code.start, code.line);
+    }
     match call.error.as_deref().and_then(split_position) {
-        Some((position, _)) => position.to_owned(),
+        Some((position, _)) => format!("{} {position}", call.plugin),
         None => format!("{} {:?}", call.plugin, call.phase),
     }
 }
@@ -38,25 +57,108 @@ pub(super) fn split_position(error: &str) -> Option<(&str, &str)> {
     Some((&position[start..], message))
 }
 
-/// The errors of the former release, for any request.
+/// An error in Lua code that stands in a configuration, as in that of `pre-function`.
+pub(super) struct ConfiguredCode<'a> {
+    /// The first characters of the code. They may be secret.
+    pub start: &'a str,
+    pub line: usize,
+    pub message: &'a str,
+}
+
+impl<'a> ConfiguredCode<'a> {
+    pub fn find(call: &'a Call) -> Option<Self> {
+        let error = call.error.as_deref()?;
+        // Kong's sandbox throws it again, and so puts its own position in front.
+        let inner = split_position(error).map_or(error, |(_, message)| message);
+        let (position, [start, line]) = CHUNK_POSITION.captures(inner)?.extract();
+        Some(Self {
+            start,
+            line: line.parse().ok()?,
+            message: inner.strip_prefix(position)?,
+        })
+    }
+}
+
+/// Whether one of Kong's own plugins has thrown, outside of configured code.
+pub(super) fn is_in_kong(call: &Call) -> bool {
+    is_bundled(&call.plugin) && ConfiguredCode::find(call).is_none()
+}
+
+/// The errors of the former side.
 #[derive(Debug, Default)]
-pub(super) struct KnownErrors(BTreeSet<String>);
+pub(super) struct KnownErrors {
+    /// For any request.
+    all: BTreeSet<String>,
+    of_bases: BTreeSet<RouteError>,
+    of_variants: BTreeSet<RouteError>,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct RouteError {
+    route_id: Option<String>,
+    plugin: String,
+    words: String,
+}
+
+impl RouteError {
+    fn of(exchange: &Exchange, call: &Call) -> Option<Self> {
+        Some(Self {
+            words: keep_stable_words(call)?,
+            route_id: exchange.route_id.clone(),
+            plugin: call.plugin.clone(),
+        })
+    }
+}
 
 impl KnownErrors {
-    pub fn collect(runs: &[Run]) -> Self {
+    pub fn collect(plan: &Plan, runs: &[Run]) -> Self {
         let exchanges = runs.iter().flat_map(super::list_exchanges);
         let calls = exchanges.flat_map(|exchange| &exchange.calls);
-        Self(calls.filter_map(keep_stable_words).collect())
+        let mut known = Self {
+            all: calls.filter_map(keep_stable_words).collect(),
+            ..Self::default()
+        };
+        for (position, request) in plan.requests.iter().enumerate() {
+            let errors = match request.variant {
+                Some(_) => &mut known.of_variants,
+                None => &mut known.of_bases,
+            };
+            for exchange in runs.iter().flat_map(|run| run.exchanges_of(position)) {
+                errors.extend(
+                    exchange
+                        .calls
+                        .iter()
+                        .filter_map(|call| RouteError::of(exchange, call)),
+                );
+            }
+        }
+        known
+    }
+
+    /// Whether the route of `case` had the error before. An error that spreads from variants to
+    /// ordinary requests is new.
+    pub fn contains_on_route(&self, case: &Case<'_>, call: &Call) -> bool {
+        let Some(error) = case
+            .rounds
+            .first()
+            .and_then(|round| RouteError::of(round.new, call))
+        else {
+            return false;
+        };
+        self.of_bases.contains(&error)
+            || (case.request.variant.is_some() && self.of_variants.contains(&error))
     }
 
     pub fn contains(&self, call: &Call) -> bool {
-        keep_stable_words(call).is_some_and(|words| self.0.contains(&words))
+        keep_stable_words(call).is_some_and(|words| self.all.contains(&words))
     }
 }
 
 /// Drops the paths, line numbers, addresses and ids of an error, which differ between Kongs.
 fn keep_stable_words(call: &Call) -> Option<String> {
-    let headline = call.error.as_deref()?.lines().next().unwrap_or_default();
+    let error = call.error.as_deref()?;
+    let message = ConfiguredCode::find(call).map_or(error, |code| code.message);
+    let headline = message.lines().next().unwrap_or_default();
     let words = headline.split_inclusive(' ');
     Some(
         words

@@ -2,9 +2,11 @@
 //!
 //! Only the calls up to the *deciding* one count: the call that threw, or answered the client.
 
+use kctl_shared::name::is_bundled;
+
 use super::assumptions::{Assumption, Assumptions, is_resource};
 use super::upgrade::Case;
-use super::{errors, typos};
+use super::{blame, typos};
 use crate::planner::replaces_upstream;
 use crate::run::{Answer, Call, Exchange, Need, Phase, Run};
 use crate::stubs::Reply;
@@ -33,6 +35,16 @@ pub(super) fn derive(
         effect,
     };
     let mut assumptions = evidence.assume_from_plan();
+    if let Effect::Error(call) = effect
+        && evidence.changes_configs()
+        && blame::is_about_configured_value(run, call)
+    {
+        // Only a missing resource may have led the plugin to a value that it would not use otherwise.
+        for &need in call.needs.iter().filter(|need| is_resource(**need)) {
+            assumptions.extend(evidence.assume_from_need(call, need));
+        }
+        return assumptions;
+    }
     for call in &exchange.calls {
         if evidence.may_decide(call) {
             assumptions.extend(evidence.assume_from_call(call));
@@ -71,6 +83,10 @@ struct Evidence<'a> {
 }
 
 impl Evidence<'_> {
+    fn changes_configs(&self) -> bool {
+        self.case.upgrade.plan.changes_configs()
+    }
+
     fn assume_from_plan(&self) -> Assumptions {
         let request = self.case.request;
         let is_after_upstream =
@@ -177,7 +193,8 @@ impl Evidence<'_> {
             Need::Handshake if !request.is_https => vec![],
             Need::Captures if !has_lost_captures => vec![],
 
-            Need::UpstreamStatus if self.throws_for_every_status() => vec![],
+            _ if self.changes_configs() && self.is_irrelevant_to_configs(call, need) => vec![],
+            Need::UpstreamStatus if self.throws_for_every_answer() => vec![],
             Need::UpstreamStatus | Need::UpstreamAnswer => vec![self.assume_upstream()],
             Need::Consumer => vec![Assumption::InventedConsumer],
             Need::SharedValue => self.list_left_out_before(call),
@@ -193,6 +210,26 @@ impl Evidence<'_> {
             | Need::Captures => {
                 vec![Assumption::Lacks { plugin, need }]
             }
+        }
+    }
+
+    /// Whether an invented part that `call` has read cannot explain the effect of new values.
+    fn is_irrelevant_to_configs(&self, call: &Call, need: Need) -> bool {
+        let Effect::Error(thrower) = self.effect else {
+            // Another answer stops nothing, and the request's name mentions its credential.
+            return self.exchange.status().is_some()
+                && matches!(
+                    need,
+                    Need::Consumer | Need::UpstreamStatus | Need::UpstreamAnswer
+                );
+        };
+        match need {
+            Need::Consumer if is_bundled(&call.plugin) && !self.is_thrower(call) => true,
+            Need::Consumer => !blame::may_come_from_consumer(self.run, thrower),
+            Need::UpstreamAnswer => self.throws_for_every_answer(),
+            // An unchanged plugin has worked without the left-out ones on the former side.
+            Need::SharedValue => !self.case.upgrade.plan.changes_plugin(&call.plugin),
+            _ => false,
         }
     }
 
@@ -222,8 +259,9 @@ impl Evidence<'_> {
 
     /// Whether the request meets the same error after successes and errors of the upstream alike.
     ///
-    /// Bodies, headers and services get no such rule: every invented answer may lack the same field.
-    fn throws_for_every_status(&self) -> bool {
+    /// In an upgrade, bodies and headers get no such rule: new code may read a field that every
+    /// invented answer lacks.
+    fn throws_for_every_answer(&self) -> bool {
         let Effect::Error(thrower) = self.effect else {
             return false;
         };
@@ -234,7 +272,7 @@ impl Evidence<'_> {
                 continue;
             }
             for exchange in self.run.exchanges_of(position) {
-                let error = errors::find(exchange, self.case.upgrade.plugin);
+                let error = self.case.find_error(exchange);
                 if error.is_none_or(|call| call.error != thrower.error) {
                     return false;
                 }

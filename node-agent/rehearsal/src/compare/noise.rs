@@ -11,15 +11,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::errors::KnownErrors;
-use super::outcome::{End, Outcome};
+use super::outcome::{End, Outcome, TOO_MANY_REQUESTS};
 use super::parts::{self, Detail, Details};
 use super::upgrade::Case;
 use super::{ROUNDS, list_exchanges};
 use crate::plan::{Plan, Request};
 use crate::run::{Exchange, Run};
 use crate::stubs::ServiceAnswer;
-
-const TOO_MANY_REQUESTS: u16 = 429;
 
 /// What one run did with one request, each time that it was sent.
 type Series<'a> = Vec<&'a Exchange>;
@@ -41,7 +39,7 @@ pub(super) struct Noise {
 impl Noise {
     pub fn find(plan: &Plan, former_runs: &[Run]) -> Self {
         let mut noise = Self {
-            errors: KnownErrors::collect(former_runs),
+            errors: KnownErrors::collect(plan, former_runs),
             ..Self::default()
         };
         for (position, request) in plan.requests.iter().enumerate() {
@@ -50,7 +48,7 @@ impl Noise {
                 .iter()
                 .map(|run| run.exchanges_of(position).iter().collect())
                 .collect();
-            noise.learn(&as_sent, position, request);
+            noise.learn(&as_sent, plan, position);
             if as_sent
                 .iter()
                 .flatten()
@@ -65,7 +63,7 @@ impl Noise {
                 .iter()
                 .map(|series| take_bypasses(series, plugin))
                 .collect();
-            noise.learn(&bypassed, position, request);
+            noise.learn(&bypassed, plan, position);
         }
         noise
     }
@@ -92,18 +90,19 @@ impl Noise {
         self.intermittent_details.contains(detail)
     }
 
-    fn learn(&mut self, series_by_run: &[Series], position: usize, request: &Request) {
+    fn learn(&mut self, series_by_run: &[Series], plan: &Plan, position: usize) {
         let exchanges = series_by_run.concat();
         if exchanges.len() > 1 {
-            self.learn_outcomes(series_by_run, position, request);
-            self.learn_details(&exchanges, request);
+            self.learn_outcomes(series_by_run, plan, position);
+            self.learn_details(&exchanges, plan, &plan.requests[position]);
         }
     }
 
-    fn learn_outcomes(&mut self, series_by_run: &[Series], position: usize, request: &Request) {
+    fn learn_outcomes(&mut self, series_by_run: &[Series], plan: &Plan, position: usize) {
+        let request = &plan.requests[position];
         let runs: Vec<Vec<Outcome>> = series_by_run
             .iter()
-            .map(|series| list_outcomes(series, request))
+            .map(|series| list_outcomes(series, plan, request))
             .collect();
         if request.variant.is_some() {
             self.variant_outcomes
@@ -125,10 +124,10 @@ impl Noise {
 
     /// Compares each exchange with the first that has the same outcome. Those with another outcome
     /// differ anyway.
-    fn learn_details(&mut self, exchanges: &[&Exchange], request: &Request) {
+    fn learn_details(&mut self, exchanges: &[&Exchange], plan: &Plan, request: &Request) {
         let mut first_by_outcome = BTreeMap::<Outcome, Details>::new();
         for exchange in exchanges {
-            let outcome = Outcome::of(exchange, request);
+            let outcome = Outcome::of(exchange, plan, request);
             let details = parts::split(exchange);
             if let Some(first) = first_by_outcome.get(&outcome) {
                 self.learn_differences(first, &details);
@@ -164,10 +163,10 @@ fn is_approved(request: &Request) -> bool {
     matches!(request.stubs.service, ServiceAnswer::Agrees(_))
 }
 
-fn list_outcomes(series: &[&Exchange], request: &Request) -> Vec<Outcome> {
+fn list_outcomes(series: &[&Exchange], plan: &Plan, request: &Request) -> Vec<Outcome> {
     series
         .iter()
-        .map(|exchange| Outcome::of(exchange, request).generalize())
+        .map(|exchange| Outcome::of(exchange, plan, request).generalize())
         .collect()
 }
 

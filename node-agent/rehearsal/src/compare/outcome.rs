@@ -4,8 +4,10 @@
 use std::fmt;
 
 use super::errors;
-use crate::plan::Request;
+use crate::plan::{Plan, Request};
 use crate::run::{Answer, Exchange};
+
+pub(super) const TOO_MANY_REQUESTS: u16 = 429;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Outcome {
@@ -28,7 +30,7 @@ pub(super) enum End {
 }
 
 impl Outcome {
-    pub fn of(exchange: &Exchange, request: &Request) -> Self {
+    pub fn of(exchange: &Exchange, plan: &Plan, request: &Request) -> Self {
         let tested_plugin = request.plugin.as_str();
         let end = match exchange.answer {
             Answer::Response { status, .. } => End::Status(status),
@@ -45,7 +47,7 @@ impl Outcome {
             has_passed: exchange.upstream.is_some() || is_served_by_other,
             is_relayed: exchange.upstream.is_some()
                 && end == End::Status(request.stubs.upstream.status),
-            has_thrown: errors::find(exchange, tested_plugin).is_some(),
+            has_thrown: errors::find(exchange, plan, tested_plugin).is_some(),
         }
     }
 
@@ -82,6 +84,10 @@ impl Outcome {
     /// Kong itself refused the client's credentials, or their absence.
     pub fn is_denied(self) -> bool {
         matches!(self.end, End::Status(401 | 403)) && !self.has_passed
+    }
+
+    pub fn is_rate_limited(self) -> bool {
+        self.end == End::Status(TOO_MANY_REQUESTS) && !self.is_relayed
     }
 
     /// The client got any 4xx from Kong itself.

@@ -8,7 +8,7 @@ use kctl_shared::probe::Probe;
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 
-use super::errors::split_position;
+use super::errors::{CHUNK_POSITION, ConfiguredCode, split_position};
 use super::report::shorten;
 use crate::plan::{Plan, Request};
 use crate::run::Call;
@@ -57,13 +57,30 @@ impl Mask {
 
     /// Words the uncaught error of `call`.
     pub fn describe_error(&self, call: &Call) -> String {
-        let error = call.error.as_deref().unwrap_or_default();
-        // If the error names no file and line, the plugin's name takes their place.
-        let (position, message) = split_position(error).unwrap_or((&call.plugin, error));
+        let (position, message) = split_error(call);
         // A secret may have several lines, so the message is cut only afterwards.
         let message = mask(json!([self.secrets, self.echoes, call.secrets]), message);
         let headline = message.lines().next().unwrap_or_default();
         format!("uncaught error in {position}: {headline}")
+    }
+}
+
+/// Returns the position of an error, which always names the plugin, and its message.
+fn split_error(call: &Call) -> (String, &str) {
+    let plugin = &call.plugin;
+    if let Some(code) = ConfiguredCode::find(call) {
+        return (
+            format!("{plugin}, line {} of its configured code", code.line),
+            code.message,
+        );
+    }
+    let error = call.error.as_deref().unwrap_or_default();
+    match split_position(error) {
+        Some((position, message)) if position.starts_with(&format!("{plugin}/")) => {
+            (position.to_owned(), message)
+        }
+        Some((position, message)) => (format!("{plugin}, at {position}"), message),
+        None => (plugin.clone(), error),
     }
 }
 
@@ -112,14 +129,20 @@ fn has_part(text: &str, part: &str) -> bool {
 }
 
 fn mask(secrets: Value, text: &str) -> String {
+    // Lua quotes only the start of configured code, which would match no secret.
+    let text = CHUNK_POSITION.replace_all(text, "line ${2}: ");
     // `Secrets` masks the values of a plugin entity, so they are wrapped as one.
-    Secrets::all().scrub(&json!({ "config": secrets }), text)
+    Secrets::all().scrub(&json!({ "config": secrets }), &text)
 }
 
 fn collect_secrets(plan: &Plan) -> Vec<Value> {
     let mut secrets = vec![json!(plan.secrets)];
     // The document is the rehearsal's declarative configuration: one list per kind of entity.
-    let lists = plan.document.as_object().into_iter().flatten();
+    let lists = plan
+        .list_documents()
+        .into_iter()
+        .filter_map(Value::as_object)
+        .flatten();
     for entity in lists.filter_map(|(_, list)| list.as_array()).flatten() {
         secrets.extend(SECRET_FIELDS.map(|field| entity[field].clone()));
     }

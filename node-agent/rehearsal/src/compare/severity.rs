@@ -42,6 +42,8 @@ fn may_approve(assumption: &Assumption, former_denials: &Assumptions) -> bool {
             ..
         }
         | Assumption::InventedConsumer
+        | Assumption::ManyRequests
+        | Assumption::Unconfigured(_)
         | Assumption::Upstream(_)
         | Assumption::UpstreamFailedBefore => false,
         // The check may have moved to data that a rehearsal lacks. But if the former release

@@ -9,7 +9,7 @@ use super::noise::Noise;
 use super::outcome::Outcome;
 use super::{ROUNDS, errors};
 use crate::plan::{Plan, Request, Route};
-use crate::run::{Answer, Exchange, Run};
+use crate::run::{Answer, Call, Exchange, Run};
 
 /// A redirect to an address with one of these words denies a request, as a 401 does.
 const LOGIN_WORDS: [&str; 6] = [
@@ -21,7 +21,7 @@ const LOGIN_WORDS: [&str; 6] = [
     "samlrequest=",
 ];
 
-/// The upgrade of one plugin, with one run of each release to compare.
+/// The change of one plugin's release or configurations, with one run of each side to compare.
 pub(super) struct Upgrade<'a> {
     /// The name of the tested plugin.
     pub plugin: &'a str,
@@ -42,6 +42,15 @@ pub(super) struct Round<'a> {
 }
 
 impl Upgrade<'_> {
+    /// Continues "the former".
+    pub fn name_side(&self) -> &'static str {
+        if self.plan.changes_configs() {
+            "configuration"
+        } else {
+            "release"
+        }
+    }
+
     /// The requests that test the plugin, with their positions in the plan.
     pub fn requests(&self) -> impl Iterator<Item = (usize, &Request)> {
         let requests = self.plan.requests.iter().enumerate();
@@ -138,12 +147,23 @@ impl<'a> Case<'a> {
     }
 
     pub fn outcome_of(&self, exchange: &Exchange) -> Outcome {
-        Outcome::of(exchange, self.request)
+        Outcome::of(exchange, self.upgrade.plan, self.request)
+    }
+
+    pub fn find_error<'e>(&self, exchange: &'e Exchange) -> Option<&'e Call> {
+        errors::find(exchange, self.upgrade.plan, self.upgrade.plugin)
+    }
+
+    pub fn has_other_outcome(&self) -> bool {
+        self.rounds
+            .iter()
+            .any(|round| self.outcome_of(round.former) != self.outcome_of(round.new))
     }
 
     /// The uncaught error of `exchange`, or else its answer.
     pub fn find_effect<'e>(&self, exchange: &'e Exchange) -> Effect<'e> {
-        errors::find(exchange, self.upgrade.plugin).map_or(Effect::Answer, Effect::Error)
+        self.find_error(exchange)
+            .map_or(Effect::Answer, Effect::Error)
     }
 
     /// Whether Kong itself answered 401 or 403, or sent the client to a login.

@@ -8,14 +8,26 @@ use super::findings::{Cause, Finding, Quote};
 use super::report::{count, shorten};
 use super::secrets::Mask;
 use crate::explore;
-use crate::plan::{Plan, Request};
+use crate::plan::Plan;
 use crate::stubs::StubAnswers;
+
+const MAX_NAMED_ROUTES: usize = 10;
 
 /// The findings of one cause.
 pub(super) struct Group {
     example: Finding,
     /// The other requests of the planner that show the cause, themselves or in a variant.
     repeats: u32,
+    /// For a change of configurations, the line names the other routes in place of `repeats`.
+    other_routes: BTreeSet<String>,
+}
+
+/// The clients that see a change, from the most to the fewest.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Audience {
+    Everybody,
+    Consumers,
+    SpecialRequests,
 }
 
 /// Returns the most severe group first.
@@ -30,6 +42,7 @@ pub(super) fn group(plan: &Plan, findings: Vec<Finding>) -> Vec<Group> {
     let mut groups = Vec::<Group>::new();
     for group in by_cause
         .into_values()
+        .flat_map(|findings| split_by_audience(plan, findings))
         .filter_map(|findings| Group::of(plan, findings))
     {
         if !groups.iter_mut().any(|earlier| earlier.absorb(&group)) {
@@ -48,6 +61,43 @@ pub(super) fn group(plan: &Plan, findings: Vec<Finding>) -> Vec<Group> {
     groups
 }
 
+/// A line with two statuses names one request for all its routes. So a route that changes only for
+/// consumers gets another line than a route that changes for everybody.
+fn split_by_audience(plan: &Plan, findings: Vec<Finding>) -> Vec<Vec<Finding>> {
+    let has_statuses = findings
+        .iter()
+        .all(|finding| matches!(finding.change.cause, Cause::Replaced(..)));
+    if !plan.changes_configs() || !has_statuses {
+        return vec![findings];
+    }
+    let mut by_place = BTreeMap::<String, Vec<Finding>>::new();
+    for finding in findings {
+        by_place
+            .entry(finding.place.clone())
+            .or_default()
+            .push(finding);
+    }
+    let mut by_audience = BTreeMap::<Option<Audience>, Vec<Finding>>::new();
+    for findings in by_place.into_values() {
+        let widest = findings
+            .iter()
+            .map(|finding| find_audience(plan, finding))
+            .min();
+        by_audience.entry(widest).or_default().extend(findings);
+    }
+    by_audience.into_values().collect()
+}
+
+fn find_audience(plan: &Plan, finding: &Finding) -> Audience {
+    match finding.find_request(plan) {
+        Some(request) if request.variant.is_some() => Audience::SpecialRequests,
+        Some(request) if !request.credentials.is_empty() || request.consumer_id().is_some() => {
+            Audience::Consumers
+        }
+        _ => Audience::Everybody,
+    }
+}
+
 impl Group {
     /// The example is the most severe finding, then the most certain, then the smallest.
     fn of(plan: &Plan, findings: Vec<Finding>) -> Option<Self> {
@@ -56,8 +106,10 @@ impl Group {
             .map(|finding| (find_base(plan, finding), &finding.place))
             .collect();
         let repeats = count(requests.len().saturating_sub(1));
+        let mut routes =
+            BTreeSet::from_iter(findings.iter().filter_map(|finding| finding.route.clone()));
         let example = findings.into_iter().min_by_key(|finding| {
-            let size = find_request(plan, finding.position).map(explore::measure);
+            let size = finding.find_request(plan).map(explore::measure);
             (
                 finding.change.severity,
                 finding.change.assumptions.len(),
@@ -65,13 +117,49 @@ impl Group {
                 size,
             )
         })?;
-        Some(Self { example, repeats })
+        if plan.changes_configs()
+            && let Some(own) = &example.route
+        {
+            routes.remove(own);
+            return Some(Self {
+                example,
+                repeats: 0,
+                other_routes: routes,
+            });
+        }
+        Some(Self {
+            example,
+            repeats,
+            other_routes: BTreeSet::new(),
+        })
+    }
+
+    /// Whether it is a harmless effect of configurations that only variants show.
+    pub fn is_side_effect(&self, plan: &Plan) -> bool {
+        plan.changes_configs()
+            && self.example.is_of_variant(plan)
+            && !self.example.change.is_alarming()
+    }
+
+    /// Such as `routes pay, docs and shop`. The command is for the first.
+    fn name_places(&self) -> String {
+        let labels = self.example.route.iter().chain(&self.other_routes);
+        let mut names = Vec::from_iter(labels.cloned());
+        if names.len() > MAX_NAMED_ROUTES {
+            let unnamed = names.split_off(MAX_NAMED_ROUTES);
+            names.push(format!("{} more", unnamed.len()));
+        }
+        match names.as_slice() {
+            [] | [_] => self.example.place.clone(),
+            [others @ .., last] => format!("routes {} and {last}", others.join(", ")),
+        }
     }
 
     /// Takes over the names of `other` if one request shows the same change for both, as when the
     /// plugin no longer sets any of its headers.
     fn absorb(&mut self, other: &Self) -> bool {
         if self.example.position == other.example.position
+            && self.other_routes == other.other_routes
             && self.example.change.text == other.example.change.text
             && let Some(Quote::Names(names)) = &mut self.example.change.quote
             && let Some(Quote::Names(more)) = &other.example.change.quote
@@ -84,11 +172,11 @@ impl Group {
 
     pub fn write_line(&self, plan: &Plan) -> Difference {
         let change = &self.example.change;
-        let request = find_request(plan, self.example.position);
+        let request = self.example.find_request(plan);
         Difference {
             severity: change.severity,
             kind: change.kind,
-            place: self.example.place.clone(),
+            place: self.name_places(),
             request: shorten(&request.map(explore::describe).unwrap_or_default()),
             change: shorten(&describe(&self.example, &Mask::new(plan, request))),
             repeats: self.repeats,
@@ -104,12 +192,8 @@ impl Group {
     }
 }
 
-fn find_request(plan: &Plan, position: Option<usize>) -> Option<&Request> {
-    plan.requests.get(position?)
-}
-
 fn find_base(plan: &Plan, finding: &Finding) -> Option<usize> {
-    match &find_request(plan, finding.position)?.variant {
+    match &finding.find_request(plan)?.variant {
         Some(variant) => Some(variant.base),
         None => finding.position,
     }
@@ -117,7 +201,8 @@ fn find_base(plan: &Plan, finding: &Finding) -> Option<usize> {
 
 /// A command cannot set the answers of the stubs, so such a finding is harder to repeat.
 fn has_varied_stubs(plan: &Plan, finding: &Finding) -> bool {
-    find_request(plan, finding.position)
+    finding
+        .find_request(plan)
         .is_some_and(|request| request.stubs != StubAnswers::default())
 }
 

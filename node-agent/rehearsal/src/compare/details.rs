@@ -7,6 +7,7 @@ use kctl_shared::rehearsal::DifferenceKind;
 use super::findings::Change;
 use super::parts::{self, Detail, Details, Part, Receiver};
 use super::upgrade::{Case, Round, Upgrade};
+use crate::run::Run;
 
 /// What the new release does to a detail.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -32,18 +33,47 @@ pub(super) fn compare(case: &Case<'_>) -> Vec<Change> {
 }
 
 fn compare_round(upgrade: &Upgrade<'_>, round: Round<'_>) -> Vec<Change> {
+    if parts::are_identical(round.former, round.new) {
+        return Vec::new();
+    }
     let former = parts::split(round.former);
     let new = parts::split(round.new);
     let added = new.keys().filter(|detail| !former.contains_key(detail));
     let mut changes = Vec::new();
     for detail in former.keys().chain(added) {
         if let Some(edit) = find_edit(upgrade, detail, &former, &new) {
-            changes.push(describe(detail, edit, &new));
+            changes.push(Change {
+                is_in_code: is_in_code(upgrade, detail, &former, &new),
+                ..describe(detail, edit, &new)
+            });
         }
     }
     // All fields of a body give the same note.
     changes.dedup_by(|one, other| one.cause == other.cause);
     changes
+}
+
+/// Whether only one release has the header's name or its new value as a constant.
+fn is_in_code(upgrade: &Upgrade<'_>, detail: &Detail, former: &Details, new: &Details) -> bool {
+    let Part::Header(name) = &detail.part else {
+        return false;
+    };
+    let was_constant = |text: &str| has_constant(upgrade.former, text);
+    let is_constant = |text: &str| has_constant(upgrade.new, text);
+    match (former.get(detail), new.get(detail)) {
+        (Some(before), Some(after)) => {
+            was_constant(before) && is_constant(after) && !was_constant(after)
+        }
+        (Some(_), None) => was_constant(name) && !is_constant(name),
+        (None, _) => is_constant(name) && !was_constant(name),
+    }
+}
+
+fn has_constant(run: &Run, text: &str) -> bool {
+    let files = run.sources.values().flat_map(|files| files.values());
+    files
+        .flat_map(|file| &file.constants)
+        .any(|constant| constant.text.eq_ignore_ascii_case(text))
 }
 
 /// Ignores *noise*: what varies even between the runs of the former release.

@@ -9,11 +9,14 @@ use super::assumptions::Assumptions;
 use super::outcome::{End, Outcome};
 use super::upgrade::Case;
 use super::{errors, severity};
+use crate::plan::{Plan, Request};
 use crate::run::Call;
 
 /// A header or argument that varies for one request counts as noise for all. So the first few
 /// requests decide, and the second run can end early.
 const SUSPECTS_PER_NAME: usize = 8;
+/// The same for all intended effects of configurations, which differ for most requests.
+const SUSPECTS_PER_EFFECT: usize = 4;
 
 /// What the new release does differently.
 #[derive(Clone, Debug)]
@@ -25,6 +28,8 @@ pub(super) struct Change {
     pub text: String,
     pub quote: Option<Quote>,
     pub assumptions: Assumptions,
+    /// The code of the releases spells out the difference, so it cannot be chance.
+    pub is_in_code: bool,
 }
 
 /// Changes with the same cause share a line of the report.
@@ -59,6 +64,7 @@ impl Change {
             text,
             quote: name.map(|name| Quote::Names(vec![name])),
             assumptions: Assumptions::new(),
+            is_in_code: false,
         }
     }
 
@@ -72,6 +78,21 @@ impl Change {
             text: if call.is_timer { "in a timer" } else { "" }.into(),
             quote: Some(Quote::Error(call.clone())),
             assumptions,
+            is_in_code: false,
+        }
+    }
+
+    pub fn is_fault(&self) -> bool {
+        matches!(self.kind, DifferenceKind::Error | DifferenceKind::Hang)
+    }
+
+    pub fn is_alarming(&self) -> bool {
+        self.is_fault() || self.kind == DifferenceKind::Opened
+    }
+
+    pub fn demote_failure(&mut self) {
+        if self.severity == Severity::Failure {
+            self.severity = Severity::Warning;
         }
     }
 }
@@ -82,10 +103,23 @@ pub(super) struct Finding {
     pub change: Change,
     /// Such as `route pay`.
     pub place: String,
+    /// The label of the request's route.
+    pub route: Option<String>,
     /// The position of the request in the plan; `None` if the change concerns no single request.
     pub position: Option<usize>,
     /// It was a failure, but did not repeat.
     pub is_unconfirmed: bool,
+}
+
+impl Finding {
+    pub fn find_request<'a>(&self, plan: &'a Plan) -> Option<&'a Request> {
+        plan.requests.get(self.position?)
+    }
+
+    pub fn is_of_variant(&self, plan: &Plan) -> bool {
+        self.find_request(plan)
+            .is_some_and(|request| request.variant.is_some())
+    }
 }
 
 #[derive(Debug, Default)]
@@ -101,6 +135,7 @@ impl Findings {
         self.differences.push(Finding {
             change,
             place,
+            route: None,
             position: None,
             is_unconfirmed: false,
         });
@@ -110,9 +145,15 @@ impl Findings {
         self.differences.push(Finding {
             change,
             place: case.name_route(),
+            route: case.route.map(|route| route.label.clone()),
             position: Some(case.position),
             is_unconfirmed: false,
         });
+    }
+
+    pub fn extend(&mut self, other: Self) {
+        self.differences.extend(other.differences);
+        self.gaps.extend(other.gaps);
     }
 
     /// Turns each failure into a warning, unless `other_run` has a failure with the same cause. That
@@ -145,15 +186,22 @@ impl Findings {
 
     /// The positions in the plan of the requests that a second run needs, to tell each difference
     /// from chance.
-    pub fn list_suspects(&self) -> BTreeSet<usize> {
+    pub fn list_suspects(&self, plan: &Plan) -> BTreeSet<usize> {
         let mut by_cause = BTreeMap::<&Cause, BTreeSet<usize>>::new();
-        for finding in &self.differences {
+        for finding in self
+            .differences
+            .iter()
+            .filter(|finding| !finding.change.is_in_code)
+        {
             let positions = by_cause.entry(&finding.change.cause).or_default();
             positions.extend(finding.position);
         }
         let mut suspects = BTreeSet::new();
         for (cause, positions) in by_cause {
             let needed = match cause {
+                Cause::Note(..) | Cause::Replaced(..) if plan.changes_configs() => {
+                    SUSPECTS_PER_EFFECT
+                }
                 Cause::Note(_, Some(_)) => SUSPECTS_PER_NAME,
                 _ => positions.len(),
             };

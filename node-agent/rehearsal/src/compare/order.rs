@@ -10,12 +10,13 @@ use crate::plan::Route;
 use crate::run::Run;
 
 pub(super) fn compare(upgrade: &Upgrade<'_>, findings: &mut Findings) {
-    if upgrade.former.plugins.is_empty() || upgrade.new.plugins.is_empty() {
-        // A worker hung before it could list its plugins.
+    let in_both = &list_plugins(upgrade.former) & &list_plugins(upgrade.new);
+    if !in_both.contains(upgrade.plugin) {
+        // The plugin comes or goes, or a worker hung before it could list its plugins.
         return;
     }
-    let formerly_ahead = list_plugins_ahead(upgrade.former, upgrade.plugin);
-    let now_ahead = list_plugins_ahead(upgrade.new, upgrade.plugin);
+    let formerly_ahead = &list_plugins_ahead(upgrade.former, upgrade.plugin) & &in_both;
+    let now_ahead = &list_plugins_ahead(upgrade.new, upgrade.plugin) & &in_both;
     let swaps = [
         ("before", &formerly_ahead - &now_ahead),
         ("after", &now_ahead - &formerly_ahead),
@@ -31,6 +32,13 @@ pub(super) fn compare(upgrade: &Upgrade<'_>, findings: &mut Findings) {
             }
         }
     }
+}
+
+fn list_plugins(run: &Run) -> BTreeSet<String> {
+    run.plugins
+        .iter()
+        .map(|loaded| loaded.name.clone())
+        .collect()
 }
 
 /// The plugins that Kong calls before `plugin`.

@@ -62,6 +62,32 @@ pub(super) fn split(exchange: &Exchange) -> Details {
     details
 }
 
+/// A quick test that spares most exchanges the split. False says nothing.
+pub(super) fn are_identical(one: &Exchange, other: &Exchange) -> bool {
+    list_raw_parts(one) == list_raw_parts(other)
+}
+
+fn list_raw_parts(exchange: &Exchange) -> Vec<&[u8]> {
+    let mut parts = Vec::new();
+    if let Answer::Response { message, .. } = &exchange.answer {
+        add_raw_message(&mut parts, message);
+    }
+    if let Some(request) = &exchange.upstream {
+        parts.extend([&request.address, &request.method, &request.path].map(String::as_bytes));
+        add_raw_message(&mut parts, &request.message);
+    }
+    parts
+}
+
+fn add_raw_message<'a>(parts: &mut Vec<&'a [u8]>, message: &'a Message) {
+    for (name, value) in &message.headers {
+        if !IGNORED_HEADERS.contains(&name.as_str()) {
+            parts.extend([name.as_bytes(), value.as_bytes()]);
+        }
+    }
+    parts.push(&message.body);
+}
+
 /// Adds the details of one receiver.
 struct Splitter<'a> {
     receiver: Receiver,

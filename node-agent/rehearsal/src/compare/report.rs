@@ -7,36 +7,69 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::name::PluginName;
-use kctl_shared::rehearsal::{Gap, RehearsalReport};
+use kctl_shared::rehearsal::{Difference, Gap, RehearsalReport};
 
-use super::causes;
+use super::causes::{self, Group};
 use super::findings::Findings;
 use crate::plan::Plan;
 
 /// The report is replicated with its operation, so its texts have to stay short.
 const MAX_TEXT_CHARS: usize = 240;
+/// One example for a former value, and one for a new value. The report only counts the others.
+const MAX_SIDE_EFFECTS: usize = 2;
 
-pub(super) fn condense(findings: Findings, plan: &Plan, plugin: &PluginName) -> RehearsalReport {
-    let coverage = plan.coverage.get(plugin).cloned().unwrap_or_default();
-    let rehearsed = count_rehearsed(&findings, plan, plugin);
+pub(super) fn condense(
+    findings: Findings,
+    plan: &Plan,
+    plugins: &[&PluginName],
+) -> RehearsalReport {
+    let coverages = Vec::from_iter(
+        plugins
+            .iter()
+            .filter_map(|plugin| plan.coverage.get(*plugin)),
+    );
+    let rehearsed = plugins
+        .iter()
+        .map(|plugin| count_rehearsed(&findings, plan, plugin))
+        .sum();
 
     let groups = causes::group(plan, findings.differences);
-    let shown = groups.iter().take(RehearsalReport::MAX_DIFFERENCES);
-    let differences: Vec<_> = shown.map(|group| group.write_line(plan)).collect();
+    let differences = write_lines(plan, &groups);
     let omitted = count(groups.len() - differences.len());
 
     let mut gaps = merge_gaps(findings.gaps.into_values());
     // Add the gaps that were already known when the rehearsal was planned.
-    gaps.extend(coverage.gaps);
+    for gap in coverages.iter().flat_map(|coverage| &coverage.gaps) {
+        if !gaps.contains(gap) {
+            gaps.push(gap.clone());
+        }
+    }
     gaps.truncate(RehearsalReport::MAX_GAPS);
     RehearsalReport {
-        configurations: coverage.configurations,
+        configurations: coverages
+            .iter()
+            .map(|coverage| coverage.configurations)
+            .sum(),
         rehearsed,
         differences,
         omitted,
         gaps,
         ..RehearsalReport::default()
     }
+}
+
+fn write_lines(plan: &Plan, groups: &[Group]) -> Vec<Difference> {
+    let mut shown = Vec::new();
+    let mut side_effects = 0;
+    for group in groups {
+        let is_side_effect = group.is_side_effect(plan);
+        side_effects += usize::from(is_side_effect);
+        if !is_side_effect || side_effects <= MAX_SIDE_EFFECTS {
+            shown.push(group);
+        }
+    }
+    shown.truncate(RehearsalReport::MAX_DIFFERENCES);
+    shown.iter().map(|group| group.write_line(plan)).collect()
 }
 
 /// Counts the rehearsed configurations. Of several equal ones, the plan tests only one, their
@@ -51,7 +84,9 @@ fn count_rehearsed(findings: &Findings, plan: &Plan, plugin: &PluginName) -> u32
     let samples_with_gaps: BTreeSet<_> = findings
         .gaps
         .keys()
-        .filter_map(|request_index| plan.requests[*request_index].sample())
+        .map(|position| &plan.requests[*position])
+        .filter(|request| request.plugin == *plugin)
+        .filter_map(|request| request.sample())
         .collect();
     samples
         .difference(&samples_with_gaps)

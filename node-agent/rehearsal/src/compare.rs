@@ -6,18 +6,23 @@
 //! | Find the *noise*: results that vary even with the former release | `noise` |
 //! | Look for new errors outside of requests | `background` |
 //! | Compare each request | `requests`, `rounds`, `gaps` |
-//! | Find the *assumptions*: invented parts on which a change may depend | `evidence`, `history` |
+//! | Find the *assumptions*: invented parts on which a change may depend | `evidence`, `history`, `blame` |
 //! | Decide whether the change stops the upgrade | `severity` |
 //! | Compare the order in which Kong calls the plugins | `order` |
 //! | Count the changed lines that ran | `lines` |
 //! | Condense the findings | `causes`, `report` |
+//!
+//! `configs` takes the same steps for a change of configurations, with a milder rule. `single_run`
+//! lists the errors of one run.
 //!
 //! One run of each release cannot tell a difference from chance. So the caller adds runs if there
 //! are [`Verdict::suspects`], and compares again.
 
 mod assumptions;
 mod background;
+mod blame;
 mod causes;
+mod configs;
 mod details;
 mod errors;
 mod evidence;
@@ -34,18 +39,21 @@ mod requests;
 mod rounds;
 mod secrets;
 mod severity;
+mod single_run;
 mod typos;
 mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::name::PluginName;
-use kctl_shared::rehearsal::{RehearsalReport, RehearsalTask};
+use kctl_shared::rehearsal::{IntendedEffects, RehearsalReport, RehearsalTask};
 
+pub use self::configs::{ChangeVerdict, compare_change, report_unrun_change};
 use self::findings::Findings;
 pub use self::lines::find_changed_lines;
 use self::noise::Noise;
 pub use self::secrets::scrub;
+pub use self::single_run::find_errors;
 use self::upgrade::Upgrade;
 use crate::plan::Plan;
 use crate::run::{EarlyEnd, Exchange, Run};
@@ -81,22 +89,21 @@ pub fn compare(
     let noise = Noise::find(plan, former);
     let mut verdict = Verdict::default();
     for (plugin, task) in tasks {
-        let mut findings = examine_runs(plugin, task, plan, &noise, former, new);
-        if task.intended.findings {
-            findings.accept_failures();
-        }
-        verdict.suspects.extend(findings.list_suspects());
-        let mut report = report::condense(findings, plan, plugin);
+        let findings = examine_runs(plugin, task.intended, plan, &noise, former, new);
+        verdict.suspects.extend(findings.list_suspects(plan));
+        let mut report = report::condense(findings, plan, &[plugin]);
         if let Some((former, new)) = former.first().zip(new.first()) {
             report.changed_lines = lines::measure(former, new, plugin.as_str());
         }
-        report.is_cut_short = former
-            .iter()
-            .chain(new)
-            .any(|run| run.early_end == Some(EarlyEnd::TimeLimit));
+        report.is_cut_short = is_cut_short(former, new);
         verdict.reports.insert(plugin.clone(), report);
     }
     verdict
+}
+
+fn is_cut_short(former: &[Run], new: &[Run]) -> bool {
+    let mut runs = former.iter().chain(new);
+    runs.any(|run| run.early_end == Some(EarlyEnd::TimeLimit))
 }
 
 /// Compares each run of the new release with the first run of the former one.
@@ -105,7 +112,7 @@ pub fn compare(
 /// the other new runs confirm it.
 fn examine_runs(
     plugin: &PluginName,
-    task: &RehearsalTask,
+    intended: IntendedEffects,
     plan: &Plan,
     noise: &Noise,
     former_runs: &[Run],
@@ -117,7 +124,7 @@ fn examine_runs(
     let findings_by_run = new_runs.iter().map(|new| {
         examine(&Upgrade {
             plugin: plugin.as_str(),
-            intended: task.intended,
+            intended,
             plan,
             noise,
             former,
@@ -125,9 +132,13 @@ fn examine_runs(
             new,
         })
     });
-    findings_by_run
+    let mut findings = findings_by_run
         .reduce(Findings::demote_unconfirmed_failures)
-        .unwrap_or_default()
+        .unwrap_or_default();
+    if intended.findings {
+        findings.accept_failures();
+    }
+    findings
 }
 
 fn examine(upgrade: &Upgrade<'_>) -> Findings {

@@ -1,28 +1,56 @@
 //! Finds a new uncaught error outside of requests: in `init_worker`, `configure` or their timers.
 
-use super::evidence;
+use serde_json::Value;
+
+use super::assumptions::{Assumption, Assumptions};
 use super::findings::{Change, Findings};
 use super::upgrade::Upgrade;
+use super::{blame, errors, evidence};
 use crate::run::{Call, Run};
 
 pub(super) fn compare(upgrade: &Upgrade<'_>, findings: &mut Findings) {
-    let Some(call) = find_error(upgrade.new, upgrade.plugin) else {
+    let thrown = list_errors(upgrade.new, upgrade.plugin);
+    let Some(call) = thrown.into_iter().find(|call| is_new(upgrade, call)) else {
         return;
     };
-    let former_throws_too = upgrade
-        .all_former_runs
-        .iter()
-        .any(|run| find_error(run, upgrade.plugin).is_some());
-    if former_throws_too {
-        return;
+    let mut change = Change::for_background_error(call, list_assumptions(upgrade, call));
+    if upgrade.plan.changes_configs() && call.is_timer && errors::is_in_kong(call) {
+        change.demote_failure();
     }
-    let assumptions = evidence::derive_from_background(upgrade.new, upgrade.plugin);
-    let change = Change::for_background_error(call, assumptions);
     findings.add("outside of requests".into(), change);
 }
 
-fn find_error<'a>(run: &'a Run, plugin: &str) -> Option<&'a Call> {
+/// A former error may have hidden this one. But a `configure` may throw only until the plugin
+/// gets its first configuration.
+fn is_new(upgrade: &Upgrade<'_>, call: &Call) -> bool {
+    let plan = upgrade.plan;
+    let is_first_config = plan.changes_configs() && !configures(&plan.document, upgrade.plugin);
+    let runs = upgrade.all_former_runs.iter();
+    runs.flat_map(|run| list_errors(run, upgrade.plugin))
+        .all(|former| is_first_config && errors::locate(former) != errors::locate(call))
+}
+
+fn list_assumptions(upgrade: &Upgrade<'_>, call: &Call) -> Assumptions {
+    let mut assumptions = evidence::derive_from_background(upgrade.new, upgrade.plugin);
+    if !upgrade.plan.changes_configs() {
+        return assumptions;
+    }
+    if !configures(upgrade.plan.new_document(), upgrade.plugin) {
+        assumptions.insert(Assumption::Unconfigured(upgrade.plugin.to_owned()));
+    } else if blame::is_about_configured_value(upgrade.new, call) {
+        assumptions.clear();
+    }
+    assumptions
+}
+
+fn configures(document: &Value, plugin: &str) -> bool {
+    let mut rows = document["plugins"].as_array().into_iter().flatten();
+    rows.any(|row| row["name"] == plugin)
+}
+
+fn list_errors<'a>(run: &'a Run, plugin: &str) -> Vec<&'a Call> {
     run.background
         .iter()
-        .find(|call| call.plugin == plugin && call.error.is_some())
+        .filter(|call| call.plugin == plugin && call.error.is_some())
+        .collect()
 }

@@ -47,11 +47,23 @@ fn has_twin_that_got_through(case: &Case<'_>) -> bool {
         .any(|round| !round.lacks_bypass(upgrade.plugin))
 }
 
+/// A configuration may apply to only some requests of its route, such as those of a consumer.
+fn has_sibling_that_met_change(case: &Case<'_>) -> bool {
+    let upgrade = case.upgrade;
+    upgrade.plan.changes_configs()
+        && upgrade
+            .requests()
+            .filter(|(_, sibling)| sibling.shares_sample_with(case.request))
+            .flat_map(|(position, _)| upgrade.rounds_of(position))
+            .flat_map(|round| round.former.calls.iter().chain(&round.new.calls))
+            .any(|call| call.plugin == upgrade.plugin)
+}
+
 fn explain_doubt(case: &Case<'_>) -> Option<String> {
     case.rounds.iter().find_map(|&round| {
         let assumptions = evidence::derive(case, case.upgrade.new, round.new, Effect::Answer);
         let lack = assumptions.iter().find_map(Assumption::describe_gap);
-        lack.or_else(|| explain_inconclusive(case, round).map(str::to_owned))
+        lack.or_else(|| explain_inconclusive(case, round))
     })
 }
 
@@ -62,10 +74,13 @@ fn explain_untested_plugin(case: &Case<'_>, Round { former, new }: Round<'_>) ->
         case.outcome_of(former).is_breakdown() && case.outcome_of(new).is_breakdown();
     // The stub for services refuses this request's connections, and answers its variants.
     if both_break_down && !has_need(new, plugin, Need::Service) {
-        return Some("the request fails with both releases".into());
+        return Some(format!(
+            "the request fails with both {}s",
+            case.upgrade.name_side()
+        ));
     }
     let mut calls = former.calls.iter().chain(&new.calls);
-    if !calls.any(|call| call.plugin == plugin) {
+    if !calls.any(|call| call.plugin == plugin) && !has_sibling_that_met_change(case) {
         return Some(format!("Kong does not call {plugin} for it"));
     }
     if let Some(sample) = case.request.sample()

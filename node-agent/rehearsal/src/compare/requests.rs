@@ -5,7 +5,7 @@
 //!    the run repeats the request with that plugin turned off.
 //! 3. Decide whether this has tested the plugin. If not, the report gets a gap.
 
-use super::findings::Findings;
+use super::findings::{Change, Findings};
 use super::history::History;
 use super::upgrade::{Case, Upgrade};
 use super::{gaps, rounds};
@@ -20,8 +20,16 @@ pub(super) fn compare(upgrade: &Upgrade<'_>, findings: &mut Findings) {
             continue;
         }
         let bypassed = as_sent.bypass();
-        for case in std::iter::once(&as_sent).chain(&bypassed) {
-            for change in rounds::compare(case, &mut history) {
+        for change in rounds::compare(&as_sent, &mut history) {
+            findings.add_for_request(&as_sent, change);
+        }
+        if let Some(case) = &bypassed {
+            let mut changes = rounds::compare(case, &mut history);
+            // The request as it was sent already shows what the configurations do to clients.
+            if upgrade.plan.changes_configs() && as_sent.has_other_outcome() {
+                changes.retain(Change::is_fault);
+            }
+            for change in changes {
                 findings.add_for_request(case, change);
             }
         }

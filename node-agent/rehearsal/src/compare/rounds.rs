@@ -11,7 +11,7 @@ use super::findings::{Cause, Change, Quote};
 use super::history::{History, has_need};
 use super::outcome::{End, Outcome};
 use super::upgrade::{Case, Round};
-use super::{details, errors, severity};
+use super::{configs, details, errors, severity};
 use crate::run::{Answer, Exchange, Need};
 
 pub(super) fn compare(case: &Case<'_>, history: &mut History) -> Vec<Change> {
@@ -29,7 +29,11 @@ pub(super) fn compare(case: &Case<'_>, history: &mut History) -> Vec<Change> {
                 DifferenceKind::Status => &assumptions | &assume_for_former(case, round),
                 _ => assumptions.clone(),
             };
-            changes.push(build_change(case, round, kind, assumptions, history));
+            let mut change = build_change(case, round, kind, assumptions, history);
+            if case.upgrade.plan.changes_configs() {
+                configs::reconsider(case, round, &mut change);
+            }
+            changes.push(change);
         }
     }
     if changes.is_empty()
@@ -47,15 +51,16 @@ pub(super) fn compare(case: &Case<'_>, history: &mut History) -> Vec<Change> {
 }
 
 /// Tells why the different outcomes of a round say nothing about the new release.
-pub(super) fn explain_inconclusive(case: &Case<'_>, round: Round<'_>) -> Option<&'static str> {
+pub(super) fn explain_inconclusive(case: &Case<'_>, round: Round<'_>) -> Option<String> {
+    let side = case.upgrade.name_side();
     let former = case.outcome_of(round.former);
     let new = case.outcome_of(round.new);
     if former == new {
         None
     } else if former.end == End::TimedOut {
-        Some("the former release does not answer in time")
+        Some(format!("the former {side} does not answer in time"))
     } else if case.upgrade.noise.explains(case, former, new) {
-        Some("the former release's answers vary")
+        Some(format!("the former {side}'s answers vary"))
     } else {
         None
     }
@@ -87,7 +92,11 @@ fn list_kinds(case: &Case<'_>, round: Round<'_>, assumptions: &Assumptions) -> V
 
 /// Whether the new release has an error of its own, where the former may throw only in a rehearsal.
 fn replaces_doubtful_error(case: &Case<'_>, round: Round<'_>) -> bool {
-    let error = errors::find(round.new, case.upgrade.plugin);
+    // Mending one value may bring the next error to light.
+    if case.upgrade.plan.changes_configs() {
+        return false;
+    }
+    let error = case.find_error(round.new);
     error.is_some_and(|call| !case.upgrade.noise.errors.contains(call))
         && !assume_for_former(case, round).is_empty()
 }
@@ -115,7 +124,7 @@ fn assume_for_opening(case: &Case<'_>, round: Round<'_>, history: &mut History) 
     assumptions
 }
 
-fn build_change(
+pub(super) fn build_change(
     case: &Case<'_>,
     round: Round<'_>,
     kind: DifferenceKind,
@@ -153,6 +162,7 @@ fn build_change(
         text,
         quote,
         assumptions,
+        is_in_code: false,
     }
 }
 
@@ -166,12 +176,10 @@ fn quote_error(case: &Case<'_>, exchange: &Exchange) -> Option<Quote> {
     {
         return Some(Quote::Panic(panic.to_owned()));
     }
-    errors::find(exchange, case.upgrade.plugin)
-        .cloned()
-        .map(Quote::Error)
+    case.find_error(exchange).cloned().map(Quote::Error)
 }
 
-fn describe_change(former: Outcome, new: Outcome) -> String {
+pub(super) fn describe_change(former: Outcome, new: Outcome) -> String {
     if former.end != new.end {
         format!("{former} → {new}")
     } else if former.has_passed == new.has_passed && former.has_thrown {
@@ -184,11 +192,21 @@ fn describe_change(former: Outcome, new: Outcome) -> String {
 }
 
 /// A timer may end late, so its error is new only if the former release has it for no request.
-fn find_timer_error(case: &Case<'_>, round: Round<'_>, history: &mut History) -> Option<Change> {
+pub(super) fn find_timer_error(
+    case: &Case<'_>,
+    round: Round<'_>,
+    history: &mut History,
+) -> Option<Change> {
     let upgrade = case.upgrade;
+    let changes_configs = upgrade.plan.changes_configs();
     let calls = round.new.calls.iter();
-    let mut timers = calls.filter(|call| call.is_timer && call.plugin == upgrade.plugin);
+    let mut timers =
+        calls.filter(|call| call.is_timer && (changes_configs || call.plugin == upgrade.plugin));
     let call = timers.find(|call| call.error.is_some() && !upgrade.noise.errors.contains(call))?;
     let assumptions = history.assume(case, round, Effect::Error(call));
-    Some(Change::for_background_error(call, assumptions))
+    let mut change = Change::for_background_error(call, assumptions);
+    if changes_configs && !configs::is_due_to_change(case, call) {
+        change.demote_failure();
+    }
+    Some(change)
 }

@@ -1,0 +1,78 @@
+//! Finds the faults in one run, which has no former run to compare with.
+
+use std::collections::BTreeSet;
+
+use kctl_shared::rehearsal::{Difference, DifferenceKind, IntendedEffects};
+
+use super::evidence::Effect;
+use super::findings::{Change, Findings};
+use super::history::History;
+use super::noise::Noise;
+use super::outcome::End;
+use super::upgrade::{Case, Upgrade};
+use super::{causes, rounds};
+use crate::plan::Plan;
+use crate::run::Run;
+
+/// The uncaught errors, crashes and hangs that only variants show, one for each cause. They are
+/// failures if they are certain, and otherwise warnings.
+pub fn find_errors(plan: &Plan, run: &Run) -> Vec<Difference> {
+    let noise = Noise::default();
+    let mut findings = Findings::default();
+    for plugin in BTreeSet::from_iter(plan.requests.iter().map(|request| &request.plugin)) {
+        let upgrade = Upgrade {
+            plugin: plugin.as_str(),
+            intended: IntendedEffects::default(),
+            plan,
+            noise: &noise,
+            former: run,
+            all_former_runs: &[],
+            new: run,
+        };
+        examine(&upgrade, &mut findings);
+    }
+    let mut faults = findings.differences;
+    let causes_of_bases: BTreeSet<_> = faults
+        .iter()
+        .filter(|fault| !fault.is_of_variant(plan))
+        .map(|fault| fault.change.cause.clone())
+        .collect();
+    faults.retain(|fault| !causes_of_bases.contains(&fault.change.cause));
+    let groups = causes::group(plan, faults);
+    groups.iter().map(|group| group.write_line(plan)).collect()
+}
+
+fn examine(upgrade: &Upgrade<'_>, findings: &mut Findings) {
+    let mut history = History::default();
+    for (position, request) in upgrade.requests() {
+        let as_sent = Case::new(upgrade, position, request);
+        let bypassed = as_sent.bypass();
+        for case in std::iter::once(&as_sent).chain(&bypassed) {
+            for fault in list_faults(case, &mut history) {
+                findings.add_for_request(case, fault);
+            }
+        }
+    }
+}
+
+fn list_faults(case: &Case<'_>, history: &mut History) -> Vec<Change> {
+    history.record(case);
+    let mut faults = Vec::new();
+    for &round in &case.rounds {
+        let effect = case.find_effect(round.new);
+        let assumptions = history.assume(case, round, effect);
+        let outcome = case.outcome_of(round.new);
+        if outcome.has_thrown || outcome.is_breakdown() {
+            let kind = match (effect, outcome.end) {
+                (Effect::Answer, End::TimedOut) => DifferenceKind::Hang,
+                _ => DifferenceKind::Error,
+            };
+            faults.push(Change {
+                text: outcome.to_string(),
+                ..rounds::build_change(case, round, kind, assumptions, history)
+            });
+        }
+        faults.extend(rounds::find_timer_error(case, round, history));
+    }
+    faults
+}

@@ -1,6 +1,6 @@
-//! Runs a *rehearsal*: sends the same requests through the former and the new release of a plugin,
-//! each in a sealed scratch Kong. The crate `kctl-rehearsal` plans the requests and judges the
-//! results.
+//! Runs a *rehearsal*: sends the same requests through the former and the new releases or
+//! configurations, each in a sealed scratch Kong. The crate `kctl-rehearsal` plans the requests and
+//! judges the results.
 //!
 //! ```text
 //! kong.rs ──► Kong, with observer.lua ──► stub.rs (every upstream and service)
@@ -13,12 +13,14 @@
 //! A *sealed* Kong has no network, and cannot write outside that directory. A *run* is the record
 //! of what one Kong did with all requests.
 
+mod configs;
 mod exploration;
 mod go_server;
 mod kong;
 mod observer;
 mod recorder;
 mod rounds;
+mod single;
 mod stub;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,7 +60,8 @@ pub struct Setup {
     pub plugins_in_use: Option<BTreeSet<String>>,
     pub go_plugins: Vec<GoPlugin>,
     /// The plugins whose lines and inputs are recorded, each with the names of its Lua modules.
-    /// Without names, the files in the directory of its handler count.
+    /// Without names, the files in the directory of its handler count. Of Kong's own plugins, only
+    /// the inputs are recorded.
     pub tested: BTreeMap<PluginName, BTreeSet<String>>,
 }
 
@@ -123,13 +126,6 @@ pub struct Rehearser<'a> {
 }
 
 impl Rehearser<'_> {
-    /// Starts a Kong, and sends each request once.
-    pub async fn run_once(&self, setup: &Setup, plan: &Plan) -> Result<Run, StartError> {
-        let rounds = 1;
-        let schedule = Schedule::new(plan, rounds);
-        Ok(self.run_and_stop(setup, &schedule).await?.run)
-    }
-
     /// Rehearses the upgrade of the plugins in `tasks`, with the requests of `plan` and, in sealed
     /// Kongs, with variants of them.
     ///
@@ -154,18 +150,18 @@ impl Rehearser<'_> {
             return Ok(Comparison::new(first_verdict, new_runs));
         }
 
-        first.new.stop().await;
         let schedule = Schedule::new(plan, ROUNDS).ending_with(differing_requests);
         // The rerun of the former release repeats the requests whose results differed.
         let with_repeats = schedule.repeating(differing_requests);
         let rerun_former = self.rerun_and_stop(&mut first.former, former, &with_repeats);
         if first_verdict.has_failures() {
-            let rerun_new = self.run_and_stop(new, &schedule);
+            let rerun_new = self.rerun_and_stop(&mut first.new, new, &schedule);
             let (former_result, new_result) = self.run_both(rerun_former, rerun_new).await;
             former_runs.push(former_result.map_err(blame_former)?.run);
             new_runs.push(new_result.map_err(blame_new)?.run);
         } else {
-            former_runs.push(rerun_former.await.map_err(blame_former)?.run);
+            let (former_result, ()) = tokio::join!(rerun_former, first.new.stop());
+            former_runs.push(former_result.map_err(blame_former)?.run);
         }
         let verdict = compare(plan, tasks, &former_runs, &new_runs);
         Ok(Comparison::new(verdict, new_runs))
@@ -193,6 +189,22 @@ impl Rehearser<'_> {
         // Boxed, because the futures of all callers would grow with them.
         let kong = Box::pin(RehearsalKong::start(self, setup)).await?;
         Ok(Box::pin(record(kong, schedule)).await)
+    }
+
+    /// As [`Self::start_and_run`], for two Kongs. Their requests begin together, so that the former
+    /// run sees every tick of the clock that could make an answer differ.
+    async fn start_and_run_both(
+        &self,
+        former: &Setup,
+        new: &Setup,
+        schedule: &Schedule<'_>,
+    ) -> Result<(Recorder, Recorder), (Side, StartError)> {
+        let start_former = Box::pin(RehearsalKong::start(self, former));
+        let start_new = Box::pin(RehearsalKong::start(self, new));
+        let (former_result, new_result) = tokio::join!(start_former, start_new);
+        let record_former = Box::pin(record(former_result.map_err(blame_former)?, schedule));
+        let record_new = Box::pin(record(new_result.map_err(blame_new)?, schedule));
+        Ok(tokio::join!(record_former, record_new))
     }
 
     /// As [`Self::start_and_run`], but reuses the Kong of `earlier` if it can be reloaded. A reload

@@ -21,7 +21,7 @@ pub const TIME_LIMIT: Duration = Duration::from_secs(30);
 /// Each may follow a hang of several seconds.
 const MAX_RESTARTS: usize = 3;
 /// A plugin that takes the number 1 for seconds needs longer than this.
-const DELAY: Duration = Duration::from_millis(900);
+pub const DELAY: Duration = Duration::from_millis(900);
 
 pub struct Exploration<'a> {
     rehearser: &'a Rehearser<'a>,
@@ -44,23 +44,23 @@ impl<'a> Exploration<'a> {
     ) -> Result<Self, (Side, StartError)> {
         let schedule = Schedule::new(plan, ROUNDS);
         let has_room_for_both = rehearser.has_room_for_two();
-        let run_former = rehearser.start_and_run(former_setup, &schedule);
-        let (new, former) = if has_room_for_both {
-            tokio::join!(rehearser.start_and_run(new_setup, &schedule), run_former)
+        let (former, new) = if has_room_for_both {
+            rehearser
+                .start_and_run_both(former_setup, new_setup, &schedule)
+                .await?
         } else {
             // This short run shows the explorer the new code.
-            (
-                rehearser.run_and_stop(new_setup, &schedule).await,
-                run_former.await,
-            )
+            let new = rehearser.run_and_stop(new_setup, &schedule).await;
+            let former = rehearser.start_and_run(former_setup, &schedule).await;
+            (former.map_err(blame_former)?, new.map_err(blame_new)?)
         };
         let mut exploration = Self {
             rehearser,
             former_setup,
             new_setup,
             plan: plan.clone(),
-            former: former.map_err(blame_former)?,
-            new: new.map_err(blame_new)?,
+            former,
+            new,
         };
 
         // Without the seal, hundreds of invented requests would reach real services.
@@ -152,7 +152,7 @@ impl<'a> Exploration<'a> {
     }
 }
 
-fn is_intact(recorder: &Recorder) -> bool {
+pub fn is_intact(recorder: &Recorder) -> bool {
     recorder.run.early_end.is_none() && !recorder.has_broken_down()
 }
 

@@ -22,6 +22,8 @@ const ROUNDS_LIMIT: Duration = Duration::from_secs(15);
 /// Twice the limit of the exploration, so that a replay reaches every finding that it must confirm.
 const VARIANTS_LIMIT: Duration = super::exploration::TIME_LIMIT.saturating_mul(2);
 const MAX_REPEATS: usize = 100;
+/// For a change of configurations, which nearly always has suspects.
+const QUICK_REPEATS: usize = 40;
 /// The repeats of each stage get this much time.
 const REPEATS_LIMIT: Duration = Duration::from_secs(1);
 
@@ -45,6 +47,22 @@ impl<'a> Schedule<'a> {
             bases,
             variants,
             repeats: Vec::new(),
+        }
+    }
+
+    /// Only repeats of `suspects`, for a Kong that has had the whole plan.
+    pub fn of_repeats(plan: &'a Plan, suspects: &BTreeSet<usize>) -> Self {
+        Self {
+            plan,
+            rounds: 0,
+            bases: Vec::new(),
+            variants: Vec::new(),
+            repeats: suspects
+                .iter()
+                .copied()
+                .cycle()
+                .take(QUICK_REPEATS)
+                .collect(),
         }
     }
 

@@ -88,7 +88,11 @@ struct Launch<'a> {
 impl Launch<'_> {
     async fn run(self) -> Result<RehearsalKong, Failure> {
         let launcher = &self.rehearser.launcher;
-        let settings = Settings::new(launcher, &self.setup.conf)?;
+        let mut settings = Settings::new(launcher, &self.setup.conf)?;
+        if self.seal.is_some() {
+            // A sealed Kong verifies no certificate.
+            settings = settings.without_system_authorities();
+        }
         let unserved_plugins = settings.find_unserved_plugins(&self.server_settings());
         let config = self.write_files(&settings, &unserved_plugins)?;
         let mut kong = ScratchKong::new(launcher, &self.scratch, config, Entrance::ProxySocket)?;
@@ -152,6 +156,17 @@ impl Launch<'_> {
             .collect()
     }
 
+    /// Tracing lines is slow, and no report counts those of Kong's own plugins.
+    fn list_measured_plugins(&self) -> BTreeSet<String> {
+        let dialect = &self.rehearser.launcher.dialect;
+        self.setup
+            .tested
+            .iter()
+            .filter(|(plugin, modules)| !modules.is_empty() || !dialect.bundles(plugin.as_str()))
+            .map(|(plugin, _)| plugin.to_string())
+            .collect()
+    }
+
     /// Writes the observer and the declarative file, and returns the settings that load them.
     fn write_files(
         &self,
@@ -169,6 +184,7 @@ impl Launch<'_> {
             service: &self.path(SERVICE_SOCKET),
             temporary: &self.path(WORKERS_DIR),
             tested: &self.setup.tested,
+            measured: &self.list_measured_plugins(),
             withheld_variables: &settings.withheld_variables(),
         };
         // Under this name, nginx loads the observer in place of Kong's main module.

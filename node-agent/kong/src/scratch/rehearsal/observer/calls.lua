@@ -60,7 +60,7 @@ function calls.run(call, callback, ...)
   call.refusals_before = refusals:seek("end")
   local outer_call = records.get_call()
   records.set_call(call)
-  if SETUP.tested[call.plugin] then
+  if SETUP.measured[call.plugin] then
     lines.start(call)
   end
   return finish(call, outer_call, pcall(callback, ...))

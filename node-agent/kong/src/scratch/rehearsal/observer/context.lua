@@ -44,9 +44,9 @@ end
 
 local strings_by_function = setmetatable({}, { __mode = "k" })
 
--- The line hook covers the tested plugins. For the others, the whole calling function counts.
+-- The line hook covers the measured plugins. For the others, the whole calling function counts.
 local function note_caller()
-  local caller = not SETUP.tested[records.get_call().plugin] and spy.find_caller()
+  local caller = not SETUP.measured[records.get_call().plugin] and spy.find_caller()
   if caller then
     strings_by_function[caller] = strings_by_function[caller] or bytecode.collect_strings(caller)
     context.note_fields(strings_by_function[caller])

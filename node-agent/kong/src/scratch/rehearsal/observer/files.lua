@@ -86,7 +86,17 @@ local function require_if_present(name)
   return is_present and module or nil
 end
 
+-- The C library writes to the node's syslog, which only a recent kernel can refuse.
+local function silence_syslog()
+  local syslog = require_if_present("lsyslog")
+  if type(syslog) == "table" then
+    syslog.open = function() end
+    syslog.log = function() end
+  end
+end
+
 function files.observe()
+  silence_syslog()
   os.tmpname = create_temporary_file
   io.open = open_or_substitute
   spy.before(os, "rename remove", note_paths)

@@ -47,7 +47,7 @@ function loading.observe(prepare)
       return real_require(name)
     end
     local plugin = name:match("^kong%.plugins%.([^.]+)")
-    local is_tested = SETUP.tested[plugin] or is_tested_module(name)
+    local is_tested = SETUP.measured[plugin] or is_tested_module(name)
     -- The error for a missing module names the caller's line.
     if not (plugin or is_tested) or not package.searchpath(name, package.path) then
       return real_require(name)

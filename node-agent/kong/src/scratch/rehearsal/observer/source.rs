@@ -55,6 +55,8 @@ pub struct ObserverSetup<'a> {
     pub temporary: &'a Path,
     /// The tested plugins, each with the names of its Lua modules if they are known.
     pub tested: &'a BTreeMap<PluginName, BTreeSet<String>>,
+    /// The tested plugins whose sources and lines are recorded too.
+    pub measured: &'a BTreeSet<String>,
     /// The environment variables that only the node's Kong has.
     pub withheld_variables: &'a BTreeSet<String>,
 }
@@ -88,6 +90,7 @@ impl ObserverSetup<'_> {
             ("service", quote(self.service)),
             ("temporary", quote(self.temporary)),
             ("tested", render_table(tested)),
+            ("measured", render_set(self.measured)),
             ("withheld_variables", render_set(self.withheld_variables)),
         ])
     }

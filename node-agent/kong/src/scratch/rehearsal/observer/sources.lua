@@ -99,8 +99,8 @@ local function read_file(name, path)
 end
 
 function sources.read()
-  for plugin, modules in pairs(SETUP.tested) do
-    for name, path in pairs(find_files(plugin, modules)) do
+  for plugin in pairs(SETUP.measured) do
+    for name, path in pairs(find_files(plugin, SETUP.tested[plugin])) do
       local file = not name:find("^spec/") and (sources.files["@" .. path] or read_file(name, path))
       if file then
         file.names[plugin] = name

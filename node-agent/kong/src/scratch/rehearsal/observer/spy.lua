@@ -157,7 +157,7 @@ local function list_named_keys(object)
   local named = {}
   for key in next, object do
     local name = type(key) == "string" and sources.normalise(key)
-    if name and (SETUP.tested[call.plugin] and sources.is_mentioned(name) or is_configured(call, name)) then
+    if name and (SETUP.measured[call.plugin] and sources.is_mentioned(name) or is_configured(call, name)) then
       named[key] = true
     end
   end

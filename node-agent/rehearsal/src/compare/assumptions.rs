@@ -35,8 +35,6 @@ pub(super) enum Assumption {
     ForcedConsumer,
     /// The former release could not check a probe, whose credentials may well be valid.
     InvalidProbe,
-    /// The rehearsal's earlier requests count towards a rate limit.
-    ManyRequests,
     /// The document lacks the plugin's configurations on other routes.
     Unconfigured(String),
 }
@@ -59,7 +57,6 @@ impl Assumption {
             Self::InventedConsumer => "a consumer is like the invented one".into(),
             Self::ForcedConsumer => "the consumer has no credential".into(),
             Self::InvalidProbe => "the probe's credentials are invalid".into(),
-            Self::ManyRequests => "the client sends many requests".into(),
             Self::Unconfigured(plugin) => format!("{plugin} has no other configuration"),
         }
     }

@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use kctl_shared::name::is_bundled;
 use kctl_shared::rehearsal::{DifferenceKind, IntendedEffects, RehearsalReport, Severity};
 
-use super::assumptions::Assumption;
 use super::findings::{Cause, Change, Finding, Findings, Quote};
 use super::noise::Noise;
 use super::outcome::{End, Outcome};
@@ -80,9 +79,6 @@ pub(super) fn reconsider(case: &Case<'_>, round: Round<'_>, change: &mut Change)
     if !change.is_fault() {
         // The line names all its routes, so both statuses must hold for each.
         change.cause = Cause::Replaced(former.generalize(), new.generalize());
-        if former.is_rate_limited() || new.is_rate_limited() {
-            change.assumptions.insert(Assumption::ManyRequests);
-        }
     }
     if !may_stop(case, change, new) {
         change.demote_failure();

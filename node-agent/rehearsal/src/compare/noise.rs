@@ -11,13 +11,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::errors::KnownErrors;
-use super::outcome::{End, Outcome, TOO_MANY_REQUESTS};
+use super::outcome::{End, Outcome};
 use super::parts::{self, Detail, Details};
 use super::upgrade::Case;
 use super::{ROUNDS, list_exchanges};
 use crate::plan::{Plan, Request};
 use crate::run::{Exchange, Run};
 use crate::stubs::ServiceAnswer;
+
+const TOO_MANY_REQUESTS: u16 = 429;
 
 /// What one run did with one request, each time that it was sent.
 type Series<'a> = Vec<&'a Exchange>;

@@ -7,8 +7,6 @@ use super::errors;
 use crate::plan::{Plan, Request};
 use crate::run::{Answer, Exchange};
 
-pub(super) const TOO_MANY_REQUESTS: u16 = 429;
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Outcome {
     pub end: End,
@@ -84,10 +82,6 @@ impl Outcome {
     /// Kong itself refused the client's credentials, or their absence.
     pub fn is_denied(self) -> bool {
         matches!(self.end, End::Status(401 | 403)) && !self.has_passed
-    }
-
-    pub fn is_rate_limited(self) -> bool {
-        self.end == End::Status(TOO_MANY_REQUESTS) && !self.is_relayed
     }
 
     /// The client got any 4xx from Kong itself.

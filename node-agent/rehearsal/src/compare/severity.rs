@@ -42,7 +42,6 @@ fn may_approve(assumption: &Assumption, former_denials: &Assumptions) -> bool {
             ..
         }
         | Assumption::InventedConsumer
-        | Assumption::ManyRequests
         | Assumption::Unconfigured(_)
         | Assumption::Upstream(_)
         | Assumption::UpstreamFailedBefore => false,

@@ -2,9 +2,11 @@
 
 mod chance;
 mod changed_lines;
+mod configs;
 mod doubts;
 mod harm;
 mod reports;
+mod single_run;
 
 use kctl_shared::name::PluginName;
 use kctl_shared::probe::Probe;
@@ -72,6 +74,10 @@ impl Scene {
     }
 
     fn report(&self) -> RehearsalReport {
+        if self.plan.changes_configs() {
+            return super::compare_change(&self.plan, self.task.intended, &self.former, &self.new)
+                .report;
+        }
         let tasks = [(plugin(), self.task.clone())].into();
         let verdict = super::compare(&self.plan, &tasks, &self.former, &self.new);
         verdict.reports[&plugin()].clone()

@@ -1,5 +1,6 @@
 //! Each test plants a slip in a model plugin, and expects the smallest request that shows it.
 
+mod configs;
 mod formats;
 mod laws;
 mod model;

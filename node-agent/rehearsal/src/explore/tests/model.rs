@@ -20,6 +20,7 @@ pub const PASS: u16 = 0;
 pub const HANG: u16 = 1;
 /// `key-auth` answers before the plugin runs.
 pub const INTERCEPTED: u16 = 2;
+pub const THROW: u16 = 3;
 
 /// Returns the status with which it answers.
 pub type Plugin = fn(&mut Context<'_>) -> u16;
@@ -100,7 +101,7 @@ pub fn build_plan(configs: &[Value]) -> Plan {
 pub struct Rehearsal {
     pub plan: Plan,
     pub hangs: usize,
-    runs: [Run; 2],
+    pub runs: [Run; 2],
 }
 
 impl Rehearsal {
@@ -146,8 +147,9 @@ impl Rehearsal {
     }
 
     fn send(&mut self, position: usize, releases: [Plugin; 2]) {
-        for (run, release) in self.runs.iter_mut().zip(releases) {
-            let exchange = serve(&self.plan, &self.plan.requests[position], release);
+        let documents = [&self.plan.document, self.plan.new_document()];
+        for ((run, release), document) in self.runs.iter_mut().zip(releases).zip(documents) {
+            let exchange = serve(document, &self.plan.requests[position], release);
             run.exchanges.insert(position, vec![exchange]);
         }
     }
@@ -179,11 +181,11 @@ impl Rehearsal {
     }
 }
 
-fn serve(plan: &Plan, request: &Request, release: Plugin) -> Exchange {
+fn serve(document: &Value, request: &Request, release: Plugin) -> Exchange {
     let route_id = request
         .sample()
         .map_or("r0", |sample| sample.route_id.as_str());
-    let mut entities = plan.document["plugins"].as_array().unwrap().iter();
+    let mut entities = document["plugins"].as_array().unwrap().iter();
     let entity = entities.find(|entity| entity["route"] == route_id).unwrap();
     let mut context = Context {
         request,
@@ -194,6 +196,7 @@ fn serve(plan: &Plan, request: &Request, release: Plugin) -> Exchange {
     let result = release(&mut context);
     let (plugin, status) = match result {
         PASS => (request.plugin.as_str(), request.stubs.upstream.status),
+        THROW => (request.plugin.as_str(), 500),
         INTERCEPTED => ("key-auth", 401),
         status => (request.plugin.as_str(), status),
     };
@@ -212,6 +215,7 @@ fn serve(plan: &Plan, request: &Request, release: Plugin) -> Exchange {
         calls: vec![Call {
             plugin: plugin.to_owned(),
             has_answered: result != PASS,
+            error: (result == THROW).then(|| "boom".to_owned()),
             ..Call::default()
         }],
         inputs: context.inputs,

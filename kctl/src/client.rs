@@ -273,6 +273,11 @@ impl Client {
         .hint("finish the upgrade; kctl status shows each version"))
     }
 
+    /// The feature level that all members have.
+    pub async fn level(&self) -> Result<Level, Fault> {
+        Ok(Level(self.cluster().await?.feature_level))
+    }
+
     /// The status as the leader sees it.
     pub async fn status(&self) -> Result<StatusView, Fault> {
         self.unary(ClusterApi::status, StatusRequest {}).await

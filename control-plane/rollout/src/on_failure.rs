@@ -28,7 +28,7 @@ pub(crate) fn plan_stop(round: &PlanningRound<'_>, step: &Step) -> Option<Comman
         return Some(pause_or_roll_back(
             round,
             reaction,
-            reword_failure(operation, failure),
+            reword_failure(round, failure),
             Some(node),
         ));
     }

@@ -20,7 +20,7 @@ use kctl_core::state::operation::{
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
 use kctl_shared::rehearsal::RehearsalReport;
-use kctl_shared::rehearsal_text::describe_failure;
+use kctl_shared::rehearsal_text::describe_failure_at;
 use kctl_shared::spec::Failure;
 
 use super::fleet::Liveness;
@@ -78,7 +78,7 @@ pub(super) fn plan_rollback(round: &PlanningRound<'_>, step: &Step) -> Option<Co
         )
     } else {
         let report = rehearsal_in(round, step)?.report()?;
-        describe_failure(&operation.plugin, report)?
+        describe_failure_at(round.state.feature_level, &operation.plugin, report)?
     };
     // The rollback waits until every node of the step has its verdict.
     if step.has_open_nodes() {
@@ -93,12 +93,14 @@ pub(super) fn plan_rollback(round: &PlanningRound<'_>, step: &Step) -> Option<Co
     ))
 }
 
-/// Words the failure of a rehearsal from the stored report, because an older agent advises turning
-/// off the checks on traffic. Returns other failures unchanged.
-pub(super) fn reword_failure(operation: &Operation, failure: &Failure) -> Failure {
+/// Words the failure of a rehearsal from the stored report, because an agent's advice may not fit
+/// the cluster's feature level. Returns other failures unchanged.
+pub(super) fn reword_failure(round: &PlanningRound<'_>, failure: &Failure) -> Failure {
+    let operation = round.operation;
     if failure.code == Code::REHEARSAL_FAILED
         && let Some(report) = operation.rehearsal.as_ref().and_then(Rehearsal::report)
-        && let Some(reworded) = describe_failure(&operation.plugin, report)
+        && let Some(reworded) =
+            describe_failure_at(round.state.feature_level, &operation.plugin, report)
     {
         return reworded;
     }

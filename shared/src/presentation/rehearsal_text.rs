@@ -14,6 +14,7 @@ mod view;
 use std::collections::BTreeSet;
 
 use crate::codes::Code;
+use crate::level::Level;
 use crate::name::PluginName;
 use crate::proto::v1::OperationView;
 use crate::rehearsal::{DifferenceKind, RehearsalReport, Severity};
@@ -25,8 +26,18 @@ pub use self::summary::{describe_outcome, describe_warnings, qualify_success, su
 
 /// The failure with which the report stops the upgrade, if it does.
 pub fn describe_failure(plugin: &PluginName, report: &RehearsalReport) -> Option<Failure> {
+    describe_failure_at(Level::SIX, plugin, report)
+}
+
+/// Like [`describe_failure`], with only the options that a cluster of this `level` takes.
+pub fn describe_failure_at(
+    level: Level,
+    plugin: &PluginName,
+    report: &RehearsalReport,
+) -> Option<Failure> {
     let first = report.failures().next()?;
     let advice = advise(
+        level,
         report
             .failures()
             .map(|failure| accepting_word(failure.kind)),
@@ -36,18 +47,21 @@ pub fn describe_failure(plugin: &PluginName, report: &RehearsalReport) -> Option
 }
 
 /// What the user can do about the failed rehearsals of one command.
-pub fn advise_on_failures(operations: &[OperationView]) -> String {
+pub fn advise_on_failures(level: Level, operations: &[OperationView]) -> String {
     let failures = operations
         .iter()
         .flat_map(|operation| &operation.rehearsal)
         .flat_map(|rehearsal| &rehearsal.differences)
         .filter(|difference| Severity::parse(&difference.severity) == Some(Severity::Failure));
-    advise(failures.map(|failure| DifferenceKind::parse(&failure.kind).and_then(accepting_word)))
+    advise(
+        level,
+        failures.map(|failure| DifferenceKind::parse(&failure.kind).and_then(accepting_word)),
+    )
 }
 
 /// `accept_values` has an item for each failure: the value of `--accept` that allows it, or `None`
 /// if only `rehearsal` does.
-fn advise(accept_values: impl Iterator<Item = Option<&'static str>>) -> String {
+fn advise(level: Level, accept_values: impl Iterator<Item = Option<&'static str>>) -> String {
     // These values help only if they cover every failure, so a single `None` makes this `None`.
     let effects: Option<BTreeSet<_>> = accept_values.collect();
     let how_to_proceed = match effects {
@@ -57,6 +71,7 @@ fn advise(accept_values: impl Iterator<Item = Option<&'static str>>) -> String {
                 Vec::from_iter(effects).join(",")
             )
         }
+        None if level < Level::SIX => "To install it anyway, add --no-traffic-check".to_owned(),
         None => "To install it anyway, add --accept rehearsal".to_owned(),
     };
     format!("{how_to_proceed}; to reproduce it: kctl plugin try PATH --against FORMER")

@@ -1,8 +1,8 @@
 //! Tests what people read of a report, also below feature level 6.
 
-use super::{describe_outcome, describe_warnings, list_findings_of};
+use super::{advise_on_failures, describe_outcome, describe_warnings, list_findings_of};
 use crate::level::Level;
-use crate::proto::v1::RehearsalView;
+use crate::proto::v1::{OperationView, RehearsalView};
 use crate::rehearsal::{
     ChangedLines, Difference, DifferenceKind, LineRange, RehearsalReport, Severity,
 };
@@ -109,4 +109,16 @@ fn at_level_five_the_text_keeps_assumptions_and_the_early_end() {
             "– further requests: not rehearsed, because the time limit cut the rehearsal short",
         ]
     );
+}
+
+#[test]
+fn the_advice_names_an_option_that_the_cluster_takes() {
+    let mut report = build_report();
+    report.differences[0].severity = Severity::Failure;
+    let operations = [OperationView {
+        rehearsal: Some(RehearsalView::from(&report)),
+        ..OperationView::default()
+    }];
+    assert!(advise_on_failures(Level::FIVE, &operations).contains("--no-traffic-check"));
+    assert!(advise_on_failures(Level::SIX, &operations).contains("--accept rehearsal"));
 }

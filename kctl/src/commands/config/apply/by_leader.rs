@@ -23,7 +23,7 @@ use crate::fail::{CliError, Outcome};
 use crate::progress::show_warnings;
 
 pub(super) async fn is_supported(ctx: &CommandContext) -> Result<bool, Fault> {
-    Ok(ctx.client.cluster().await?.feature_level >= Level::SIX.0)
+    Ok(ctx.client.level().await? >= Level::SIX)
 }
 
 /// Uploads the releases and starts the change, which is then in `results`.

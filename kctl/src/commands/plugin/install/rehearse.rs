@@ -99,6 +99,7 @@ pub(crate) async fn run(
     options: &InstallOptions,
 ) -> Outcome {
     ctx.client.require_level(Level::FIVE, "--rehearse").await?;
+    let level = ctx.client.level().await?;
     let plugin_count = plugins.len();
     let Selection {
         upgrades,
@@ -125,7 +126,7 @@ pub(crate) async fn run(
             .map(|view| describe_result(view, verdict))
             .collect()
     })?;
-    for line in describe_errors(&views) {
+    for line in describe_errors(level, &views) {
         note!("{line}");
     }
     if verdict == Verdict::Passed {
@@ -198,13 +199,14 @@ impl Rehearsals {
             return Ok(());
         }
 
+        let level = ctx.client.level().await?;
         let views = rehearse(ctx, &upgrades, options, &warnings).await?;
         let verdict = Verdict::of(&views);
         for view in &views {
             self.lines
                 .extend(describe_result(view, verdict).lines().map(str::to_owned));
         }
-        self.lines.extend(describe_errors(&views));
+        self.lines.extend(describe_errors(level, &views));
         self.has_failed |= verdict != Verdict::Passed;
         for view in views {
             self.operations.push(view.id);
@@ -309,13 +311,13 @@ fn describe_result(view: &OperationView, verdict: Verdict) -> String {
 }
 
 /// The last lines, each with a code and the next command.
-fn describe_errors(views: &[OperationView]) -> Vec<String> {
+fn describe_errors(level: Level, views: &[OperationView]) -> Vec<String> {
     let mut lines: Vec<_> = list_causes(views)
         .map(|(code, message)| match code {
             // The message would repeat the first finding.
             Code::REHEARSAL_FAILED => format!(
                 "✖ {code} the lines with ✖ would stop the upgrade. {}",
-                advise_on_failures(views)
+                advise_on_failures(level, views)
             ),
             _ => format!("✖ {code} {message}; for help: kctl explain {code}"),
         })
@@ -343,7 +345,7 @@ mod tests {
         ] {
             let views = [Code::BATCH_WENT_BACK, cause].map(failed_with);
             assert_eq!(Verdict::of(&views), verdict);
-            assert_eq!(describe_errors(&views).len(), 1);
+            assert_eq!(describe_errors(Level::SIX, &views).len(), 1);
         }
     }
 }

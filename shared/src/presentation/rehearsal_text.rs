@@ -1,9 +1,10 @@
 //! Words the result of a rehearsal: its findings, its summary, and the failure that it causes.
 //!
-//! A *rehearsal* sends the same requests through the old and the new release of a plugin, before an
-//! upgrade. A *difference* is a request that they treat differently, and a *gap* is a part that
+//! A *rehearsal* sends the same requests through a gateway before and after an upgrade or another
+//! change. A *difference* is a request that they treat differently, and a *gap* is a part that
 //! could not be rehearsed.
 
+mod change;
 mod findings;
 mod lines;
 mod summary;
@@ -20,6 +21,7 @@ use crate::proto::v1::OperationView;
 use crate::rehearsal::{DifferenceKind, RehearsalReport, Severity};
 use crate::spec::Failure;
 
+pub use self::change::{describe_rehearsed_change, omit_differences, summarize_change};
 pub use self::findings::{Finding, PROMPT, list_findings, list_findings_of};
 pub use self::lines::describe_lines_run;
 pub use self::summary::{describe_outcome, describe_warnings, qualify_success, summarize};

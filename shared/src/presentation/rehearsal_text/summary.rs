@@ -37,6 +37,13 @@ pub fn summarize(operation: &OperationView) -> Option<String> {
 /// Such as `no differences; ran 14 of 17 changed lines`. The first part alone would promise too
 /// much.
 pub fn describe_outcome(rehearsal: &RehearsalView) -> String {
+    let differences = describe_differences(rehearsal);
+    let share = lines::describe_share(rehearsal.changed_lines.as_ref());
+    format!("{differences}; {share}{}", describe_early_end(rehearsal))
+}
+
+/// Such as `2 differences (▲ 1 error)`.
+pub(super) fn describe_differences(rehearsal: &RehearsalView) -> String {
     let mut differences = match count_differences(rehearsal) {
         0 => "no differences".to_owned(),
         count => plural::count(count, "difference"),
@@ -45,13 +52,15 @@ pub fn describe_outcome(rehearsal: &RehearsalView) -> String {
     if !warnings.is_empty() {
         differences += &format!(" (▲ {})", count_by_kind(&warnings));
     }
-    let share = lines::describe_share(rehearsal.changed_lines.as_ref());
-    let early_end = if rehearsal.is_cut_short {
+    differences
+}
+
+pub(super) fn describe_early_end(rehearsal: &RehearsalView) -> &'static str {
+    if rehearsal.is_cut_short {
         "; cut short by its time limit"
     } else {
         ""
-    };
-    format!("{differences}; {share}{early_end}")
+    }
 }
 
 fn count_differences(rehearsal: &RehearsalView) -> usize {

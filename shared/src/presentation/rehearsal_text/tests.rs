@@ -1,6 +1,9 @@
 //! Tests what people read of a report, also below feature level 6.
 
-use super::{advise_on_failures, describe_outcome, describe_warnings, list_findings_of};
+use super::{
+    advise_on_failures, describe_outcome, describe_rehearsed_change, describe_warnings,
+    list_findings_of,
+};
 use crate::level::Level;
 use crate::proto::v1::{OperationView, RehearsalView};
 use crate::rehearsal::{
@@ -121,4 +124,27 @@ fn the_advice_names_an_option_that_the_cluster_takes() {
     }];
     assert!(advise_on_failures(Level::FIVE, &operations).contains("--no-traffic-check"));
     assert!(advise_on_failures(Level::SIX, &operations).contains("--accept rehearsal"));
+}
+
+#[test]
+fn a_change_that_was_not_rehearsed_takes_one_line() {
+    let report = RehearsalReport::not_rehearsed(1, "the agent is too old");
+    assert_eq!(
+        describe_rehearsed_change(&RehearsalView::from(&report), &[]),
+        ["Not rehearsed, because the agent is too old."]
+    );
+}
+
+#[test]
+fn a_change_counts_a_shown_difference_without_repeating_it() {
+    let view = RehearsalView::from(&RehearsalReport {
+        configurations: 2,
+        rehearsed: 1,
+        differences: build_report().differences,
+        ..RehearsalReport::default()
+    });
+    assert_eq!(
+        describe_rehearsed_change(&view, &view.differences),
+        ["Rehearsed 1 of 2 changed configurations: 1 difference (▲ 1 error)."]
+    );
 }

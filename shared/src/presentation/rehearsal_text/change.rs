@@ -1,0 +1,65 @@
+//! Words the rehearsal of a change of the gateway: its configurations, removals and releases
+//! together. Unlike that of an upgrade, it has no operation and measures no lines.
+
+use super::findings::{PROMPT, list_findings_of};
+use super::summary::{describe_differences, describe_early_end};
+use crate::plural;
+use crate::proto::v1::{DifferenceView, GapView, RehearsalView};
+
+/// The lines with the findings, except the `shown` differences, and then the summary.
+pub fn describe_rehearsed_change(
+    rehearsal: &RehearsalView,
+    shown: &[DifferenceView],
+) -> Vec<String> {
+    let mut lines = Vec::new();
+    if find_only_obstacle(rehearsal).is_none() {
+        for finding in list_findings_of(&omit_differences(rehearsal, shown)) {
+            lines.push(format!("  {}", finding.text));
+            if !finding.command.is_empty() {
+                lines.push(format!("    {PROMPT}{}", finding.command));
+            }
+        }
+    }
+    lines.push(summarize_change(rehearsal));
+    lines
+}
+
+/// A sentence such as `Rehearsed 2 of 2 changed configurations: 1 difference.`
+pub fn summarize_change(rehearsal: &RehearsalView) -> String {
+    if let Some(gap) = find_only_obstacle(rehearsal) {
+        return format!("Not rehearsed, because {}.", gap.reason);
+    }
+    let total = plural::count(rehearsal.configurations, "changed configuration");
+    if !has_result(rehearsal) {
+        // "No differences" would promise too much.
+        return format!("Rehearsed 0 of {total}.");
+    }
+    format!(
+        "Rehearsed {} of {total}: {}{}.",
+        rehearsal.rehearsed,
+        describe_differences(rehearsal),
+        describe_early_end(rehearsal)
+    )
+}
+
+fn has_result(rehearsal: &RehearsalView) -> bool {
+    rehearsal.rehearsed > 0 || !rehearsal.differences.is_empty()
+}
+
+fn find_only_obstacle(rehearsal: &RehearsalView) -> Option<&GapView> {
+    match &rehearsal.gaps[..] {
+        [gap] if !has_result(rehearsal) => Some(gap),
+        _ => None,
+    }
+}
+
+/// A copy without the differences that another rehearsal has `shown`, with any severity.
+pub fn omit_differences(rehearsal: &RehearsalView, shown: &[DifferenceView]) -> RehearsalView {
+    let mut rest = rehearsal.clone();
+    rest.differences.retain(|difference| {
+        !shown
+            .iter()
+            .any(|other| other.message == difference.message)
+    });
+    rest
+}

@@ -6,10 +6,14 @@ use kctl_shared::codes::Code;
 
 use crate::fail::{CliError, Outcome};
 
+pub fn has_terminal() -> bool {
+    io::stdin().is_terminal()
+}
+
 /// # Errors
 /// `CONSENT_REQUIRED` if standard input is no terminal.
 pub fn ensure_terminal(what: &str) -> Outcome {
-    if io::stdin().is_terminal() {
+    if has_terminal() {
         return Ok(());
     }
     let message = format!("{what} needs confirmation, but there is no terminal");

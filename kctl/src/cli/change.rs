@@ -159,8 +159,8 @@ pub struct ProbeArgs {
 
 #[derive(Clone, Copy, Debug, Args)]
 pub struct WatchArgs {
-    /// Do not check what clients get, and do not take the change back for it. An upgrade of a
-    /// plugin is then not rehearsed either; `--accept rehearsal` passes only the rehearsal.
+    /// Do not check what clients get, and do not take the change back for it. The change is
+    /// then not rehearsed either; `--accept rehearsal` passes only the rehearsal.
     #[arg(long, help_heading = "Rollout")]
     pub no_traffic_check: bool,
     #[command(flatten)]
@@ -189,7 +189,7 @@ pub enum AcceptArg {
     Slower,
     /// Requests that were denied (401, 403) now pass, in a rehearsal or on a route's live traffic.
     Open,
-    /// The findings of the rehearsal are shown, but stop no upgrade. All checks on traffic stay on.
+    /// The findings of the rehearsal are shown, but stop no change. All checks on traffic stay on.
     Rehearsal,
 }
 

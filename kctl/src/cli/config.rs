@@ -58,11 +58,15 @@ pub struct ConfigGroupArgs {
 pub struct ConfigWatchArgs {
     #[command(flatten)]
     pub check: WatchArgs,
-    /// The change is meant to deny requests that succeed now: report no problem, and do not undo it.
+    /// Make the change in spite of these effects.
+    ///
+    /// `4xx`: it is meant to deny requests that succeed now; report no problem, and do not undo it.
+    /// `rehearsal`: the findings of the rehearsal stop nothing. All checks on traffic stay on.
     #[arg(
         long,
         value_name = "EFFECT",
-        value_parser = ["4xx"],
+        value_parser = ["4xx", "rehearsal"],
+        value_delimiter = ',',
         conflicts_with = "no_traffic_check",
         help_heading = "Rollout"
     )]
@@ -238,7 +242,7 @@ pub struct DiffArgs {
     /// Save the plan, with its releases and all secret values, for `kctl apply --plan`.
     #[arg(long, value_name = "FILE")]
     pub plan_out: Option<PathBuf>,
-    /// Rehearse the upgrades on one node, and show how the releases differ.
+    /// Rehearse the plan on one node, and show which requests get other answers.
     #[arg(long, conflicts_with = "no_traffic_check")]
     pub rehearse: bool,
     #[command(flatten)]

@@ -16,6 +16,7 @@ mod plan;
 mod plugin_diff;
 mod plugins;
 mod problem;
+pub mod rehearsal;
 pub mod report;
 mod saved_plan;
 mod show;

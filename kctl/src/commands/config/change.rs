@@ -1,11 +1,17 @@
-//! The steps that every change of plugin configurations takes: compare, confirm, apply, follow.
+//! The steps that every change of plugin configurations takes: compare, rehearse, confirm, apply,
+//! follow.
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{ApplyConfigsRequest, ConfigComparison, ConfigsRequest};
+use kctl_shared::level::Level;
+use kctl_shared::proto::v1::{
+    ApplyConfigsRequest, ConfigComparison, ConfigsAccepted, ConfigsRequest,
+};
 
 use super::files::Files;
 use super::follow;
 use super::problem::outdated;
+use super::rehearsal::{NEEDS_OPERATOR, OLDER_MEMBER, announce_long_wait, report_not_rehearsed};
 use super::report::DiffOutput;
 use crate::cli::FlowArgs;
 use crate::client::ConfigApi;
@@ -27,6 +33,10 @@ pub(crate) async fn confirm_and_apply(
     let report = confirm_and_start(ctx, apply, no_files, flow).await?;
     match report.revision {
         Some(revision) => {
+            if flow.yes {
+                show_plan(flow.progress, &report.render_changes());
+                show_plan(flow.progress, &report.render_rehearsal());
+            }
             follow::wait_and_print(ctx, &group.unwrap_or_default(), revision, report, flow).await
         }
         None => report.print(ctx),
@@ -50,7 +60,12 @@ pub(crate) async fn confirm_and_start(
     // compares by itself, and merges the request with what changes in the meantime.
     let wants_preview = !flow.yes || flow.dry_run;
     let approved_fingerprint = if wants_preview || is_planned {
-        let comparison = compare_for_change(ctx, &apply).await?;
+        let will_ask = !flow.yes && confirmation::has_terminal();
+        let comparison = if flow.dry_run || will_ask {
+            preview(ctx, &apply).await?
+        } else {
+            compare_for_change(ctx, &apply).await?
+        };
         if is_planned && apply.fingerprint != comparison.fingerprint {
             return Err(outdated("Kong or its configurations").into());
         }
@@ -76,7 +91,7 @@ pub(crate) async fn confirm_and_start(
         fingerprint: approved_fingerprint,
         ..apply
     };
-    let accepted = ctx.client.unary(ConfigApi::apply, apply.clone()).await?;
+    let accepted = send(ctx, &apply).await?;
 
     let comparison = match accepted.comparison {
         Some(comparison) => comparison,
@@ -86,10 +101,6 @@ pub(crate) async fn confirm_and_start(
     let report = DiffOutput::new(comparison, files);
     show_warnings(flow.progress, &report.warnings);
     show_log_note(flow.progress, &report.log_note);
-    // A command with files has shown its whole plan.
-    if !wants_preview && files.is_none() && accepted.revision != follow::NO_NEW_REVISION {
-        show_plan(flow.progress, &report.render_changes());
-    }
     Ok(DiffOutput {
         revision: (accepted.revision != follow::NO_NEW_REVISION).then_some(accepted.revision),
         ..report
@@ -101,11 +112,67 @@ pub fn confirm(report: &DiffOutput, flow: &FlowArgs) -> Outcome {
     if flow.yes {
         return Ok(());
     }
-    confirmation::ensure_terminal("changing plugin configurations")?;
+    ensure_can_ask()?;
     eprint!("{}", report.render());
     let word_in_prompt = "yes";
     let expected_answer = "yes";
     confirmation::require_typed_word(word_in_prompt, expected_answer)
+}
+
+pub fn ensure_can_ask() -> Outcome {
+    confirmation::ensure_terminal("changing plugin configurations")
+}
+
+/// Compares and rehearses. The leader remembers the rehearsal for the real request.
+pub(super) async fn preview(
+    ctx: &CommandContext,
+    apply: &ApplyConfigsRequest,
+) -> Result<ConfigComparison, Fault> {
+    if apply.no_traffic_check {
+        return compare_for_change(ctx, apply).await;
+    }
+    let dry_run = ApplyConfigsRequest {
+        dry_run: true,
+        // With the id of the real request, the leader could take this for a retry.
+        request_id: uuid::Uuid::now_v7().to_string(),
+        intent: String::new(),
+        fingerprint: String::new(),
+        ..apply.clone()
+    };
+    match send(ctx, &dry_run).await {
+        Err(fault) if fault.code == Code::ROLE_TOO_LOW => {
+            let mut comparison = compare_for_change(ctx, apply).await?;
+            if lacks_rehearsal(&comparison) {
+                comparison.rehearsal = Some(report_not_rehearsed(NEEDS_OPERATOR));
+            }
+            Ok(comparison)
+        }
+        accepted => Ok(accepted?.comparison.unwrap_or_default()),
+    }
+}
+
+/// Sends the request. An older leader does not say that it has not rehearsed, so this adds that.
+async fn send(ctx: &CommandContext, apply: &ApplyConfigsRequest) -> Result<ConfigsAccepted, Fault> {
+    let mut accepted =
+        announce_long_wait(ctx.client.unary(ConfigApi::apply, apply.clone())).await?;
+    // An error in reading the level must not hide that the revision is stored.
+    if !apply.no_traffic_check
+        && let Some(comparison) = &mut accepted.comparison
+        && lacks_rehearsal(comparison)
+        && ctx
+            .client
+            .level()
+            .await
+            .is_ok_and(|level| level < Level::SIX)
+    {
+        comparison.rehearsal = Some(report_not_rehearsed(OLDER_MEMBER));
+    }
+    Ok(accepted)
+}
+
+fn lacks_rehearsal(comparison: &ConfigComparison) -> bool {
+    let has_valid_changes = !comparison.changes.is_empty() && comparison.problems.is_empty();
+    has_valid_changes && comparison.rehearsal.is_none()
 }
 
 /// Like [`compare`], but without warnings about a check that is turned off.

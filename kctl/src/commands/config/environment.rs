@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use kctl_kong_config::declarative;
 use kctl_kong_config::secret::{MASK, mask};
 use kctl_kong_config::variables::{MIN_DISTINCTIVE_LENGTH, occurs_in};
-use kctl_shared::proto::v1::{ConfigChange, ConfigComparison, ConfigsRequest};
+use kctl_shared::proto::v1::{ConfigChange, ConfigComparison, ConfigsRequest, RehearsalView};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -104,6 +104,30 @@ impl EnvValues {
             problem.message = self.mask_text(&problem.message);
         }
         self.mask_changes(&mut comparison.changes);
+        if let Some(rehearsal) = &mut comparison.rehearsal {
+            self.mask_rehearsal(rehearsal);
+        }
+    }
+
+    /// The node masks configured values, but a variable may also give a route its name or path.
+    pub fn mask_rehearsal(&self, rehearsal: &mut RehearsalView) {
+        let mut texts: Vec<&mut String> = Vec::new();
+        for difference in &mut rehearsal.differences {
+            texts.extend([
+                &mut difference.place,
+                &mut difference.request,
+                &mut difference.change,
+                &mut difference.message,
+                &mut difference.command,
+            ]);
+            texts.extend(&mut difference.assumptions);
+        }
+        for gap in &mut rehearsal.gaps {
+            texts.extend([&mut gap.place, &mut gap.reason, &mut gap.message]);
+        }
+        for text in texts {
+            *text = self.mask_text(text);
+        }
     }
 
     pub fn mask_changes(&self, changes: &mut [ConfigChange]) {

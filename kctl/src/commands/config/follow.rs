@@ -11,8 +11,9 @@ pub(super) mod result;
 use std::time::Duration;
 
 use kctl_shared::proto::v1::{
-    ConfigHistoryRequest, ConfigRevisionView, ErrorView, GetChangeRequest,
+    ConfigHistoryRequest, ConfigRevisionView, ErrorView, GetChangeRequest, RehearsalView,
 };
+use kctl_shared::rehearsal_text::qualify_success;
 use kctl_shared::suggestion::SuggestedCommand;
 use tokio::time::Instant;
 
@@ -93,7 +94,13 @@ pub(crate) async fn wait_and_print(
         find_undo(ctx, group, &own_revision, &newest).await
     };
     ctx.printer.print_report(&inline_json(&report), &name, || {
-        describe_result(revision, &own_revision, &newest, undo)
+        describe_result(
+            revision,
+            &own_revision,
+            &newest,
+            report.rehearsal.as_ref(),
+            undo,
+        )
     })?;
     if let Some(open) = &own_revision.denials {
         denials::warn(open);
@@ -248,6 +255,7 @@ fn describe_result(
     revision: u32,
     own_revision: &ConfigRevisionView,
     newest: &ConfigRevisionView,
+    rehearsal: Option<&RehearsalView>,
     undo: Option<SuggestedCommand>,
 ) -> String {
     // `worse` means that clients are served worse, but in a way that may be intended.
@@ -269,8 +277,9 @@ fn describe_result(
         .map(|command| format!("   undo: {command}"))
         .unwrap_or_default();
     format!(
-        "{mark} Kong has revision {revision}: {}.{undo}\n  Traffic: {traffic}.\n",
-        own_revision.summary
+        "{mark} Kong has revision {revision}: {}{}.{undo}\n  Traffic: {traffic}.\n",
+        own_revision.summary,
+        qualify_success(rehearsal)
     )
 }
 

@@ -7,6 +7,9 @@ use serde::Serialize;
 
 pub(super) const NEW_PLAN: &str = "make a new plan: kctl diff -f FILE --plan-out PLAN";
 
+pub(super) const PASS_REHEARSAL: &str =
+    "correct the change; to make it anyway, add --accept rehearsal";
+
 // The lines that follow a list of problems. They say what the command has changed up to then.
 pub const UNCHANGED: &str = "nothing was changed\n";
 pub const ONLY_INSTALLED: &str =

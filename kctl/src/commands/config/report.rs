@@ -2,20 +2,23 @@
 //! either the differences between a request and Kong, or the problems of the request.
 
 mod markdown;
+mod rehearsal;
 mod text;
 
 use std::collections::BTreeMap;
 
 use kctl_kong_config::deck::FilePosition;
 use kctl_shared::codes::Code;
-use kctl_shared::proto::v1::{ConfigChange, ConfigComparison, ConfigProblem, ConfigRevisionView};
+use kctl_shared::proto::v1::{
+    ConfigChange, ConfigComparison, ConfigProblem, ConfigRevisionView, RehearsalView,
+};
 use serde::Serialize;
 
 use super::environment::EnvValues;
 use super::files::Files;
 use super::inline_json::inline_json;
 use super::plugin_diff::{Install, Removal};
-use super::problem::{ProblemOutput, UNCHANGED};
+use super::problem::{PASS_REHEARSAL, ProblemOutput, UNCHANGED};
 use crate::cli::FilesArgs;
 use crate::command_context::CommandContext;
 use crate::commands::plugin::install::rehearse::Rehearsals;
@@ -38,8 +41,12 @@ pub struct DiffOutput {
     pub unlisted: Vec<String>,
     /// Routes, services and consumers that decK has to create first.
     pub from_deck: Vec<String>,
+    /// The rehearsals of the upgrades, with the values that Kong has now.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rehearsals: Option<Rehearsals>,
+    /// The rehearsal of the whole change, if that affects configurations.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rehearsal: Option<RehearsalView>,
     pub problems: Vec<ProblemOutput>,
     /// What kctl cannot check, now or on traffic.
     pub warnings: Vec<String>,
@@ -83,6 +90,7 @@ impl DiffOutput {
         Self {
             problems,
             changes: comparison.changes,
+            rehearsal: comparison.rehearsal,
             warnings: comparison
                 .traffic_warnings
                 .iter()
@@ -107,13 +115,20 @@ impl DiffOutput {
         })
     }
 
-    /// Prints the report to standard output; ends with exit code 1 if there are problems.
+    /// Prints the report to standard output, and fails if there are problems.
     pub fn print(&self, ctx: &CommandContext) -> Outcome {
         ctx.printer.print_data(&inline_json(self), "config", || {
             self.render_as(ctx.printer.format)
         })?;
+        self.ensure_no_problem()
+    }
+
+    /// Gives the exit code of a printed report.
+    pub fn ensure_no_problem(&self) -> Outcome {
         if self.problems.is_empty() {
             Ok(())
+        } else if self.is_refused() {
+            Err(CliError::OperationFailed)
         } else {
             // As after the linter, this sets the exit code for errors that are already printed.
             Err(CliError::LintErrors)
@@ -126,10 +141,6 @@ impl DiffOutput {
         } else {
             self.render()
         }
-    }
-
-    fn rehearsal_warning(&self) -> Option<&str> {
-        self.rehearsals.as_ref()?.warning.as_deref()
     }
 
     pub fn has_differences(&self) -> bool {
@@ -147,6 +158,13 @@ impl DiffOutput {
             let old = serde_json::from_str(&dropped.old).unwrap_or_default();
             dropped.old = values.mask_json(&old).to_string();
             dropped.scope = values.mask_text(&dropped.scope);
+        }
+        for result in self
+            .rehearsals
+            .iter_mut()
+            .flat_map(|upgrades| &mut upgrades.results)
+        {
+            values.mask_rehearsal(result);
         }
         let rehearsed = self
             .rehearsals
@@ -194,6 +212,8 @@ impl ProblemOutput {
         }
         let hint = if awaits_deck {
             "The files define it, but kctl writes only plugins: run decK first."
+        } else if code == Code::REHEARSAL_FAILED {
+            PASS_REHEARSAL
         } else {
             code.todo()
         };

@@ -115,20 +115,20 @@ pub(crate) async fn roll_out(
     // The lock file (`--lock`) lists the rocks of the whole command. One of the plugins carries it.
     let lock = plugins.iter_mut().find_map(|plugin| plugin.lock.take());
     let plugins = check(ctx, plugins, options).await?;
-    if options.request.rehearse {
-        // `--rehearse` is a dry run in which one node tests the releases, and writes no lock file.
-        return rehearse::run(ctx, plugins, options).await;
-    }
     roll_out_checked(ctx, &plugins, lock, options).await
 }
 
 /// Runs the steps after [`check`], and writes the lock file.
-async fn roll_out_checked(
+pub(crate) async fn roll_out_checked(
     ctx: &CommandContext,
     plugins: &[CheckedPlugin],
     lock: Option<NewLock>,
     options: &InstallOptions,
 ) -> Outcome {
+    if options.request.rehearse {
+        // `--rehearse` is a dry run in which one node tests the releases, and writes no lock file.
+        return rehearse::run(ctx, plugins.to_vec(), options).await;
+    }
     let dry_run = options.flow.dry_run;
     if dry_run {
         let plan = start(ctx, plugins, options, dry_run).await?;
@@ -219,40 +219,56 @@ async fn group_has_releases(ctx: &CommandContext, group: &str, plugins: &[Checke
     })
 }
 
+/// Uploads the artifacts, which binds each version to its files.
 pub(crate) async fn upload(ctx: &CommandContext, plugins: &[CheckedPlugin]) -> Result<(), Fault> {
     let provisional = false;
-    upload_as(ctx, plugins, provisional).await
-}
-
-/// Uploads the artifacts. A normal upload binds each version to its files. A `provisional` one
-/// does not, so the user may later upload corrected files under the same version.
-async fn upload_as(
-    ctx: &CommandContext,
-    plugins: &[CheckedPlugin],
-    provisional: bool,
-) -> Result<(), Fault> {
     let mut uploads = Vec::new();
-    for CheckedPlugin { package, signature } in plugins {
-        let artifact = Bytes::from(package.to_artifact());
-        let response = ctx.client.call(|channel| {
-            let parts = messages(package, &artifact, signature)
-                .map(move |message| set_provisional(message, provisional));
-            let stream = tokio_stream::iter(parts);
-            async move {
-                Ok(ArtifactApi::over(channel)
-                    .upload(stream)
-                    .await?
-                    .into_inner())
-            }
-        });
-        let copies = plural::count(response.await?.copies, "copy");
-        uploads.push((copies, package.plugin.to_string()));
+    for plugin in plugins {
+        let copies = send_artifact(ctx, plugin, provisional).await?;
+        uploads.push((
+            plural::count(copies, "copy"),
+            plugin.package.plugin.to_string(),
+        ));
     }
     // Plugins that are stored on the same number of members share a line.
     for copies in merge_facts(uploads, plugins.len()) {
         note!("✔ uploaded   {copies}");
     }
     Ok(())
+}
+
+/// Uploads the artifacts for a rehearsal. Corrected files may later take the same versions.
+pub(crate) async fn upload_provisionally(
+    ctx: &CommandContext,
+    plugins: &[CheckedPlugin],
+) -> Result<(), Fault> {
+    let provisional = true;
+    for plugin in plugins {
+        send_artifact(ctx, plugin, provisional).await?;
+    }
+    Ok(())
+}
+
+/// Returns the number of members that have stored the artifact.
+async fn send_artifact(
+    ctx: &CommandContext,
+    plugin: &CheckedPlugin,
+    provisional: bool,
+) -> Result<u32, Fault> {
+    let CheckedPlugin { package, signature } = plugin;
+    let artifact = Bytes::from(package.to_artifact());
+    let response = ctx.client.call(|channel| {
+        let parts = messages(package, &artifact, signature)
+            .map(move |message| set_provisional(message, provisional));
+        let stream = tokio_stream::iter(parts);
+        async move {
+            Ok(ArtifactApi::over(channel)
+                .upload(stream)
+                .await?
+                .into_inner())
+        }
+    });
+    Ok(response.await?.copies)
 }
 
 /// An upload is a header followed by chunks of the artifact. Only the header has the flag.

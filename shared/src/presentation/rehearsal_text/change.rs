@@ -54,7 +54,7 @@ fn find_only_obstacle(rehearsal: &RehearsalView) -> Option<&GapView> {
 }
 
 /// A copy without the differences that another rehearsal has `shown`, with any severity.
-pub fn omit_differences(rehearsal: &RehearsalView, shown: &[DifferenceView]) -> RehearsalView {
+fn omit_differences(rehearsal: &RehearsalView, shown: &[DifferenceView]) -> RehearsalView {
     let mut rest = rehearsal.clone();
     rest.differences.retain(|difference| {
         !shown

@@ -5,7 +5,10 @@ use kctl_shared::change::{ChangeStepKind, ChangeStepState};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
-use kctl_shared::proto::v1::{ChangeStepRequest, ChangeView, ConfigComparison, StartChangeRequest};
+use kctl_shared::proto::v1::{
+    ApplyConfigsRequest, ChangeStepRequest, ChangeView, ConfigComparison, ConfigProblem,
+    StartChangeRequest,
+};
 
 use super::results::{Layout, Results};
 use crate::cli::FlowArgs;
@@ -13,7 +16,7 @@ use crate::client::ChangeApi;
 use crate::command_context::CommandContext;
 use crate::commands::change::follow::outcome::{ensure_whole, find_rejection};
 use crate::commands::change::follow::steps::{StartedStep, wait_for_end, wait_for_step};
-use crate::commands::config::change::compare;
+use crate::commands::config::change::{compare, preview};
 use crate::commands::config::files::Files;
 use crate::commands::config::problem::ONLY_INSTALLED;
 use crate::commands::config::report::DiffOutput;
@@ -142,8 +145,14 @@ async fn explain_rejection(
 ) -> Outcome {
     // Without its release, Kong would object to a plugin's values for the wrong reason.
     let lacks_release = has_install(change, ChangeStepState::Skipped);
-    let comparison = if lacks_release {
+    let comparison = if lacks_release && fault.code == Code::REHEARSAL_FAILED {
+        report_refusal(&fault)
+    } else if lacks_release {
         ConfigComparison::default()
+    } else if fault.code == Code::REHEARSAL_FAILED {
+        repeat_rehearsal(results.ctx, files)
+            .await
+            .unwrap_or_else(|| report_refusal(&fault))
     } else {
         compare(results.ctx, &files.request)
             .await
@@ -162,6 +171,30 @@ async fn explain_rejection(
         report.failure_note = ONLY_INSTALLED;
     }
     results.show(report)
+}
+
+/// `None` unless it fails again.
+async fn repeat_rehearsal(ctx: &CommandContext, files: &Files) -> Option<ConfigComparison> {
+    let request = ApplyConfigsRequest {
+        configs: Some(files.request.clone()),
+        ..ApplyConfigsRequest::default()
+    };
+    let comparison = preview(ctx, &request).await.ok()?;
+    let problem = comparison.problems.first()?;
+    (problem.code == Code::REHEARSAL_FAILED).then_some(comparison)
+}
+
+/// Stands for a failed rehearsal whose findings are unknown.
+fn report_refusal(fault: &Fault) -> ConfigComparison {
+    let problem = ConfigProblem {
+        code: Code::REHEARSAL_FAILED.into(),
+        message: fault.message.clone(),
+        ..ConfigProblem::default()
+    };
+    ConfigComparison {
+        problems: vec![problem],
+        ..ConfigComparison::default()
+    }
 }
 
 fn has_install(change: &ChangeView, state: ChangeStepState) -> bool {

@@ -9,25 +9,23 @@ use crate::commands::config::change::{compare, confirm_and_start};
 use crate::commands::config::files::Files;
 use crate::commands::config::report::DiffOutput;
 use crate::fail::{CliError, Outcome};
+use crate::progress::show_plan;
 
-/// `intent` is `None` below feature level 6, whose members know neither it nor `accept`.
+/// `intent` is `None` below feature level 6.
 pub(super) fn build_request(
     files: &Files,
     rollout: &RolloutArgs,
     intent: Option<&str>,
 ) -> ApplyConfigsRequest {
-    let mut request = ApplyConfigsRequest {
+    ApplyConfigsRequest {
         configs: Some(files.request.clone()),
         variable_values: files.env_values.list_used_in(&files.request),
         no_traffic_check: rollout.watch.no_traffic_check,
         max_watch_ms: rollout.watch.limit.max_watch_ms,
+        intent: intent.unwrap_or_default().to_owned(),
+        accept: list_accepted(rollout),
         ..ApplyConfigsRequest::default()
-    };
-    if let Some(intent) = intent {
-        request.intent = intent.to_owned();
-        request.accept = list_accepted(rollout);
     }
-    request
 }
 
 /// The effects of `--accept` that a configuration is checked for.
@@ -35,7 +33,7 @@ pub(super) fn list_accepted(rollout: &RolloutArgs) -> Vec<String> {
     rollout
         .accept
         .iter()
-        .filter(|effect| **effect == AcceptArg::Rejections)
+        .filter(|effect| **effect != AcceptArg::Open)
         .map(|effect| value_name(Some(*effect)))
         .collect()
 }
@@ -63,7 +61,15 @@ pub(super) async fn write_configs(
             }
             results.show(report)
         }
-        report => results.follow_configs(report?, flow).await,
+        Err(error) => Err(error),
+        Ok(report) => {
+            // Otherwise the question, the plan or the report itself shows the rehearsal.
+            let is_new = report.rehearsal.as_ref() != results.find_rehearsal();
+            if flow.yes && is_new && report.revision.is_some() {
+                show_plan(flow.progress, &report.render_rehearsal());
+            }
+            results.follow_configs(report, flow).await
+        }
     }
 }
 

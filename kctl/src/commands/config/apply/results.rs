@@ -7,7 +7,7 @@ use std::time::Duration;
 use kctl_shared::change::ChangeOutcome;
 use kctl_shared::operation::OperationKind;
 use kctl_shared::proto::v1::{
-    ChangeView, ConfigChange, ConfigHistoryRequest, OperationAccepted, OperationView,
+    ChangeView, ConfigChange, ConfigHistoryRequest, OperationAccepted, OperationView, RehearsalView,
 };
 use kctl_shared::rehearsal_text::{describe_lines_run, qualify_success};
 use serde_json::json;
@@ -71,13 +71,14 @@ impl<'a> Results<'a> {
         if self.layout == Layout::EachStep {
             return report.print(self.ctx);
         }
-        let has_problems = !report.problems.is_empty();
+        let outcome = report.ensure_no_problem();
         self.merge(report);
-        if has_problems {
-            Err(CliError::LintErrors)
-        } else {
-            Ok(())
-        }
+        outcome
+    }
+
+    /// The rehearsal of the whole change.
+    pub fn find_rehearsal(&self) -> Option<&RehearsalView> {
+        self.report.as_ref()?.rehearsal.as_ref()
     }
 
     fn merge(&mut self, step: DiffOutput) {
@@ -86,6 +87,9 @@ impl<'a> Results<'a> {
             return;
         };
         report.problems.extend(step.problems);
+        if step.rehearsal.is_some() {
+            report.rehearsal = step.rehearsal;
+        }
         for warning in step.warnings {
             if !report.warnings.contains(&warning) {
                 report.warnings.push(warning);
@@ -98,11 +102,15 @@ impl<'a> Results<'a> {
     }
 
     /// Follows the revision of `report`, if it has one.
-    pub async fn follow_configs(&mut self, report: DiffOutput, flow: &FlowArgs) -> Outcome {
+    pub async fn follow_configs(&mut self, mut report: DiffOutput, flow: &FlowArgs) -> Outcome {
         let ctx = self.ctx;
         let Some(revision) = report.revision else {
             return self.show(report);
         };
+        // The leader stores no report with the steps that it runs.
+        if report.rehearsal.is_none() {
+            report.rehearsal = self.find_rehearsal().cloned();
+        }
         if self.layout == Layout::EachStep {
             return until_ctrl_c(
                 ctx,
@@ -231,7 +239,11 @@ impl<'a> Results<'a> {
             && let Some(undo) = change.suggest_undo()
         {
             let rehearsals = self.operations.iter().flat_map(|view| &view.rehearsal);
-            let warnings = qualify_success(rehearsals.clone());
+            let mut warnings = qualify_success(self.find_rehearsal());
+            // A sum would count an error twice that both have found.
+            if warnings.is_empty() {
+                warnings = qualify_success(rehearsals.clone());
+            }
             let lines_run = match describe_lines_run(rehearsals) {
                 Some(share) => format!(" The rehearsal {share}."),
                 None => String::new(),

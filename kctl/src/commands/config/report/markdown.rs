@@ -4,6 +4,7 @@
 //! embed HTML. The fence is longer than any run of backticks inside.
 
 use kctl_shared::plural;
+use kctl_shared::rehearsal_text::summarize_change;
 
 use super::DiffOutput;
 use super::text::join_lines;
@@ -15,29 +16,34 @@ const MAX_LINE_CHARS: usize = 1_000;
 const MIN_FENCE_CHARS: usize = 3;
 
 pub fn render(report: &DiffOutput) -> String {
-    let has_failed_rehearsal = report
-        .rehearsals
-        .as_ref()
-        .is_some_and(|rehearsals| rehearsals.has_failed);
-    let title = if !report.problems.is_empty() {
-        format!("✖ {}", plural::count(report.problems.len(), "problem"))
-    } else if has_failed_rehearsal {
-        "✖ the rehearsal did not pass".to_owned()
-    } else if let Some(warning) = report.rehearsal_warning() {
-        format!("{}; ▲ {}", report.summarize(), to_code_span(warning))
-    } else {
-        report.summarize()
-    };
-
-    // Warnings come first, so that a long plan does not push them out.
+    let title = render_title(report);
+    // Warnings and findings come first, so that a long plan does not push them out.
     let mut lines: Vec<String> = report
         .warnings
         .iter()
         .map(|warning| format!("▲ {warning}"))
         .collect();
+    lines.extend(report.list_rehearsals());
     lines.extend(report.list_details());
     lines.extend(report.list_notes());
     format!("**kctl plan:** {title}\n{}", to_code_block(lines))
+}
+
+fn render_title(report: &DiffOutput) -> String {
+    if report.has_failed_rehearsal() {
+        return "✖ the rehearsal did not pass".to_owned();
+    }
+    if !report.problems.is_empty() {
+        return format!("✖ {}", plural::count(report.problems.len(), "problem"));
+    }
+    let mut title = report.summarize();
+    if let Some(warning) = report.describe_rehearsal_warnings() {
+        title += &format!("; ▲ {}", to_code_span(&warning));
+    }
+    if let Some(rehearsal) = &report.rehearsal {
+        title += &format!(". {}", to_code_span(&summarize_change(rehearsal)));
+    }
+    title
 }
 
 fn to_code_span(text: &str) -> String {

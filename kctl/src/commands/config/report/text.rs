@@ -9,12 +9,16 @@ use kctl_shared::proto::v1::ConfigChange;
 
 use super::DiffOutput;
 use crate::commands::config::plugin_diff::{DroppedValue, Install, Removal};
-use crate::commands::config::problem::ProblemOutput;
+use crate::commands::config::problem::{ProblemOutput, UNCHANGED};
 use crate::output::{adapt_suggestions, fold, group_by_key, is_many, replace_controls};
 
 impl DiffOutput {
     pub fn render(&self) -> String {
-        let details = self.list_details();
+        let details = [self.list_details(), self.list_rehearsals()].concat();
+        // A refusal says so itself.
+        if self.has_refusal_with_findings() && self.failure_note == UNCHANGED {
+            return fold(&join_lines(&details));
+        }
         if !self.problems.is_empty() {
             return fold(&join_lines(&details)) + self.failure_note;
         }
@@ -40,6 +44,7 @@ impl DiffOutput {
             ));
         }
         lines.extend(self.removals.iter().map(describe_removal));
+        lines.extend(self.list_rehearsals());
         self.render_with_summary(lines)
     }
 
@@ -54,7 +59,7 @@ impl DiffOutput {
     }
 
     fn render_with_summary(&self, mut lines: Vec<String>) -> String {
-        lines.push(match self.rehearsal_warning() {
+        lines.push(match self.describe_rehearsal_warnings() {
             Some(warning) => format!("{}; ▲ {warning}", self.summarize()),
             None => self.summarize(),
         });
@@ -64,18 +69,17 @@ impl DiffOutput {
 
     /// The problems, or else the changes in the order in which they are made.
     pub(super) fn list_details(&self) -> Vec<String> {
-        if !self.problems.is_empty() {
+        if !self.problems.is_empty() && !self.has_refusal_with_findings() {
             return self.list_problems();
         }
         let mut lines: Vec<String> = self.installs.iter().flat_map(describe_install).collect();
-        lines.extend(
-            self.rehearsals
-                .iter()
-                .flat_map(|rehearsals| rehearsals.lines.clone()),
-        );
         lines.extend(self.changes.iter().flat_map(describe_change));
         lines.extend(self.removals.iter().map(describe_removal));
         lines
+    }
+
+    fn has_refusal_with_findings(&self) -> bool {
+        self.is_refused() && self.rehearsal.is_some()
     }
 
     /// Of many problems with the same message, this lists only the first few.

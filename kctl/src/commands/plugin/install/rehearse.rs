@@ -8,15 +8,17 @@
 use kctl_shared::codes::Code;
 use kctl_shared::level::Level;
 use kctl_shared::operation::Phase;
-use kctl_shared::proto::v1::{OperationView, RehearsalView};
+use kctl_shared::proto::v1::{DifferenceView, OperationView, RehearsalView};
+use kctl_shared::rehearsal::Severity;
 use kctl_shared::rehearsal_text::{
-    advise_on_failures, describe_warnings, list_findings, qualify_success, summarize,
+    Finding, advise_on_failures, describe_warnings, list_findings, list_findings_of,
+    qualify_success, summarize,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::check::CheckedPlugin;
-use super::{InstallOptions, request_dry_run, upload_as};
+use super::{InstallOptions, request_dry_run, upload_provisionally};
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
 use crate::output::{note, prefix_lines, warn};
@@ -123,7 +125,7 @@ pub(crate) async fn run(
     ctx.printer.print_value(&output, &names.join("\n"), || {
         views
             .iter()
-            .map(|view| describe_result(view, verdict))
+            .map(|view| describe_result(view, list_findings(view), verdict))
             .collect()
     })?;
     for line in describe_errors(level, &views) {
@@ -176,17 +178,20 @@ pub struct Rehearsals {
     pub has_failed: bool,
     /// Their errors, hangs and openings that stop no upgrade, for the plan's headline.
     pub warning: Option<String>,
+    /// Their reports, with only the differences that `lines` has.
     #[serde(skip)]
-    results: Vec<RehearsalView>,
+    pub results: Vec<RehearsalView>,
 }
 
 impl Rehearsals {
-    /// Rehearses one batch of plugins, and adds the result.
+    /// Rehearses one batch of plugins, and adds the result. It leaves out the differences that
+    /// the plan shows as its `outcome`, unless they stop an upgrade.
     pub async fn add(
         &mut self,
         ctx: &CommandContext,
         plugins: Vec<CheckedPlugin>,
         options: &InstallOptions,
+        outcome: &[DifferenceView],
     ) -> Outcome {
         ctx.client.require_level(Level::FIVE, "--rehearse").await?;
         let Selection {
@@ -203,18 +208,28 @@ impl Rehearsals {
         let views = rehearse(ctx, &upgrades, options, &warnings).await?;
         let verdict = Verdict::of(&views);
         for view in &views {
-            self.lines
-                .extend(describe_result(view, verdict).lines().map(str::to_owned));
+            let result = omit_outcome(&view.rehearsal.clone().unwrap_or_default(), outcome);
+            let text = describe_result(view, list_findings_of(&result), verdict);
+            self.lines.extend(text.lines().map(str::to_owned));
+            self.operations.push(view.id.clone());
+            self.results.push(result);
         }
         self.lines.extend(describe_errors(level, &views));
         self.has_failed |= verdict != Verdict::Passed;
-        for view in views {
-            self.operations.push(view.id);
-            self.results.extend(view.rehearsal);
-        }
         self.warning = describe_warnings(&self.results);
         Ok(())
     }
+}
+
+fn omit_outcome(rehearsal: &RehearsalView, outcome: &[DifferenceView]) -> RehearsalView {
+    let mut rest = rehearsal.clone();
+    rest.differences.retain(|difference| {
+        let is_in_outcome = outcome
+            .iter()
+            .any(|other| other.message == difference.message);
+        difference.severity == Severity::Failure || !is_in_outcome
+    });
+    rest
 }
 
 async fn select_upgrades(
@@ -268,9 +283,7 @@ async fn rehearse(
     options: &InstallOptions,
     shown_warnings: &[String],
 ) -> Outcome<Vec<OperationView>> {
-    // A provisional release does not use up its version, so a corrected one can take it.
-    let provisional = true;
-    upload_as(ctx, plugins, provisional).await?;
+    upload_provisionally(ctx, plugins).await?;
     // With `rehearse` set in the request, a dry run starts operations that only rehearse.
     let started = request_dry_run(ctx, plugins, options).await?;
     let warnings = started.iter().flat_map(|part| &part.warnings);
@@ -291,7 +304,7 @@ async fn rehearse(
     .await
 }
 
-fn describe_result(view: &OperationView, verdict: Verdict) -> String {
+fn describe_result(view: &OperationView, findings: Vec<Finding>, verdict: Verdict) -> String {
     let release = format!("{} {}", view.plugins.join(" "), view.version);
     let result = match verdict {
         Verdict::Passed => format!(
@@ -306,7 +319,7 @@ fn describe_result(view: &OperationView, verdict: Verdict) -> String {
         None if verdict == Verdict::Passed => " It has no configuration to rehearse.".to_owned(),
         None => String::new(),
     };
-    let findings = prefix_lines("  ", list_findings(view));
+    let findings = prefix_lines("  ", findings);
     format!("{findings}{result}; nothing was changed.{summary}\n")
 }
 

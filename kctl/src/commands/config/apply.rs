@@ -22,7 +22,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::RolloutPolicy;
 use kctl_shared::suggestion::SuggestedCommand;
 
-use super::change::confirm;
+use super::change::{confirm, ensure_can_ask};
 use super::files::Files;
 use super::plan::releases::Timing;
 use super::plan::{self, Plan};
@@ -219,7 +219,7 @@ fn warn_of_unused_rollout_options(changes: &PluginChanges, args: &ApplyArgs) {
 async fn execute(
     results: &mut Results<'_>,
     wanted: &Wanted,
-    plan: Plan,
+    mut plan: Plan,
     intent: Option<&str>,
     args: &ApplyArgs,
 ) -> Outcome {
@@ -227,12 +227,17 @@ async fn execute(
     let flow = &args.flow;
     show_warnings(flow.progress, &plan.report.warnings);
     show_log_note(flow.progress, &plan.report.log_note);
-    if flow.dry_run || !plan.report.problems.is_empty() {
+    if !plan.report.problems.is_empty() {
         return results.show(plan.report);
     }
-    ensure_can_finish(changes, &plan, flow)?;
+    if !flow.dry_run {
+        ensure_can_finish(changes, &plan, flow)?;
+    }
     let steps = steps::list(files, changes, &plan, args);
-    if steps.is_empty() {
+    if !steps.is_empty() {
+        rehearse(results.ctx, changes, &mut plan, flow).await?;
+    }
+    if flow.dry_run || steps.is_empty() || plan.report.is_refused() {
         return results.show(plan.report);
     }
     show_and_confirm(&plan.report, flow)?;
@@ -263,6 +268,26 @@ async fn execute(
         note!("▲ The leader may have begun the change: {history}");
     }
     outcome
+}
+
+/// Adds the rehearsal of the whole change to the plan, if a person reads it or if it can stop the
+/// change. Without plugins to change, the write of the configurations does the latter itself.
+async fn rehearse(
+    ctx: &CommandContext,
+    changes: &PluginChanges,
+    plan: &mut Plan,
+    flow: &FlowArgs,
+) -> Outcome {
+    let will_ask = !flow.yes && !flow.dry_run;
+    if will_ask {
+        ensure_can_ask()?;
+    }
+    let can_stop_change = !changes.is_empty() && plan.edits_configs(changes);
+    if will_ask || flow.dry_run || can_stop_change {
+        let whole = plan.rehearse(ctx, changes).await;
+        plan.report.add_rehearsal(whole);
+    }
+    Ok(())
 }
 
 /// Runs the checks of the later steps now, so that they cannot fail the command after its installs.

@@ -4,9 +4,8 @@ use kctl_core::state::batch::MAX_BATCH;
 use kctl_shared::codes::Code;
 
 use super::files::Files;
-use super::plan;
 use super::plan::releases::Timing;
-use super::plugin_diff::Install;
+use super::plan::{self, Plan};
 use super::plugins::PluginChanges;
 use super::report::{print_error_for_scripts, read_files_or_report};
 use super::saved_plan;
@@ -46,12 +45,8 @@ async fn show_differences(ctx: &CommandContext, args: DiffArgs) -> Outcome {
     }
 
     if args.rehearse {
-        let rehearsals = rehearse(ctx, &changes, &plan.report.installs).await?;
-        let has_failed = rehearsals.has_failed;
-        plan.report.rehearsals = Some(rehearsals);
-        // The new lines may quote the values of variables, which may be secrets.
-        plan.report.mask_plan();
-        if has_failed {
+        rehearse(ctx, &changes, &mut plan).await?;
+        if plan.report.has_failed_rehearsal() {
             plan.report.print(ctx)?;
             return Err(CliError::OperationFailed);
         }
@@ -69,31 +64,35 @@ async fn show_differences(ctx: &CommandContext, args: DiffArgs) -> Outcome {
     }
 }
 
-/// Sends the same requests through the installed and the new releases, in temporary Kongs.
-/// `installs` describes the plugins of `changes.installs`, in the same order.
-async fn rehearse(
-    ctx: &CommandContext,
-    changes: &PluginChanges,
-    installs: &[Install],
-) -> Outcome<Rehearsals> {
-    let mut rehearsals = Rehearsals::default();
-    let mut plugins = Vec::new();
-    for (plugin, install) in changes.installs.iter().zip(installs) {
-        let needs_new_values_before_install = install.values_first;
-        if needs_new_values_before_install {
-            rehearsals.lines.push(format!(
-                "▲ {} is not rehearsed: it rejects the values that Kong has now",
-                install.plugin
-            ));
-        } else {
-            plugins.push(plugin.clone());
+/// Adds the rehearsals of the whole change and of its upgrades to the plan.
+async fn rehearse(ctx: &CommandContext, changes: &PluginChanges, plan: &mut Plan) -> Outcome {
+    let whole = plan.rehearse(ctx, changes).await;
+    let mut upgrades = Vec::new();
+    for (plugin, install) in changes.installs.iter().zip(&plan.report.installs) {
+        // Such a release never meets today's values, so only the whole change shows it.
+        let starts_with_new_values =
+            install.values_first || (install.from.is_empty() && whole.rehearsal.is_some());
+        if !starts_with_new_values {
+            upgrades.push(plugin.clone());
         }
     }
-    for batch in plugins.chunks(MAX_BATCH) {
+
+    let outcome = whole.rehearsal.clone().unwrap_or_default().differences;
+    let mut rehearsals = Rehearsals::default();
+    for batch in upgrades.chunks(MAX_BATCH) {
         // Each batch needs a new request id, or the leader would take it for a retry.
         let mut options = changes.fresh_options();
         options.request.rehearse = true;
-        rehearsals.add(ctx, batch.to_vec(), &options).await?;
+        rehearsals
+            .add(ctx, batch.to_vec(), &options, &outcome)
+            .await?;
     }
-    Ok(rehearsals)
+
+    plan.report.add_rehearsal(whole);
+    // Scripts read the verdict of `--rehearse` from this field.
+    rehearsals.has_failed |= plan.report.is_refused();
+    plan.report.rehearsals = Some(rehearsals);
+    // The new lines may quote the values of variables, which may be secrets.
+    plan.report.mask_plan();
+    Ok(())
 }

@@ -9,13 +9,14 @@
 //! compared only after the install.
 
 mod forecast;
+pub mod rehearsal;
 pub mod releases;
 mod values;
 
 use std::collections::BTreeSet;
 
 use kctl_kong_config::prune::list_deleted_ids;
-use kctl_shared::proto::v1::{ConfigChange, ConfigComparison, InheritedConfig};
+use kctl_shared::proto::v1::{ConfigChange, ConfigComparison, ForecastRequest, InheritedConfig};
 
 use super::change::compare;
 use super::files::Files;
@@ -42,6 +43,9 @@ pub struct Plan {
     pub first_values: Option<Files>,
     /// kctl may not write this group's configurations.
     pub is_read_only: bool,
+    /// What a [`rehearsal`] compares. It has the deferred configurations too, because they may fit
+    /// the schemas that Kong has now.
+    request: ForecastRequest,
 }
 
 /// Makes the plan. `timing` says whether it is applied now, or later, after decK has created the
@@ -58,7 +62,13 @@ pub(crate) async fn make(
     let mut warnings = plugin_changes.warnings.clone();
     let mut installs = releases::plan_installs(ctx, plugin_changes, timing, &mut warnings).await?;
     let removals = releases::plan_removals(ctx, plugin_changes, timing, &mut warnings).await?;
-    let mut schemas = Schemas::read(ctx, plugin_changes, &installs).await?;
+    let mut schemas = Schemas::read(
+        ctx,
+        &plugin_changes.installs,
+        &installs,
+        &plugin_changes.options,
+    )
+    .await?;
 
     // An older cluster cannot make a forecast. Then all plugins with a new schema are deferred.
     let mut forecast = forecast_or_defer_all(ctx, files, &mut schemas, timing).await?;
@@ -109,6 +119,7 @@ pub(crate) async fn make(
         deferred,
         first_values,
         is_read_only: forecast.read_only,
+        request: forecast::build_request(files, &schemas, timing),
     })
 }
 

@@ -13,15 +13,41 @@ use crate::command_context::CommandContext;
 use crate::commands::change::follow::interrupt::until_ctrl_c;
 use crate::commands::change::follow::steps::wait_for_step;
 use crate::commands::config::files::Files;
-use crate::commands::config::plan::{self, releases::Timing};
+use crate::commands::config::plan::{self, rehearsal::rehearse_install, releases::Timing};
 use crate::commands::config::problem::ONLY_INSTALLED;
 use crate::commands::config::report::{DiffOutput, read_files_or_report};
 use crate::commands::plugin::change::group_name;
 use crate::commands::plugin::install::check::{CheckedPlugin, check};
 use crate::commands::plugin::install::{self, Accepted, InstallOptions};
+use crate::commands::plugin::source::NewLock;
 use crate::fail::Outcome;
+use crate::progress::show_plan;
 
 const INSTALL_STEP: usize = 0;
+
+/// An install whose plugins have passed their checks.
+struct CheckedInstall {
+    plugins: Vec<CheckedPlugin>,
+    options: InstallOptions,
+    lock: Option<NewLock>,
+}
+
+impl CheckedInstall {
+    async fn prepare(ctx: &CommandContext, args: &InstallArgs, sources: Request) -> Outcome<Self> {
+        let (mut plugins, options) = install::resolve_args(ctx, args, sources).await?;
+        let lock = plugins.iter_mut().find_map(|plugin| plugin.lock.take());
+        let plugins = check(ctx, plugins, &options).await?;
+        Ok(Self {
+            plugins,
+            options,
+            lock,
+        })
+    }
+
+    async fn roll_out(self, ctx: &CommandContext) -> Outcome {
+        install::roll_out_checked(ctx, &self.plugins, self.lock, &self.options).await
+    }
+}
 
 pub(crate) async fn install_and_apply(
     ctx: &CommandContext,
@@ -36,18 +62,29 @@ pub(crate) async fn install_and_apply(
         &FilesArgs::with_defaults(&args.config, args.target.group.as_deref()),
     )?;
     plan::check_without_schemas(ctx, &files, Timing::Now).await?;
-    if files.request.configs.is_empty() || args.flow.dry_run {
+    if files.request.configs.is_empty() {
         return install::run(ctx, args, sources).await;
+    }
+
+    let checked = Box::pin(CheckedInstall::prepare(ctx, &args, sources)).await?;
+    let whole = rehearse_install(ctx, &files, &checked.plugins, &checked.options).await?;
+    let report = DiffOutput::new(whole, Some(&files));
+    if report.is_refused() {
+        return report.print(ctx);
+    }
+    show_plan(args.flow.progress, &report.render_rehearsal());
+    if args.flow.dry_run {
+        return checked.roll_out(ctx).await;
     }
 
     let mut results = Results::new(ctx, Layout::EachStep);
     results.group = group_name(&files.request.group).to_owned();
-    results.report = Some(DiffOutput::new(Default::default(), Some(&files)));
+    results.report = Some(report);
     // After an install on some nodes, the leader would wait in vain for the others to get the plugin.
     let outcome = if args.target.nodes.is_empty() && by_leader::is_supported(ctx).await? {
-        Box::pin(run_as_change(&mut results, &args, sources, &files)).await
+        Box::pin(run_as_change(&mut results, &args, checked, &files)).await
     } else {
-        Box::pin(run_in_turn(&mut results, args, sources, files)).await
+        Box::pin(run_in_turn(&mut results, &args, checked, files)).await
     };
     results.finish(outcome).await
 }
@@ -55,13 +92,15 @@ pub(crate) async fn install_and_apply(
 async fn run_as_change(
     results: &mut Results<'_>,
     args: &InstallArgs,
-    sources: Request,
+    checked: CheckedInstall,
     files: &Files,
 ) -> Outcome {
     let ctx = results.ctx;
-    let (mut plugins, options) = install::resolve_args(ctx, args, sources).await?;
-    let lock = plugins.iter_mut().find_map(|plugin| plugin.lock.take());
-    let plugins = check(ctx, plugins, &options).await?;
+    let CheckedInstall {
+        plugins,
+        options,
+        lock,
+    } = checked;
     if let Some(lock) = &lock {
         lock.ensure_writable()?;
     }
@@ -112,8 +151,8 @@ async fn follow(
 
 async fn run_in_turn(
     results: &mut Results<'_>,
-    args: InstallArgs,
-    sources: Request,
+    args: &InstallArgs,
+    checked: CheckedInstall,
     mut files: Files,
 ) -> Outcome {
     // The request id and the timeout belong to the install, and no second question follows it.
@@ -125,7 +164,7 @@ async fn run_in_turn(
     };
     let no_intent = None;
     let request = build_request(&files, &args.rollout, no_intent);
-    install::run(results.ctx, args, sources).await?;
+    checked.roll_out(results.ctx).await?;
     if flow.detach {
         eprintln!("▲ --detach skips the configurations; after the install: kctl apply -f FILE");
         return Ok(());

@@ -55,16 +55,19 @@ async fn request_forecast(
     ctx.client
         .require_level(Level::FIVE, "comparing with coming releases")
         .await?;
-    let files = without_deferred(files, schemas);
-    let request = ForecastRequest {
+    let request = build_request(&without_deferred(files, schemas), schemas, timing);
+    ctx.client.unary(ConfigApi::forecast, request).await
+}
+
+pub(super) fn build_request(files: &Files, schemas: &Schemas, timing: Timing) -> ForecastRequest {
+    ForecastRequest {
         configs: Some(files.request.clone()),
         schemas: schemas.to_messages(),
         objects: match timing {
             Timing::Later => files.objects.iter().cloned().map(to_message).collect(),
             Timing::Now => Vec::new(),
         },
-    };
-    ctx.client.unary(ConfigApi::forecast, request).await
+    }
 }
 
 fn to_message(object: DeclaredObject) -> ComingObject {

@@ -20,9 +20,8 @@ use kctl_shared::proto::v1::{ComingSchema, ConfigsRequest, InheritedConfig};
 
 use crate::command_context::CommandContext;
 use crate::commands::config::plugin_diff::{DroppedValue, Install};
-use crate::commands::config::plugins::PluginChanges;
 use crate::commands::plugin::install::InstallOptions;
-use crate::commands::plugin::install::check::find_kongs_to_lint_for;
+use crate::commands::plugin::install::check::{CheckedPlugin, find_kongs_to_lint_for};
 use crate::fail::Outcome;
 pub use findings::Findings;
 use new_schema::NewSchema;
@@ -36,24 +35,25 @@ pub struct Schemas {
 }
 
 impl Schemas {
-    /// `installs` describes the plugins of `changes.installs`, in the same order.
+    /// `installs` describes the `plugins`, in the same order.
     pub async fn read(
         ctx: &CommandContext,
-        changes: &PluginChanges,
+        plugins: &[CheckedPlugin],
         installs: &[Install],
+        options: &InstallOptions,
     ) -> Outcome<Self> {
         let mut schemas = Self::default();
         if installs.is_empty() {
             return Ok(schemas);
         }
-        let InstallOptions { lint, request, .. } = &changes.options;
+        let InstallOptions { lint, request, .. } = options;
         let kong: KnownKong = match lint.kong {
             Some(kong) => kong.into(),
             // The group's oldest Kong. The list is never empty.
             None => find_kongs_to_lint_for(ctx, &request.group).await?.remove(0),
         };
 
-        for (plugin, install) in changes.installs.iter().zip(installs) {
+        for (plugin, install) in plugins.iter().zip(installs) {
             let loaded = LoadedPackage::from(plugin.package.clone());
             let reading = if lint.no_lint {
                 SchemaReading::Unknown(UnknownSchema::new("--no-lint skips it".to_owned()))

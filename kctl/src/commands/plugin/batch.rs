@@ -9,7 +9,7 @@ use kctl_shared::attention::join_names;
 use kctl_shared::operation::{OperationKind, Phase};
 use kctl_shared::preview;
 use kctl_shared::proto::v1::{BatchAccepted, OperationAccepted, OperationView};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{change, summary};
 use crate::cli::FlowArgs;
@@ -55,7 +55,11 @@ pub(crate) async fn finish(
 ) -> Outcome {
     progress::show_remarks(flow.progress, &accepted.operations);
     if flow.dry_run {
-        return print_plan(ctx, &accepted, plugins, describe_success);
+        return ctx.printer.print_report(
+            &plan_to_json(&accepted),
+            &resource_names(plugins),
+            || describe_plan(ctx, &accepted, plugins, describe_success),
+        );
     }
     if flow.detach {
         return print_ids(ctx, &accepted);
@@ -132,7 +136,7 @@ fn describe_operations(
 }
 
 /// The output for `-o name`.
-fn resource_names(plugins: &[String]) -> String {
+pub(super) fn resource_names(plugins: &[String]) -> String {
     let names: Vec<_> = plugins.iter().map(|p| format!("plugin/{p}")).collect();
     names.join("\n")
 }
@@ -149,33 +153,32 @@ fn print_ids(ctx: &CommandContext, accepted: &BatchAccepted) -> Outcome {
         .print_report(&output, &ids.join("\n"), || prefix_lines("", &ids))
 }
 
-fn print_plan(
-    ctx: &CommandContext,
-    accepted: &BatchAccepted,
-    plugins: &[String],
-    describe_success: impl Fn(&str, Option<&OperationView>, &str) -> String,
-) -> Outcome {
+pub(super) fn plan_to_json(accepted: &BatchAccepted) -> Value {
     let operations: Vec<_> = accepted
         .operations
         .iter()
         .map(change::plan_to_json)
         .collect();
-    let output = json!({"batch": accepted.batch, "operations": operations});
-    ctx.printer
-        .print_report(&output, &resource_names(plugins), || {
-            let mut text = String::new();
-            for (plugin, answer) in plugins.iter().zip(&accepted.operations) {
-                let Some(view) = &answer.operation else {
-                    text += &describe_success(plugin, None, NO_NOTE);
-                    continue;
-                };
-                if let Some(preview) = &answer.preview {
-                    text +=
-                        &preview::describe_removal_until(preview, summary::find_last_step(view));
-                }
-                text += &operation::describe(&ctx.printer, view);
-                text += &summary::indent_note(&answer.note);
-            }
-            text
-        })
+    json!({"batch": accepted.batch, "operations": operations})
+}
+
+pub(super) fn describe_plan(
+    ctx: &CommandContext,
+    accepted: &BatchAccepted,
+    plugins: &[String],
+    describe_success: impl Fn(&str, Option<&OperationView>, &str) -> String,
+) -> String {
+    let mut text = String::new();
+    for (plugin, answer) in plugins.iter().zip(&accepted.operations) {
+        let Some(view) = &answer.operation else {
+            text += &describe_success(plugin, None, NO_NOTE);
+            continue;
+        };
+        if let Some(preview) = &answer.preview {
+            text += &preview::describe_removal_until(preview, summary::find_last_step(view));
+        }
+        text += &operation::describe(&ctx.printer, view);
+        text += &summary::indent_note(&answer.note);
+    }
+    text
 }

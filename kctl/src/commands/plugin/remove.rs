@@ -4,6 +4,8 @@
 //! A removal has three steps: detach (delete the plugin's configurations), disable (reload Kong
 //! without it) and purge (delete its files). `disable` stops after the second.
 
+mod rehearsal;
+
 use std::io::{self, Write as _};
 
 use kctl_shared::attention::join_names;
@@ -26,7 +28,8 @@ use crate::commands::operation;
 use crate::confirmation;
 use crate::fail::Outcome;
 use crate::output::fold;
-use crate::progress::show_warnings;
+use crate::progress::{show_remarks, show_warnings};
+use rehearsal::RemovalEffect;
 
 /// Removes the plugins up to and including `step`.
 pub(crate) async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> Outcome {
@@ -62,7 +65,7 @@ pub(crate) async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveSte
     let requests: Vec<RemoveRequest> = args.names.iter().map(request).collect();
 
     if needs_confirmation {
-        confirm(ctx, &requests, args.flow.progress).await?;
+        confirm(ctx, &args, &requests).await?;
     }
 
     if let [request] = &requests[..] {
@@ -73,7 +76,11 @@ pub(crate) async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveSte
         removals: requests,
         dry_run: args.flow.dry_run,
     };
-    remove_batch(ctx, batch, &args.target, &args.flow).await
+    let accepted = ctx.client.unary(PluginApi::remove_batch, batch).await?;
+    if args.flow.dry_run {
+        return print_batch_dry_run(ctx, &args, &accepted).await;
+    }
+    follow_batch(ctx, accepted, &args.names, &args.target, &args.flow).await
 }
 
 /// The command with `--all-nodes`, for the error about a missing target.
@@ -87,21 +94,6 @@ fn suggest_command(args: &RemovalArgs, step: RemoveStep) -> String {
         .arg(args.names.join(" "))
         .all_nodes()
         .to_string()
-}
-
-async fn remove_batch(
-    ctx: &CommandContext,
-    request: RemoveBatchRequest,
-    target: &TargetArgs,
-    flow: &FlowArgs,
-) -> Outcome {
-    let names: Vec<String> = request
-        .removals
-        .iter()
-        .map(|removal| removal.plugin.clone())
-        .collect();
-    let accepted = ctx.client.unary(PluginApi::remove_batch, request).await?;
-    follow_batch(ctx, accepted, &names, target, flow).await
 }
 
 /// Follows removals that all have an operation, and prints their results.
@@ -140,7 +132,7 @@ async fn remove_one(ctx: &CommandContext, args: &RemovalArgs, request: &RemoveRe
         && let Some(preview) = &accepted.preview
     {
         show_warnings(args.flow.progress, &accepted.warnings);
-        return print_dry_run(ctx, preview, &accepted);
+        return print_dry_run(ctx, args, preview, &accepted).await;
     }
     let name = &request.plugin;
     let note = accepted.note.clone();
@@ -201,9 +193,10 @@ fn describe_removals(target: &TargetArgs, removals: &[Success<'_>]) -> String {
     )
 }
 
-/// Prints a dry run: the steps, and what refers to the plugin now.
-fn print_dry_run(
+/// Prints a dry run: the steps, what refers to the plugin now, and what clients get without it.
+async fn print_dry_run(
     ctx: &CommandContext,
+    args: &RemovalArgs,
     preview: &RemovePreview,
     plan: &OperationAccepted,
 ) -> Outcome {
@@ -211,28 +204,56 @@ fn print_dry_run(
     let mut output = plan_to_json(plan);
     // Include the preview even if there is nothing to do.
     output["preview"] = serde_json::to_value(preview).unwrap_or_default();
+    let effect = RemovalEffect::rehearse(ctx, args, std::slice::from_ref(preview)).await;
+    effect.add_to(&mut output);
     ctx.printer
         .print_report(&output, &format!("plugin/{}", preview.plugin), || {
             let steps = operation.map(|view| operation::describe(&ctx.printer, view));
             let last_step = operation.map(summary::find_last_step).unwrap_or_default();
-            preview::describe_removal_until(preview, last_step) + &steps.unwrap_or_default()
+            preview::describe_removal_until(preview, last_step)
+                + &effect.render()
+                + &steps.unwrap_or_default()
+        })
+}
+
+async fn print_batch_dry_run(
+    ctx: &CommandContext,
+    args: &RemovalArgs,
+    plan: &BatchAccepted,
+) -> Outcome {
+    show_remarks(args.flow.progress, &plan.operations);
+    let previews: Vec<_> = plan
+        .operations
+        .iter()
+        .filter_map(|answer| answer.preview.clone())
+        .collect();
+    let effect = RemovalEffect::rehearse(ctx, args, &previews).await;
+    let mut output = batch::plan_to_json(plan);
+    effect.add_to(&mut output);
+    let steps = batch::describe_plan(ctx, plan, &args.names, |name, view, note| {
+        describe_removal(name, &args.target, view, note)
+    });
+    ctx.printer
+        .print_report(&output, &batch::resource_names(&args.names), || {
+            steps + &effect.render()
         })
 }
 
 /// Shows what the removals would do, and asks the user to type the names of the plugins.
-async fn confirm(
-    ctx: &CommandContext,
-    requests: &[RemoveRequest],
-    style: ProgressStyle,
-) -> Outcome {
+async fn confirm(ctx: &CommandContext, args: &RemovalArgs, requests: &[RemoveRequest]) -> Outcome {
+    let mut previews = Vec::new();
     for request in requests {
-        let preview = fetch_preview(ctx, request, style).await?;
+        let preview = fetch_preview(ctx, request, args.flow.progress).await?;
         write!(
             io::stderr(),
             "{}",
             fold(&preview::describe_removal_until(&preview, &request.step))
         )?;
+        previews.push(preview);
     }
+    let effect = RemovalEffect::rehearse(ctx, args, &previews).await;
+    write!(io::stderr(), "{}", fold(&effect.render()))?;
+
     let names: Vec<&str> = requests.iter().map(|r| r.plugin.as_str()).collect();
     let what = if names.len() == 1 {
         "the plugin name"

@@ -1,0 +1,65 @@
+//! Rehearses a removal for its preview: which routes open, and which other plugins throw. The
+//! result never stops the removal.
+
+use kctl_shared::proto::v1::{ConfigsRequest, RehearsalView, RemovePreview};
+use kctl_shared::rehearsal_text::describe_rehearsed_change;
+use serde_json::{Value, json};
+
+use crate::cli::RemovalArgs;
+use crate::command_context::CommandContext;
+use crate::commands::config::environment::EnvValues;
+use crate::commands::config::rehearsal::{GatewayChange, report_not_rehearsed};
+use crate::commands::config::report::join_lines;
+
+/// Empty with `--no-traffic-check`, and for plugins without configurations.
+pub struct RemovalEffect(Option<RehearsalView>);
+
+impl RemovalEffect {
+    /// Rehearses the gateway without all plugins of the `previews`.
+    pub async fn rehearse(
+        ctx: &CommandContext,
+        args: &RemovalArgs,
+        previews: &[RemovePreview],
+    ) -> Self {
+        if args.rollout.watch.no_traffic_check {
+            return Self(None);
+        }
+        if previews.iter().any(|preview| preview.unknown.is_some()) {
+            return Self(Some(report_not_rehearsed(
+                "kctl cannot read the configurations",
+            )));
+        }
+        let Some(in_use) = previews.iter().find(|preview| preview.references > 0) else {
+            return Self(None);
+        };
+
+        let mut change = GatewayChange {
+            removals: previews
+                .iter()
+                .map(|preview| preview.plugin.clone())
+                .collect(),
+            ..GatewayChange::default()
+        };
+        change.forecast.configs = Some(ConfigsRequest {
+            group: in_use.group.clone(),
+            ..ConfigsRequest::default()
+        });
+        change.accept_findings();
+        let mut comparison = change.rehearse(ctx).await;
+        EnvValues::without_files().mask(&mut comparison);
+        Self(comparison.rehearsal)
+    }
+
+    pub fn render(&self) -> String {
+        match &self.0 {
+            Some(rehearsal) => join_lines(&describe_rehearsed_change(rehearsal, &[])),
+            None => String::new(),
+        }
+    }
+
+    pub fn add_to(&self, output: &mut Value) {
+        if let Some(rehearsal) = &self.0 {
+            output["rehearsal"] = json!(rehearsal);
+        }
+    }
+}

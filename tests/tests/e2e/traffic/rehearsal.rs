@@ -1,5 +1,6 @@
 //! An upgrade is rehearsed on its own routes, without clients (I27, docs/rehearsal.md).
 
+mod configs;
 mod exploration;
 mod gateway;
 

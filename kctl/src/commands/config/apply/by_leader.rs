@@ -145,14 +145,10 @@ async fn explain_rejection(
 ) -> Outcome {
     // Without its release, Kong would object to a plugin's values for the wrong reason.
     let lacks_release = has_install(change, ChangeStepState::Skipped);
-    let comparison = if lacks_release && fault.code == Code::REHEARSAL_FAILED {
-        report_refusal(&fault)
+    let comparison = if fault.code == Code::REHEARSAL_FAILED {
+        report_refusal(results.ctx, change, &fault, files).await
     } else if lacks_release {
         ConfigComparison::default()
-    } else if fault.code == Code::REHEARSAL_FAILED {
-        repeat_rehearsal(results.ctx, files)
-            .await
-            .unwrap_or_else(|| report_refusal(&fault))
     } else {
         compare(results.ctx, &files.request)
             .await
@@ -184,8 +180,18 @@ async fn repeat_rehearsal(ctx: &CommandContext, files: &Files) -> Option<ConfigC
     (problem.code == Code::REHEARSAL_FAILED).then_some(comparison)
 }
 
-/// Stands for a failed rehearsal whose findings are unknown.
-fn report_refusal(fault: &Fault) -> ConfigComparison {
+/// The problem of a step whose rehearsal has failed, with its findings if kctl can get them again.
+async fn report_refusal(
+    ctx: &CommandContext,
+    change: &ChangeView,
+    fault: &Fault,
+    files: &Files,
+) -> ConfigComparison {
+    if !has_install(change, ChangeStepState::Skipped)
+        && let Some(comparison) = repeat_rehearsal(ctx, files).await
+    {
+        return comparison;
+    }
     let problem = ConfigProblem {
         code: Code::REHEARSAL_FAILED.into(),
         message: fault.message.clone(),

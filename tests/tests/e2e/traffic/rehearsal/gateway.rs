@@ -4,6 +4,7 @@ use std::fs::{self, Permissions};
 use std::io::ErrorKind;
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
 
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::kong_nodes::create_entity;
@@ -64,7 +65,7 @@ impl Gateway {
         create_entity(&self.cluster, &path, json!({"name": "key-auth"}));
     }
 
-    pub fn install(&self, version: &str, (from, to): Edit<'_>, flags: &[&str]) -> KctlOutput {
+    pub fn write_release(&self, version: &str, (from, to): Edit<'_>) -> PathBuf {
         assert!(self.handler.contains(from), "the handler lacks {from:?}");
         let handler = self
             .handler
@@ -73,7 +74,11 @@ impl Gateway {
             .replace("PORT", &self.peer.local_addr().unwrap().port().to_string())
             .replace("AUDIT", self.audit_file.path().to_str().unwrap());
         let root = self.cluster.temp();
-        let path = plugins::write(root, version, "guard", Some(&handler), Some(SCHEMA));
+        plugins::write(root, version, "guard", Some(&handler), Some(SCHEMA))
+    }
+
+    pub fn install(&self, version: &str, edit: Edit<'_>, flags: &[&str]) -> KctlOutput {
+        let path = self.write_release(version, edit);
         self.cluster
             .install_with(&path, &[flags, &["--no-lint"]].concat())
     }

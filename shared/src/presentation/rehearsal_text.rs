@@ -21,7 +21,7 @@ use crate::proto::v1::OperationView;
 use crate::rehearsal::{DifferenceKind, RehearsalReport, Severity};
 use crate::spec::Failure;
 
-pub use self::change::{describe_rehearsed_change, summarize_change};
+pub use self::change::{describe_rehearsed_change, is_among, summarize_change};
 pub use self::findings::{Finding, PROMPT, list_findings, list_findings_of};
 pub use self::lines::describe_lines_run;
 pub use self::summary::{describe_outcome, describe_warnings, qualify_success, summarize};

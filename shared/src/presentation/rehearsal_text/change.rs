@@ -13,7 +13,10 @@ pub fn describe_rehearsed_change(
 ) -> Vec<String> {
     let mut lines = Vec::new();
     if find_only_obstacle(rehearsal).is_none() {
-        for finding in list_findings_of(&omit_differences(rehearsal, shown)) {
+        let mut rest = rehearsal.clone();
+        rest.differences
+            .retain(|difference| !is_among(difference, shown));
+        for finding in list_findings_of(&rest) {
             lines.push(format!("  {}", finding.text));
             if !finding.command.is_empty() {
                 lines.push(format!("    {PROMPT}{}", finding.command));
@@ -53,13 +56,12 @@ fn find_only_obstacle(rehearsal: &RehearsalView) -> Option<&GapView> {
     }
 }
 
-/// A copy without the differences that another rehearsal has `shown`, with any severity.
-fn omit_differences(rehearsal: &RehearsalView, shown: &[DifferenceView]) -> RehearsalView {
-    let mut rest = rehearsal.clone();
-    rest.differences.retain(|difference| {
-        !shown
-            .iter()
-            .any(|other| other.message == difference.message)
-    });
-    rest
+/// Whether another rehearsal has found the same change for the same request. Its line may have
+/// another severity, and name further routes.
+pub fn is_among(difference: &DifferenceView, others: &[DifferenceView]) -> bool {
+    others.iter().any(|other| {
+        other.request == difference.request
+            && other.command == difference.command
+            && other.change == difference.change
+    })
 }

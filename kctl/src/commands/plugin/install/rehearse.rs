@@ -11,7 +11,7 @@ use kctl_shared::operation::Phase;
 use kctl_shared::proto::v1::{DifferenceView, OperationView, RehearsalView};
 use kctl_shared::rehearsal::Severity;
 use kctl_shared::rehearsal_text::{
-    Finding, advise_on_failures, describe_warnings, list_findings, list_findings_of,
+    Finding, advise_on_failures, describe_warnings, is_among, list_findings, list_findings_of,
     qualify_success, summarize,
 };
 use serde::Serialize;
@@ -224,10 +224,7 @@ impl Rehearsals {
 fn omit_outcome(rehearsal: &RehearsalView, outcome: &[DifferenceView]) -> RehearsalView {
     let mut rest = rehearsal.clone();
     rest.differences.retain(|difference| {
-        let is_in_outcome = outcome
-            .iter()
-            .any(|other| other.message == difference.message);
-        difference.severity == Severity::Failure || !is_in_outcome
+        difference.severity == Severity::Failure || !is_among(difference, outcome)
     });
     rest
 }

@@ -16,6 +16,7 @@
 pub(crate) mod budget;
 mod config;
 mod field;
+mod gateway;
 mod header;
 mod known;
 mod lines;
@@ -33,6 +34,7 @@ pub(crate) mod yaml;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+pub use self::gateway::read_gateway;
 pub use self::problem::{DeckProblem, FilePosition};
 pub use self::write::{to_plugin_fields, write, write_requirements};
 
@@ -133,6 +135,14 @@ pub fn read(
     files: &[Source<'_>],
     env: &dyn Fn(&str) -> Option<String>,
 ) -> Result<DeckContents, Vec<DeckProblem>> {
+    read_with_roots(files, env).map(|(contents, _)| contents)
+}
+
+/// Also returns the parsed files.
+fn read_with_roots(
+    files: &[Source<'_>],
+    env: &dyn Fn(&str) -> Option<String>,
+) -> Result<(DeckContents, Vec<Node>), Vec<DeckProblem>> {
     let mut problems = DeckProblems::new(files.iter().map(|source| source.name));
     let mut budget = Budget::new();
     let roots: Vec<Node> = (0..)
@@ -172,7 +182,7 @@ pub fn read(
 
     // A conflict is an error only in a prune. `problems` just supplies the names of the files.
     let prune_conflict = header.selection.find_prune_conflict(&problems);
-    Ok(DeckContents {
+    let contents = DeckContents {
         entries,
         select_tags: header.selection.all_tags(),
         prune_conflict,
@@ -181,7 +191,8 @@ pub fn read(
         plugins: header.plugins,
         lists_plugins: header.lists_plugins,
         objects: entities.objects,
-    })
+    };
+    Ok((contents, roots))
 }
 
 /// Turns the plugins of all files into entries.

@@ -5,6 +5,7 @@
 
 mod deck {
     mod editing;
+    mod gateway;
     mod hostile;
     mod mistakes;
     mod properties;

@@ -1,0 +1,82 @@
+//! Merges decK files into one declarative configuration, with all their entities.
+
+use serde_json::{Map, Value, json};
+
+use super::config::Converter;
+use super::known::HEADER_FIELDS;
+use super::node::Node;
+use super::problem::DeckProblems;
+use super::{DeckProblem, Source, read_with_roots, to_plugin_fields};
+
+/// Reads the files as [`super::read`] does. All plugins move to the top, with their shared
+/// configurations filled in; other entities stay nested.
+///
+/// # Errors
+/// Those of [`super::read`], and ambiguous values in other entities.
+pub fn read_gateway(
+    files: &[Source<'_>],
+    env: &dyn Fn(&str) -> Option<String>,
+) -> Result<Value, Vec<DeckProblem>> {
+    let (contents, roots) = read_with_roots(files, env)?;
+    let mut problems = DeckProblems::new(files.iter().map(|source| source.name));
+    let mut gateway = Map::new();
+    let mut defaults = Value::Null;
+    for (key, node) in roots.iter().flat_map(Node::entries) {
+        let mut converter = Converter {
+            path: key.text.clone(),
+            problems: &mut problems,
+        };
+        match key.text.as_str() {
+            "_format_version" => {
+                gateway.insert(key.text.clone(), json!(node.scalar_text()));
+            }
+            "_transform" => {
+                gateway.insert(key.text.clone(), converter.convert_value(node).0);
+            }
+            "_info" => {
+                if let Some(node) = node.get("defaults") {
+                    defaults = converter.convert_value(node).0;
+                }
+            }
+            kind if kind == "plugins" || HEADER_FIELDS.contains(&kind) => {}
+            kind => append(&mut gateway, kind, converter.convert_value(node).0),
+        }
+    }
+    if !problems.is_empty() {
+        return Err(problems.into_sorted());
+    }
+
+    complete_children(&mut gateway, &defaults);
+    let plugins = contents
+        .entries
+        .iter()
+        .map(|located| to_plugin_fields(&located.entry));
+    gateway.insert("plugins".into(), plugins.collect());
+    Ok(Value::Object(gateway))
+}
+
+fn append(gateway: &mut Map<String, Value>, kind: &str, entities: Value) {
+    if let Value::Array(entities) = entities
+        && let Value::Array(list) = gateway.entry(kind).or_insert_with(|| json!([]))
+    {
+        list.extend(entities);
+    }
+}
+
+/// Gives the entities in `parent` the values of `_info.defaults`, and removes their nested plugins.
+/// The parser's depth limit bounds the recursion.
+fn complete_children(parent: &mut Map<String, Value>, defaults: &Value) {
+    for (kind, list) in parent {
+        let of_kind = defaults[kind.trim_end_matches('s')].as_object();
+        let entities = list.as_array_mut().into_iter().flatten();
+        for entity in entities.filter_map(Value::as_object_mut) {
+            entity.shift_remove("plugins");
+            complete_children(entity, defaults);
+            for (field, value) in of_kind.into_iter().flatten() {
+                entity
+                    .entry(field.as_str())
+                    .or_insert_with(|| value.clone());
+            }
+        }
+    }
+}

@@ -192,7 +192,7 @@ fn unsupported_workspace(file: &str, workspace: &str) -> ProblemOutput {
 }
 
 /// Returns the name and content of every file in or below `paths`.
-fn read_all(paths: &[PathBuf]) -> Result<Vec<(String, Vec<u8>)>, Vec<ProblemOutput>> {
+pub fn read_all(paths: &[PathBuf]) -> Result<Vec<(String, Vec<u8>)>, Vec<ProblemOutput>> {
     let read_error = |path: &Path, error| {
         vec![ProblemOutput::from_read_error(
             path.display().to_string(),

@@ -8,30 +8,33 @@ use kctl_kong::scratch::rehearsal::Confinement;
 use kctl_lint::KongTarget;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::probe::Probe;
 use kctl_shared::rehearsal::{IntendedEffects, RehearsalTask};
 use kctl_source::{Options, Reference, Request};
 use serde_json::Value;
 
-use crate::cli::{AcceptArg, ProbeArgs, TryArgs};
+use super::files::DeckFiles;
+use super::probes::{self, ProbeWithBody};
+use crate::cli::{AcceptArg, TryArgs};
 use crate::commands::config::edit::apply_assignments;
 use crate::commands::plugin::export::{Release, check_no_conflicts};
 use crate::commands::plugin::install;
 use crate::commands::plugin::source::{Destination, NewLock};
 use crate::fail::{CliError, Outcome};
+use crate::output::plain_note;
 
-/// The index of the tried plugin in each list of references or releases.
-const TRIED_PLUGIN: usize = 0;
+/// The index of the plugin that `--against` replaces, in each list of references or releases.
+const FIRST_PLUGIN: usize = 0;
 
 pub struct Input {
-    /// The plugin's `config`.
+    /// The values of `FIELD=VALUE`.
     pub config: Value,
-    /// The requests of `--probe`, and the effects that `--accept` allows.
+    pub probes: Vec<ProbeWithBody>,
+    /// The heads of the probes, and the effects that `--accept` allows.
     pub task: RehearsalTask,
     /// Whether the plugin may use the network.
     pub confinement: Confinement,
-    /// The plugin and its dependencies. They are parsed only once, because a path that is missing
+    files: Vec<PathBuf>,
+    /// The plugins and their dependencies. They are parsed once, because a path that is missing
     /// while the user edits it would look like the name of a rock.
     references: Vec<Reference>,
     /// Another release of the plugin, to compare with.
@@ -42,19 +45,29 @@ pub struct Input {
     single_plugin_option: Option<&'static str>,
 }
 
-/// The releases of one trial. Each list begins with the tried plugin; Kong only loads the others.
+/// The plugins for one Kong, in the order of the command line.
+#[derive(Default)]
+pub struct Plugins {
+    pub releases: Vec<Release>,
+    /// The directory or file of each release.
+    pub sources: Vec<PathBuf>,
+}
+
+/// What one trial has read from the user's files.
 pub struct Packed {
-    pub new: Vec<Release>,
+    pub new: Plugins,
     /// With `--against`.
-    pub former: Option<Vec<Release>>,
+    pub former: Option<Plugins>,
+    pub files: Option<DeckFiles>,
     /// The chosen dependencies, for the file of `--lock`.
     pub lock: Option<NewLock>,
 }
 
 impl Packed {
     pub fn digests(&self) -> Vec<Digest> {
-        let releases = self.new.iter().chain(self.former.iter().flatten());
-        releases
+        std::iter::once(&self.new)
+            .chain(&self.former)
+            .flat_map(|plugins| &plugins.releases)
             .map(|release| release.loaded.package.digest())
             .collect()
     }
@@ -74,11 +87,14 @@ impl Input {
 
         let current_dir = Path::new("");
         let parse_reference = |word: &Path| Reference::parse(word, current_dir);
+        let references = Reference::parse_all(sources, parse_reference)?;
+        warn_of_stray_word(&references);
+        let probes = probes::read(args).map_err(CliError::Usage)?;
         let empty_config = "{}";
         Ok(Self {
             config: apply_assignments(empty_config, &assignments)?.values,
             task: RehearsalTask {
-                probes: parse_probes(&args.probes).map_err(CliError::Usage)?,
+                probes: probes.iter().map(|probe| probe.head.clone()).collect(),
                 intended: IntendedEffects {
                     open: args.accept.contains(&AcceptArg::Open),
                     rejections: args.accept.contains(&AcceptArg::Rejections),
@@ -91,14 +107,16 @@ impl Input {
             } else {
                 Confinement::Sealed
             },
-            references: Reference::parse_all(sources, parse_reference)?,
+            probes,
+            files: args.files.clone(),
+            references,
             against: args.against.as_deref().map(parse_reference).transpose()?,
             options: args.source.options(),
             single_plugin_option: args.source.single_plugin_option(),
         })
     }
 
-    /// The sources that are on this machine.
+    /// The sources and decK files that are on this machine.
     pub fn local_paths(&self) -> Vec<PathBuf> {
         let references = self.references.iter().chain(&self.against);
         references
@@ -106,19 +124,26 @@ impl Input {
                 Reference::Path(path) => Some(path.clone()),
                 Reference::Url(_) | Reference::Rock(_) => None,
             })
+            .chain(self.files.iter().cloned())
             .collect()
     }
 
     pub async fn pack(&self, kong: KongTarget) -> Outcome<Packed> {
+        let files = DeckFiles::read(&self.files)?;
         let request = Request::new(self.options.clone(), self.references.clone());
         let (new, lock) = self.pack_request(request, kong).await?;
         let mut former = None;
         if let Some(against) = &self.against {
-            let (releases, _lock) = self.pack_request(self.request_for(against), kong).await?;
-            ensure_same_plugin(&releases[TRIED_PLUGIN], &new[TRIED_PLUGIN])?;
-            former = Some(releases);
+            let (plugins, _lock) = self.pack_request(self.request_for(against), kong).await?;
+            ensure_same_plugin(&plugins.releases[FIRST_PLUGIN], &new.releases[FIRST_PLUGIN])?;
+            former = Some(plugins);
         }
-        Ok(Packed { new, former, lock })
+        Ok(Packed {
+            new,
+            former,
+            files,
+            lock,
+        })
     }
 
     /// What to pack for `--against`: that source in place of the plugin's, with the same
@@ -129,7 +154,7 @@ impl Input {
         options.lock = None;
         options.choice.as_version = None;
         let mut references = self.references.clone();
-        references[TRIED_PLUGIN] = against.clone();
+        references[FIRST_PLUGIN] = against.clone();
         Request::new(options, references)
     }
 
@@ -137,27 +162,28 @@ impl Input {
         &self,
         request: Request,
         kong: KongTarget,
-    ) -> Outcome<(Vec<Release>, Option<NewLock>)> {
+    ) -> Outcome<(Plugins, Option<NewLock>)> {
         let destination = Destination {
             cluster: None,
             kong: Some(kong),
             may_ask: false,
         };
-        let mut releases = Vec::new();
+        let mut plugins = Plugins::default();
         // A command has only one lock file, so keep the first lock that a plugin brings.
         let mut lock = None;
         for plugin in install::resolve(request, &destination, self.single_plugin_option).await? {
             kong.ensure_not_bundled(&plugin.loaded.package.plugin)?;
             lock = lock.or(plugin.lock);
-            releases.push(Release {
+            plugins.sources.push(plugin.source.path);
+            plugins.releases.push(Release {
                 loaded: plugin.loaded,
                 signatures: BTreeSet::new(),
                 // The trial's Kong always gets the nginx settings that the plugin declares.
                 set_nginx: true,
             });
         }
-        check_no_conflicts(&releases)?;
-        Ok((releases, lock))
+        check_no_conflicts(&plugins.releases)?;
+        Ok((plugins, lock))
     }
 }
 
@@ -168,14 +194,18 @@ fn parse_assignment(word: &Path) -> Option<(String, String)> {
     is_field.then(|| (field.to_owned(), value.to_owned()))
 }
 
-fn parse_probes(args: &ProbeArgs) -> Result<Vec<Probe>, Fault> {
-    // `Probe::parse` takes an empty host and the status 0 for "not given".
-    let host = args.probe_host.as_deref().unwrap_or_default();
-    let status = args.probe_status.unwrap_or_default();
-    args.probe
+/// In `./x header X-Foo`, the user has probably forgotten a `=`.
+fn warn_of_stray_word(references: &[Reference]) {
+    let first_rock = references
         .iter()
-        .map(|request| Probe::parse(request, host, &args.probe_header, status))
-        .collect()
+        .skip(1)
+        .find_map(|reference| match reference {
+            Reference::Rock(rock) => Some(rock.full_name()),
+            Reference::Path(_) | Reference::Url(_) => None,
+        });
+    if let Some(name) = first_rock {
+        plain_note!("▲ taking {name} for the name of a rock; to set a field, write FIELD=VALUE");
+    }
 }
 
 fn ensure_same_plugin(former: &Release, new: &Release) -> Outcome {

@@ -244,7 +244,7 @@ impl Tables {
 
 /// Turns a row of the Admin API into one of a declarative file: foreign keys are plain ids, and
 /// empty fields are absent.
-fn to_declarative(mut row: Value) -> Value {
+pub fn to_declarative(mut row: Value) -> Value {
     row::remove_fields(&mut row, &DROPPED_FIELDS);
     for field in ["service", "consumer"] {
         if let Some(id) = row::parent(&row, field) {

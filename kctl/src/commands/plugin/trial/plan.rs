@@ -1,35 +1,34 @@
-//! Makes up the gateway for `kctl plugin try`, which has one route for every path, and its
-//! requests. These are the user's *probes* from `--probe`, or else one GET and one POST. Pure.
+//! Plans the requests of `kctl plugin try`: the user's *probes* from `--probe`, and *generated*
+//! ones. Each plugin gets its own copy of a request, which the explorer varies for it. Pure.
 
-use kctl_lint::Schema;
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+use kctl_rehearsal::entities::{Kind, Query, Source as _, Store};
 use kctl_rehearsal::plan::{Coverage, Origin, Plan, Request, Route, Sample};
+use kctl_rehearsal::planner::{self, Tasks};
 use kctl_rehearsal::stubs::StubAnswers;
 use kctl_shared::name::PluginName;
 use kctl_shared::probe::Probe;
+use kctl_shared::rehearsal::RehearsalTask;
+use kctl_shared::spec::Failure;
 use serde_json::{Value, json};
 
-use crate::commands::config::edit::remove_field;
+use super::gateway::{self, NAME, ROUTE_ID};
+use super::probes::ProbeWithBody;
 
-/// The name of the service and of the route.
-const NAME: &str = "try";
-// Fixed ids make the entities equal for both releases of `--against`.
-const SERVICE_ID: &str = "00000000-0000-4000-8000-000000000001";
-const ROUTE_ID: &str = "00000000-0000-4000-8000-000000000002";
-const PLUGIN_ID: &str = "00000000-0000-4000-8000-000000000003";
 const POST_BODY: &str = r#"{"hello":"world"}"#;
 
-/// Plans the requests. The plan lacks the *document*, Kong's declarative configuration, because
-/// each release gets its own from [`build_document`].
-pub fn build(plugin: &PluginName, probes: &[Probe]) -> Plan {
+/// Plans the probes, or else one GET and one POST, for a gateway that has only kctl's own route.
+pub fn for_own_route(document: Value, plugins: &[PluginName], probes: &[ProbeWithBody]) -> Plan {
     let requests = if probes.is_empty() {
-        default_requests(plugin)
+        plugins.iter().flat_map(build_default_requests).collect()
     } else {
-        let request = |probe: &Probe| build_request(plugin, Origin::Probe, probe.clone());
-        probes.iter().map(request).collect()
+        build_probe_requests(plugins, probes)
     };
     let route = Route {
         label: NAME.into(),
-        plugins: [plugin.to_string()].into(),
+        plugins: plugins.iter().map(PluginName::to_string).collect(),
         ..Route::default()
     };
     let coverage = Coverage {
@@ -37,15 +36,101 @@ pub fn build(plugin: &PluginName, probes: &[Probe]) -> Plan {
         ..Coverage::default()
     };
     Plan {
+        document,
         routes: [(ROUTE_ID.into(), route)].into(),
         requests,
-        secrets: Vec::new(),
-        coverage: [(plugin.clone(), coverage)].into(),
+        coverage: plugins
+            .iter()
+            .map(|plugin| (plugin.clone(), coverage.clone()))
+            .collect(),
         ..Plan::default()
     }
 }
 
-fn default_requests(plugin: &PluginName) -> Vec<Request> {
+/// Plans the probes, and the requests that a rehearsal would send on this gateway.
+pub async fn for_files(
+    gateway: &Value,
+    plugins: &[PluginName],
+    probes: &[ProbeWithBody],
+) -> Result<Plan, Failure> {
+    let task = RehearsalTask {
+        probes: probes.iter().map(|probe| probe.head.clone()).collect(),
+        ..RehearsalTask::default()
+    };
+    let tasks: Tasks = plugins
+        .iter()
+        .map(|plugin| (plugin.clone(), task.clone()))
+        .collect();
+    let store = Store::from_declarative(gateway);
+    let mut plan = planner::plan(std::slice::from_ref(&store), &tasks).await?;
+
+    // The planner drops a probe without a route, but a test must check its status. Probes come
+    // first, so that they find a plugin's counters and caches untouched.
+    let mut requests = build_probe_requests(plugins, probes);
+    for request in &mut requests {
+        request.is_https = plan
+            .requests
+            .iter()
+            .any(|planned| planned.is_https && planned.head == request.head);
+    }
+    requests.extend(
+        plan.requests
+            .drain(..)
+            .filter(|request| !request.is_probe()),
+    );
+    plan.requests = requests;
+
+    // If all configurations are disabled, the planner writes no document.
+    plan.document["_format_version"] = json!("3.0");
+    // The planner takes only the consumers that Kong's own plugins need. A plugin may look up any.
+    for kind in Kind::ALL {
+        if kind.is_credential() || matches!(kind, Kind::Consumers | Kind::Acls) {
+            add_missing_rows(&store, kind, &mut plan.document).await?;
+        }
+    }
+    Ok(plan)
+}
+
+async fn add_missing_rows(store: &Store, kind: Kind, document: &mut Value) -> Result<(), Failure> {
+    let read_id = |row: &Value| row["id"].to_string();
+    let known_ids = BTreeSet::from_iter(gateway::list(document, kind.table()).iter().map(read_id));
+    let mut add = |row: Value| {
+        if !known_ids.contains(&read_id(&row)) {
+            gateway::append(document, kind.table(), planner::to_declarative(row));
+        }
+        ControlFlow::Continue(())
+    };
+    store.scan(Query::All(kind), &mut add).await
+}
+
+/// Removes the configurations of the plugins that this Kong cannot load.
+pub fn leave_out_missing_plugins(plan: &mut Plan, is_available: impl Fn(&str) -> bool) {
+    if let Some(Value::Array(entities)) = plan.document.get_mut("plugins") {
+        entities.retain(|entity| entity["name"].as_str().is_some_and(&is_available));
+    }
+    for route in plan.routes.values_mut() {
+        for plugin in route
+            .plugins
+            .iter()
+            .filter(|plugin| !is_available(plugin.as_str()))
+        {
+            route.left_out.entry(plugin.clone()).or_default();
+        }
+    }
+}
+
+fn build_probe_requests(plugins: &[PluginName], probes: &[ProbeWithBody]) -> Vec<Request> {
+    let mut requests = Vec::new();
+    for plugin in plugins {
+        requests.extend(probes.iter().map(|probe| Request {
+            body: probe.body.clone(),
+            ..build_request(plugin, Origin::Probe, probe.head.clone())
+        }));
+    }
+    requests
+}
+
+fn build_default_requests(plugin: &PluginName) -> Vec<Request> {
     let sample = Sample {
         route_id: ROUTE_ID.into(),
         consumer_id: None,
@@ -77,82 +162,4 @@ fn build_request(plugin: &PluginName, origin: Origin, head: Probe) -> Request {
         stubs: StubAnswers::default(),
         variant: None,
     }
-}
-
-/// Kong runs `rewrite` only for a global configuration. So the plugin gets a route or a service
-/// only if its schema requires one.
-pub fn build_document(plugin: &PluginName, config: &Value, schema: Option<&Schema>) -> Value {
-    let mut entity = json!({"id": PLUGIN_ID, "name": plugin, "config": config});
-    for (scope, id) in [("route", ROUTE_ID), ("service", SERVICE_ID)] {
-        if schema.is_some_and(|schema| is_required(schema, scope)) {
-            entity[scope] = id.into();
-        }
-    }
-    json!({
-        "_format_version": "3.0",
-        // Kong resolves the hosts of services at its start, so this one is an address. Nothing
-        // connects to it: kctl's fake upstream gets every request.
-        "services": [{"id": SERVICE_ID, "name": NAME, "host": "127.0.0.1", "port": 80}],
-        "routes": [{
-            "id": ROUTE_ID,
-            "name": NAME,
-            "service": SERVICE_ID,
-            "paths": ["/"],
-            "strip_path": false,
-        }],
-        "plugins": [entity],
-    })
-}
-
-/// A schema demands a field with `required = true`, or with `ne = null` ("not equal").
-fn is_required(schema: &Schema, field: &str) -> bool {
-    schema.fields.get(field).is_some_and(|attributes| {
-        attributes.get("required") == Some(&Value::Bool(true))
-            || attributes.get("ne") == Some(&Value::Null)
-    })
-}
-
-/// Reads `config.minute=5`, the notation of Kong's Admin API, as `minute=5`, unless the plugin may
-/// have a field named `config`.
-pub fn unwrap_config(config: &Value, schema: Option<&Schema>) -> Value {
-    // A schema lists the plugin's field `x` under the path `config.x`.
-    let has_no_field_named_config =
-        schema.is_some_and(|schema| !schema.fields.contains_key("config.config"));
-    let has_one_field = config.as_object().is_some_and(|fields| fields.len() == 1);
-    let inner = &config["config"];
-    if has_no_field_named_config && has_one_field && inner.is_object() {
-        inner.clone()
-    } else {
-        config.clone()
-    }
-}
-
-/// Fits `config` to the release with the schema `own`, when `--against` compares it with another
-/// release. Removes the fields that only the `other` schema has, and returns their paths. A field
-/// that both lack stays, so that Kong reports a misspelt name.
-pub fn remove_foreign_fields(config: &mut Value, own: &Schema, other: &Schema) -> Vec<String> {
-    let foreign_paths = other
-        .fields
-        .keys()
-        .filter(|path| !may_have_field(own, path));
-
-    let mut removed = Vec::new();
-    for field in foreign_paths.filter_map(|path| path.strip_prefix("config.")) {
-        let before = config.clone();
-        remove_field(config, field);
-        if *config != before {
-            removed.push(field.to_owned());
-        }
-    }
-    removed
-}
-
-/// The schema comes from the linter, which only simulates some of Kong's modules. The parts that
-/// depend on those may have any field.
-fn may_have_field(schema: &Schema, path: &str) -> bool {
-    let mut unknown_parts = schema
-        .simulated
-        .iter()
-        .map(|part| part.trim_end_matches('*'));
-    schema.fields.contains_key(path) || unknown_parts.any(|part| path.starts_with(part))
 }

@@ -36,7 +36,7 @@ pub use inspect::{Attributes, Fields, Inspection, Schema, inspect};
 pub use isolated::main;
 pub use report::{LintReport, Verdict};
 pub use rockspec::SandboxEvaluator;
-pub use rules::{Policy, default_level, parse_policy};
+pub use rules::{Policy, Severity, default_level, parse_policy};
 pub use show::{format_location, render_sarif, render_text};
 pub use target::KongTarget;
 pub use upgrade::UpgradeCheck;

@@ -44,8 +44,10 @@ pub const PLUGIN_INFO: &str = "plugin info";
 // Kong checks a declarative configuration.
 
 pub const PARSE_SUCCESSFUL: &str = "parse successful";
-/// The rejected fields of the file's first plugin follow this.
-pub const IN_FIRST_PLUGIN: &str = "in entry 1 of 'plugins':";
+/// The number of a rejected entity follows this, counted from 1.
+pub const IN_ENTRY: &str = "in entry ";
+/// It follows that number if the entity is a plugin. The rejected fields come next.
+pub const OF_PLUGINS: &str = " of 'plugins':";
 /// The error is inside a plugin's `config`.
 pub const IN_CONFIG: &str = "in 'config'";
 

@@ -9,6 +9,7 @@
 //! ```
 
 use kctl_kong::logs::entry::{Entry, Level, LuaMessage, first_line as first_line_without_context};
+use kctl_package::Package;
 use kctl_rehearsal::run::Call;
 use serde::Serialize;
 
@@ -46,7 +47,7 @@ pub fn select(log: &str, calls: &[Call], release: &Staged<'_>) -> Vec<LogLine> {
             lines.push(line);
         }
     }
-    if !release.loaded.package.runtime().is_lua() {
+    if release.has_go_plugin() {
         lines.extend(find_server_output(log));
     }
     lines
@@ -120,10 +121,19 @@ fn parse_own_entry(entry: &Entry<'_>, release: &Staged<'_>) -> Option<LogLine> {
         .or_else(|| entry.parse_ngx_log())
         .or_else(|| parse_inspection(entry))?;
     // `kong.log` names the plugin, but only in its phases. `ngx.log` never does.
-    let after_name = message
-        .text
-        .strip_prefix(&format!("[{}]", release.plugin()));
-    let place = find_place(&message, release);
+    let named = release.packages().find_map(|package| {
+        let text = message
+            .text
+            .strip_prefix(&format!("[{}]", package.plugin))?;
+        Some((package, text))
+    });
+    let place = match named {
+        Some((package, _)) => find_place(&message, package, release),
+        None => release
+            .packages()
+            .find_map(|package| find_place(&message, package, release)),
+    };
+    let after_name = named.map(|(_, text)| text);
     let is_from_plugin = place.is_some() || after_name.is_some();
     if !is_from_plugin {
         return None;
@@ -153,8 +163,8 @@ fn parse_inspection<'a>(entry: &Entry<'a>) -> Option<LuaMessage<'a>> {
 ///
 /// A message names its file without the directory, and Kong has a `handler.lua` too. So a file of
 /// the plugin matches only if it also has a call that logs in that line.
-fn find_place(message: &LuaMessage<'_>, release: &Staged<'_>) -> Option<String> {
-    for (path, code) in release.loaded.package.installed_files() {
+fn find_place(message: &LuaMessage<'_>, package: &Package, release: &Staged<'_>) -> Option<String> {
+    for (path, code) in package.installed_files() {
         let file_name = path.rsplit('/').next();
         if file_name == Some(message.file) && looks_like_logging(code, message.line as usize) {
             return Some(format!("{}:{}", release.source_path(&path), message.line));

@@ -1,10 +1,10 @@
 //! *Stages* the releases of `kctl plugin try`: writes them to a temporary directory from which Kong
 //! can load them. It also translates the paths in Kong's messages back to the author's files.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 
-use kctl_kong::scratch::rehearsal::{GoPlugin, Setup};
+use kctl_kong::scratch::rehearsal::{GoPlugin, Setup, name_lua_modules};
 use kctl_lint::Schema;
 use kctl_package::{LoadedPackage, Package};
 use kctl_shared::codes::Code;
@@ -13,68 +13,137 @@ use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Architecture, DUMP_FILE};
 use serde_json::Value;
 
-use super::plan;
-use crate::commands::plugin::export::Release;
+use super::gateway;
+use super::input::Plugins;
 use crate::commands::plugin::export::image::BaseImage;
 use crate::commands::plugin::export::tree::Tree;
 use crate::commands::plugin::machine_kong::render_conf;
 use crate::fail::Outcome;
 
-/// The tried plugin and its dependencies, in a temporary Lua tree.
+/// Kong knows a table of credentials only if it loads the plugin that defines it.
+const PLUGINS_BY_TABLE: [(&str, &str); 6] = [
+    ("acls", "acl"),
+    ("basicauth_credentials", "basic-auth"),
+    ("hmacauth_credentials", "hmac-auth"),
+    ("jwt_secrets", "jwt"),
+    ("keyauth_credentials", "key-auth"),
+    ("oauth2_credentials", "oauth2"),
+];
+
+/// The tried plugins and their dependencies, in a temporary Lua tree.
 pub struct Staged<'a> {
-    /// The tried plugin.
-    pub loaded: &'a LoadedPackage,
-    /// `None` if the linter cannot load it. Kong may still be able to.
-    pub schema: Option<Schema>,
-    packages: Vec<&'a Package>,
+    /// At least one, in the order of the command line.
+    pub plugins: Vec<StagedPlugin<'a>>,
     tree: Tree<'a>,
     dir: PathBuf,
 }
 
-impl<'a> Staged<'a> {
-    /// The first of `releases` is the tried plugin.
-    pub fn write(releases: &'a [Release], dir: PathBuf) -> Outcome<Self> {
-        let loaded = &releases[0].loaded;
-        let socket_dir = None;
-        let tree = Tree::of(releases, socket_dir)?;
-        tree.write_files(&dir)?;
-        Ok(Self {
-            loaded,
-            schema: kctl_lint::inspect(loaded)?.schema.ok(),
-            packages: Vec::from_iter(releases.iter().map(|release| &release.loaded.package)),
-            tree,
-            dir,
-        })
-    }
+pub struct StagedPlugin<'a> {
+    pub loaded: &'a LoadedPackage,
+    /// `None` if the linter cannot load it. Kong may still be able to.
+    pub schema: Option<Schema>,
+    /// The directory or file that it was packed from.
+    source: &'a Path,
+}
 
-    pub fn plugin(&self) -> &PluginName {
+impl StagedPlugin<'_> {
+    pub fn name(&self) -> &PluginName {
         &self.loaded.package.plugin
     }
 
-    /// What Kong loads to run the plugin with `config`. `variables` are for plugins in Go.
-    pub fn setup(&self, config: &Value, variables: &BTreeMap<String, String>) -> Outcome<Setup> {
+    /// The author's path of a file that a run calls `name`, such as `handler.lua`. Returns `None`
+    /// for the file of a dependency.
+    pub fn locate_own_file(&self, name: &str) -> Option<String> {
+        let in_own_directory = format!("kong/plugins/{}/{name}", self.name());
+        let origin = self
+            .find_origin(&in_own_directory)
+            .or_else(|| self.find_origin(name))?;
+        // The paths of a rockspec begin in a directory above it.
+        let on_disk = self
+            .source
+            .ancestors()
+            .map(|root| root.join(origin))
+            .find(|path| path.is_file());
+        let path = on_disk.unwrap_or_else(|| PathBuf::from(origin));
+        Some(
+            path.strip_prefix(".")
+                .unwrap_or(&path)
+                .display()
+                .to_string(),
+        )
+    }
+
+    fn find_origin(&self, installed: &str) -> Option<&str> {
+        let (_, origin) = self
+            .loaded
+            .origins
+            .iter()
+            .find(|(path, _)| path == installed)?;
+        Some(origin)
+    }
+}
+
+impl<'a> Staged<'a> {
+    pub fn write(packed: &'a Plugins, dir: PathBuf) -> Outcome<Self> {
+        let socket_dir = None;
+        let tree = Tree::of(&packed.releases, socket_dir)?;
+        tree.write_files(&dir)?;
+        let mut plugins = Vec::new();
+        for (release, source) in packed.releases.iter().zip(&packed.sources) {
+            plugins.push(StagedPlugin {
+                loaded: &release.loaded,
+                schema: kctl_lint::inspect(&release.loaded)?.schema.ok(),
+                source,
+            });
+        }
+        Ok(Self { plugins, tree, dir })
+    }
+
+    pub fn first(&self) -> &StagedPlugin<'a> {
+        &self.plugins[0]
+    }
+
+    pub fn find(&self, name: &str) -> Option<&StagedPlugin<'a>> {
+        self.plugins
+            .iter()
+            .find(|plugin| plugin.name().as_str() == name)
+    }
+
+    pub fn packages(&self) -> impl Iterator<Item = &'a Package> {
+        self.plugins.iter().map(|plugin| &plugin.loaded.package)
+    }
+
+    pub fn has_go_plugin(&self) -> bool {
+        self.packages().any(|package| !package.runtime().is_lua())
+    }
+
+    /// What Kong loads to run the plugins with `document`. `variables` are for plugins in Go.
+    pub fn setup(&self, document: &Value, variables: &BTreeMap<String, String>) -> Outcome<Setup> {
         let mut settings = self.tree.settings(&self.dir, &BaseImage::default())?;
         // The code that runs this setup starts the servers of `go_plugins` itself.
         settings.retain(|key, _| !key.starts_with("pluginserver_"));
-        let needs_bundled = self.packages.iter().copied().any(may_use_bundled_plugins);
-        if !needs_bundled {
-            let names = Vec::from_iter(self.packages.iter().map(|package| package.plugin.as_str()));
-            settings.insert("plugins".into(), names.join(","));
+        if !self.packages().any(may_use_bundled_plugins) {
+            let mut names = list_needed_plugins(document);
+            names.extend(self.packages().map(|package| package.plugin.as_str()));
+            settings.insert("plugins".into(), Vec::from_iter(names).join(","));
         }
 
         let go_plugins = self
-            .packages
-            .iter()
+            .packages()
             .filter(|package| !package.runtime().is_lua())
             .map(|package| self.locate_go_plugin(&package.plugin, variables))
             .collect::<Result<_, _>>()?;
+        let tested = self.packages().map(|package| {
+            let paths = package.installed_files().map(|(path, _)| path);
+            (package.plugin.clone(), name_lua_modules(paths))
+        });
         Ok(Setup {
             conf: render_conf(&settings).into_bytes(),
-            document: plan::build_document(self.plugin(), config, self.schema.as_ref()),
+            document: document.clone(),
             // The setting `plugins` above already decides whether bundled plugins load.
             plugins_in_use: None,
             go_plugins,
-            tested: BTreeMap::new(),
+            tested: tested.collect(),
         })
     }
 
@@ -101,9 +170,10 @@ impl<'a> Staged<'a> {
 
     /// Where a file of the Lua tree is in the author's source.
     pub fn source_path<'p>(&'p self, installed: &'p str) -> &'p str {
-        let mut origins = self.loaded.origins.iter();
-        let origin = origins.find(|(path, _)| path == installed);
-        origin.map_or(installed, |(_, source)| source)
+        self.plugins
+            .iter()
+            .find_map(|plugin| plugin.find_origin(installed))
+            .unwrap_or(installed)
     }
 
     /// Replaces the temporary paths in a message of Lua with those of the source.
@@ -113,7 +183,7 @@ impl<'a> Staged<'a> {
 
         let root = format!("{}/", self.dir.display());
         let mut message = message.to_owned();
-        for (installed, _) in self.loaded.package.installed_files() {
+        for (installed, _) in self.packages().flat_map(Package::installed_files) {
             let source = self.source_path(&installed);
             let full = format!("{root}{installed}");
             if let Some(end) = full.get(full.len().saturating_sub(KEPT_BYTES)..) {
@@ -123,6 +193,18 @@ impl<'a> Staged<'a> {
         }
         message.replace(&root, "")
     }
+}
+
+/// The plugins without which Kong would reject `document`.
+fn list_needed_plugins(document: &Value) -> BTreeSet<&str> {
+    let entities = gateway::list(document, "plugins").iter();
+    let mut plugins = BTreeSet::from_iter(entities.filter_map(|entity| entity["name"].as_str()));
+    for (table, plugin) in PLUGINS_BY_TABLE {
+        if document.get(table).is_some() {
+            plugins.insert(plugin);
+        }
+    }
+    plugins
 }
 
 /// Whether the code may use the tables, modules or shared memory of a bundled plugin. Kong starts

@@ -4,21 +4,18 @@
 //! *need* is something that the plugin asked for and that the temporary Kong lacks, such as the
 //! network. `intended` has the effects that the author allows with `--accept`.
 
-use kctl_kong::logs::kong_messages;
-use kctl_kong::phrases;
-use kctl_kong::scratch::rehearsal::StartError;
 use kctl_rehearsal::plan::{Origin, Request};
 use kctl_rehearsal::run::{Answer, Call, Exchange, Need, Phase};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::rehearsal::{IntendedEffects, RehearsalReport};
+use kctl_shared::rehearsal::{Difference, DifferenceKind, IntendedEffects, RehearsalReport};
 use kctl_shared::rehearsal_text::accepting_word;
-use kctl_shared::spec::Failure;
 
 use super::staged::Staged;
 use super::text::escape;
 
-const FIX_HINT: &str = "correct the plugin; to repeat after each edit: kctl plugin try … --watch";
+pub const FIX_HINT: &str =
+    "correct the plugin; to repeat after each edit: kctl plugin try … --watch";
 /// `--network` lets the plugin both open connections and write files.
 const NETWORK_HINT: &str = "to allow it: kctl plugin try … --network";
 
@@ -105,7 +102,7 @@ fn check_status(request: &Request, status: u16, intended: IntendedEffects) -> Op
         Origin::Generated(_) => format!("{head} got status {status}"),
     };
     Some(Fault::new(Code::STATUS_UNEXPECTED, message).hint(format!(
-        "if that is right, expect it with --probe '{head}' --probe-status {status}"
+        "if that is right, expect it with --probe '{head} {status}'"
     )))
 }
 
@@ -120,6 +117,17 @@ pub fn check_comparison(report: &RehearsalReport) -> Option<Fault> {
     Some(Fault::new(Code::REHEARSAL_FAILED, message).hint(hint))
 }
 
+/// The problem that `--strict` makes of an invented request's error or hang.
+pub fn check_strictly(difference: &Difference) -> Option<Fault> {
+    let code = match difference.kind {
+        DifferenceKind::Error => Code::PLUGIN_THROWS,
+        DifferenceKind::Hang => Code::NO_ANSWER,
+        _ => return None,
+    };
+    let message = escape(&format!("an invented request fails: {difference}"));
+    Some(Fault::new(code, message).hint("correct the plugin, or leave out --strict"))
+}
+
 fn describe_first_need(call: &Call) -> Option<String> {
     call.needs.iter().copied().find_map(describe_need)
 }
@@ -129,76 +137,10 @@ pub fn describe_need(need: Need) -> Option<String> {
     let lacking = match need {
         Need::Network | Need::Service => format!("the network; {NETWORK_HINT}"),
         Need::Files => format!("this machine's files or sockets; {NETWORK_HINT}"),
-        Need::Database => "Kong's database, which is empty here".to_owned(),
+        Need::Database => {
+            "Kong's database, which is read-only here, and has only entities from -f".to_owned()
+        }
         _ => return None,
     };
     Some(format!("the plugin needs {lacking}"))
-}
-
-pub fn explain_start_error(error: StartError, release: &Staged<'_>) -> Fault {
-    match error {
-        StartError::Unsealed(reason) => Fault::new(
-            Code::NOT_SEALED,
-            format!("kctl cannot cut Kong off from the network: {reason}"),
-        )
-        .hint("to run the plugin anyway: kctl plugin try … --network"),
-        StartError::Needs(need) => {
-            let message = format!("Kong does not load {}", release.plugin());
-            let hint = describe_need(need).unwrap_or_else(|| FIX_HINT.to_owned());
-            Fault::new(Code::PREFLIGHT_FAILED, message).hint(hint)
-        }
-        StartError::Failed(failure) => explain_failure(failure, release),
-    }
-}
-
-fn explain_failure(failure: Failure, release: &Staged<'_>) -> Fault {
-    let plugin = release.plugin();
-    // Keep only Kong's own message. The text before it is advice for the operator of a node.
-    let reason = kong_messages::find_quotation(&failure.message).unwrap_or(&failure.message);
-    let reason = escape(&release.with_source_paths(reason));
-    // Kong names a rejected configuration by its position, and the trial has only one.
-    if let Some((_, fields)) = reason.split_once(phrases::IN_FIRST_PLUGIN) {
-        let fields = fields.trim().trim_start_matches("in 'config': ");
-        let message = format!("Kong rejects the configuration of {plugin}: {fields}");
-        return Fault::new(Code::CONFIG_REJECTED, message).hint(suggest_fields(release));
-    }
-    let reason = strip_loader_prefixes(&reason);
-    let hint = format!("kctl explain {}", failure.code);
-    Fault::new(
-        failure.code,
-        format!("Kong does not load {plugin}: {reason}"),
-    )
-    .hint(hint)
-}
-
-/// Removes the prefix that each nested `require` puts before the actual error:
-///
-/// ```text
-/// error loading module 'a': error loading module 'b': ERROR
-/// ```
-fn strip_loader_prefixes(mut reason: &str) -> &str {
-    while reason.starts_with(phrases::MODULE_DOES_NOT_LOAD)
-        && let Some((_, rest)) = reason.split_once("': ")
-    {
-        reason = rest;
-    }
-    reason.trim_end_matches(':')
-}
-
-/// A hint that lists the top-level fields of the plugin's `config`.
-fn suggest_fields(release: &Staged<'_>) -> String {
-    const COMMAND: &str = "kctl plugin try … FIELD=VALUE";
-
-    let paths = release
-        .schema
-        .iter()
-        .flat_map(|schema| schema.fields.keys());
-    let fields: Vec<&str> = paths
-        .filter_map(|path| path.strip_prefix("config."))
-        .filter(|field| !field.contains(['.', '[', '{']))
-        .collect();
-    if fields.is_empty() {
-        return COMMAND.into();
-    }
-    format!("its fields are {}: {COMMAND}", escape(&fields.join(", ")))
 }

@@ -1,0 +1,54 @@
+//! Runs the linter for `kctl plugin try`. It explains a broken plugin better than Kong does.
+
+use std::{panic, thread};
+
+use kctl_lint::{KongTarget, Severity, format_location};
+
+use crate::cli::{LintPolicyArgs, TryArgs};
+use crate::commands::plugin::export::Release;
+use crate::commands::plugin::source::lint_silently;
+use crate::fail::Outcome;
+
+/// Lints `releases` while `work` runs, because both wait for a process that loads the plugins.
+/// Returns the result of `work` and the linter's warnings. The linter's error comes first.
+pub fn run_beside<T>(
+    releases: &[Release],
+    args: &TryArgs,
+    kong: KongTarget,
+    work: impl FnOnce() -> Outcome<T>,
+) -> Outcome<(T, Vec<String>)> {
+    let policy = LintPolicyArgs {
+        kong: Some(kong),
+        policy: args.policy.clone(),
+        no_lint: args.no_lint,
+    };
+    thread::scope(|scope| {
+        let linter = scope.spawn(|| list_warnings(releases, &policy, kong));
+        let result = work();
+        let warnings = linter
+            .join()
+            .unwrap_or_else(|cause| panic::resume_unwind(cause))?;
+        Ok((result?, warnings))
+    })
+}
+
+fn list_warnings(
+    releases: &[Release],
+    policy: &LintPolicyArgs,
+    kong: KongTarget,
+) -> Outcome<Vec<String>> {
+    let mut warnings = Vec::new();
+    for release in releases {
+        let plugin = &release.loaded.package.plugin;
+        let reports = lint_silently(&release.loaded, policy, &[kong.into()])?;
+        for finding in reports.iter().flat_map(|report| &report.findings) {
+            if finding.severity == Severity::Warning {
+                let place = format_location(&finding.file, finding.line as usize);
+                // Lua's own message may begin with the same place.
+                let message = finding.message.trim_start_matches(place.as_str());
+                warnings.push(format!("{plugin}: {place}{message} ({})", finding.rule));
+            }
+        }
+    }
+    Ok(warnings)
+}

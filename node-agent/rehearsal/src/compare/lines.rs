@@ -96,7 +96,8 @@ pub(super) fn measure(former: &Run, new: &Run, plugin: &str) -> Option<ChangedLi
     Some(figures)
 }
 
-fn list_lines_that_ran(run: &Run, plugin: &str, file: &str) -> BTreeSet<u32> {
+/// The lines that ran in any request or outside of requests. `file` is a name in [`Run::sources`].
+pub fn list_lines_that_ran(run: &Run, plugin: &str, file: &str) -> BTreeSet<u32> {
     super::list_exchanges(run)
         .map(|exchange| &exchange.lines)
         .chain([&run.background_lines])

@@ -1,0 +1,138 @@
+//! Finds out whether any request of `kctl plugin try` reached a plugin, and if not, why. Pure.
+
+use kctl_rehearsal::plan::Plan;
+use kctl_rehearsal::run::{Exchange, Phase, Run};
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::name::PluginName;
+
+const NO_HTTP_PHASE: &str =
+    "Kong calls none of its phases for HTTP, and kctl opens no TCP, TLS or UDP connection";
+
+pub enum Reach {
+    Reached,
+    /// No request reached it, which may be intended. The text is a warning.
+    Excused(String),
+    Missed(Fault),
+}
+
+pub fn check(plugin: &PluginName, plan: &Plan, run: &Run) -> Reach {
+    let name = plugin.as_str();
+    let exchanges = Vec::from_iter(run.exchanges.values().flatten());
+    if exchanges
+        .iter()
+        .any(|exchange| has_had_turn(name, exchange))
+    {
+        return Reach::Reached;
+    }
+    let mut bypasses = exchanges
+        .iter()
+        .filter_map(|exchange| exchange.bypass.as_deref());
+    if let Some(bypass) = bypasses.find(|bypass| has_had_turn(name, &bypass.exchange)) {
+        let skipped = Vec::from_iter(bypass.skipped.iter().cloned()).join(", ");
+        return Reach::Excused(format!(
+            "{name} ran only after kctl had turned off {skipped}; add a --probe that gets through"
+        ));
+    }
+    let Some(coverage) = plan.coverage.get(plugin) else {
+        return Reach::Excused(format!(
+            "{name} did not run, because it has required fields; add {name}.FIELD=VALUE"
+        ));
+    };
+
+    let miss = |reason: &str, hint: &str| {
+        let message = format!("{name} did not run, because {reason}");
+        Reach::Missed(Fault::new(Code::PLUGIN_NOT_RUN, message).hint(hint))
+    };
+    if coverage.configurations == 0 {
+        return miss(
+            "all its configurations are disabled",
+            "enable one in the files",
+        );
+    }
+    if let Some(gap) = coverage.gaps.first() {
+        return miss(
+            &gap.reason,
+            "add an HTTP route with the plugin to the files",
+        );
+    }
+    if !exchanges
+        .iter()
+        .any(|exchange| exchange.bypassed().upstream.is_some())
+    {
+        let reason = match exchanges.iter().find_map(|exchange| exchange.status()) {
+            Some(status) => format!("Kong answered {status} before its turn"),
+            None => "Kong answered no request".to_owned(),
+        };
+        return miss(&reason, "add a --probe that reaches it");
+    }
+    // Some plugins do all their work in `init_worker`.
+    if run
+        .background
+        .iter()
+        .any(|call| call.plugin == name && call.phase != Phase::Load)
+    {
+        return Reach::Excused(format!(
+            "{name} did not run for any request, because {NO_HTTP_PHASE}"
+        ));
+    }
+    miss(
+        NO_HTTP_PHASE,
+        "check its protocols and the names of its phases",
+    )
+}
+
+/// A call alone proves little: Kong also calls `rewrite`, the filters and `log` for a request that
+/// it rejects before the plugin's `access`.
+fn has_had_turn(plugin: &str, exchange: &Exchange) -> bool {
+    let mut calls = exchange.calls.iter().filter(|call| call.plugin == plugin);
+    calls.any(|call| {
+        exchange.upstream.is_some()
+            || call.phase == Phase::Access
+            || call.has_answered
+            || call.error.is_some()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use kctl_rehearsal::run::{Answer, Call, Lines, Message};
+    use serde_json::Value;
+
+    use super::super::plan::for_own_route;
+    use super::*;
+
+    #[test]
+    fn a_filter_on_kongs_own_rejection_does_not_count() {
+        let plugins = [PluginName::parse("x").unwrap()];
+        let exchange = Exchange {
+            answer: Answer::Response {
+                status: 426,
+                message: Message::default(),
+            },
+            upstream: None,
+            route_id: None,
+            calls: vec![Call {
+                plugin: "x".into(),
+                phase: Phase::HeaderFilter,
+                ..Call::default()
+            }],
+            inputs: Vec::new(),
+            lines: Lines::new(),
+            log: String::new(),
+            bypass: None,
+        };
+        let run = Run {
+            exchanges: [(0, vec![exchange])].into(),
+            ..Run::default()
+        };
+        let plan = for_own_route(Value::Null, &plugins, &[]);
+        let Reach::Missed(fault) = check(&plugins[0], &plan, &run) else {
+            panic!("the trial passes");
+        };
+        assert_eq!(
+            fault.message,
+            "x did not run, because Kong answered 426 before its turn"
+        );
+    }
+}

@@ -1,0 +1,71 @@
+//! Sorts the requests of `kctl plugin try` into two kinds. Pure.
+//!
+//! The *plain* requests are the user's probes, or without any, the generated ones. The report shows
+//! each, and their errors fail the trial. All others are *invented*, and their errors only warn.
+
+use kctl_rehearsal::compare::find_errors;
+use kctl_rehearsal::explore::Variant;
+use kctl_rehearsal::plan::{Plan, Request};
+use kctl_rehearsal::run::{Exchange, Need, Run};
+use kctl_shared::rehearsal::Difference;
+
+/// The positions of the plain requests in the plan.
+pub fn list_plain(plan: &Plan, run: &Run) -> Vec<usize> {
+    let has_probes = plan.requests.iter().any(Request::is_probe);
+    let mut positions = Vec::new();
+    for (position, request) in plan.requests.iter().enumerate() {
+        if request.variant.is_some() || (has_probes && !request.is_probe()) {
+            continue;
+        }
+        let is_copy = plan.requests[..position]
+            .iter()
+            .any(|earlier| is_copy_of(request, earlier));
+        if !is_copy && !throws_for_invented_consumer(request, run.exchanges_of(position)) {
+            positions.push(position);
+        }
+    }
+    positions
+}
+
+/// Whether the plan has the same request for two plugins.
+fn is_copy_of(request: &Request, other: &Request) -> bool {
+    request.plugin != other.plugin
+        && request.head == other.head
+        && request.body == other.body
+        && request.consumer_id() == other.consumer_id()
+}
+
+/// kctl's consumer may lack a tag or an id that all real consumers have.
+fn throws_for_invented_consumer(request: &Request, exchanges: &[Exchange]) -> bool {
+    let mut calls = exchanges.iter().flat_map(|exchange| &exchange.calls);
+    !request.credentials.is_empty()
+        && calls.any(|call| call.error.is_some() && call.needs.contains(&Need::Consumer))
+}
+
+/// The errors, crashes and hangs that none of the `plain` requests shows, one for each cause.
+pub fn find_invented_errors(plan: &Plan, run: &Run, plain: &[usize]) -> Vec<Difference> {
+    let has_generated = !plan.requests.iter().all(Request::is_probe);
+    let mut plan = plan.clone();
+    let mut run = run.clone();
+    for (position, request) in plan.requests.iter_mut().enumerate() {
+        let Some(exchanges) = run.exchanges.get_mut(&position) else {
+            continue;
+        };
+        let is_reported = plain.contains(&position) && exchanges.first().is_some_and(has_failed);
+        if !is_reported {
+            // `find_errors` reports only variants.
+            request.variant.get_or_insert_with(|| Variant::of(position));
+        }
+        // Generated requests log in. A probe that skips the login would only lack its consumer.
+        if has_generated && request.is_probe() {
+            exchanges
+                .iter_mut()
+                .for_each(|exchange| exchange.bypass = None);
+        }
+    }
+    find_errors(&plan, &run)
+}
+
+fn has_failed(exchange: &Exchange) -> bool {
+    exchange.status().is_none() || exchange.calls.iter().any(|call| call.error.is_some())
+}

@@ -1,132 +1,189 @@
-//! The result of a *trial*, one run of `kctl plugin try`, as `-o json` prints it. Pure.
+//! The result of a *trial*, one run of `kctl plugin try`, as `-o json` prints it.
 //!
 //! The *stand-in* is kctl's imitation of Kong, for a machine without one. `intended` has the
-//! effects that the user allows with `--accept`. An *exchange* is the record of one sent request:
-//! Kong's answer, what the upstream got, and the calls of plugins.
+//! effects that the user allows with `--accept`. [`requests`] says which requests are *plain*, and
+//! which are *invented*.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use kctl_rehearsal::plan::{Plan, Request};
-use kctl_rehearsal::run::{Answer, Call, Exchange, Message, Run};
+use kctl_rehearsal::run::{Call, EarlyEnd, Run};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::rehearsal::{IntendedEffects, RehearsalReport};
+use kctl_shared::rehearsal::{Difference, IntendedEffects, RehearsalReport, Severity};
 use serde::Serialize;
 
+use super::exchange::RequestReport;
 use super::kong::TrialKong;
+use super::lines::{self, FileLines};
 use super::log::{self, LogLine};
+use super::prepared::Prepared;
+use super::reach::{self, Reach};
+use super::saved::SavedComparison;
 use super::staged::Staged;
-use super::verdict;
+use super::{requests, verdict};
 
 const NEEDS_REAL_KONG: &str =
     "the stand-in cannot call a plugin that uses go-pdk; put a real `kong` into PATH";
 
-#[derive(Serialize)]
+/// What the trial compares the plugins with.
+pub enum Comparison {
+    Nothing,
+    Release(RehearsalReport),
+    Saved(Box<SavedComparison>),
+}
+
+#[derive(Default, Serialize)]
 pub struct Report {
+    /// The first of `plugins`.
     pub plugin: String,
     pub version: String,
+    pub plugins: Vec<PluginReport>,
     pub kong_version: String,
     pub stand_in: bool,
     /// What the plugin logged before the first request.
     pub start_log: Vec<LogLine>,
+    /// The plain requests.
     pub requests: Vec<RequestReport>,
+    pub invented_requests: usize,
+    /// One for each cause.
+    pub invented_errors: Vec<Difference>,
+    /// A plugin in Go has none.
+    pub lines: Vec<FileLines>,
     /// How the plugin differs from the release that `--against` names.
     pub comparison: Option<RehearsalReport>,
+    /// How the plugins differ from the file that `--against` names.
+    pub saved_comparison: Option<SavedComparison>,
+    pub lint_warnings: Vec<String>,
     pub warnings: BTreeSet<String>,
     /// Everything that fails the trial, each once.
     pub problems: Vec<Fault>,
-    /// `--accept rehearsal` has turned problems into warnings.
+    /// `--accept rehearsal` or a saved file has turned problems into warnings.
     pub has_accepted_problems: bool,
 }
 
 #[derive(Serialize)]
-pub struct RequestReport {
-    pub method: String,
-    pub path: String,
-    /// `None` without a complete answer.
-    pub response: Option<ResponseReport>,
-    /// `None` if the request did not reach the upstream.
-    pub upstream: Option<UpstreamReport>,
-    pub log: Vec<LogLine>,
-    pub problems: Vec<Fault>,
-}
-
-#[derive(Serialize)]
-pub struct ResponseReport {
-    pub status: u16,
-    #[serde(flatten)]
-    pub content: Content,
-}
-
-#[derive(Serialize)]
-pub struct UpstreamReport {
-    /// Where Kong would have sent the request.
-    pub address: String,
-    pub method: String,
-    pub path: String,
-    #[serde(flatten)]
-    pub content: Content,
-}
-
-#[derive(Serialize)]
-pub struct Content {
-    pub headers: BTreeMap<String, Vec<String>>,
-    pub body: String,
+pub struct PluginReport {
+    pub name: String,
+    pub version: String,
+    /// Whether any request reached it.
+    pub reached: bool,
 }
 
 impl Report {
+    /// `plan` is that of `run`, with its variants.
     pub fn new(
         kong: &TrialKong,
-        release: &Staged<'_>,
+        prepared: &Prepared<'_>,
         plan: &Plan,
         run: &Run,
-        comparison: Option<RehearsalReport>,
+        comparison: Comparison,
         intended: IntendedEffects,
     ) -> Self {
+        let staged = &prepared.staged;
         let mut report = Self {
-            plugin: release.plugin().to_string(),
-            version: release.loaded.package.version.clone(),
+            plugin: staged.first().name().to_string(),
+            version: staged.first().loaded.package.version.clone(),
             kong_version: kong.dialect.version.to_string(),
             stand_in: kong.is_stand_in,
-            start_log: log::select(&run.start_log, &run.background, release),
-            requests: Vec::new(),
-            problems: Vec::from_iter(comparison.as_ref().and_then(verdict::check_comparison)),
-            comparison,
-            warnings: BTreeSet::new(),
-            has_accepted_problems: false,
+            start_log: log::select(&run.start_log, &run.background, staged),
+            lines: lines::measure(staged, run),
+            warnings: prepared.warnings.clone(),
+            ..Self::default()
         };
         // `background` has the plugin's calls outside of requests, such as `init_worker`.
-        report.add_problems(&verdict::find_errors(&run.background, release));
+        report.add_problems(&verdict::find_errors(&run.background, staged));
         report.warn_of_needs(&run.background);
 
-        for (index, request) in plan.requests.iter().enumerate() {
-            match run.exchanges_of(index).first() {
-                Some(exchange) => report.add_sent(request, exchange, release, intended),
-                None => report.add_unsent(request, intended),
-            }
+        let plain = requests::list_plain(plan, run);
+        for &position in &plain {
+            report.add_plain(position, plan, run, staged, intended);
         }
-        if intended.findings {
-            report.accept_problems();
-        }
+        report.invented_requests = run
+            .exchanges
+            .keys()
+            .filter(|position| !plain.contains(position))
+            .count();
+        report.invented_errors = requests::find_invented_errors(plan, run, &plain);
+        report.warn_of_early_end(run);
+        report.add_comparison(comparison);
+        report.add_plugins(plan, run, staged);
         report
     }
 
-    fn accept_problems(&mut self) {
-        self.has_accepted_problems = !self.problems.is_empty();
+    /// For `--strict`.
+    pub fn fail_for_invented_errors(&mut self) {
+        let compared = self
+            .comparison
+            .iter()
+            .flat_map(|report| &report.differences)
+            .filter(|difference| difference.severity == Severity::Warning);
+        let first = self
+            .invented_errors
+            .iter()
+            .chain(compared)
+            .find_map(verdict::check_strictly);
+        self.problems.extend(first);
+    }
+
+    pub fn accept_problems(&mut self) {
+        self.has_accepted_problems |= !self.problems.is_empty();
         self.warnings
             .extend(self.problems.drain(..).map(|problem| problem.message));
     }
 
-    fn add_sent(
+    fn add_comparison(&mut self, comparison: Comparison) {
+        match comparison {
+            Comparison::Nothing => {}
+            Comparison::Release(report) => {
+                if let Some(problem) = verdict::check_comparison(&report) {
+                    self.problems.insert(0, problem);
+                }
+                self.comparison = Some(report);
+            }
+            Comparison::Saved(comparison) => {
+                // The file decides: an error that it has too is no failure.
+                self.accept_problems();
+                self.problems.extend(comparison.find_problem());
+                self.saved_comparison = Some(*comparison);
+            }
+        }
+    }
+
+    fn add_plugins(&mut self, plan: &Plan, run: &Run, staged: &Staged<'_>) {
+        // A crash or a hang loses the record of the calls.
+        let is_miss_explained = run.early_end.is_some();
+        for package in staged.packages() {
+            let reach = reach::check(&package.plugin, plan, run);
+            self.plugins.push(PluginReport {
+                name: package.plugin.to_string(),
+                version: package.version.clone(),
+                reached: matches!(reach, Reach::Reached),
+            });
+            match reach {
+                Reach::Excused(warning) => {
+                    self.warnings.insert(warning);
+                }
+                Reach::Missed(problem) if !is_miss_explained => self.problems.push(problem),
+                Reach::Missed(_) | Reach::Reached => {}
+            }
+        }
+    }
+
+    fn add_plain(
         &mut self,
-        request: &Request,
-        exchange: &Exchange,
-        release: &Staged<'_>,
+        position: usize,
+        plan: &Plan,
+        run: &Run,
+        staged: &Staged<'_>,
         intended: IntendedEffects,
     ) {
-        let mut request_report = RequestReport::new(request, exchange, release, intended);
-        let needs_real_kong = self.stand_in && !release.loaded.package.runtime().is_lua();
-        if needs_real_kong {
+        let request = &plan.requests[position];
+        let Some(exchange) = run.exchanges_of(position).first() else {
+            return self.add_unsent(request, intended);
+        };
+        let mut request_report = RequestReport::new(plan, request, exchange, staged, intended);
+        if self.stand_in && staged.has_go_plugin() {
             for problem in &mut request_report.problems {
                 problem.hint = NEEDS_REAL_KONG.into();
             }
@@ -134,6 +191,15 @@ impl Report {
         self.add_problems(&request_report.problems);
         self.warn_of_needs(&exchange.calls);
         self.requests.push(request_report);
+    }
+
+    fn warn_of_early_end(&mut self, run: &Run) {
+        let cause = match run.early_end {
+            Some(EarlyEnd::TimeLimit) => "the time limit",
+            Some(EarlyEnd::HangOrCrash) => "a hang or a crash",
+            None => return,
+        };
+        self.warnings.insert(format!("{cause} cut the run short"));
     }
 
     fn add_problems(&mut self, problems: &[Fault]) {
@@ -160,59 +226,6 @@ impl Report {
             self.problems.push(fault);
         } else {
             self.warnings.insert(message);
-        }
-    }
-}
-
-impl RequestReport {
-    fn new(
-        request: &Request,
-        exchange: &Exchange,
-        release: &Staged<'_>,
-        intended: IntendedEffects,
-    ) -> Self {
-        let mut problems = match exchange.answer {
-            // Kong throws when it loses a plugin server, which would hide the crash.
-            Answer::Crashed => Vec::new(),
-            _ => verdict::find_errors(&exchange.calls, release),
-        };
-        // After an uncaught error, a bad answer is only its consequence.
-        if problems.is_empty() {
-            problems.extend(verdict::check_answer(request, exchange, intended));
-        }
-        let response = match &exchange.answer {
-            Answer::Response { status, message } => Some(ResponseReport {
-                status: *status,
-                content: message.into(),
-            }),
-            Answer::Broken | Answer::TimedOut | Answer::Crashed => None,
-        };
-        let upstream = exchange.upstream.as_ref().map(|upstream| UpstreamReport {
-            address: upstream.address.clone(),
-            method: upstream.method.clone(),
-            path: upstream.path.clone(),
-            content: Content::from(&upstream.message),
-        });
-        Self {
-            method: request.head.method.clone(),
-            path: request.head.path.clone(),
-            response,
-            upstream,
-            log: log::select(&exchange.log, &exchange.calls, release),
-            problems,
-        }
-    }
-}
-
-impl From<&Message> for Content {
-    fn from(message: &Message) -> Self {
-        let mut headers: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for (name, value) in &message.headers {
-            headers.entry(name.clone()).or_default().push(value.clone());
-        }
-        Self {
-            headers,
-            body: String::from_utf8_lossy(&message.body).into_owned(),
         }
     }
 }

@@ -2,12 +2,14 @@
 
 use kctl_shared::plural;
 use kctl_shared::proto::v1::RehearsalView;
-use kctl_shared::rehearsal_text::{
-    PROMPT, describe_lines_run, describe_outcome, describe_warnings, list_findings_of,
-};
+use kctl_shared::rehearsal_text::{PROMPT, describe_outcome, list_findings_of};
 
+use super::exchange::{Content, RequestReport};
+use super::lines::FileLines;
 use super::log::LogLine;
-use super::report::{Content, Report, RequestReport};
+use super::report::Report;
+use super::{gateway, summary};
+use crate::commands::config::environment::EnvValues;
 use crate::global_flags::Format;
 
 /// Kong adds these to every message, so only `-o wide` shows them.
@@ -20,10 +22,11 @@ const ROUTINE_HEADERS: &str = "\
 const MAX_LINES: usize = 30;
 const MAX_LINE_CHARS: usize = 300;
 
-pub fn render(report: &Report, format: Format) -> String {
+pub fn render(report: &Report, format: Format, secrets: &EnvValues) -> String {
     let mut page = Page {
         text: String::new(),
         is_wide: format == Format::Wide,
+        secrets,
     };
     if !report.start_log.is_empty() {
         page.add_line("At the start");
@@ -31,6 +34,12 @@ pub fn render(report: &Report, format: Format) -> String {
     }
     for request in &report.requests {
         page.add_request(request);
+    }
+    page.add_exploration(report);
+    if let Some(comparison) = &report.saved_comparison {
+        for line in comparison.list_lines() {
+            page.add_line(&line);
+        }
     }
     let comparison = report.comparison.as_ref().map(RehearsalView::from);
     if let Some(comparison) = &comparison {
@@ -53,25 +62,27 @@ pub fn escape(text: &str) -> String {
     escaped
 }
 
-/// The end of the last line, such as `no errors; ran 2 of 3 changed lines`.
-fn describe_success(report: &Report, comparison: Option<&RehearsalView>) -> String {
-    let errors = match describe_warnings(comparison) {
-        Some(warnings) => format!("but {warnings}"),
-        None if report.has_accepted_problems => "with accepted problems".to_owned(),
-        None => "no errors".to_owned(),
-    };
-    match describe_lines_run(comparison) {
-        Some(share) => format!("{errors}; {share}"),
-        None => errors,
+/// Such as `   (route shop, GET with a valid key)`. kctl's own route needs no mention.
+fn describe_context(request: &RequestReport) -> String {
+    let route = request
+        .route
+        .as_deref()
+        .filter(|route| *route != gateway::NAME);
+    let mut parts = Vec::from_iter(route.map(|route| format!("route {route}")));
+    parts.extend(request.login.clone());
+    if parts.is_empty() {
+        return String::new();
     }
+    format!("   ({})", parts.join(", "))
 }
 
-struct Page {
+struct Page<'a> {
     text: String,
     is_wide: bool,
+    secrets: &'a EnvValues,
 }
 
-impl Page {
+impl Page<'_> {
     fn add_request(&mut self, request: &RequestReport) {
         let symbol = if request.problems.is_empty() {
             '✔'
@@ -83,8 +94,10 @@ impl Page {
             None => "no answer".into(),
         };
         self.add_line(&format!(
-            "{symbol} {} {} → {status}",
-            request.method, request.path
+            "{symbol} {} {} → {status}{}",
+            request.method,
+            request.path,
+            describe_context(request)
         ));
 
         let upstream = match &request.upstream {
@@ -123,19 +136,40 @@ impl Page {
         self.add_block("log", &String::from_iter(log.iter().map(format_line)));
     }
 
+    fn add_exploration(&mut self, report: &Report) {
+        let requests = plural::count(report.invented_requests, "invented request");
+        let ran: usize = report.lines.iter().map(|file| file.ran.len()).sum();
+        let total: usize = report.lines.iter().map(FileLines::count).sum();
+        let share = match total {
+            0 => "lines were not measured".to_owned(),
+            _ => format!("ran {ran} of {}", plural::count(total, "line")),
+        };
+        self.add_line(&format!("Added {requests}; {share}."));
+        for error in &report.invented_errors {
+            self.add_finding(&format!("▲ {error}"), &error.command);
+        }
+        for file in report.lines.iter().filter(|file| !file.not_run.is_empty()) {
+            self.add_line(&format!("  – lines not run: {}", file.describe_not_run()));
+        }
+    }
+
+    fn add_finding(&mut self, text: &str, command: &str) {
+        self.add_line(&format!("  {text}"));
+        if !command.is_empty() {
+            self.add_line(&format!("    {PROMPT}{command}"));
+        }
+    }
+
     fn add_comparison(&mut self, comparison: &RehearsalView) {
         let outcome = describe_outcome(comparison);
         self.add_line(&format!("Compared with the other release: {outcome}."));
         for finding in list_findings_of(comparison) {
-            self.add_line(&format!("  {}", finding.text));
-            if !finding.command.is_empty() {
-                self.add_line(&format!("    {PROMPT}{}", finding.command));
-            }
+            self.add_finding(&finding.text, &finding.command);
         }
     }
 
     fn add_summary(&mut self, report: &Report, comparison: Option<&RehearsalView>) {
-        for warning in &report.warnings {
+        for warning in report.lint_warnings.iter().chain(&report.warnings) {
             self.add_line(&format!("▲ {warning}"));
         }
         // The first problem follows as the command's error.
@@ -143,24 +177,14 @@ impl Page {
             self.add_line(&format!("✖ {}", problem.message));
         }
         if report.problems.is_empty() {
-            let stand_in = if report.stand_in {
-                "the stand-in for "
-            } else {
-                ""
-            };
-            let result = describe_success(report, comparison);
-            self.add_line(&format!(
-                "✔ {} {} on {stand_in}Kong {}: {}, {result}",
-                report.plugin,
-                report.version,
-                report.kong_version,
-                plural::count(report.requests.len(), "request")
-            ));
+            self.add_line(&summary::describe_success(report, comparison));
         }
     }
 
     /// Adds indented lines, with `label` before the first.
     fn add_block(&mut self, label: &str, text: &str) {
+        // A secret would not be recognised once its line is shortened.
+        let text = self.secrets.mask_text(text);
         for (index, line) in text.lines().enumerate() {
             let label = if index == 0 { label } else { "" };
             if index == MAX_LINES && !self.is_wide {
@@ -175,7 +199,7 @@ impl Page {
     }
 
     fn add_line(&mut self, line: &str) {
-        self.text += &escape(line);
+        self.text += &escape(&self.secrets.mask_text(line));
         self.text.push('\n');
     }
 }

@@ -1,0 +1,58 @@
+//! Words the last line of a trial that has not failed. Pure.
+
+use kctl_shared::plural;
+use kctl_shared::proto::v1::RehearsalView;
+use kctl_shared::rehearsal_text::{describe_lines_run, describe_warnings};
+
+use super::report::Report;
+
+/// Such as `✔ gate 1.0.0 on Kong 3.9.1: 2 requests, no errors`.
+pub fn describe_success(report: &Report, comparison: Option<&RehearsalView>) -> String {
+    let symbol = if report.plugins.iter().all(|plugin| plugin.reached) {
+        '✔'
+    } else {
+        '▲'
+    };
+    let releases = report
+        .plugins
+        .iter()
+        .map(|plugin| format!("{} {}", plugin.name, plugin.version));
+    let stand_in = if report.stand_in {
+        "the stand-in for "
+    } else {
+        ""
+    };
+    let mut result = match list_caveats(report, comparison).as_slice() {
+        [] if report.has_accepted_problems => "with accepted problems".to_owned(),
+        [] => "no errors".to_owned(),
+        caveats => format!("but {}", caveats.join(", and ")),
+    };
+    if let Some(share) = describe_lines_run(comparison) {
+        result += &format!("; {share}");
+    }
+    format!(
+        "{symbol} {} on {stand_in}Kong {}: {}, {result}",
+        Vec::from_iter(releases).join(", "),
+        report.kong_version,
+        plural::count(report.requests.len(), "request")
+    )
+}
+
+/// The reasons why "no errors" would promise too much.
+fn list_caveats(report: &Report, comparison: Option<&RehearsalView>) -> Vec<String> {
+    let mut caveats = Vec::from_iter(describe_warnings(comparison));
+    for plugin in report.plugins.iter().filter(|plugin| !plugin.reached) {
+        caveats.push(format!("no request reached {}", plugin.name));
+    }
+    if !report.invented_errors.is_empty() {
+        let errors = plural::count(report.invented_errors.len(), "error");
+        caveats.push(format!(
+            "invented requests show {errors} (to fail, add --strict)"
+        ));
+    }
+    if !report.lint_warnings.is_empty() {
+        let warnings = plural::count(report.lint_warnings.len(), "warning");
+        caveats.push(format!("the linter has {warnings}"));
+    }
+    caveats
+}

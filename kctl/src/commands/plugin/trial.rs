@@ -1,50 +1,87 @@
-//! `kctl plugin try`: sends requests through a plugin in a temporary Kong. One such run is a
+//! `kctl plugin try`: sends requests through plugins in a temporary Kong. One such run is a
 //! *trial*. It uses the code with which an agent rehearses an upgrade.
 //!
 //! | Module | Job |
 //! |---|---|
-//! | [`input`] | Checks the command line, and packs the sources |
+//! | [`input`], [`probes`], [`files`] | Check the command line, pack the sources, read decK files |
 //! | [`kong`] | Finds this machine's Kong, or else the stand-in |
-//! | [`plan`] | Makes up a route, the plugin's configuration and the requests |
-//! | [`staged`] | Puts a release where Kong can load it |
-//! | [`verdict`] | Decides what fails a trial |
-//! | [`report`], [`log`], [`text`] | Select what the author sees, and format it |
+//! | [`lint`], [`staged`] | Check the releases, and put them where Kong can load them |
+//! | [`prepared`], [`gateway`], [`fields`], [`plan`] | Make up the gateway and the requests |
+//! | [`requests`], [`verdict`], [`reach`], [`start_error`] | Decide what fails a trial |
+//! | [`report`], [`exchange`], [`log`], [`lines`] | Select what the author sees |
+//! | [`output`], [`text`], [`summary`] | Format it |
+//! | [`saved`] | Saves the behaviour to a file, and compares with it |
 //! | [`watch`] | Waits for edits |
 
+mod exchange;
+mod fields;
+mod files;
+mod gateway;
 mod input;
 mod kong;
+mod lines;
+mod lint;
 mod log;
+mod output;
 mod plan;
+mod prepared;
+mod probes;
+mod reach;
 mod report;
+mod requests;
+mod saved;
 mod staged;
+mod start_error;
+mod summary;
 mod text;
 mod verdict;
 mod watch;
 
-use kctl_kong::scratch::rehearsal::{Rehearser, Setup, Side, name_lua_modules};
+use kctl_kong::scratch::rehearsal::{Rehearser, Side, StartError};
 use kctl_rehearsal::plan::Plan;
 use kctl_rehearsal::run::Run;
 use kctl_shared::digest::Digest;
-use kctl_shared::rehearsal::RehearsalReport;
-use serde_json::Value;
 
 use super::machine_kong::{create_work_dir, unless_interrupted};
 use super::source::NewLock;
 use crate::cli::TryArgs;
+use crate::commands::config::environment::EnvValues;
 use crate::fail::{CliError, Outcome};
+use crate::file;
 use crate::output::{Printer, report_error};
+use files::DeckFiles;
 use input::{Input, Packed};
 use kong::TrialKong;
-use report::Report;
+use prepared::Prepared;
+use report::{Comparison, Report};
+use saved::{Baseline, Session};
 use staged::Staged;
 use watch::Watcher;
 
 pub(crate) async fn run(printer: &Printer, args: &TryArgs) -> Outcome {
-    let input = Input::of(args)?;
+    let baseline = args
+        .against
+        .as_deref()
+        .map(Baseline::find)
+        .transpose()?
+        .flatten();
+    let args = match &baseline {
+        Some(baseline) => baseline.complete(args)?,
+        None => args.clone(),
+    };
+    let input = Input::of(&args)?;
+    if let Some(path) = &args.save {
+        saved::check_target(path)?;
+    }
+    if let Some(path) = &args.lcov {
+        file::ensure_writable(path, "--lcov")?;
+    }
     unless_interrupted(async {
         let trial = Trial {
             printer,
+            args: &args,
             input,
+            baseline,
             kong: TrialKong::find().await?,
         };
         if args.watch {
@@ -59,13 +96,16 @@ pub(crate) async fn run(printer: &Printer, args: &TryArgs) -> Outcome {
 /// What packing the sources gave. `--watch` compares this to see whether an edit matters.
 #[derive(PartialEq)]
 enum Contents {
-    Releases(Vec<Digest>),
+    Packed(Vec<Digest>, Option<DeckFiles>),
     PackError(String),
 }
 
 struct Trial<'a> {
     printer: &'a Printer,
+    args: &'a TryArgs,
     input: Input,
+    /// The file of `--against`.
+    baseline: Option<Baseline>,
     kong: TrialKong,
 }
 
@@ -79,10 +119,10 @@ impl Trial<'_> {
         let mut last_contents = None;
         loop {
             let packed = self.pack().await;
-            // Run again only if packing gives other releases or another error. Other files change
+            // Run again only if packing gives other contents or another error. Other files change
             // too, such as an editor's backups or this command's own output.
             let contents = match &packed {
-                Ok(packed) => Contents::Releases(packed.digests()),
+                Ok(packed) => Contents::Packed(packed.digests(), packed.files.clone()),
                 Err(error) => Contents::PackError(format!("{error:?}")),
             };
             if last_contents.as_ref() != Some(&contents) {
@@ -113,94 +153,120 @@ impl Trial<'_> {
 
     /// Runs one trial and prints its report. The error is its first problem.
     async fn run(&self, packed: &Packed) -> Outcome {
-        let work_dir = create_work_dir()?;
-        let new = Staged::write(&packed.new, work_dir.path().join("new"))?;
-        let plan = plan::build(new.plugin(), &self.input.task.probes);
-
-        let (run, comparison) = match &packed.former {
-            None => (self.run_alone(&new, &plan).await?, None),
-            Some(releases) => {
-                let former = Staged::write(releases, work_dir.path().join("old"))?;
-                self.compare(&former, &new, &plan).await?
-            }
+        let secrets = match &packed.files {
+            Some(files) if !self.args.show_env_values => EnvValues::new(files.env_values.clone()),
+            _ => EnvValues::default(),
         };
+        let mask = |error| output::mask_error(error, &secrets);
+        let mut report = Box::pin(self.examine(packed)).await.map_err(mask)?;
+        if self.args.strict {
+            report.fail_for_invented_errors();
+        }
+        if self.input.task.intended.findings {
+            report.accept_problems();
+        }
 
-        let intended = self.input.task.intended;
-        let report = Report::new(&self.kong, &new, &plan, &run, comparison, intended);
-        self.printer.print_data(&report, &report.plugin, || {
-            text::render(&report, self.printer.format)
-        })?;
+        if let Some(path) = &self.args.lcov {
+            file::write(path, lines::render_lcov(&report.lines).as_bytes(), "--lcov")?;
+        }
+        output::print(self.printer, &report, &secrets)?;
         match report.problems.into_iter().next() {
-            Some(problem) => Err(problem.into()),
+            Some(problem) => Err(mask(CliError::Fault(problem))),
             // The file of `--lock` records only dependencies that have worked.
             None => packed.lock.as_ref().map_or(Ok(()), NewLock::save),
         }
     }
 
-    async fn run_alone(&self, release: &Staged<'_>, plan: &Plan) -> Outcome<Run> {
-        let setup = release.setup(
-            &plan::unwrap_config(&self.input.config, release.schema.as_ref()),
-            self.kong.variables(),
-        )?;
-        let run = self.rehearser().run_once(&setup, plan).await;
-        Ok(run.map_err(|error| verdict::explain_start_error(error, release))?)
+    /// Lints the plugins, and sends the requests.
+    async fn examine(&self, packed: &Packed) -> Outcome<Report> {
+        let work_dir = create_work_dir()?;
+        let files = packed.files.as_ref();
+        let stage = || Staged::write(&packed.new, work_dir.path().join("new"));
+        let (staged, lint_warnings) =
+            lint::run_beside(&packed.new.releases, self.args, self.kong.target(), stage)?;
+        let new = Prepared::new(staged, &self.input, files, &self.kong).await?;
+
+        let report = match &packed.former {
+            None => self.run_alone(&new).await?,
+            Some(plugins) => {
+                let staged = Staged::write(plugins, work_dir.path().join("old"))?;
+                let former = Prepared::new(staged, &self.input, files, &self.kong).await?;
+                self.compare(former, new).await?
+            }
+        };
+        Ok(Report {
+            lint_warnings,
+            ..report
+        })
     }
 
-    /// Runs the release of `--against` and the new one. Returns the new one's run, and how it
-    /// differs.
-    async fn compare(
-        &self,
-        former: &Staged<'_>,
-        new: &Staged<'_>,
-        plan: &Plan,
-    ) -> Outcome<(Run, Option<RehearsalReport>)> {
-        let former_setup = self.build_compared_setup(former, new)?;
-        let new_setup = self.build_compared_setup(new, former)?;
-        // The explorer takes values from the plugin's configuration.
-        let plan = Plan {
-            document: new_setup.document.clone(),
-            ..plan.clone()
+    /// Explores the plugins, or repeats the requests of a saved file.
+    async fn run_alone(&self, prepared: &Prepared<'_>) -> Outcome<Report> {
+        let explain = |error: StartError| start_error::explain(error, prepared);
+        let plugins = prepared.staged.plugins.iter();
+        let session = Session {
+            args: self.args,
+            kong: &self.kong,
+            rehearser: self.rehearser(),
+            setup: &prepared.setup,
+            plugins: plugins
+                .map(|plugin| (&plugin.loaded.package, plugin.schema.as_ref()))
+                .collect(),
+            explain_start_error: &explain,
         };
-        let tasks = [(new.plugin().clone(), self.input.task.clone())].into();
+        if let Some(baseline) = &self.baseline {
+            let intended = self.input.task.intended;
+            let replay = baseline.compare(&session, &prepared.plan, intended).await?;
+            let comparison = Comparison::Saved(Box::new(replay.comparison));
+            return Ok(self.report(prepared, &replay.plan, &replay.run, comparison));
+        }
 
-        let mut comparison = self
+        let exploration = session.rehearser.explore(&prepared.setup, &prepared.plan);
+        let (plan, run) = exploration.await.map_err(explain)?;
+        if let Some(path) = &self.args.save {
+            saved::save(path, &session, &plan, &run).await?;
+        }
+        Ok(self.report(prepared, &plan, &run, Comparison::Nothing))
+    }
+
+    /// Runs the release of `--against` and the new one.
+    async fn compare(&self, mut former: Prepared<'_>, mut new: Prepared<'_>) -> Outcome<Report> {
+        let mut fields = former.remove_foreign_fields(&new.staged);
+        fields.extend(new.remove_foreign_fields(&former.staged));
+        for field in fields {
+            eprintln!("▲ only one release has the field {field}; the other runs without it");
+        }
+        let plugin = new.staged.first().name();
+        let tasks = [(plugin.clone(), self.input.task.clone())].into();
+
+        let mut result = self
             .rehearser()
-            .compare(&former_setup, &new_setup, &plan, &tasks)
+            .compare(&former.setup, &new.setup, &new.plan, &tasks)
             .await
             .map_err(|(side, error)| match side {
-                Side::New => verdict::explain_start_error(error, new),
+                Side::New => start_error::explain(error, &new),
                 Side::Former => {
-                    let mut fault = verdict::explain_start_error(error, former);
+                    let mut fault = start_error::explain(error, &former);
                     fault.message.insert_str(0, "--against: ");
                     fault
                 }
             })?;
-        Ok((comparison.new_run, comparison.reports.remove(new.plugin())))
+        let comparison = result
+            .reports
+            .remove(plugin)
+            .map_or(Comparison::Nothing, Comparison::Release);
+        Ok(self.report(&new, &new.plan, &result.new_run, comparison))
     }
 
-    /// The setup in which Kong records the lines and inputs of `release`.
-    fn build_compared_setup(&self, release: &Staged<'_>, other: &Staged<'_>) -> Outcome<Setup> {
-        let mut setup = release.setup(&self.fit_config(release, other), self.kong.variables())?;
-        let paths = release
-            .loaded
-            .package
-            .installed_files()
-            .map(|(path, _)| path);
-        setup
-            .tested
-            .insert(release.plugin().clone(), name_lua_modules(paths));
-        Ok(setup)
-    }
-
-    /// The configuration for `release`, without the fields that only `other` has.
-    fn fit_config(&self, release: &Staged<'_>, other: &Staged<'_>) -> Value {
-        let mut config = plan::unwrap_config(&self.input.config, release.schema.as_ref());
-        if let (Some(schema), Some(other_schema)) = (&release.schema, &other.schema) {
-            for field in plan::remove_foreign_fields(&mut config, schema, other_schema) {
-                eprintln!("▲ only one release has the field {field}; the other runs without it");
-            }
-        }
-        config
+    fn report(
+        &self,
+        prepared: &Prepared<'_>,
+        plan: &Plan,
+        run: &Run,
+        comparison: Comparison,
+    ) -> Report {
+        let intended = self.input.task.intended;
+        Report::new(&self.kong, prepared, plan, run, comparison, intended)
     }
 
     fn rehearser(&self) -> Rehearser<'_> {

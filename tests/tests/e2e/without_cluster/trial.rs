@@ -1,5 +1,7 @@
 //! `kctl plugin try`, which sends requests through a plugin in a temporary Kong.
 
+mod suite;
+
 use std::path::Path;
 use std::process::Command;
 
@@ -16,13 +18,17 @@ const GUARD: &str = "function Handler:access(conf)
 end";
 
 fn try_plugin(source: &Path, args: &[&str]) -> KctlOutput {
+    build_command(source, args).output().unwrap().into()
+}
+
+fn build_command(source: &Path, args: &[&str]) -> Command {
     let mut command = Command::new(kctl_binary());
     command.args(["plugin", "try"]).arg(source).args(args);
     command.env("KCTL_CONFIG", "/dev/null");
     if let Ok(kong) = std::env::var("KCTL_TEST_KONG") {
         command.env("PATH", path_with_kong(&kong));
     }
-    command.output().unwrap().into()
+    command
 }
 
 #[test]

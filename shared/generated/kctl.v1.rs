@@ -6936,6 +6936,35 @@ pub struct ConfigComparison {
     /// A minor gap in the nodes' access logs, which holds for every change; empty without such a gap.
     #[prost(string, tag = "6")]
     pub log_note: ::prost::alloc::string::String,
+    /// From Rehearse and Apply; absent if nothing was to rehearse. A failure also adds a problem with the code REHEARSAL_FAILED.
+    #[prost(message, optional, tag = "7")]
+    pub rehearsal: ::core::option::Option<RehearsalView>,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RehearseConfigsRequest {
+    /// Its `configs` name the group, and may be empty otherwise.
+    #[prost(message, optional, tag = "1")]
+    pub change: ::core::option::Option<ForecastRequest>,
+    /// Plugins that go, with all their configurations.
+    #[prost(string, repeated, tag = "2")]
+    pub removed_plugins: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Each needs its schema in `change` if `change` configures it.
+    #[prost(message, repeated, tag = "3")]
+    pub releases: ::prost::alloc::vec::Vec<ComingRelease>,
+    /// As in ApplyConfigsRequest.
+    #[prost(string, repeated, tag = "4")]
+    pub accept: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// A release that the changed gateway runs. The group must accept its signature, and its nodes must be able to run it.
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ComingRelease {
+    #[prost(string, tag = "1")]
+    pub plugin: ::prost::alloc::string::String,
+    /// Of an uploaded artifact, which may be provisional.
+    #[prost(string, tag = "2")]
+    pub digest: ::prost::alloc::string::String,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7064,19 +7093,20 @@ pub struct ApplyConfigsRequest {
     pub request_id: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub reason: ::prost::alloc::string::String,
-    /// Compare only.
+    /// Only compare and rehearse.
     #[prost(bool, tag = "4")]
     pub dry_run: bool,
     /// If set, the request is rejected unless a comparison still gives this fingerprint.
     #[prost(string, tag = "5")]
     pub fingerprint: ::prost::alloc::string::String,
-    /// Do not watch the revision on traffic, and do not undo it for what clients get.
+    /// Do not rehearse the revision, watch it on traffic, or undo it for what clients get.
     #[prost(bool, tag = "6")]
     pub no_traffic_check: bool,
     /// As in StartChangeRequest. ChangeService.List finds the running change by it.
     #[prost(string, tag = "7")]
     pub intent: ::prost::alloc::string::String,
-    /// Intended effects: "4xx" (routes deny the requests that they served).
+    /// Intended effects: "4xx" (routes deny the requests that they served), "slower" (a request hangs in the rehearsal),
+    /// "rehearsal" (all findings of the rehearsal).
     #[prost(string, repeated, tag = "8")]
     pub accept: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The texts in `configs` that come from environment variables. The history masks the fields that have them.
@@ -7412,7 +7442,33 @@ pub mod config_service_client {
                 .insert(GrpcMethod::new("kctl.v1.ConfigService", "Forecast"));
             crate::protocol::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Stores the request as a new revision, and has one agent of the group write the differences to Kong.
+        /// Like Forecast, and one node sends the same requests through today's gateway and the changed one, in temporary Kongs.
+        /// Changes nothing. It can take a minute. Members before feature level 6 lack this method.
+        pub async fn rehearse(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RehearseConfigsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ConfigComparison>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::protocol::unary::UnaryCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/kctl.v1.ConfigService/Rehearse",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kctl.v1.ConfigService", "Rehearse"));
+            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Rehearses the request, stores it as a new revision, and has one agent of the group write the differences to Kong.
         pub async fn apply(
             &mut self,
             request: impl tonic::IntoRequest<super::ApplyConfigsRequest>,
@@ -7572,7 +7628,18 @@ pub mod config_service_server {
                 tonic::Status,
             >,
         > + Send;
-        /// Stores the request as a new revision, and has one agent of the group write the differences to Kong.
+        /// Like Forecast, and one node sends the same requests through today's gateway and the changed one, in temporary Kongs.
+        /// Changes nothing. It can take a minute. Members before feature level 6 lack this method.
+        fn rehearse(
+            &self,
+            request: tonic::Request<super::RehearseConfigsRequest>,
+        ) -> impl Future<
+            Output = std::result::Result<
+                tonic::Response<super::ConfigComparison>,
+                tonic::Status,
+            >,
+        > + Send;
+        /// Rehearses the request, stores it as a new revision, and has one agent of the group write the differences to Kong.
         fn apply(
             &self,
             request: tonic::Request<super::ApplyConfigsRequest>,
@@ -7777,6 +7844,52 @@ pub mod config_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ForecastSvc(inner);
+                        let codec = crate::protocol::unary::UnaryCodec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                            .await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kctl.v1.ConfigService/Rehearse" => {
+                    #[allow(non_camel_case_types)]
+                    struct RehearseSvc<T: ConfigService>(pub Arc<T>);
+                    impl<
+                        T: ConfigService,
+                    > tonic::server::UnaryService<super::RehearseConfigsRequest>
+                    for RehearseSvc<T> {
+                        type Response = super::ConfigComparison;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RehearseConfigsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ConfigService>::rehearse(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RehearseSvc(inner);
                         let codec = crate::protocol::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

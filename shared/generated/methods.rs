@@ -45,6 +45,7 @@
     "kctl.v1.ArtifactService/Download",
     "kctl.v1.ConfigService/Compare",
     "kctl.v1.ConfigService/Forecast",
+    "kctl.v1.ConfigService/Rehearse",
     "kctl.v1.ConfigService/Apply",
     "kctl.v1.ConfigService/List",
     "kctl.v1.ConfigService/History",

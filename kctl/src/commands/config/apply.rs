@@ -24,6 +24,7 @@ use kctl_shared::suggestion::SuggestedCommand;
 
 use super::change::{confirm, ensure_can_ask};
 use super::files::Files;
+use super::plan::rehearsal::skip_new_code;
 use super::plan::releases::Timing;
 use super::plan::{self, Plan};
 use super::plugins::PluginChanges;
@@ -278,6 +279,11 @@ async fn rehearse(
     plan: &mut Plan,
     flow: &FlowArgs,
 ) -> Outcome {
+    if flow.dry_run && !changes.installs.is_empty() {
+        let skipped = skip_new_code(&changes.options, "kctl diff -f FILE --rehearse");
+        plan.report.add_rehearsal(skipped);
+        return Ok(());
+    }
     let will_ask = !flow.yes && !flow.dry_run;
     if will_ask {
         ensure_can_ask()?;

@@ -78,6 +78,9 @@ pub(crate) async fn rehearse_install(
         });
     }
 
+    if options.flow.dry_run && !options.request.rehearse && !releases.is_empty() {
+        return Ok(skip_new_code(options, "--dry-run --rehearse"));
+    }
     let schemas = Schemas::read(ctx, &releases, &installs, options).await?;
     let change = GatewayChange {
         forecast: forecast::build_request(files, &schemas, Timing::Now),
@@ -86,6 +89,17 @@ pub(crate) async fn rehearse_install(
         accept: list_accepted(options),
     };
     Ok(rehearse_if_allowed(ctx, change, &installs, options).await)
+}
+
+/// The result for a plain dry run, which uploads nothing, because its code may be unreviewed.
+pub(crate) fn skip_new_code(options: &InstallOptions, alternative: &str) -> ConfigComparison {
+    let policy = options.request.policy.as_ref();
+    if policy.is_some_and(|policy| policy.no_traffic_check) {
+        return ConfigComparison::default();
+    }
+    skip(&format!(
+        "--dry-run runs no new code on a node; `{alternative}` does"
+    ))
 }
 
 fn list_accepted(options: &InstallOptions) -> Vec<String> {

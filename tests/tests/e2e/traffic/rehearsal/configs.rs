@@ -110,6 +110,11 @@ fn new_code_that_throws_with_new_values_changes_nothing_and_keeps_its_version() 
     let gateway = start_gateway();
     let cluster = &gateway.cluster;
     let file = write_commit(&gateway, MISREADS_PROVIDER, json!({"provider": "partners"}));
+    let dry_run = cluster.kctl(&["apply", &file, "--dry-run"]).ok();
+    assert_contains(
+        &dry_run,
+        "Not rehearsed, because --dry-run runs no new code",
+    );
     assert_refused(&cluster.kctl(&["diff", &file, "--rehearse"]));
     assert_refused(&cluster.kctl(&["apply", &file, "-y"]));
     assert_eq!(cluster.loaded_versions("guard"), [Some("1.0.0".to_owned())]);

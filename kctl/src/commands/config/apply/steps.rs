@@ -10,10 +10,11 @@ use kctl_shared::proto::v1::{
 };
 
 use super::configs::{has_only_plugins, list_accepted};
-use crate::cli::{ApplyArgs, RolloutArgs};
+use crate::cli::{AcceptArg, ApplyArgs, RolloutArgs};
 use crate::commands::config::files::Files;
 use crate::commands::config::plan::Plan;
 use crate::commands::config::plan::releases::build_removal;
+use crate::commands::config::plugin_diff::Install;
 use crate::commands::config::plugins::PluginChanges;
 use crate::commands::config::problem::ONLY_INSTALLED;
 use crate::commands::plugin::install::check::CheckedPlugin;
@@ -127,6 +128,12 @@ fn plan_configs(
     }
     unplanned.retain(|field| includes_plugin(&field.plugin));
 
+    let mut rollout = args.plugins.rollout.clone();
+    // The rehearsal of the whole change stops no revert, so that of a step must not either.
+    if plan.report.installs.iter().any(Install::is_downgrade) {
+        rollout.accept.push(AcceptArg::Rehearsal);
+    }
+
     let is_reviewed = !args.flow.yes || args.plan.is_some();
     Box::new(ConfigStep {
         files: Files {
@@ -137,7 +144,7 @@ fn plan_configs(
             planned,
             only_planned: is_reviewed,
             unplanned,
-            ..build_unreviewed(files, &args.plugins.rollout)
+            ..build_unreviewed(files, &rollout)
         },
     })
 }

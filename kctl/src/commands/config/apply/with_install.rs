@@ -8,12 +8,12 @@ use kctl_source::Request;
 use super::configs::{build_request, write_configs};
 use super::results::{Layout, Results};
 use super::{by_leader, intent, save_lock, steps};
-use crate::cli::{FilesArgs, FlowArgs, InstallArgs};
+use crate::cli::{AcceptArg, FilesArgs, FlowArgs, InstallArgs};
 use crate::command_context::CommandContext;
 use crate::commands::change::follow::interrupt::until_ctrl_c;
 use crate::commands::change::follow::steps::wait_for_step;
 use crate::commands::config::files::Files;
-use crate::commands::config::plan::{self, rehearsal::rehearse_install, releases::Timing};
+use crate::commands::config::plan::{self, rehearsal::ChangedReleases, releases::Timing};
 use crate::commands::config::problem::ONLY_INSTALLED;
 use crate::commands::config::report::{DiffOutput, read_files_or_report};
 use crate::commands::plugin::change::group_name;
@@ -51,7 +51,7 @@ impl CheckedInstall {
 
 pub(crate) async fn install_and_apply(
     ctx: &CommandContext,
-    args: InstallArgs,
+    mut args: InstallArgs,
     sources: Request,
 ) -> Outcome {
     if args.config.is_empty() {
@@ -67,7 +67,12 @@ pub(crate) async fn install_and_apply(
     }
 
     let checked = Box::pin(CheckedInstall::prepare(ctx, &args, sources)).await?;
-    let whole = rehearse_install(ctx, &files, &checked.plugins, &checked.options).await?;
+    let changed = ChangedReleases::find(ctx, &checked.plugins, &checked.options).await?;
+    if changed.has_downgrade() {
+        // The install has its options already, so this reaches only the step of the configurations.
+        args.rollout.accept.push(AcceptArg::Rehearsal);
+    }
+    let whole = changed.rehearse(ctx, &files, &checked.options).await?;
     let report = DiffOutput::new(whole, Some(&files));
     if report.is_refused() {
         return report.print(ctx);

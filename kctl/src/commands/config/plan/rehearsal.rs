@@ -51,44 +51,63 @@ impl Plan {
     }
 }
 
-/// The same for `kctl plugin install --config`, which makes no plan.
-pub(crate) async fn rehearse_install(
-    ctx: &CommandContext,
-    files: &Files,
-    plugins: &[CheckedPlugin],
-    options: &InstallOptions,
-) -> Outcome<ConfigComparison> {
-    let installed = group_plugins(ctx, group_name(&options.request.group)).await?;
-    let mut releases = Vec::new();
-    let mut installs = Vec::new();
-    for plugin in plugins {
-        let package = &plugin.package;
-        let current = installed
-            .iter()
-            .find(|view| view.name == package.plugin.as_str());
-        if current.is_some_and(|view| view.digest == package.digest().to_string()) {
-            continue;
+/// The releases that `kctl plugin install --config` changes. That command makes no [`Plan`].
+pub(crate) struct ChangedReleases {
+    releases: Vec<CheckedPlugin>,
+    installs: Vec<Install>,
+}
+
+impl ChangedReleases {
+    pub async fn find(
+        ctx: &CommandContext,
+        plugins: &[CheckedPlugin],
+        options: &InstallOptions,
+    ) -> Outcome<Self> {
+        let installed = group_plugins(ctx, group_name(&options.request.group)).await?;
+        let mut releases = Vec::new();
+        let mut installs = Vec::new();
+        for plugin in plugins {
+            let package = &plugin.package;
+            let current = installed
+                .iter()
+                .find(|view| view.name == package.plugin.as_str());
+            if current.is_some_and(|view| view.digest == package.digest().to_string()) {
+                continue;
+            }
+            releases.push(plugin.clone());
+            installs.push(Install {
+                plugin: package.plugin.to_string(),
+                from: current.map(|view| view.version.clone()).unwrap_or_default(),
+                to: package.version.clone(),
+                ..Install::default()
+            });
         }
-        releases.push(plugin.clone());
-        installs.push(Install {
-            plugin: package.plugin.to_string(),
-            from: current.map(|view| view.version.clone()).unwrap_or_default(),
-            to: package.version.clone(),
-            ..Install::default()
-        });
+        Ok(Self { releases, installs })
     }
 
-    if options.flow.dry_run && !options.request.rehearse && !releases.is_empty() {
-        return Ok(skip_new_code(options, "--dry-run --rehearse"));
+    pub fn has_downgrade(&self) -> bool {
+        self.installs.iter().any(Install::is_downgrade)
     }
-    let schemas = Schemas::read(ctx, &releases, &installs, options).await?;
-    let change = GatewayChange {
-        forecast: forecast::build_request(files, &schemas, Timing::Now),
-        releases,
-        removals: Vec::new(),
-        accept: list_accepted(options),
-    };
-    Ok(rehearse_if_allowed(ctx, change, &installs, options).await)
+
+    pub async fn rehearse(
+        self,
+        ctx: &CommandContext,
+        files: &Files,
+        options: &InstallOptions,
+    ) -> Outcome<ConfigComparison> {
+        let Self { releases, installs } = self;
+        if options.flow.dry_run && !options.request.rehearse && !releases.is_empty() {
+            return Ok(skip_new_code(options, "--dry-run --rehearse"));
+        }
+        let schemas = Schemas::read(ctx, &releases, &installs, options).await?;
+        let change = GatewayChange {
+            forecast: forecast::build_request(files, &schemas, Timing::Now),
+            releases,
+            removals: Vec::new(),
+            accept: list_accepted(options),
+        };
+        Ok(rehearse_if_allowed(ctx, change, &installs, options).await)
+    }
 }
 
 /// The result for a plain dry run, which uploads nothing, because its code may be unreviewed.

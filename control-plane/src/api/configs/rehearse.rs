@@ -12,7 +12,9 @@ use kctl_core::desired::signature_policy;
 use kctl_core::state::operation::TrafficCheck;
 use kctl_core::state::rejections::unknown_group;
 use kctl_kong_config::exchange::{Assumptions, ComingRelease, RehearsalRequest};
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;
 use kctl_shared::rehearsal::IntendedEffects;
@@ -64,7 +66,8 @@ impl Api {
         &self,
         update: &ConfigUpdate,
     ) -> Result<ComparedRequest, Fault> {
-        if !update.needs_rehearsal() {
+        let level = self.consensus.with_state(|state| state.feature_level);
+        if !update.needs_rehearsal() || level < Level::SIX {
             return self.compare_update(update, None).await;
         }
         let conditions = self.read_conditions(&update.group, update.intended);
@@ -138,6 +141,11 @@ fn admit_rehearsal(
     request: &v1::RehearseConfigsRequest,
 ) -> Result<RehearsalRequest, Fault> {
     let state = sources.state;
+    if state.feature_level < Level::SIX {
+        let message = "the rehearsal of configurations needs feature level 6";
+        return Err(Fault::new(Code::FEATURE_LEVEL, message)
+            .hint("finish the upgrade; kctl status shows each version"));
+    }
     let record = state
         .groups
         .get(group)

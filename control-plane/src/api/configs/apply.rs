@@ -176,7 +176,7 @@ impl Api {
     }
 
     /// A running operation on a plugin blocks changes of its configurations.
-    fn ensure_plugins_not_busy(
+    pub(super) fn ensure_plugins_not_busy(
         &self,
         update: &ConfigUpdate,
         comparison: &v1::ConfigComparison,

@@ -81,6 +81,7 @@ impl Api {
             return Ok(compared);
         }
 
+        self.reject_busy_plugins_early(update).await?;
         let rehearsal = RehearsalRequest {
             intended: update.intended,
             ..RehearsalRequest::default()
@@ -93,6 +94,25 @@ impl Api {
             self.rehearsals.add(occasion, conditions, result.clone());
         }
         Ok(compared)
+    }
+
+    /// Spares a request its rehearsal if an operation blocks it anyway. Only a comparison tells
+    /// which plugins it changes.
+    async fn reject_busy_plugins_early(&self, update: &ConfigUpdate) -> Result<(), Fault> {
+        let has_operation = self.consensus.with_state(|state| {
+            state
+                .live_operations()
+                .any(|operation| operation.group == update.group)
+        });
+        if update.dry_run || !has_operation {
+            return Ok(());
+        }
+        let compared = self.compare_update(update, None).await?;
+        let comparison = self.comparison_view(&compared, update.check);
+        if comparison.problems.is_empty() {
+            self.ensure_plugins_not_busy(update, &comparison)?;
+        }
+        Ok(())
     }
 
     async fn compare_update(

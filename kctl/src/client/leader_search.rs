@@ -20,6 +20,10 @@ const RETRIES_OF_ONLY_ENDPOINT: usize = 3;
 pub(super) struct LeaderSearch<'a> {
     client: &'a Client,
     deadline: Instant,
+    /// When the last connection was ready for the call.
+    sent_at: Instant,
+    /// Extends the deadline, because a leader may work on a call for a minute before it is lost.
+    longest_call: Duration,
     /// The member that is being asked.
     url: String,
     /// The leader that the last member named.
@@ -38,6 +42,8 @@ impl<'a> LeaderSearch<'a> {
         Self {
             client,
             deadline: Instant::now() + LEADER_SEARCH_TIMEOUT,
+            sent_at: Instant::now(),
+            longest_call: Duration::ZERO,
             url: String::new(),
             leader: None,
             endpoint_tries: 0,
@@ -62,6 +68,7 @@ impl<'a> LeaderSearch<'a> {
             self.url = self.take_next_url();
             match self.client.connect(&self.url).await {
                 Ok(channel) => {
+                    self.sent_at = Instant::now();
                     return Ok(InterceptedService::new(channel, self.client.caller.clone()));
                 }
                 Err(fault) => self.pause_or_give_up(fault).await?,
@@ -71,6 +78,7 @@ impl<'a> LeaderSearch<'a> {
 
     /// Records a member's error and the leader that it names. `Ok` means that the caller retries.
     pub(super) async fn handle_error(&mut self, status: &Status) -> Result<(), Fault> {
+        self.longest_call = self.longest_call.max(self.sent_at.elapsed());
         let (mut fault, leader) = Fault::from_status(status);
         if fault.code == Code::UNREACHABLE && !is_encrypted(&self.url) {
             fault = fault.hint("check --server; an encrypted cluster has https:// addresses");
@@ -85,7 +93,7 @@ impl<'a> LeaderSearch<'a> {
         if is_credentials_error(&fault) {
             self.rejections += 1;
         }
-        if !self.is_worth_retrying(&fault) || Instant::now() > self.deadline {
+        if !self.is_worth_retrying(&fault) || Instant::now() > self.deadline + self.longest_call {
             return Err(match self.last_member_fault.take() {
                 Some(member_fault) if fault.code == Code::UNREACHABLE => member_fault,
                 _ => fault,

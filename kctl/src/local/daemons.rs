@@ -137,7 +137,7 @@ impl Daemons {
             client: client.clone(),
             gateway: gateway.clone(),
             network,
-            changes_plugins: request.changes_plugins,
+            needs_kong_settings: request.changes_plugins || request.may_rehearse,
             facts_sender,
             stop: stop.clone(),
         };
@@ -220,7 +220,7 @@ struct EmbeddedAgent {
     client: Client,
     gateway: Arc<Kong>,
     network: Arc<InProcess>,
-    changes_plugins: bool,
+    needs_kong_settings: bool,
     facts_sender: watch::Sender<Option<KongFacts>>,
     stop: CancellationToken,
 }
@@ -233,7 +233,7 @@ impl EmbeddedAgent {
         let agent = async {
             // Wait for the leader here: an agent that finds none pauses before its next try.
             let (_, election) = tokio::join!(
-                self.gateway.warm_up(self.changes_plugins),
+                self.gateway.warm_up(self.needs_kong_settings),
                 wait_for_start(&self.client, is_leader_ready)
             );
             election?;

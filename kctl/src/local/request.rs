@@ -31,6 +31,8 @@ pub struct Request {
     pub effect: Effect,
     /// The command installs or removes plugins, or would do so without `--dry-run`.
     pub changes_plugins: bool,
+    /// The command may start scratch Kongs to compare their answers.
+    pub may_rehearse: bool,
     /// kctl compares the traffic before and after the change.
     pub is_watched: bool,
     /// An undo may end harm to clients, so it waits as little as possible.
@@ -66,6 +68,7 @@ impl Request {
             prefix,
             effect,
             changes_plugins: line.noun == "plugin" && usual_effect == Effect::Changes,
+            may_rehearse: line.may_rehearse(usual_effect),
             is_watched: effect == Effect::Changes && line.compares_traffic(),
             is_undo: line.noun == "undo" || line.verb == "undo",
         }))
@@ -123,6 +126,11 @@ impl<'a> CommandLine<'a> {
             }
         }
         Ok(())
+    }
+
+    fn may_rehearse(&self, usual_effect: Effect) -> bool {
+        let affects_requests = usual_effect == Effect::Changes && self.verb != "adopt";
+        self.has_option("rehearse") || (affects_requests && self.compares_traffic())
     }
 
     fn compares_traffic(&self) -> bool {

@@ -118,8 +118,8 @@ impl Kong {
     /// Fills the cache by asking for the version and the distribution concurrently, so that a
     /// command with `--local` starts faster. Ignores errors; they show when the agent asks again.
     ///
-    /// If the command changes plugins (`for_change`), this also starts to render Kong's settings in
-    /// the background, because the change will need them.
+    /// If the command changes plugins or rehearses (`for_change`), this also starts to render
+    /// Kong's settings in the background, because the change will need them.
     pub async fn warm_up(self: &Arc<Self>, for_change: bool) {
         let installation = Installation::of(&self.config.bin);
         // The version is not known yet, so ask for the distribution as if Kong were the newest.

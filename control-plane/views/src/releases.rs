@@ -10,13 +10,14 @@ use kctl_shared::signature;
 use crate::ViewSources;
 
 impl ViewSources<'_> {
-    /// Releases of the plugin, oldest first.
+    /// Releases of the plugin, oldest first. Leaves out uploads for a rehearsal, because clients
+    /// take a listed version for final, and may install its files.
     pub fn releases(&self, plugin: &PluginName) -> Vec<v1::ReleaseView> {
         let mut releases: Vec<_> = self
             .state
             .releases
             .values()
-            .filter(|release| release.plugin == *plugin)
+            .filter(|release| release.plugin == *plugin && !release.provisional)
             .collect();
         releases.sort_by_key(|release| release.registered_at);
         releases

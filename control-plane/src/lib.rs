@@ -29,7 +29,6 @@ pub mod membership;
 pub mod metrics;
 mod milestones;
 pub mod orchestrator;
-pub mod plugin_config;
 pub mod ports;
 pub mod server;
 mod stall;

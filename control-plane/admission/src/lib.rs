@@ -9,11 +9,13 @@
 //! plans several of these as steps. A request is a *retry* if an earlier one had the same id and
 //! the same body.
 //!
-//! May use: `kctl-shared`, `kctl-package`, `kctl-core`, `kctl-rollout`, `kctl-views`.
+//! May use: `kctl-shared`, `kctl-kong-config`, `kctl-package`, `kctl-core`, `kctl-rollout`,
+//! `kctl-views`.
 #![deny(clippy::disallowed_methods)]
 
+pub mod assumptions;
 pub mod change;
-pub mod coming_releases;
+pub mod change_rehearsal;
 pub mod configs;
 mod executables;
 pub mod hybrid;

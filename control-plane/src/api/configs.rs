@@ -14,13 +14,11 @@ mod apply;
 mod compare;
 mod edits;
 mod forecast;
-mod rehearsal_result;
 mod rehearse;
 mod revert;
 mod step;
 mod undo;
 mod undo_harm;
-mod views;
 
 use kctl_admission::change::parse_intent;
 use kctl_admission::configs::parse_intended;
@@ -31,21 +29,21 @@ use kctl_core::state::operation::{RequestKey, TrafficCheck};
 use kctl_core::state::rejections::unknown_group;
 use kctl_kong_config::Scope;
 use kctl_kong_config::exchange::{self, Listing};
+use kctl_kong_config::message::parse_entry;
 use kctl_rollout::configs::{applier_report, explain_wait};
 use kctl_shared::fault::Fault;
 use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;
 use kctl_shared::proto::v1::config_service_server::ConfigService;
 use kctl_views::ViewSources;
+use kctl_views::configs::{config_view, dropped_values, revision_view};
 use tonic::{Request, Response, Status};
 
 use super::{Api, request};
 use crate::access::{ensure_group_allowed, ensure_role};
-use crate::plugin_config;
 use apply::ConfigUpdate;
 pub use rehearse::RecentRehearsals;
 pub(super) use step::validate_config_step;
-use views::{config_view, revision_view};
 
 impl ConfigService for Api {
     async fn compare(
@@ -215,7 +213,7 @@ fn history_view(
 
     let mut history = v1::ConfigHistoryResponse {
         revisions,
-        dropped: views::dropped_values(sources, group),
+        dropped: dropped_values(sources, group),
         ..v1::ConfigHistoryResponse::default()
     };
 
@@ -257,7 +255,7 @@ fn parse_change(request: &v1::ConfigsRequest) -> Result<exchange::Request, Fault
         entries: request
             .configs
             .iter()
-            .map(plugin_config::parse_entry)
+            .map(parse_entry)
             .collect::<Result<_, _>>()?,
         delete: request.delete.iter().cloned().collect(),
         prune: request

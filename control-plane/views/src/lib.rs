@@ -2,18 +2,20 @@
 //! plan's report.
 //!
 //! A view is a protobuf message of `kctl.v1`, which the API, the dashboard and the command line use
-//! directly. All builders are methods of [`ViewSources`], in one file for each topic.
+//! directly. Most builders are methods of [`ViewSources`], in one file for each topic.
 //!
-//! May use: `kctl-shared`, `kctl-core`, `kctl-rollout`.
+//! May use: `kctl-shared`, `kctl-kong-config`, `kctl-core`, `kctl-rollout`.
 #![deny(clippy::disallowed_methods)]
 
 mod audit;
 mod blind_spots;
 mod changes;
+pub mod configs;
 mod data_planes;
 mod denials;
 mod errors;
 mod failed_starts;
+pub mod forecast;
 mod history;
 mod in_use;
 mod interventions;
@@ -23,6 +25,7 @@ mod nodes;
 mod operations;
 mod plugins;
 mod rehearsal;
+pub mod rehearsal_result;
 mod releases;
 mod traffic;
 mod warnings;

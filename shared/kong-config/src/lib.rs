@@ -43,6 +43,7 @@ pub mod export;
 #[cfg(test)]
 mod fake;
 pub mod fit;
+pub mod message;
 pub mod order;
 mod packed;
 pub mod problem;

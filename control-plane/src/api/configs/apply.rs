@@ -24,10 +24,10 @@ use kctl_shared::proto::v1;
 use kctl_shared::rehearsal::IntendedEffects;
 use kctl_shared::routes::RouteScope;
 use kctl_shared::time::Timestamp;
+use kctl_views::configs::summarize;
 
 use super::compare::ComparedRequest;
 use super::edits::routes_of;
-use super::views::summarize;
 use crate::api::Api;
 use crate::api::comparisons::sealing_context;
 

@@ -23,10 +23,10 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;
+use kctl_views::configs::{change_view, problem_view};
+use kctl_views::rehearsal_result::RehearsalResult;
 use sha2::{Digest as _, Sha256};
 
-use super::rehearsal_result::RehearsalResult;
-use super::views::{change_view, problem_view};
 use crate::access::ensure_role;
 use crate::api::Api;
 

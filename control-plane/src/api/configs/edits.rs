@@ -20,11 +20,11 @@ use kctl_shared::level::Level;
 use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;
 use kctl_shared::routes::RouteScope;
+use kctl_views::configs::{change_view, field_view};
 use prost::Message as _;
 use serde_json::Value;
 
 use super::ConfigUpdate;
-use super::views::{change_view, field_view};
 use crate::api::Api;
 
 /// The log names this many edits of each plugin, and counts the others.

@@ -6,26 +6,21 @@
 
 mod recent;
 
-use kctl_admission::coming_releases;
-use kctl_admission::configs::parse_intended;
-use kctl_core::desired::signature_policy;
+use kctl_admission::assumptions::parse_assumptions;
+use kctl_admission::change_rehearsal::admit_rehearsal;
 use kctl_core::state::operation::TrafficCheck;
-use kctl_core::state::rejections::unknown_group;
-use kctl_kong_config::exchange::{Assumptions, ComingRelease, RehearsalRequest};
-use kctl_shared::codes::Code;
+use kctl_kong_config::exchange::{Assumptions, RehearsalRequest};
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;
 use kctl_shared::rehearsal::IntendedEffects;
-use kctl_views::ViewSources;
 
 pub use self::recent::RecentRehearsals;
 use self::recent::{Conditions, Occasion};
 use super::compare::ComparedRequest;
-use super::forecast::parse_assumptions;
 use super::{ConfigUpdate, parse_allowed_group, parse_change};
-use crate::api::{Api, request};
+use crate::api::Api;
 
 impl Api {
     /// Serves `Rehearse`.
@@ -153,37 +148,4 @@ impl Api {
             intended,
         }
     }
-}
-
-fn admit_rehearsal(
-    sources: ViewSources<'_>,
-    group: &GroupName,
-    request: &v1::RehearseConfigsRequest,
-) -> Result<RehearsalRequest, Fault> {
-    let state = sources.state;
-    if state.feature_level < Level::SIX {
-        let message = "the rehearsal of configurations needs feature level 6";
-        return Err(Fault::new(Code::FEATURE_LEVEL, message)
-            .hint("finish the upgrade; kctl status shows each version"));
-    }
-    let record = state
-        .groups
-        .get(group)
-        .ok_or_else(|| unknown_group(group))?;
-    let releases = coming_releases::admit(sources, group, request)?
-        .into_iter()
-        .map(|(plugin, release)| ComingRelease {
-            plugin,
-            signed: signature_policy(state, record, [&release]),
-            release,
-        });
-    let removed = request
-        .removed_plugins
-        .iter()
-        .map(|name| request::parse_plugin(name));
-    Ok(RehearsalRequest {
-        intended: parse_intended(&request.accept)?,
-        removed: removed.collect::<Result<_, _>>()?,
-        releases: releases.collect(),
-    })
 }

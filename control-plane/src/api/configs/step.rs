@@ -20,8 +20,8 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;
+use kctl_views::configs::change_view;
 
-use super::views::change_view;
 use super::{ConfigUpdate, choose_check, parse_change};
 use crate::api::Api;
 

@@ -5,6 +5,7 @@
 //! hidden.
 
 use askama::Template;
+use kctl_kong_config::message::parse_entry;
 use kctl_shared::codes::{Code, Topic};
 use kctl_shared::configs::{ConfigState, is_declarative_file_error};
 use kctl_shared::fault::Fault;
@@ -21,7 +22,6 @@ use super::badge::StateBadge;
 use super::code::CodeLink;
 use super::frame::clip;
 use super::request::Cached;
-use crate::plugin_config::parse_entry;
 
 const MAX_ROWS: usize = 50;
 

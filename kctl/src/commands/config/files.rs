@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use kctl_control_plane::plugin_config::to_message;
 use kctl_kong_config::deck::{
     self, DeckContents, FilePosition, LocatedEntry, PluginRequirement, Source,
 };
+use kctl_kong_config::message::to_message;
 use kctl_kong_config::scope::DeclaredObject;
 use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::ConfigsRequest;

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use kctl_control_plane::plugin_config::parse_entry;
 use kctl_kong_config::deck;
+use kctl_kong_config::message::parse_entry;
 use kctl_shared::codes::Code;
 use kctl_shared::configs::ConfigState;
 use kctl_shared::fault::Fault;

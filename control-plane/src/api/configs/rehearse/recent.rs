@@ -8,9 +8,8 @@ use kctl_core::state::operation::RequestKey;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::GroupName;
 use kctl_shared::rehearsal::IntendedEffects;
+use kctl_views::rehearsal_result::RehearsalResult;
 use tokio::time::Instant;
-
-use crate::api::configs::rehearsal_result::RehearsalResult;
 
 /// A report has a few kilobytes.
 const CAPACITY: usize = 64;

@@ -3,11 +3,12 @@
 //! In the message, an empty string means an absent value, and `config` and `ordering` are JSON
 //! text.
 
-use kctl_kong_config::{Entry, Scope};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::PluginConfig;
 use serde_json::{Map, Value};
+
+use crate::{Entry, Scope};
 
 pub fn to_message(entry: &Entry) -> PluginConfig {
     let Scope {
@@ -88,7 +89,7 @@ fn or_empty(text: &Option<String>) -> String {
     text.clone().unwrap_or_default()
 }
 
-fn non_empty(text: &str) -> Option<String> {
+pub fn non_empty(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
 

@@ -7,14 +7,14 @@ use kctl_core::state::configs::ConfigRevision;
 use kctl_core::state::model::Group;
 use kctl_kong_config::compare::{Action, Change, Comparison, FieldChange};
 use kctl_kong_config::exchange::{ListedConfig, State};
+use kctl_kong_config::message::to_message;
 use kctl_kong_config::problem::EntryProblem;
 use kctl_rollout::traffic::summary::OLDER_MEMBER;
 use kctl_shared::configs::ConfigState;
 use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;
-use kctl_views::{ViewSources, error};
 
-use crate::plugin_config;
+use crate::{ViewSources, error};
 
 /// Describes one configuration. It is *foreign* if kctl does not manage it, and has *drift* if it
 /// was changed in Kong without kctl.
@@ -22,7 +22,7 @@ use crate::plugin_config;
 /// `suspended` names the plugins whose configurations kctl leaves alone, for example during their
 /// removal. `pending_ids` are the configurations that the newest revision has yet to change in
 /// Kong.
-pub(super) fn config_view(
+pub fn config_view(
     listed: ListedConfig,
     suspended: &BTreeSet<String>,
     pending_ids: &BTreeSet<String>,
@@ -44,14 +44,14 @@ pub(super) fn config_view(
         State::Invalid => ConfigState::Invalid,
     };
     v1::ConfigView {
-        config: Some(plugin_config::to_message(&entry)),
+        config: Some(to_message(&entry)),
         managed,
         state: view_state.into(),
         effective,
     }
 }
 
-pub(super) fn change_view(change: &Change) -> v1::ConfigChange {
+pub fn change_view(change: &Change) -> v1::ConfigChange {
     v1::ConfigChange {
         action: change.action.into(),
         id: change.id.clone(),
@@ -62,7 +62,7 @@ pub(super) fn change_view(change: &Change) -> v1::ConfigChange {
     }
 }
 
-pub(super) fn field_view(field: &FieldChange) -> v1::ConfigFieldChange {
+pub fn field_view(field: &FieldChange) -> v1::ConfigFieldChange {
     let masked = field.masked();
     v1::ConfigFieldChange {
         path: masked.path,
@@ -71,7 +71,7 @@ pub(super) fn field_view(field: &FieldChange) -> v1::ConfigFieldChange {
     }
 }
 
-pub(super) fn problem_view(problem: &EntryProblem) -> v1::ConfigProblem {
+pub fn problem_view(problem: &EntryProblem) -> v1::ConfigProblem {
     v1::ConfigProblem {
         code: problem.code.to_string(),
         message: problem.message.clone(),
@@ -81,7 +81,7 @@ pub(super) fn problem_view(problem: &EntryProblem) -> v1::ConfigProblem {
     }
 }
 
-pub(super) fn revision_view(group: &Group, revision: &ConfigRevision) -> v1::ConfigRevisionView {
+pub fn revision_view(group: &Group, revision: &ConfigRevision) -> v1::ConfigRevisionView {
     // Once a revision is applied, `applied` holds the configurations that Kong rejected.
     let refused = revision
         .applied
@@ -139,7 +139,7 @@ pub(super) fn revision_view(group: &Group, revision: &ConfigRevision) -> v1::Con
 }
 
 /// Counts the changes, as in "2 created, 1 deleted". It never shows a configuration's values.
-pub(super) fn summarize(comparison: &Comparison) -> String {
+pub fn summarize(comparison: &Comparison) -> String {
     let mut parts = Vec::new();
     for (action, word) in [
         (Action::Create, "created"),
@@ -165,10 +165,7 @@ pub(super) fn summarize(comparison: &Comparison) -> String {
 /// Lists the configuration values that were lost because a plugin's new release has no field for
 /// them. The nodes of a group share their configurations, so for each plugin and operation this
 /// takes the report with the most values.
-pub(super) fn dropped_values(
-    sources: ViewSources<'_>,
-    group: &GroupName,
-) -> Vec<v1::DroppedValuesView> {
+pub fn dropped_values(sources: ViewSources<'_>, group: &GroupName) -> Vec<v1::DroppedValuesView> {
     let statuses = sources
         .state
         .nodes_of(group)

@@ -1,22 +1,59 @@
-//! Admits the releases that the rehearsal of a whole change runs on a node.
+//! Admits the rehearsal of a whole change, with the releases that it runs on a node.
 
 use std::collections::BTreeSet;
 
+use kctl_core::desired::signature_policy;
 use kctl_core::state::ensure_no_conflict;
+use kctl_core::state::rejections::unknown_group;
+use kctl_kong_config::exchange::{ComingRelease, RehearsalRequest};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, PluginName};
 use kctl_shared::proto::v1;
 use kctl_shared::spec::ReleaseRef;
 use kctl_views::ViewSources;
 
+use crate::configs::parse_intended;
 use crate::{Decision, install, request};
 
-/// Checks each release as an install would, and returns the releases that the group lacks.
-///
 /// # Errors
-/// Those of an install, and `PLUGIN_TWICE`.
-pub fn admit(
+/// Those of an install, `PLUGIN_TWICE` and `FEATURE_LEVEL`.
+pub fn admit_rehearsal(
+    sources: ViewSources<'_>,
+    group: &GroupName,
+    request: &v1::RehearseConfigsRequest,
+) -> Result<RehearsalRequest, Fault> {
+    let state = sources.state;
+    if state.feature_level < Level::SIX {
+        let message = "the rehearsal of configurations needs feature level 6";
+        return Err(Fault::new(Code::FEATURE_LEVEL, message)
+            .hint("finish the upgrade; kctl status shows each version"));
+    }
+    let record = state
+        .groups
+        .get(group)
+        .ok_or_else(|| unknown_group(group))?;
+    let releases = admit_releases(sources, group, request)?
+        .into_iter()
+        .map(|(plugin, release)| ComingRelease {
+            plugin,
+            signed: signature_policy(state, record, [&release]),
+            release,
+        });
+    let removed = request
+        .removed_plugins
+        .iter()
+        .map(|name| request::parse_plugin(name));
+    Ok(RehearsalRequest {
+        intended: parse_intended(&request.accept)?,
+        removed: removed.collect::<Result<_, _>>()?,
+        releases: releases.collect(),
+    })
+}
+
+/// Checks each release as an install would, and returns the releases that the group lacks.
+fn admit_releases(
     sources: ViewSources<'_>,
     group: &GroupName,
     request: &v1::RehearseConfigsRequest,

@@ -7,7 +7,7 @@ use kctl_shared::proto::v1;
 use kctl_shared::rehearsal::RehearsalReport;
 
 #[derive(Clone, Debug)]
-pub(super) struct RehearsalResult {
+pub struct RehearsalResult {
     pub node: NodeId,
     pub report: RehearsalReport,
 }

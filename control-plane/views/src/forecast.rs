@@ -1,0 +1,51 @@
+//! Shows the *inherited* configurations of a plan: Kong has them already, and a coming release's
+//! schema will apply to them.
+
+use std::collections::BTreeSet;
+
+use kctl_kong_config::exchange::{Answer, InheritedConfig};
+use kctl_shared::proto::v1;
+use serde_json::Value;
+
+/// `entry_count` is the number of configurations in the request.
+pub fn list_inherited(answer: &Answer, entry_count: usize) -> Vec<v1::InheritedConfig> {
+    let requested_ids = find_requested_ids(answer, entry_count);
+    answer
+        .forecast
+        .inherited
+        .iter()
+        .map(|config| inherited_view(config, &requested_ids))
+        .collect()
+}
+
+/// The ids of the configurations that the request describes or changes.
+fn find_requested_ids(answer: &Answer, entry_count: usize) -> BTreeSet<&String> {
+    let comparison = &answer.comparison;
+    // The agent compares one list: the request's `entry_count` configurations, then the stored
+    // ones. `ids` maps a position in that list to the configuration's id.
+    let described_ids = comparison.ids.range(..entry_count).map(|(_, id)| id);
+    let changed_ids = comparison.changes.iter().map(|change| &change.id);
+    described_ids.chain(changed_ids).collect()
+}
+
+fn inherited_view(
+    config: &InheritedConfig,
+    requested_ids: &BTreeSet<&String>,
+) -> v1::InheritedConfig {
+    // The values for which the assumed schema has no field are shown as changes to `null`.
+    let dropped = config
+        .dropped
+        .iter()
+        .map(|(path, value)| v1::ConfigFieldChange {
+            path: path.clone(),
+            old: value.to_string(),
+            new: Value::Null.to_string(),
+        });
+    v1::InheritedConfig {
+        plugin: config.plugin.clone(),
+        scope: config.scope.clone(),
+        config: config.config.to_value().to_string(),
+        dropped: dropped.collect(),
+        requested: requested_ids.contains(&config.id),
+    }
+}

@@ -115,12 +115,22 @@ impl ErrorLog {
         self.poll_where(|pid| pid == master || process::is_child(pid, master))
     }
 
+    /// The first crash of a worker since the last call. Like [`Self::poll`], it trusts every entry.
+    pub fn poll_crash(&mut self) -> Option<Crash> {
+        let bytes = self.read_new_bytes();
+        let text = entry::decode(&bytes);
+        entry::entries(&text)
+            .iter()
+            .find_map(|entry| parse_crash(entry, entry.pid))
+    }
+
+    fn read_new_bytes(&mut self) -> Vec<u8> {
+        let files = self.files.iter_mut();
+        files.flat_map(|file| file.read(MAX_READ)).collect()
+    }
+
     fn poll_where(&mut self, is_writer: impl Fn(i32) -> bool) -> Vec<LoggedError> {
-        let bytes: Vec<u8> = self
-            .files
-            .iter_mut()
-            .flat_map(|file| file.read(MAX_READ))
-            .collect();
+        let bytes = self.read_new_bytes();
         let mut errors = Vec::new();
         for entry in entry::entries(&entry::decode(&bytes)) {
             if let Some(error) = classify_error(&entry)

@@ -38,6 +38,17 @@ const WORKER_START_LIMIT: Duration = Duration::from_secs(10);
 const RELOAD_MARK: &str = "reloaded";
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// How the start of a Kong's only worker has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Worker {
+    Answered {
+        pid: i32,
+    },
+    /// It hangs, or is very slow.
+    Silent,
+    Crashed,
+}
+
 /// Dropping it kills all its processes.
 pub struct RehearsalKong {
     observer: Observer,
@@ -52,8 +63,7 @@ pub struct RehearsalKong {
     /// The servers that asked for the network before the first request.
     server_needs: Vec<Call>,
     error_log: File,
-    /// The pid of its only worker; `None` if that has never answered.
-    worker: Option<i32>,
+    worker: Worker,
     /// False if the last request has hung or crashed. Callers then send no other.
     pub is_responsive: bool,
     /// The node's plugins that this Kong lacks, because kctl did not start their servers.
@@ -74,6 +84,9 @@ impl RehearsalKong {
         if !self.is_responsive || !self.servers.is_empty() {
             return None;
         }
+        let Worker::Answered { pid: old_worker } = self.worker else {
+            return None;
+        };
         self.scratch.write(RELOAD_MARK, b"").ok()?;
         let master = ProcessTree::of(&self.scratch.prefix())?.master;
         // The open connection leads to the old worker.
@@ -81,11 +94,11 @@ impl RehearsalKong {
         self.instructions = None;
         signal(master.pid, Signal::HUP);
 
-        let handover = self.wait_for_successor(self.worker?);
+        let handover = self.wait_for_successor(old_worker);
         let Ok(Some(new_worker)) = tokio::time::timeout(WORKER_START_LIMIT, handover).await else {
             return None;
         };
-        self.worker = Some(new_worker);
+        self.worker = Worker::Answered { pid: new_worker };
         Some(self)
     }
 
@@ -112,6 +125,9 @@ impl RehearsalKong {
     /// Records in `run` Kong's plugins, the tested sources, and what ran outside of requests.
     pub async fn record_background(&self, run: &mut Run) {
         run.unserved_plugins.clone_from(&self.unserved_plugins);
+        if self.worker == Worker::Crashed {
+            return;
+        }
         let control = Control::Background {
             wants_sources: run.sources.is_empty(),
         };
@@ -195,6 +211,9 @@ impl RehearsalKong {
         request: &Request,
         skip: &BTreeSet<String>,
     ) -> (Answer, Option<Trace>) {
+        if self.worker == Worker::Crashed {
+            return (Answer::Crashed, None);
+        }
         let instructions = Instructions::new(request, skip, self.service_generation);
         let answer = match self.instruct(&instructions).await {
             Ok(()) => self.observer.send(request).await,
@@ -221,7 +240,7 @@ impl RehearsalKong {
 
     /// nginx replaces a worker that has crashed, so the trace then comes from another pid.
     fn was_worker_replaced(&self, trace: &Trace) -> bool {
-        self.worker.is_some_and(|pid| pid != trace.worker)
+        matches!(self.worker, Worker::Answered { pid } if pid != trace.worker)
     }
 
     /// After an error, this first gives a plugin server that is crashing the time to end.

@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use kctl_host::rights::Rights;
 use kctl_host::seal::Seal;
@@ -22,8 +23,9 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use serde_json::Value;
 
-use super::{RELOAD_MARK, RehearsalKong, WORKER_START_LIMIT};
+use super::{POLL_INTERVAL, RELOAD_MARK, RehearsalKong, WORKER_START_LIMIT, Worker};
 use crate::conf::inheritance::ScratchConfig;
+use crate::logs::error_log::ErrorLog;
 use crate::logs::load_errors::find_init_failure;
 use crate::process::plugin_servers::PluginServer;
 use crate::scratch::kong::ScratchKong;
@@ -40,6 +42,8 @@ const WORKERS_DIR: &str = "w";
 const UPSTREAM_SOCKET: &str = "upstream";
 const SERVICE_SOCKET: &str = "service";
 const REFUSALS_FILE: &str = "refusals";
+/// nginx logs a crash only after the connections of its worker have broken.
+const CRASH_LOG_LIMIT: Duration = Duration::from_millis(500);
 
 impl RehearsalKong {
     pub async fn start(rehearser: &Rehearser<'_>, setup: &Setup) -> Result<Self, StartError> {
@@ -208,18 +212,27 @@ impl Launch<'_> {
         Ok(config)
     }
 
-    /// Returns the worker's pid, or `None` if a plugin keeps it from answering. nginx listens
-    /// already, so a single request waits until the worker is up.
+    /// nginx listens already, so a single request waits until the worker is up.
     async fn wait_for_worker(
         &self,
         observer: &Observer,
         kong: &ScratchKong<'_>,
-    ) -> Result<Option<i32>, Failure> {
+    ) -> Result<Worker, Failure> {
         // Ask for the calls of plugins outside of requests, such as those during the start.
         let control = Control::Background {
             wants_sources: false,
         };
-        let trace = observer.control(control, WORKER_START_LIMIT).await;
+        let ask = async {
+            let trace = observer.control(control, WORKER_START_LIMIT).await;
+            if matches!(trace, Err(Answer::Broken)) {
+                tokio::time::sleep(CRASH_LOG_LIMIT).await;
+            }
+            trace
+        };
+        let trace = tokio::select! {
+            trace = ask => trace,
+            () = wait_for_crash(kong.error_log()) => Err(Answer::Crashed),
+        };
 
         // If a plugin has thrown, the rehearsal goes on and reports that. Any other error during
         // the initialization means that Kong itself has failed to start.
@@ -231,12 +244,22 @@ impl Launch<'_> {
 
         let no_answer = || Failure::new(Code::PREFLIGHT_FAILED, "the scratch Kong does not answer");
         match trace {
-            Ok(trace) => Ok(Some(trace.worker)),
-            // A plugin hangs or crashes the worker. Go on, so that the first request records that.
-            // If the seal may be the cause, fail instead: `RehearsalKong::start` then reports it.
-            Err(Answer::TimedOut) if !was_denied_network(self.seal.as_deref()) => Ok(None),
+            Ok(trace) => Ok(Worker::Answered { pid: trace.worker }),
+            // The seal may be the cause. `RehearsalKong::start` then reports it.
+            Err(_) if was_denied_network(self.seal.as_deref()) => Err(no_answer()),
+            // Go on, so that the first request records the hang or the crash.
+            Err(Answer::TimedOut) => Ok(Worker::Silent),
+            Err(Answer::Crashed) => Ok(Worker::Crashed),
             Err(_) => Err(no_answer()),
         }
+    }
+}
+
+/// nginx keeps replacing a worker that crashes at its start. To a client, that looks like a hang.
+async fn wait_for_crash(error_log: PathBuf) {
+    let mut log = ErrorLog::from_start(&error_log);
+    while log.poll_crash().is_none() {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -29,6 +29,34 @@ pub fn canonicalize(schema: &Schema, config: &Map<String, Value>) -> Map<String,
     canonical_record(&schema.config, config)
 }
 
+/// Adds the defaults that Kong would add. Unlike [`canonicalize`], it adds no null, which could
+/// keep Kong from generating a value.
+pub fn add_defaults(schema: &Schema, config: &mut Map<String, Value>) {
+    let complete = canonicalize(schema, config);
+    add_missing(config, complete);
+}
+
+fn add_missing(given: &mut Map<String, Value>, complete: Map<String, Value>) {
+    // A shorthand may stand for any of the missing fields.
+    if given.keys().any(|name| !complete.contains_key(name)) {
+        return;
+    }
+    for (name, value) in complete {
+        match value {
+            Value::Null => {}
+            Value::Object(fields) => {
+                let record = given.entry(name).or_insert_with(|| Map::new().into());
+                if let Value::Object(record) = record {
+                    add_missing(record, fields);
+                }
+            }
+            value => {
+                given.entry(name).or_insert(value);
+            }
+        }
+    }
+}
+
 /// The canonical form of a single field's value.
 pub(crate) fn canonical_field(field: &Field, given: &Value) -> Value {
     value_or_default(field, Some(given))

@@ -3,6 +3,8 @@
 use async_trait::async_trait;
 use kctl_agent_core::gateway::ChangeRehearsal;
 use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong_config::canonical::add_defaults;
+use kctl_kong_config::compare::Change;
 use kctl_kong_config::exchange::KongSnapshot;
 use kctl_rehearsal::entities::{Kind, Query, Source, Store, Visitor};
 use kctl_rehearsal::plan::Plan;
@@ -81,14 +83,30 @@ fn explain_failed_read(failure: Failure) -> Failure {
 }
 
 fn describe_for_planner(change: &ChangeRehearsal) -> GatewayChange {
-    let bodies = change.configs.iter().flat_map(|config| &config.body);
+    let configs = change.configs.iter();
     let deletions = change.configs.iter().filter(|config| config.body.is_none());
     GatewayChange {
-        written: bodies.map(|body| body.to_value()).collect(),
+        written: configs
+            .filter_map(|config| build_written_row(change, config))
+            .collect(),
         deleted: deletions.map(|config| config.id.clone()).collect(),
         removed: change.request.removed.clone(),
         replaced: change.request.list_coming_plugins(),
     }
+}
+
+/// The former rows have their defaults. If this one lacked them, each would count as changed.
+fn build_written_row(change: &ChangeRehearsal, config: &Change) -> Option<Value> {
+    let mut row = config.body.as_ref()?.to_value();
+    let mut releases = change.request.releases.iter();
+    let keeps_schema = releases.all(|coming| coming.plugin.as_str() != config.plugin);
+    if keeps_schema
+        && let Some(schema) = change.kong.schemas.get(&config.plugin)
+        && let Some(Value::Object(values)) = row.get_mut("config")
+    {
+        add_defaults(schema, values);
+    }
+    Some(row)
 }
 
 /// Takes the plugin entities from the comparison's snapshot. Listing thousands again takes seconds.

@@ -232,3 +232,11 @@ fn what_kong_returned_equals_what_was_written() {
         }
     }
 }
+
+#[test]
+fn added_defaults_leave_generated_values_alone() {
+    let mut config = Map::new();
+    add_defaults(&schema("oauth2"), &mut config);
+    assert_eq!(config["token_expiration"], 7200);
+    assert_eq!(config.get("provision_key"), None);
+}

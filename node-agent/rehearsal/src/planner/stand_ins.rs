@@ -4,25 +4,16 @@ use serde_json::{Value, json};
 
 use super::bundled;
 use super::catalog::Config;
-use crate::entities::row;
 
 const PERIODS: [&str; 6] = ["second", "minute", "hour", "day", "month", "year"];
 /// Far more requests than a rehearsal sends.
 const LIFTED_LIMIT: u64 = 1_000_000_000;
 /// Without it, each Kong would generate its own.
 const INVENTED_SECRET: &str = "kctl-invented-secret";
-/// Their default is `info`.
-const SYSLOG_SEVERITIES: [&str; 3] = [
-    "successful_severity",
-    "client_errors_severity",
-    "server_errors_severity",
-];
 
 pub fn substitute(plugin: &str, plugin_row: &mut Value) {
     if bundled::is_local_limiter(plugin) {
         count_locally(open_fields(plugin_row));
-    } else if plugin == "syslog" {
-        silence_syslog(open_fields(plugin_row));
     } else if let Some(field) = find_generated_field(plugin) {
         fill_field(plugin_row, field, json!(INVENTED_SECRET));
     }
@@ -80,10 +71,4 @@ fn lift_limits(limits: &mut Value) {
             limits[period] = json!(LIFTED_LIMIT);
         }
     }
-}
-
-/// On most kernels, the seal would let invented requests into the machine's log.
-fn silence_syslog(fields: &mut Value) {
-    row::remove_fields(fields, &SYSLOG_SEVERITIES);
-    fields["log_level"] = json!("emerg");
 }

@@ -19,7 +19,6 @@ pub mod identity;
 mod names;
 mod new_tokens;
 mod node_tokens;
-pub mod table;
 
 pub use acceptor::{AcceptedConnection, Acceptor, ConnectionPeer};
 pub use authorizer::{Authorizer, MAX_ANONYMOUS_MESSAGE, Permit};
@@ -30,5 +29,6 @@ pub use caller::{
 pub use connection_limits::MAX_ANONYMOUS_CONNECTIONS;
 pub use forward::{FORWARDED, Forwarder};
 pub use grpc_auth::AuthorizedService;
+pub use kctl_admission::access_table as table;
 pub use names::CertificateNames;
 pub(crate) use new_tokens::wait_for_token;

@@ -13,6 +13,7 @@
 //! `kctl-views`.
 #![deny(clippy::disallowed_methods)]
 
+pub mod access_table;
 pub mod assumptions;
 pub mod change;
 pub mod change_rehearsal;

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 /// The record of one Kong, from its start to its end.
 #[derive(Clone, Debug, Default)]
@@ -167,8 +167,8 @@ pub struct Call {
     pub needs: BTreeSet<Need>,
 }
 
-/// In the order in which Kong runs them.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+/// In the order in which Kong runs them. Behaviour files store these names.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Phase {
     /// Kong loads the plugin's modules, or its server starts.

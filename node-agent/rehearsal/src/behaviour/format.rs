@@ -1,0 +1,207 @@
+//! The types of a behaviour file. Every later kctl must read them, and the names of details and
+//! placeholders too. A new field needs a default and a new [`VERSION`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use kctl_shared::name::PluginName;
+use serde::{Deserialize, Serialize};
+
+use crate::run::Phase;
+
+pub const VERSION: u32 = 1;
+
+/// The detail is present, with any value.
+pub(super) const VARIES: &str = "${varies}";
+/// The detail has any value, or is absent.
+pub(super) const OPTIONAL: &str = "${optional}";
+/// Only the control has the detail.
+pub(super) const REMOVED: &str = "${removed}";
+
+/// Values by names such as `upstream header x-user` or `client body.user.id`.
+pub type Details = BTreeMap<String, String>;
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Behaviour {
+    #[serde(rename = "kctl_behaviour")]
+    pub version: u32,
+    pub kong: Kong,
+    /// The tried plugins, with the `VERSION` of their handlers.
+    pub plugins: BTreeMap<PluginName, String>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub arguments: Arguments,
+    /// For each plugin of the gateway, a digest of its configurations without their secrets.
+    pub configurations: BTreeMap<String, String>,
+    /// Errors in timers and outside of requests.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub background_errors: BTreeSet<UncaughtError>,
+    pub groups: Vec<Group>,
+    /// The last line. YAML that has lost its end is often still valid.
+    #[serde(default)]
+    pub complete: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Kong {
+    pub version: String,
+    pub stand_in: bool,
+}
+
+/// The parts of the command line that make the gateway. Secrets in them are masked.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Arguments {
+    /// Each is like `FIELD=VALUE`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub fields: Vec<String>,
+    /// decK files. An absolute path is cut to its last part.
+    #[serde(skip_serializing_if = "is_default")]
+    pub files: Vec<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub probes: Vec<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub probe_host: Option<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub probe_headers: Vec<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub network: bool,
+}
+
+/// A generated request or a probe, followed by its variants.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Group {
+    pub plugin: PluginName,
+    /// Its name, or else its id.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub route: Option<String>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub probe: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub https: bool,
+    /// The id of the consumer whose configuration it tests.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub consumer: Option<String>,
+    /// The plugins for which the requests have invented credentials.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub credentials: Vec<String>,
+    pub requests: Vec<SavedRequest>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SavedRequest {
+    pub name: String,
+    pub method: String,
+    pub path: String,
+    /// Each is like `name: value`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub headers: Vec<String>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub body: String,
+    /// From `--probe-status`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub expected_status: Option<u16>,
+    /// `None` stands for 200 with `{"message":"Hello from the upstream"}`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub upstream_answers: Option<SavedReply>,
+    /// `None` if services refuse connections.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub service_answers: Option<ServiceReply>,
+    /// One for each time that it was sent; the last stands for all later times.
+    pub results: Vec<Effect>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SavedReply {
+    pub name: String,
+    pub status: u16,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub headers: Vec<String>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub body: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ServiceReply {
+    pub meaning: Meaning,
+    pub reply: SavedReply,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Meaning {
+    Fails,
+    Denies,
+    Agrees,
+}
+
+/// What a request led to.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Effect {
+    pub status: Status,
+    /// The control's status, if the request ended in another way there.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub status_without_plugins: Option<Status>,
+    /// The statuses among which chance or the clock decides.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub random_statuses: BTreeSet<Status>,
+    pub reaches_upstream: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub answered_by: Option<String>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub errors: BTreeSet<UncaughtError>,
+    /// The details that differ from the control.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub from_plugins: Details,
+    /// The other details. Variants leave them out, which keeps the file small.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub from_kong: Details,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub bypass: Option<Box<SavedBypass>>,
+}
+
+/// The same request, without the other plugins that answered it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SavedBypass {
+    pub skipped: BTreeSet<String>,
+    pub result: Effect,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Status {
+    Incomplete,
+    Timeout,
+    Crash,
+    #[serde(untagged)]
+    Code(u16),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct UncaughtError {
+    pub plugin: String,
+    pub phase: Phase,
+    /// For the reader. It is not compared, because each Kong has its own wording.
+    pub message: String,
+}
+
+impl fmt::Display for Kong {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.stand_in {
+            f.write_str("the stand-in for ")?;
+        }
+        write!(f, "Kong {}", self.version)
+    }
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}

@@ -1,0 +1,209 @@
+//! Replaces secrets and padding in a text with placeholders, and back.
+//!
+//! | Placeholder | Stands for |
+//! |---|---|
+//! | `${my-auth.key}`, `${my-auth.key\|url}` | A secret, plain or encoded |
+//! | `${base64}…${end}`, `${base64url}…${end}` | The encoded text between them |
+//! | `${3000 times 0}` | A repeated character |
+//! | `${dollar}{` | `${` |
+
+use std::cmp::Reverse;
+use std::ops::Range;
+use std::sync::LazyLock;
+
+use base64::engine::GeneralPurpose;
+use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine as _};
+use kctl_kong_config::secret::MASK;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use regex::Regex;
+use serde_json::Value;
+
+use super::compile;
+use super::requests::Missing;
+use super::secrets::Secrets;
+
+/// A shorter secret counts only as a word of its own.
+const MIN_DISTINCTIVE_BYTES: usize = 6;
+/// Padding never makes a text longer than this.
+const MAX_PADDED_BYTES: usize = 16 << 20;
+const ESCAPED_IN_URL: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'_')
+    .remove(b'.')
+    .remove(b'~');
+
+static ENCODINGS: [(&str, GeneralPurpose); 2] = [
+    ("base64", BASE64_STANDARD),
+    ("base64url", BASE64_URL_SAFE_NO_PAD),
+];
+static PLACEHOLDER: LazyLock<Regex> = LazyLock::new(|| compile(r"\$\{([^{}]*)\}"));
+static ENCODED: LazyLock<Regex> = LazyLock::new(|| compile(r"[A-Za-z0-9+/_-]{6,}={0,2}"));
+/// The explorer pads with these characters.
+static PADDING: LazyLock<Regex> = LazyLock::new(|| compile("0{40,}|x{40,}"));
+
+/// One way to write a secret.
+pub(super) struct Spelling {
+    name: String,
+    pub text: String,
+}
+
+/// A part of a text, and what replaces it.
+type Replacement = (Range<usize>, String);
+
+pub(super) fn list_spellings(name: &str, value: &str) -> Vec<Spelling> {
+    let url = utf8_percent_encode(value, ESCAPED_IN_URL).to_string();
+    let quoted = Value::from(value).to_string();
+    let json = &quoted[1..quoted.len() - 1];
+    let mut forms = vec![
+        ("", value.to_owned()),
+        ("|path", url.replace("%2F", "/")),
+        ("|url", url),
+        ("|json", json.to_owned()),
+        ("|cjson", json.replace('/', r"\/")),
+        ("|lower", value.to_lowercase()),
+        ("|upper", value.to_uppercase()),
+    ];
+    if value.len() >= MIN_DISTINCTIVE_BYTES {
+        let digits = Vec::from_iter(value.bytes().map(|byte| format!("{byte:02x}")));
+        forms.push(("|hex", digits.concat()));
+    }
+    forms
+        .into_iter()
+        .map(|(suffix, text)| Spelling {
+            name: format!("{name}{suffix}"),
+            text,
+        })
+        .collect()
+}
+
+impl Secrets {
+    /// Replaces each secret with `****`.
+    pub fn mask(&self, text: &str) -> String {
+        let masks = self
+            .find_in(text)
+            .into_iter()
+            .map(|(range, _)| (range, MASK.to_owned()));
+        replace(text, masks.collect(), str::to_owned)
+    }
+
+    pub(super) fn hide(&self, text: &str) -> String {
+        let mut replacements = self.find_in(text);
+        for word in ENCODED.find_iter(text) {
+            replacements.extend(
+                self.hide_encoded(word.as_str())
+                    .map(|hidden| (word.range(), hidden)),
+            );
+        }
+        replace(text, replacements, shorten_padding)
+    }
+
+    /// Undoes [`Self::hide`], with the present values.
+    pub(super) fn fill(&self, text: &str) -> Result<String, Missing> {
+        let mut filled = String::new();
+        let mut open_encoding = None;
+        let mut plain_parts = PLACEHOLDER.split(text);
+        for placeholder in PLACEHOLDER.captures_iter(text) {
+            filled.extend(plain_parts.next());
+            let name = &placeholder[1];
+            if let Some((_, engine)) = ENCODINGS.iter().find(|(known, _)| *known == name) {
+                open_encoding = Some((engine, filled.len()));
+            } else if name == "end"
+                && let Some((engine, start)) = open_encoding.take()
+            {
+                let plain = filled.split_off(start);
+                filled += &engine.encode(plain);
+            } else {
+                let room = MAX_PADDED_BYTES.saturating_sub(filled.len());
+                filled += &self
+                    .look_up(name, room)
+                    .ok_or_else(|| Missing::Value(name.to_owned()))?;
+            }
+        }
+        filled.extend(plain_parts);
+        Ok(filled)
+    }
+
+    fn look_up(&self, name: &str, room: usize) -> Option<String> {
+        if name == "dollar" {
+            return Some("$".into());
+        }
+        if let Some(spelling) = self.spellings.iter().find(|spelling| spelling.name == name) {
+            return Some(spelling.text.clone());
+        }
+        let (count, character) = name.split_once(" times ")?;
+        let count: usize = count.parse().ok()?;
+        (character.len() == 1 && count <= room).then(|| character.repeat(count))
+    }
+
+    fn find_in(&self, text: &str) -> Vec<Replacement> {
+        let mut matches = Vec::from_iter(
+            self.finder
+                .iter()
+                .flat_map(|finder| finder.find_overlapping_iter(text)),
+        );
+        matches
+            .retain(|found| found.len() >= MIN_DISTINCTIVE_BYTES || is_word(text, &found.range()));
+        matches.sort_by_key(|found| found.pattern());
+        matches
+            .iter()
+            .map(|found| {
+                let name = &self.spellings[found.pattern().as_usize()].name;
+                (found.range(), format!("${{{name}}}"))
+            })
+            .collect()
+    }
+
+    /// `None` unless `word` is Base64 with a secret inside, as in a login or a JWT.
+    fn hide_encoded(&self, word: &str) -> Option<String> {
+        ENCODINGS.iter().find_map(|(name, engine)| {
+            let decoded = String::from_utf8(engine.decode(word).ok()?).ok()?;
+            let secrets = self.find_in(&decoded);
+            if secrets.is_empty() {
+                return None;
+            }
+            let hidden = replace(&decoded, secrets, escape);
+            Some(format!("${{{name}}}{hidden}${{end}}"))
+        })
+    }
+}
+
+/// The explorer's near misses have an `x` before or after the value.
+fn is_word(text: &str, range: &Range<usize>) -> bool {
+    let is_in_word = |sign: char| sign.is_alphanumeric() || matches!(sign, '.' | '-' | '_');
+    let before = text[..range.start].trim_end_matches('x');
+    let after = text[range.end..]
+        .trim_start_matches('x')
+        .trim_start_matches('.');
+    !before.ends_with(is_in_word) && !after.starts_with(is_in_word)
+}
+
+fn shorten_padding(text: &str) -> String {
+    let runs = PADDING.find_iter(text).map(|run| {
+        let character = &run.as_str()[..1];
+        (run.range(), format!("${{{} times {character}}}", run.len()))
+    });
+    replace(text, runs.collect(), escape)
+}
+
+fn escape(text: &str) -> String {
+    text.replace("${", "${dollar}{")
+}
+
+/// Of overlapping replacements, the first and longest wins.
+fn replace(
+    text: &str,
+    mut replacements: Vec<Replacement>,
+    convert_rest: fn(&str) -> String,
+) -> String {
+    replacements.sort_by_key(|(range, _)| (range.start, Reverse(range.end)));
+    let mut result = String::new();
+    let mut done = 0;
+    for (range, replacement) in replacements {
+        if range.start >= done {
+            result += &convert_rest(&text[done..range.start]);
+            result += &replacement;
+            done = range.end;
+        }
+    }
+    result + &convert_rest(&text[done..])
+}

@@ -1,0 +1,238 @@
+//! Finds the secrets of a gateway. Each gets a name that stays when its value changes, such as
+//! `my-auth.key of pay`.
+
+mod field;
+mod signs;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use aho_corasick::AhoCorasick;
+use kctl_kong_config::declarative;
+use kctl_kong_config::secret::is_vault_reference;
+use kctl_kong_config::variables::occurs_in;
+use serde_json::Value;
+
+use self::field::{Field, Secrecy, is_marked};
+use super::list_rows;
+use super::placeholders::{Spelling, list_spellings};
+use crate::explore::list_derived_values;
+use crate::plan::{Plan, Request};
+
+/// The attributes of a schema's fields, by paths such as `config.targets[].key`.
+pub type SchemaFields = BTreeMap<String, BTreeMap<String, Value>>;
+
+const CREDENTIAL_FIELDS: [&str; 6] = [
+    "key",
+    "secret",
+    "password",
+    "client_secret",
+    "access_token",
+    "refresh_token",
+];
+/// Each field that gives an entity a scope, with the table and the name of its target.
+const SCOPES: [(&str, &str, &str); 3] = [
+    ("service", "services", "name"),
+    ("route", "routes", "name"),
+    ("consumer", "consumers", "username"),
+];
+/// A shell has many short values under names like `XDG_SESSION_ID`.
+const MIN_VARIABLE_BYTES: usize = 8;
+
+#[derive(Default)]
+pub struct Secrets {
+    /// If two have the same text, the first counts.
+    pub(super) spellings: Vec<Spelling>,
+    /// Finds the spellings. A gateway may have thousands of credentials.
+    pub(super) finder: Option<AhoCorasick>,
+    values_by_name: BTreeMap<String, Vec<String>>,
+    /// What the explorer makes of the values, such as a number plus 1.
+    derived: BTreeSet<String>,
+}
+
+impl fmt::Debug for Secrets {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.values_by_name.keys()).finish()
+    }
+}
+
+impl Secrets {
+    /// `schemas` has an entry for each tried plugin. Without a schema, all its fields are secret.
+    pub fn collect(
+        plan: &Plan,
+        schemas: &BTreeMap<&str, Option<&SchemaFields>>,
+        variables: &BTreeMap<String, String>,
+    ) -> Self {
+        let mut secrets = Self::default();
+        for row in list_rows(&plan.document, "plugins") {
+            let plugin = row["name"].as_str().unwrap_or_default();
+            let config = match schemas.get(plugin).copied() {
+                Some(Some(schema)) => Field {
+                    schema,
+                    path: "config".into(),
+                    secrecy: Secrecy::Public,
+                },
+                Some(None) => Field::without_schema(Secrecy::Certain),
+                None => Field::without_schema(Secrecy::Public),
+            };
+            let scope = name_scope(&plan.document, row, variables);
+            // A deeper name may be the key of a map, and so a secret itself.
+            for (key, value) in sort_fields(&row["config"]) {
+                secrets.add_value(&format!("{plugin}.{key}{scope}"), &config.enter(key), value);
+            }
+            secrets.add_defaults(plugin, config.schema);
+        }
+        secrets.add_credentials(&plan.document, variables);
+        for request in &plan.requests {
+            if request.is_probe() && request.variant.is_none() {
+                secrets.add_probe(request);
+            }
+        }
+        secrets.add_variables(&plan.document, variables);
+        let texts = secrets.spellings.iter().map(|spelling| &spelling.text);
+        secrets.finder = Some(AhoCorasick::new(texts).expect("the secrets are below 2 GiB"));
+        secrets
+    }
+
+    /// Whether a variant has a value that gives a secret away, and that has no placeholder.
+    pub(super) fn are_revealed_by(&self, request: &Request) -> bool {
+        let mut values = request
+            .variant
+            .iter()
+            .flat_map(|variant| variant.list_secrets());
+        values.any(|value| self.derived.contains(&value))
+    }
+
+    fn add_defaults(&mut self, plugin: &str, schema: &SchemaFields) {
+        for (path, attributes) in schema {
+            if is_marked(attributes)
+                && let Some(default) = attributes.get("default")
+            {
+                self.add_all(&format!("{plugin} default of {path}"), default);
+            }
+        }
+    }
+
+    fn add_credentials(&mut self, document: &Value, variables: &BTreeMap<String, String>) {
+        for table in sort_fields(document).into_keys() {
+            for row in list_rows(document, table) {
+                let scope = name_scope(document, row, variables);
+                for field in CREDENTIAL_FIELDS {
+                    self.add_all(&format!("{table}.{field}{scope}"), &row[field]);
+                }
+            }
+        }
+    }
+
+    fn add_probe(&mut self, probe: &Request) {
+        let public = Field::without_schema(Secrecy::Public);
+        for (name, value) in &probe.head.headers {
+            self.add_text(
+                &format!("--probe-header {name}"),
+                public.enter(name).secrecy,
+                value,
+            );
+        }
+        self.add_text("--probe", Secrecy::Public, &probe.head.path);
+        match serde_json::from_str::<Value>(&probe.body) {
+            Ok(body) => self.add_value("--probe-body", &public, &body),
+            Err(_) => self.add_text("--probe-body", Secrecy::Public, &probe.body),
+        }
+    }
+
+    fn add_variables(&mut self, document: &Value, variables: &BTreeMap<String, String>) {
+        let in_vaults = signs::list_vault_keys(&document.to_string());
+        for (name, value) in variables {
+            let value = value.trim();
+            let is_distinctive = value.len() >= MIN_VARIABLE_BYTES;
+            let is_secret = if name.starts_with("DECK_") {
+                is_distinctive || occurs_in(value, document)
+            } else {
+                (is_distinctive && signs::names_secret(name))
+                    || in_vaults.iter().any(|key| name.ends_with(key.as_str()))
+            };
+            if is_secret {
+                self.add_text(name, Secrecy::Certain, value);
+                // decK reads the value as YAML, and a vault as JSON.
+                self.add_all(name, &declarative::read(value).unwrap_or_default());
+            }
+        }
+    }
+
+    fn add_all(&mut self, name: &str, value: &Value) {
+        self.add_value(name, &Field::without_schema(Secrecy::Certain), value);
+    }
+
+    fn add_value(&mut self, name: &str, field: &Field<'_>, value: &Value) {
+        match value {
+            Value::Null | Value::Bool(_) => {}
+            Value::String(_) if is_vault_reference(value) => {}
+            Value::String(text) => self.add_text(name, field.secrecy, text),
+            Value::Number(number) => self.add_text(name, field.secrecy, &number.to_string()),
+            Value::Array(items) => {
+                for item in items {
+                    self.add_value(name, &field.descend("[]", field.secrecy), item);
+                }
+            }
+            Value::Object(_) => {
+                for (key, inner) in sort_fields(value) {
+                    if field.is_map() {
+                        self.add_text(name, field.descend("{}", field.secrecy).secrecy, key);
+                    }
+                    self.add_value(name, &field.enter(key), inner);
+                }
+            }
+        }
+    }
+
+    fn add_text(&mut self, name: &str, secrecy: Secrecy, text: &str) {
+        let mut values = Vec::new();
+        if secrecy != Secrecy::Public {
+            values.push(text.to_owned());
+            values.extend(signs::split_secret(text));
+        }
+        values.extend(signs::find_embedded(text));
+        if !values.is_empty() {
+            self.derived.extend(list_derived_values(text));
+        }
+        for value in values {
+            self.add(name, value);
+        }
+    }
+
+    fn add(&mut self, name: &str, value: String) {
+        let name = name.replace(['$', '{', '}', '|'], "");
+        let namesakes = self.values_by_name.entry(name.clone()).or_default();
+        if value.trim().is_empty() || namesakes.contains(&value) {
+            return;
+        }
+        let numbered = match namesakes.len() {
+            0 => name,
+            earlier => format!("{name}/{}", earlier + 1),
+        };
+        self.spellings.extend(list_spellings(&numbered, &value));
+        namesakes.push(value);
+    }
+}
+
+fn sort_fields(value: &Value) -> BTreeMap<&String, &Value> {
+    value.as_object().into_iter().flatten().collect()
+}
+
+/// Such as ` of pay`. It leaves out a name that comes from a variable of decK.
+fn name_scope(document: &Value, row: &Value, variables: &BTreeMap<String, String>) -> String {
+    let mut scope = String::new();
+    for (field, table, name_field) in SCOPES {
+        let mut targets = list_rows(document, table).iter();
+        if let Some(id) = row[field].as_str()
+            && let Some(target) = targets.find(|target| target["id"] == id)
+            && let Some(name) = target[name_field].as_str()
+            && !variables.iter().any(|(key, value)| {
+                key.starts_with("DECK_") && occurs_in(value, &target[name_field])
+            })
+        {
+            scope.extend([" of ", name]);
+        }
+    }
+    scope
+}

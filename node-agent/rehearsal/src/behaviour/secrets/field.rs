@@ -1,0 +1,66 @@
+//! Decides whether a field is secret, by its schema and its name.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use super::{SchemaFields, signs};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Secrecy {
+    Public,
+    /// By its own name, or that of an outer field.
+    Likely,
+    Certain,
+}
+
+/// The position of a value in a configuration.
+pub struct Field<'a> {
+    pub schema: &'a SchemaFields,
+    pub path: String,
+    pub secrecy: Secrecy,
+}
+
+static NO_SCHEMA: SchemaFields = SchemaFields::new();
+
+impl Field<'_> {
+    pub fn without_schema(secrecy: Secrecy) -> Self {
+        Self {
+            schema: &NO_SCHEMA,
+            path: String::new(),
+            secrecy,
+        }
+    }
+
+    pub fn is_map(&self) -> bool {
+        self.schema.contains_key(&format!("{}{{}}", self.path))
+    }
+
+    pub fn enter(&self, key: &str) -> Self {
+        let step = if self.is_map() { "*" } else { key };
+        let secrecy = match self.secrecy {
+            Secrecy::Certain => Secrecy::Certain,
+            _ if signs::names_secret(key) => Secrecy::Likely,
+            _ if signs::names_setting(key) && !self.is_map() => Secrecy::Public,
+            outer => outer,
+        };
+        self.descend(&format!(".{step}"), secrecy)
+    }
+
+    pub fn descend(&self, step: &str, secrecy: Secrecy) -> Self {
+        let path = format!("{}{step}", self.path);
+        let is_marked = self.schema.get(&path).is_some_and(is_marked);
+        let secrecy = if is_marked { Secrecy::Certain } else { secrecy };
+        Self {
+            schema: self.schema,
+            path,
+            secrecy,
+        }
+    }
+}
+
+pub fn is_marked(attributes: &BTreeMap<String, Value>) -> bool {
+    ["encrypted", "referenceable"]
+        .iter()
+        .any(|mark| attributes.get(*mark) == Some(&Value::Bool(true)))
+}

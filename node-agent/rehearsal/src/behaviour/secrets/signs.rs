@@ -1,0 +1,93 @@
+//! Recognises secrets that no schema marks, by their names and forms.
+
+use std::sync::LazyLock;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use percent_encoding::percent_decode_str;
+use regex::Regex;
+
+use crate::behaviour::compile;
+
+/// A shorter part of a secret occurs in other texts by chance.
+const MIN_PART_BYTES: usize = 8;
+
+static SECRET_NAME: LazyLock<Regex> = LazyLock::new(|| {
+    compile(
+        r"(?x) secret | passw | passphrase | passcode | token | credential | private | cookie | session
+    | signature | authoriz | authentic | bearer | apikey | jwt | hmac | (?:keys?|auth) (?:[^a-z]|$)
+    | (?:[^a-z]|^) (?:pass|pwd|pin|salt|pepper|sig|dsn) (?:[^a-z]|$)",
+    )
+});
+static SETTING_NAME: LazyLock<Regex> = LazyLock::new(|| {
+    compile(
+        r"(?x) (?: name | header | param | claim | field | prefix | type | method | mode | algorithm | scheme
+    | url | uri | endpoint | path | host | port | domain | realm | scope | message | status
+    | ttl | timeout | lifetime | expiry | second | length | size ) s? $",
+    )
+});
+/// A token behind its scheme, a password in a URL, or a JWT.
+static CREDENTIAL: LazyLock<Regex> = LazyLock::new(|| {
+    compile(
+        r"(?x) (?:[Bb]earer|Basic) \s+ ([\w+/.~-]+=*) $ | :// [^/:@\s]* : ([^/@\s]+) @
+    | \b (eyJ[\w-]+ \. [\w-]+ \. [\w-]+)",
+    )
+});
+/// An argument in a query or a form.
+static ARGUMENT: LazyLock<Regex> = LazyLock::new(|| compile(r#"([\w.-]+)=([^&;\s"]+)"#));
+/// An item of a plugin such as `request-transformer`. A host with its port is no header.
+static HEADER: LazyLock<Regex> = LazyLock::new(|| compile(r"^([\w-]+): ?(.{6,})$"));
+static VAULT_KEY: LazyLock<Regex> = LazyLock::new(|| compile(r"\{vault://[\w-]+/([\w-]+)"));
+
+pub fn names_secret(name: &str) -> bool {
+    SECRET_NAME.is_match(&name.to_lowercase()) && !names_setting(name)
+}
+
+/// Whether the field only says how to use a secret, as `key_names` and `token_url` do.
+pub fn names_setting(name: &str) -> bool {
+    SETTING_NAME.is_match(&name.to_lowercase())
+}
+
+/// The parts of a secret that a plugin may repeat, such as one cookie or one line of a key.
+pub fn split_secret(secret: &str) -> impl Iterator<Item = String> {
+    let parts = secret.split(['\n', ' ', ',', ';', ':', '=', '&', '"']);
+    parts
+        .filter(|part| part.len() >= MIN_PART_BYTES)
+        .map(str::to_owned)
+}
+
+/// The secrets inside any text.
+pub fn find_embedded(text: &str) -> Vec<String> {
+    let mut secrets = Vec::new();
+    for found in CREDENTIAL.captures_iter(text) {
+        for credential in found.iter().skip(1).flatten() {
+            secrets.push(credential.as_str().to_owned());
+            secrets.extend(decode_password(credential.as_str()));
+        }
+    }
+    for pair in ARGUMENT.captures_iter(text).chain(HEADER.captures(text)) {
+        if names_secret(&pair[1]) {
+            secrets.push(
+                percent_decode_str(&pair[2])
+                    .decode_utf8_lossy()
+                    .into_owned(),
+            );
+            secrets.push(pair[2].to_owned());
+        }
+    }
+    secrets
+}
+
+fn decode_password(login: &str) -> Option<String> {
+    let decoded = String::from_utf8(BASE64_STANDARD.decode(login).ok()?).ok()?;
+    decoded
+        .split_once(':')
+        .map(|(_, password)| password.to_owned())
+}
+
+/// The ends of the names of the variables that `text` refers to. A vault may add a prefix.
+pub fn list_vault_keys(text: &str) -> Vec<String> {
+    let references = VAULT_KEY.captures_iter(text);
+    references
+        .map(|found| found[1].to_uppercase().replace('-', "_"))
+        .collect()
+}

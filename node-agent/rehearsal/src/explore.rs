@@ -39,6 +39,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 pub use self::command::write_command;
+pub(crate) use self::configured::list_derived_values;
 pub use self::naming::{describe, measure};
 use self::queue::{Cost, MAX_COST, SHRINKING};
 use self::recipe::{Edit, Edits};
@@ -68,6 +69,8 @@ pub struct Variant {
     serial: Option<usize>,
     /// The method and path of the base. The variant's own path may have a configured value.
     base_name: Option<String>,
+    /// A variant from a behaviour file has this in place of edits.
+    saved_name: Option<String>,
 }
 
 impl Variant {
@@ -78,6 +81,14 @@ impl Variant {
             edits: Edits::new(),
             serial: None,
             base_name: None,
+            saved_name: None,
+        }
+    }
+
+    pub(crate) fn restore(base: usize, name: String) -> Self {
+        Self {
+            saved_name: Some(name),
+            ..Self::of(base)
         }
     }
 

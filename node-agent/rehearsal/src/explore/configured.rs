@@ -208,6 +208,15 @@ fn name_source(owner: &str, field: &str, value: &Value, leaf: &str) -> String {
     format!("{owner}.{field}")
 }
 
+/// What variants may send for a configured value, besides the value itself.
+pub fn list_derived_values(value: &str) -> Vec<String> {
+    let texts = derive_texts("", value).into_iter();
+    texts
+        .map(|text| text.spell(None))
+        .filter(|text| text != value)
+        .collect()
+}
+
 /// The value itself, and its neighbours or a match if it is a number, a network or a pattern.
 fn derive_texts(source: &str, value: &str) -> Vec<Text> {
     if is_lua_code(value) {

@@ -15,6 +15,11 @@ const LARGE_BYTES: usize = 2048;
 
 /// Such as `GET with an invented header x-key`. It says nothing about the stubs.
 pub fn describe(request: &Request) -> String {
+    if let Some(variant) = &request.variant
+        && let Some(name) = &variant.saved_name
+    {
+        return name.clone();
+    }
     let credentials = request.credentials.iter();
     let mut features = Vec::from_iter(credentials.map(describe_credential));
     // The name of a generated request begins with its method.

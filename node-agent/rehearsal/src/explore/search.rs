@@ -238,6 +238,7 @@ impl Search {
                 edits: recipe.edits.clone(),
                 serial,
                 base_name: Some(base.request.head.to_string()),
+                saved_name: None,
             }),
             ..assemble::apply(&base.request, &recipe.edits, serial)
         }

@@ -1,0 +1,229 @@
+//! Converts the requests of a plan to those of a file, and back.
+
+use kctl_shared::probe::Probe;
+
+use super::format::{Behaviour, Effect, Group, Meaning, SavedReply, SavedRequest, ServiceReply};
+use super::secrets::Secrets;
+use super::selection::find_turn;
+use crate::explore::{self, Variant};
+use crate::plan::{Holder, InventedCredential, Origin, Plan, Request, Sample};
+use crate::stubs::{Reply, ServiceAnswer, StubAnswers};
+
+/// What the saved requests need, and the present gateway lacks.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Missing {
+    Route(String),
+    /// With the name of its placeholder.
+    Value(String),
+}
+
+/// The requests of a file on the present gateway.
+#[derive(Debug)]
+pub struct Restored<'a> {
+    pub plan: Plan,
+    pub(super) behaviour: &'a Behaviour,
+    /// One for each request of the plan.
+    pub(super) expectations: Vec<Expectation<'a>>,
+}
+
+#[derive(Debug)]
+pub(super) struct Expectation<'a> {
+    pub route_id: Option<String>,
+    pub results: &'a [Effect],
+}
+
+/// Starts the group of `base`, without any request.
+pub(super) fn save_group(base: &Request, route: Option<String>) -> Group {
+    Group {
+        plugin: base.plugin.clone(),
+        route,
+        probe: base.is_probe(),
+        https: base.is_https,
+        consumer: base.sample().and_then(|sample| sample.consumer_id.clone()),
+        credentials: Vec::from_iter(
+            base.credentials
+                .iter()
+                .map(|credential| credential.plugin.clone()),
+        ),
+        requests: Vec::new(),
+    }
+}
+
+pub(super) fn save_request(
+    request: &Request,
+    results: Vec<Effect>,
+    secrets: &Secrets,
+) -> SavedRequest {
+    let upstream = &request.stubs.upstream;
+    SavedRequest {
+        name: secrets.mask(&explore::describe(request)),
+        method: request.head.method.clone(),
+        path: secrets.hide(&request.head.path),
+        headers: save_headers(&request.head.headers, secrets),
+        body: secrets.hide(&request.body),
+        expected_status: request.head.status,
+        upstream_answers: (*upstream != Reply::default()).then(|| save_reply(upstream, secrets)),
+        service_answers: save_service(&request.stubs.service, secrets),
+        results,
+    }
+}
+
+fn save_service(answer: &ServiceAnswer, secrets: &Secrets) -> Option<ServiceReply> {
+    let (meaning, reply) = match answer {
+        ServiceAnswer::Refuses => return None,
+        ServiceAnswer::Fails(reply) => (Meaning::Fails, reply),
+        ServiceAnswer::Denies(reply) => (Meaning::Denies, reply),
+        ServiceAnswer::Agrees(reply) => (Meaning::Agrees, reply),
+    };
+    Some(ServiceReply {
+        meaning,
+        reply: save_reply(reply, secrets),
+    })
+}
+
+fn save_reply(reply: &Reply, secrets: &Secrets) -> SavedReply {
+    SavedReply {
+        name: secrets.mask(&reply.label),
+        status: reply.status,
+        headers: save_headers(&reply.headers, secrets),
+        body: secrets.hide(&reply.body),
+    }
+}
+
+fn save_headers(headers: &[(String, String)], secrets: &Secrets) -> Vec<String> {
+    headers
+        .iter()
+        .map(|(name, value)| secrets.hide(&format!("{name}: {value}")))
+        .collect()
+}
+
+/// Replaces the requests of the `present` plan with the saved ones.
+pub fn restore_plan<'a>(
+    behaviour: &'a Behaviour,
+    present: &Plan,
+    secrets: &Secrets,
+) -> Result<Restored<'a>, Missing> {
+    let mut pairs = Vec::new();
+    for (base, group) in behaviour.groups.iter().enumerate() {
+        let route_id = find_route(group, present, secrets)?;
+        let origin = restore_origin(group, route_id.as_deref(), present);
+        for (index, saved) in group.requests.iter().enumerate() {
+            let mut request = restore_request(group, origin.clone(), saved, secrets)?;
+            request.variant = (index > 0).then(|| Variant::restore(base, saved.name.clone()));
+            let expectation = Expectation {
+                route_id: route_id.clone(),
+                results: &saved.results,
+            };
+            pairs.push((request, expectation));
+        }
+    }
+    pairs.sort_by_key(|(request, _)| find_turn(request));
+    let (requests, expectations) = pairs.into_iter().unzip();
+    let plan = Plan {
+        requests,
+        ..present.clone()
+    };
+    Ok(Restored {
+        plan,
+        behaviour,
+        expectations,
+    })
+}
+
+fn find_route(group: &Group, present: &Plan, secrets: &Secrets) -> Result<Option<String>, Missing> {
+    let Some(saved) = &group.route else {
+        return Ok(None);
+    };
+    let label = secrets.fill(saved)?;
+    match present
+        .routes
+        .iter()
+        .find(|(_, route)| route.label == label)
+    {
+        Some((id, _)) => Ok(Some(id.clone())),
+        None => Err(Missing::Route(saved.clone())),
+    }
+}
+
+fn restore_origin(group: &Group, route_id: Option<&str>, present: &Plan) -> Origin {
+    if group.probe {
+        return Origin::Probe;
+    }
+    let route_id = route_id.unwrap_or_default();
+    let planned = present
+        .requests
+        .iter()
+        .filter(|request| request.plugin == group.plugin)
+        .filter_map(Request::sample)
+        .find(|sample| sample.route_id == route_id && sample.consumer_id == group.consumer);
+    Origin::Generated(Sample {
+        route_id: route_id.to_owned(),
+        consumer_id: group.consumer.clone(),
+        configurations: planned.map_or(0, |sample| sample.configurations),
+    })
+}
+
+fn restore_request(
+    group: &Group,
+    origin: Origin,
+    saved: &SavedRequest,
+    secrets: &Secrets,
+) -> Result<Request, Missing> {
+    let credentials = group.credentials.iter().map(|plugin| InventedCredential {
+        plugin: plugin.clone(),
+        // Only the explorer needs them.
+        inputs: Vec::new(),
+        holder: Holder::Usual,
+    });
+    Ok(Request {
+        plugin: group.plugin.clone(),
+        origin,
+        head: Probe {
+            method: saved.method.clone(),
+            path: secrets.fill(&saved.path)?,
+            headers: restore_headers(&saved.headers, secrets)?,
+            status: saved.expected_status,
+        },
+        body: secrets.fill(&saved.body)?,
+        is_https: group.https,
+        credentials: credentials.collect(),
+        stubs: restore_stubs(saved, secrets)?,
+        variant: None,
+    })
+}
+
+fn restore_stubs(saved: &SavedRequest, secrets: &Secrets) -> Result<StubAnswers, Missing> {
+    let mut stubs = StubAnswers::default();
+    if let Some(reply) = &saved.upstream_answers {
+        stubs.upstream = restore_reply(reply, secrets)?;
+    }
+    if let Some(service) = &saved.service_answers {
+        let reply = restore_reply(&service.reply, secrets)?;
+        stubs.service = match service.meaning {
+            Meaning::Fails => ServiceAnswer::Fails(reply),
+            Meaning::Denies => ServiceAnswer::Denies(reply),
+            Meaning::Agrees => ServiceAnswer::Agrees(reply),
+        };
+    }
+    Ok(stubs)
+}
+
+fn restore_reply(saved: &SavedReply, secrets: &Secrets) -> Result<Reply, Missing> {
+    Ok(Reply {
+        status: saved.status,
+        headers: restore_headers(&saved.headers, secrets)?,
+        body: secrets.fill(&saved.body)?,
+        label: saved.name.clone(),
+    })
+}
+
+fn restore_headers(lines: &[String], secrets: &Secrets) -> Result<Vec<(String, String)>, Missing> {
+    let mut headers = Vec::new();
+    for line in lines {
+        let line = secrets.fill(line)?;
+        let (name, value) = line.split_once(':').unwrap_or((&line, ""));
+        let value = value.strip_prefix(' ').unwrap_or(value);
+        headers.push((name.to_owned(), value.to_owned()));
+    }
+    Ok(headers)
+}

@@ -1,0 +1,128 @@
+//! Chooses the variants that a file keeps. Values of answers play no part, because they may be
+//! random.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::effects::Ending;
+use super::secrets::Secrets;
+use crate::explore::Variant;
+use crate::plan::{Plan, Request};
+use crate::run::{Answer, Exchange, Lines, Run};
+use crate::stubs::Stage;
+
+/// Variants that showed nothing new fill the file up to this number. Another Kong may treat an
+/// empty or repeated value differently, although the same lines run.
+const USUAL_VARIANTS: usize = 40;
+/// So many bases are each repeated so often, to find decisions by chance.
+const REPEATED_BASES: usize = 10;
+pub(super) const REPEATS: usize = 20;
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Fact<'a> {
+    Ran {
+        plugin: &'a str,
+        file: &'a str,
+        line: u32,
+    },
+    Ended {
+        route: Option<&'a str>,
+        stage: Stage,
+        ending: Ending,
+    },
+}
+
+/// Returns the explored plan with fewer variants, in the order in which a file sends them.
+pub fn select_requests(explored: &Plan, run: &Run, secrets: &Secrets) -> Plan {
+    let mut facts = BTreeSet::new();
+    let mut likes = BTreeMap::<(&Lines, Ending), usize>::new();
+    let mut chosen = BTreeSet::new();
+    let mut spares = BTreeSet::new();
+    for (position, request) in explored.requests.iter().enumerate() {
+        let Some(exchange) = run.exchanges_of(position).first().map(Exchange::bypassed) else {
+            continue;
+        };
+        if !is_repeatable(exchange) || secrets.are_revealed_by(request) {
+            continue;
+        }
+        let known_facts = facts.len();
+        facts.extend(list_facts(request, exchange));
+        if request.variant.is_none() {
+            continue;
+        }
+        if facts.len() > known_facts {
+            chosen.insert(position);
+        } else if !explored.requests[..position]
+            .iter()
+            .any(|other| is_same(other, request))
+        {
+            // The paths through the code take turns.
+            let rank = likes
+                .entry((&exchange.lines, Ending::of(exchange)))
+                .or_default();
+            spares.insert((*rank, position));
+            *rank += 1;
+        }
+    }
+    let room = USUAL_VARIANTS.saturating_sub(chosen.len());
+    chosen.extend(spares.into_iter().take(room).map(|(_, position)| position));
+    keep_variants(explored, &chosen)
+}
+
+/// The plan for the second run of a save. It has repeats of the first requests at its end.
+pub fn add_repeats(selected: &Plan) -> Plan {
+    let mut plan = selected.clone();
+    let bases = selected
+        .requests
+        .iter()
+        .take_while(|request| request.variant.is_none());
+    for (position, base) in bases.enumerate().take(REPEATED_BASES) {
+        let repeat = Request {
+            variant: Some(Variant::of(position)),
+            ..base.clone()
+        };
+        plan.requests.extend(std::iter::repeat_n(repeat, REPEATS));
+    }
+    plan
+}
+
+fn keep_variants(explored: &Plan, positions: &BTreeSet<usize>) -> Plan {
+    let mut plan = explored.clone();
+    plan.requests.retain(|request| request.variant.is_none());
+    plan.requests.extend(
+        positions
+            .iter()
+            .map(|position| explored.requests[*position].clone()),
+    );
+    plan.requests.sort_by_key(find_turn);
+    plan
+}
+
+/// Sorts the requests of a file: first the bases, then the variants of each stage.
+pub(super) fn find_turn(request: &Request) -> Option<(Stage, usize)> {
+    let variant = request.variant.as_ref()?;
+    Some((request.stubs.service.stage(), variant.base))
+}
+
+/// A hang or a crash would end each replay. A request without a route tests nothing.
+fn is_repeatable(exchange: &Exchange) -> bool {
+    !matches!(exchange.answer, Answer::TimedOut | Answer::Crashed)
+        && (exchange.route_id.is_some() || exchange.answered_by().is_some())
+}
+
+fn is_same(one: &Request, other: &Request) -> bool {
+    one.head == other.head && one.body == other.body && one.stubs == other.stubs
+}
+
+fn list_facts<'a>(request: &Request, exchange: &'a Exchange) -> Vec<Fact<'a>> {
+    let mut facts = vec![Fact::Ended {
+        route: exchange.route_id.as_deref(),
+        stage: request.stubs.service.stage(),
+        ending: Ending::of(exchange),
+    }];
+    for (plugin, files) in &exchange.lines {
+        for (file, lines) in files {
+            facts.extend(lines.iter().map(|&line| Fact::Ran { plugin, file, line }));
+        }
+    }
+    facts
+}

@@ -33,7 +33,7 @@ mod lines;
 mod noise;
 mod order;
 mod outcome;
-mod parts;
+pub(crate) mod parts;
 mod report;
 mod requests;
 mod rounds;

@@ -25,23 +25,23 @@ const COUNTERS: [&str; 3] = [
 ];
 
 /// The value of each detail. The values of a repeated header or argument are joined with commas.
-pub(super) type Details = BTreeMap<Detail, String>;
+pub(crate) type Details = BTreeMap<Detail, String>;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Detail {
+pub(crate) struct Detail {
     pub receiver: Receiver,
     pub part: Part,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Receiver {
+pub(crate) enum Receiver {
     Client,
     Upstream,
 }
 
 /// A part of an HTTP message.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Part {
+pub(crate) enum Part {
     Address,
     Method,
     Path,
@@ -51,7 +51,7 @@ pub(super) enum Part {
     Body(String),
 }
 
-pub(super) fn split(exchange: &Exchange) -> Details {
+pub(crate) fn split(exchange: &Exchange) -> Details {
     let mut details = Details::new();
     if let Answer::Response { message, .. } = &exchange.answer {
         Splitter::new(Receiver::Client, &mut details).add_message(message);

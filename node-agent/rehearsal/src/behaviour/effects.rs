@@ -1,0 +1,141 @@
+//! Describes what a request led to, and tells the work of the plugins from that of Kong.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use super::details::{self, CLIENT_HEADER};
+use super::format::{Details, Effect, REMOVED, SavedBypass, Status, UncaughtError};
+use super::stable::Stabilizer;
+use crate::run::{Answer, Call, Exchange};
+
+/// How a request ended. Only the details of equal endings can be compared.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Ending {
+    pub status: Status,
+    pub reaches_upstream: bool,
+    pub has_thrown: bool,
+}
+
+impl Ending {
+    pub fn of(exchange: &Exchange) -> Self {
+        Self {
+            status: match exchange.answer {
+                Answer::Response { status, .. } => Status::Code(status),
+                Answer::Broken => Status::Incomplete,
+                Answer::TimedOut => Status::Timeout,
+                Answer::Crashed => Status::Crash,
+            },
+            reaches_upstream: exchange.upstream.is_some(),
+            has_thrown: list_handler_calls(exchange).any(|call| call.error.is_some()),
+        }
+    }
+}
+
+impl fmt::Display for Ending {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.status {
+            Status::Code(code) => write!(f, "{code}")?,
+            Status::Incomplete | Status::Timeout | Status::Crash => f.write_str("no answer")?,
+        }
+        if self.has_thrown {
+            f.write_str(" with an uncaught error")?;
+        }
+        Ok(())
+    }
+}
+
+impl Effect {
+    pub(super) fn ending(&self) -> Ending {
+        Ending {
+            status: self.status,
+            reaches_upstream: self.reaches_upstream,
+            has_thrown: !self.errors.is_empty(),
+        }
+    }
+
+    pub(super) fn find_detail(&self, name: &str) -> Option<&str> {
+        let value = self.from_plugins.get(name).or(self.from_kong.get(name))?;
+        (value != REMOVED).then_some(value.as_str())
+    }
+}
+
+pub(super) fn describe(
+    exchange: &Exchange,
+    control: &Exchange,
+    stabilizer: &Stabilizer<'_>,
+) -> Effect {
+    let ending = Ending::of(exchange);
+    let control_ending = Ending::of(control);
+    let usual = list_usual_details(exchange, control, stabilizer);
+    let (from_kong, mut from_plugins): (Details, Details) = details::list(exchange, stabilizer)
+        .into_iter()
+        .partition(|(name, value)| {
+            usual.get(name) == Some(value) || details::is_stamp(name, value)
+        });
+    if has_same_sender(exchange, control) {
+        for (name, value) in usual {
+            if !from_kong.contains_key(&name) && value != details::REQUEST_ID {
+                from_plugins
+                    .entry(name)
+                    .or_insert_with(|| REMOVED.to_owned());
+            }
+        }
+    }
+    Effect {
+        status: ending.status,
+        status_without_plugins: (ending != control_ending).then_some(control_ending.status),
+        random_statuses: BTreeSet::new(),
+        reaches_upstream: ending.reaches_upstream,
+        answered_by: exchange.answered_by().map(str::to_owned),
+        errors: list_errors(list_handler_calls(exchange), stabilizer),
+        from_plugins,
+        from_kong,
+        bypass: exchange.bypass.as_ref().map(|bypass| {
+            Box::new(SavedBypass {
+                skipped: bypass.skipped.clone(),
+                result: describe(&bypass.exchange, control.bypassed(), stabilizer),
+            })
+        }),
+    }
+}
+
+/// The details of the control that Kong may have given to `exchange` too.
+pub(super) fn list_usual_details(
+    exchange: &Exchange,
+    control: &Exchange,
+    stabilizer: &Stabilizer<'_>,
+) -> Details {
+    let mut usual = details::list(control, stabilizer);
+    if exchange.upstream.is_none() && !has_same_sender(exchange, control) {
+        // Plugins such as `cors` add their headers to any answer.
+        usual.retain(|name, _| name.starts_with(CLIENT_HEADER));
+    }
+    usual
+}
+
+/// Whether both answers come from the upstream, from the same plugin, or from Kong.
+fn has_same_sender(one: &Exchange, other: &Exchange) -> bool {
+    one.status().is_some()
+        && one.upstream.is_some() == other.upstream.is_some()
+        && one.answered_by() == other.answered_by()
+}
+
+/// A timer may or may not have run by the end of its request, so it does not count.
+fn list_handler_calls(exchange: &Exchange) -> impl Iterator<Item = &Call> {
+    exchange.calls.iter().filter(|call| !call.is_timer)
+}
+
+pub(super) fn list_errors<'a>(
+    calls: impl Iterator<Item = &'a Call>,
+    stabilizer: &Stabilizer<'_>,
+) -> BTreeSet<UncaughtError> {
+    calls
+        .filter_map(|call| {
+            Some(UncaughtError {
+                message: stabilizer.convert_error(call.error.as_deref()?),
+                plugin: call.plugin.clone(),
+                phase: call.phase,
+            })
+        })
+        .collect()
+}

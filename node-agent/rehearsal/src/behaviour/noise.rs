@@ -1,0 +1,136 @@
+//! Marks the results that differ between two runs of the same plugins, so that the file has none of
+//! their values.
+//!
+//! What varies for one request is marked for all that end alike, because the few answers to another
+//! request may be equal by chance.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
+
+use regex::Regex;
+
+use super::compile;
+use super::effects::Ending;
+use super::format::{Effect, OPTIONAL, REMOVED, Status, VARIES};
+use crate::run::Run;
+
+static CLOCK_CALL: LazyLock<Regex> = LazyLock::new(|| {
+    compile(
+        r"(?x) os\.(?:date|time|clock) | ngx\.(?:now|today|time|utctime|localtime)\b | gettime
+    | (?:start|request|response|connect)_time | KONG_\w+_(?:TIME|LATENCY|START|AT)",
+    )
+});
+static CLOCK_NAME: LazyLock<Regex> = LazyLock::new(|| {
+    compile(
+        r"(?x) (?: time | timing | latency | duration | elapsed | took | [-_]ms
+    | minute | hour | day | week | month | year | [-_.]date ) $",
+    )
+});
+
+pub(super) struct Noise {
+    reads_clock: bool,
+    /// A text that only this machine has.
+    hostname: Option<String>,
+    /// The marker of each detail.
+    details: BTreeMap<(Ending, String), &'static str>,
+    /// By the id of the route.
+    statuses: BTreeMap<Option<String>, BTreeSet<Status>>,
+}
+
+impl Noise {
+    pub fn new(run: &Run, hostname: Option<String>) -> Self {
+        let mut files = run.sources.values().flat_map(BTreeMap::values);
+        Self {
+            // A plugin in Go has no sources.
+            reads_clock: run.sources.is_empty()
+                || files.any(|file| CLOCK_CALL.is_match(&file.text)),
+            hostname,
+            details: BTreeMap::new(),
+            statuses: BTreeMap::new(),
+        }
+    }
+
+    /// Takes the results of one request in both runs.
+    pub fn learn(&mut self, route_id: Option<&str>, first: &[Effect], second: &[Effect]) {
+        for (one, other) in first.iter().zip(second) {
+            if one.ending() != other.ending() {
+                let statuses = self
+                    .statuses
+                    .entry(route_id.map(str::to_owned))
+                    .or_default();
+                statuses.extend([one.status, other.status]);
+            }
+        }
+        for one in first {
+            for other in first.iter().chain(second) {
+                self.learn_details(one, other);
+            }
+        }
+    }
+
+    /// Takes the results of one request that was sent many times in a row.
+    pub fn learn_from_repeats(&mut self, route_id: Option<&str>, repeats: &[Effect]) {
+        // A single switch is no chance: a limit was used up, or a cache was filled.
+        let switches = repeats
+            .windows(2)
+            .filter(|pair| pair[0].ending() != pair[1].ending());
+        if switches.count() > 1 {
+            self.learn(route_id, repeats, &repeats[1..]);
+        }
+        for pair in repeats.windows(2) {
+            self.learn_details(&pair[0], &pair[1]);
+        }
+    }
+
+    fn learn_details(&mut self, one: &Effect, other: &Effect) {
+        if one.ending() != other.ending() {
+            return;
+        }
+        for name in one.from_plugins.keys().chain(other.from_plugins.keys()) {
+            let key = (one.ending(), name.clone());
+            if one.from_plugins.contains_key(name) != other.from_plugins.contains_key(name) {
+                self.details.insert(key, OPTIONAL);
+            } else if one.from_plugins.get(name) != other.from_plugins.get(name) {
+                self.details.entry(key).or_insert(VARIES);
+            }
+        }
+        if let (Some(one), Some(other)) = (&one.bypass, &other.bypass) {
+            self.learn_details(&one.result, &other.result);
+        }
+    }
+
+    pub fn mark(&self, route_id: Option<&str>, effect: &mut Effect) {
+        if let Some(statuses) = self.statuses.get(&route_id.map(str::to_owned))
+            && statuses.contains(&effect.status)
+        {
+            effect.random_statuses.clone_from(statuses);
+        }
+        let own_ending = effect.ending();
+        for (name, value) in &mut effect.from_plugins {
+            let varies = self.details.contains_key(&(own_ending, name.clone()));
+            if value.as_str() != REMOVED && (varies || self.may_vary_later(name, value)) {
+                *value = VARIES.to_owned();
+            }
+        }
+        for ((ending, name), marker) in &self.details {
+            if *ending == own_ending && *marker == OPTIONAL {
+                effect.from_kong.remove(name);
+                effect
+                    .from_plugins
+                    .insert(name.clone(), OPTIONAL.to_owned());
+            }
+        }
+        if let Some(bypass) = &mut effect.bypass {
+            self.mark(route_id, &mut bypass.result);
+        }
+    }
+
+    /// An hour, a duration of 0 ms and the machine's name are the same in two quick runs.
+    fn may_vary_later(&self, name: &str, value: &str) -> bool {
+        let name = name.to_lowercase();
+        let is_of_clock = self.reads_clock && CLOCK_NAME.is_match(&name) && !name.contains("limit");
+        let mut words =
+            value.split(|sign: char| !sign.is_alphanumeric() && !matches!(sign, '-' | '.'));
+        is_of_clock || words.any(|word| self.hostname.as_deref() == Some(word))
+    }
+}

@@ -10,12 +10,14 @@
 //! | [`stubs`] | What the upstream and the services of plugins answer |
 //! | [`explore`] | Varies the requests and these answers, guided by what the plugin read and ran |
 //! | [`compare`] | Turns the runs of both releases into a report |
+//! | [`behaviour`] | Saves a run as a file, and compares a later run with it |
 //! | [`route_table`] | Attributes real requests to routes, for the checks on traffic |
 //! | `matching` | The model of Kong's routers, for the planner and the route table |
 //!
 //! May use: `kctl-shared`, `kctl-kong-config`, `kctl-package`.
 #![deny(clippy::disallowed_methods)]
 
+pub mod behaviour;
 pub mod compare;
 pub mod entities;
 pub mod explore;

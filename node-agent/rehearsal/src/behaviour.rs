@@ -1,0 +1,75 @@
+//! Saves what plugins did with the requests of a trial, and compares a later run with that file.
+//!
+//! Each side also has a *control*: a run of the same requests without the tried plugins. What the
+//! control shows too is Kong's own work, so it may change with Kong's version.
+//!
+//! | Step | Modules |
+//! |---|---|
+//! | Define, write and read the file | `format`, `file` |
+//! | Choose the variants to keep | `selection` |
+//! | Keep secrets out | `secrets`, `placeholders` |
+//! | Convert requests and their results | `requests`, `effects`, `details` |
+//! | Remove what depends on the day, the machine or chance | `stable`, `noise` |
+//! | Put the file together | `record` |
+//! | Rebuild two runs for [`crate::compare`] | `alignment`, `comparison` |
+
+mod alignment;
+mod comparison;
+mod details;
+mod effects;
+mod file;
+pub mod format;
+mod noise;
+mod placeholders;
+mod record;
+mod requests;
+mod secrets;
+mod selection;
+mod stable;
+
+use std::collections::BTreeSet;
+
+use kctl_shared::name::PluginName;
+use regex::Regex;
+use serde_json::Value;
+
+pub use self::alignment::{ChangedValue, ChangedValues};
+pub use self::comparison::{Comparison, compare};
+pub use self::file::{FileError, is_behaviour_file};
+pub use self::record::record;
+pub use self::requests::{Missing, Restored, restore_plan};
+pub use self::secrets::{SchemaFields, Secrets};
+pub use self::selection::{add_repeats, select_requests};
+use crate::plan::Plan;
+use crate::run::Run;
+
+/// What one Kong did with the requests of a file.
+#[derive(Clone, Copy, Debug)]
+pub struct Recording<'a> {
+    pub kong: &'a format::Kong,
+    pub plugins: &'a BTreeSet<PluginName>,
+    pub plan: &'a Plan,
+    pub secrets: &'a Secrets,
+    pub run: &'a Run,
+    pub control: &'a Run,
+}
+
+/// The declarative configuration for the control.
+pub fn remove_plugins(document: &Value, plugins: &BTreeSet<PluginName>) -> Value {
+    let mut document = document.clone();
+    if let Some(Value::Array(rows)) = document.get_mut("plugins") {
+        rows.retain(|row| plugins.iter().all(|plugin| row["name"] != plugin.as_str()));
+    }
+    document
+}
+
+fn list_rows<'a>(document: &'a Value, table: &str) -> &'a [Value] {
+    document[table].as_array().map_or(&[], Vec::as_slice)
+}
+
+fn compile(pattern: &str) -> Regex {
+    Regex::new(pattern).expect("the pattern is a valid constant")
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,247 @@
+//! Turns a saved result and a new exchange into two exchanges that differ only in the work of the
+//! plugins. It lists Kong's own differences apart.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_shared::name::is_bundled;
+use serde::Serialize;
+
+use super::details::{self, CLIENT_BODY};
+use super::format::{Behaviour, Details, Effect, OPTIONAL, REMOVED, Status, VARIES};
+use super::stable::Stabilizer;
+use super::{Recording, effects};
+use crate::explore;
+use crate::plan::Request;
+use crate::run::{Answer, Bypass, Call, Exchange, Lines};
+
+/// Secrets appear as their placeholders. `None` stands for an absent detail.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct ChangedValue {
+    pub saved: Option<String>,
+    pub now: Option<String>,
+}
+
+/// The first change of each detail, by its name.
+pub type ChangedValues = BTreeMap<String, ChangedValue>;
+
+pub(super) struct Aligner<'a> {
+    behaviour: &'a Behaviour,
+    recording: Recording<'a>,
+    stabilizer: Stabilizer<'a>,
+    pub by_plugins: ChangedValues,
+    pub by_kong: ChangedValues,
+}
+
+impl<'a> Aligner<'a> {
+    pub fn new(behaviour: &'a Behaviour, recording: &Recording<'a>) -> Self {
+        Self {
+            behaviour,
+            recording: *recording,
+            stabilizer: Stabilizer::new(recording),
+            by_plugins: ChangedValues::new(),
+            by_kong: ChangedValues::new(),
+        }
+    }
+
+    /// Returns the former exchange and the new one.
+    pub fn align(
+        &mut self,
+        request: &Request,
+        saved: &Effect,
+        exchange: &Exchange,
+        control: &Exchange,
+    ) -> (Exchange, Exchange) {
+        let now = effects::describe(exchange, control, &self.stabilizer);
+        let usual = effects::list_usual_details(exchange, control, &self.stabilizer);
+        let saved = if self.excuse_ending(request, saved, &now) {
+            &now
+        } else {
+            saved
+        };
+        let mut former_details = usual;
+        former_details.extend(saved.from_plugins.clone());
+        former_details.retain(|_, value| value.as_str() != REMOVED);
+        let mut new_details = former_details.clone();
+        if saved.ending() == now.ending() {
+            self.apply_changes(saved, &now, &mut new_details);
+            self.note_kongs_details(saved, &now);
+        }
+
+        let mut former = build_exchange(saved, &former_details);
+        former.route_id.clone_from(&exchange.route_id);
+        let rebuilt = build_exchange(&now, &new_details);
+        let mut new = Exchange {
+            answer: rebuilt.answer,
+            upstream: rebuilt.upstream,
+            bypass: None,
+            ..exchange.clone()
+        };
+        new.calls
+            .retain(|call| !(call.is_timer && self.is_known_in_background(call)));
+        if let (Some(saved), Some(bypass)) = (&saved.bypass, &exchange.bypass) {
+            let (former_inner, new_inner) =
+                self.align(request, &saved.result, &bypass.exchange, control.bypassed());
+            former.bypass = Some(Box::new(Bypass {
+                skipped: saved.skipped.clone(),
+                exchange: former_inner,
+            }));
+            new.bypass = Some(Box::new(Bypass {
+                skipped: bypass.skipped.clone(),
+                exchange: new_inner,
+            }));
+        }
+        (former, new)
+    }
+
+    /// Whether the call has thrown, and the file has an error for its plugin and phase too.
+    pub fn is_known_in_background(&self, call: &Call) -> bool {
+        let mut known = self.behaviour.background_errors.iter();
+        call.error.is_some()
+            && known.any(|error| error.plugin == call.plugin && error.phase == call.phase)
+    }
+
+    fn is_other_kong(&self) -> bool {
+        self.behaviour.kong != *self.recording.kong
+    }
+
+    /// Returns whether chance or Kong has given the request another ending, and notes the latter.
+    fn excuse_ending(&mut self, request: &Request, saved: &Effect, now: &Effect) -> bool {
+        if saved.ending() == now.ending() {
+            return false;
+        }
+        if saved.random_statuses.contains(&now.status) && now.errors.is_empty() {
+            return true;
+        }
+        let follows_control =
+            saved.status_without_plugins.is_none() && now.status_without_plugins.is_none();
+        // A later PDK accepts more of the odd values that kctl invents, such as a list as a header.
+        let is_mended = request.variant.is_some()
+            && !saved.errors.is_empty()
+            && now.errors.is_empty()
+            && matches!(now.status, Status::Code(_));
+        let is_kongs = self.is_other_kong() && (follows_control || is_mended);
+        if is_kongs {
+            let name = format!("status of {}", explore::describe(request));
+            let [saved, now] = [saved, now].map(|effect| effect.ending().to_string());
+            note(&mut self.by_kong, &name, Some(&saved), Some(&now));
+        }
+        is_kongs
+    }
+
+    /// Gives the former `details` the values that the plugins have changed since.
+    fn apply_changes(&mut self, saved: &Effect, now: &Effect, details: &mut Details) {
+        for name in BTreeSet::from_iter(saved.from_plugins.keys().chain(now.from_plugins.keys())) {
+            let former = details.get(name).map(String::as_str);
+            let new = now.find_detail(name);
+            if self.is_match(former, new) {
+                continue;
+            }
+            if self.is_other_kong()
+                && (is_worded_by_kong(name, saved, now) || self.differs_by_version(former, new))
+            {
+                note(&mut self.by_kong, name, former, new);
+                continue;
+            }
+            note(&mut self.by_plugins, name, former, new);
+            match new {
+                Some(value) => details.insert(name.clone(), value.to_owned()),
+                None => details.remove(name),
+            };
+        }
+    }
+
+    fn note_kongs_details(&mut self, saved: &Effect, now: &Effect) {
+        // The file has none for a variant.
+        if saved.from_kong.is_empty() {
+            return;
+        }
+        for name in saved.from_kong.keys().chain(now.from_kong.keys()) {
+            let is_of_plugins =
+                saved.from_plugins.contains_key(name) || now.from_plugins.contains_key(name);
+            let former = saved.find_detail(name);
+            let new = now.find_detail(name);
+            if !is_of_plugins && !self.is_match(former, new) {
+                note(&mut self.by_kong, name, former, new);
+            }
+        }
+    }
+
+    fn is_match(&self, former: Option<&str>, new: Option<&str>) -> bool {
+        let secrets = self.recording.secrets;
+        match (former, new) {
+            (Some(OPTIONAL), _) | (Some(VARIES), Some(_)) | (None, None) => true,
+            // A text may equal a secret on one side only.
+            (Some(former), Some(new)) => {
+                former == new
+                    || secrets
+                        .fill(former)
+                        .is_ok_and(|former| secrets.fill(new) == Ok(former))
+            }
+            _ => false,
+        }
+    }
+
+    fn differs_by_version(&self, former: Option<&str>, new: Option<&str>) -> bool {
+        let former = former.unwrap_or_default();
+        let new = new.unwrap_or_default();
+        let updated = former.replace(&self.behaviour.kong.version, &self.recording.kong.version);
+        former != new && details::remove_product(&updated) == details::remove_product(new)
+    }
+}
+
+/// Whether the detail belongs to a message of Kong that the control cannot show: the tried plugins
+/// have made one of Kong's plugins answer, or they pass on the error of a function.
+fn is_worded_by_kong(name: &str, saved: &Effect, now: &Effect) -> bool {
+    let is_message = name.starts_with(CLIENT_BODY) || name == "client header www-authenticate";
+    let has_kongs_words = |effect: &Effect| {
+        effect.answered_by.as_deref().is_some_and(is_bundled)
+            || (matches!(effect.status, Status::Code(500..)) && !effect.reaches_upstream)
+            || effect
+                .find_detail(name)
+                .is_some_and(|value| value.contains(".lua: "))
+    };
+    is_message && has_kongs_words(saved) && has_kongs_words(now)
+}
+
+fn note(changes: &mut ChangedValues, name: &str, saved: Option<&str>, now: Option<&str>) {
+    changes
+        .entry(name.to_owned())
+        .or_insert_with(|| ChangedValue {
+            saved: saved.map(str::to_owned),
+            now: now.map(str::to_owned),
+        });
+}
+
+fn build_exchange(effect: &Effect, details: &Details) -> Exchange {
+    let errors = effect.errors.iter().map(|error| Call {
+        plugin: error.plugin.clone(),
+        phase: error.phase,
+        error: Some(error.message.clone()),
+        ..Call::default()
+    });
+    let answers = effect.answered_by.iter().map(|plugin| Call {
+        plugin: plugin.clone(),
+        has_answered: true,
+        ..Call::default()
+    });
+    Exchange {
+        answer: match effect.status {
+            Status::Code(status) => Answer::Response {
+                status,
+                message: details::build_response(details),
+            },
+            Status::Incomplete => Answer::Broken,
+            Status::Timeout => Answer::TimedOut,
+            Status::Crash => Answer::Crashed,
+        },
+        upstream: effect
+            .reaches_upstream
+            .then(|| details::build_upstream_request(details)),
+        route_id: None,
+        calls: errors.chain(answers).collect(),
+        inputs: Vec::new(),
+        lines: Lines::new(),
+        log: String::new(),
+        bypass: None,
+    }
+}

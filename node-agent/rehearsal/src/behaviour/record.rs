@@ -1,0 +1,164 @@
+//! Puts a behaviour file together from the runs of its requests.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_shared::name::PluginName;
+
+use super::format::{Arguments, Behaviour, Effect, Group, VERSION};
+use super::noise::Noise;
+use super::selection::REPEATS;
+use super::stable::{Stabilizer, digest};
+use super::{Recording, effects, list_rows, requests};
+use crate::run::{Call, Run};
+
+/// The plan must come from [`super::select_requests`]. `rerun` is a second run with the plugins, at
+/// least a second after the first. It may have the requests of [`super::add_repeats`].
+pub fn record(
+    recording: &Recording<'_>,
+    rerun: &Run,
+    arguments: Arguments,
+    hostname: &str,
+) -> Behaviour {
+    let stabilizer = Stabilizer::new(recording);
+    let is_distinctive = hostname != "localhost" && !stabilizer.is_given(hostname);
+    let mut noise = Noise::new(recording.run, is_distinctive.then(|| hostname.to_owned()));
+    let mut results = Vec::new();
+    for position in 0..recording.plan.requests.len() {
+        let first = list_effects(recording.run, recording.control, position, &stabilizer);
+        let second = list_effects(rerun, recording.control, position, &stabilizer);
+        let route_id = find_route_id(recording, position);
+        noise.learn(route_id, &first, &second);
+        noise.learn_from_repeats(
+            route_id,
+            &list_repeats(recording, rerun, position, &stabilizer),
+        );
+        results.push(first);
+    }
+    let background = list_background_calls(recording.run).chain(list_background_calls(rerun));
+    Behaviour {
+        version: VERSION,
+        kong: recording.kong.clone(),
+        plugins: list_versions(recording),
+        arguments,
+        configurations: digest_configurations(recording),
+        background_errors: effects::list_errors(background, &stabilizer),
+        groups: build_groups(recording, results, &noise),
+        complete: true,
+    }
+}
+
+fn list_effects(
+    run: &Run,
+    control: &Run,
+    position: usize,
+    stabilizer: &Stabilizer<'_>,
+) -> Vec<Effect> {
+    std::iter::zip(run.exchanges_of(position), control.exchanges_of(position))
+        .map(|(exchange, control)| effects::describe(exchange, control, stabilizer))
+        .collect()
+}
+
+fn list_repeats(
+    recording: &Recording<'_>,
+    rerun: &Run,
+    base: usize,
+    stabilizer: &Stabilizer<'_>,
+) -> Vec<Effect> {
+    let Some(control) = recording.control.exchanges_of(base).first() else {
+        return Vec::new();
+    };
+    let first = recording.plan.requests.len() + base * REPEATS;
+    (first..first + REPEATS)
+        .flat_map(|position| rerun.exchanges_of(position))
+        .map(|exchange| effects::describe(exchange, control, stabilizer))
+        .collect()
+}
+
+fn build_groups(
+    recording: &Recording<'_>,
+    all_results: Vec<Vec<Effect>>,
+    noise: &Noise,
+) -> Vec<Group> {
+    let mut groups = Vec::<Group>::new();
+    for (position, mut results) in all_results.into_iter().enumerate() {
+        let request = &recording.plan.requests[position];
+        let route_id = find_route_id(recording, position);
+        for effect in &mut results {
+            noise.mark(route_id, effect);
+        }
+        results.dedup();
+        let base = if let Some(variant) = &request.variant {
+            results.iter_mut().for_each(drop_kongs_details);
+            variant.base
+        } else {
+            let route = route_id.and_then(|id| recording.plan.routes.get(id));
+            let label = route.map(|route| recording.secrets.hide(&route.label));
+            groups.push(requests::save_group(request, label));
+            position
+        };
+        groups[base]
+            .requests
+            .push(requests::save_request(request, results, recording.secrets));
+    }
+    groups
+}
+
+fn drop_kongs_details(effect: &mut Effect) {
+    effect.from_kong.clear();
+    if let Some(bypass) = &mut effect.bypass {
+        drop_kongs_details(&mut bypass.result);
+    }
+}
+
+fn find_route_id<'a>(recording: &Recording<'a>, position: usize) -> Option<&'a str> {
+    match recording.plan.requests[position].sample() {
+        Some(sample) => Some(&sample.route_id),
+        None => recording
+            .control
+            .exchanges_of(position)
+            .first()?
+            .route_id
+            .as_deref(),
+    }
+}
+
+fn list_background_calls(run: &Run) -> impl Iterator<Item = &Call> {
+    let exchanges = run.exchanges.values().flatten();
+    let calls =
+        exchanges.flat_map(|exchange| exchange.calls.iter().chain(&exchange.bypassed().calls));
+    calls.filter(|call| call.is_timer).chain(&run.background)
+}
+
+pub(super) fn list_versions(recording: &Recording<'_>) -> BTreeMap<PluginName, String> {
+    let mut versions = BTreeMap::new();
+    for plugin in recording.plugins {
+        let loaded = recording
+            .run
+            .plugins
+            .iter()
+            .find(|loaded| loaded.name == plugin.as_str());
+        versions.insert(
+            plugin.clone(),
+            loaded
+                .map(|loaded| loaded.version.clone())
+                .unwrap_or_default(),
+        );
+    }
+    versions
+}
+
+pub(super) fn digest_configurations(recording: &Recording<'_>) -> BTreeMap<String, String> {
+    let mut by_plugin = BTreeMap::<&str, BTreeSet<String>>::new();
+    for row in list_rows(&recording.plan.document, "plugins") {
+        let mut config = row["config"].clone();
+        config.sort_all_objects();
+        let configs = by_plugin
+            .entry(row["name"].as_str().unwrap_or_default())
+            .or_default();
+        configs.insert(recording.secrets.mask(&config.to_string()));
+    }
+    by_plugin
+        .into_iter()
+        .map(|(plugin, configs)| (plugin.to_owned(), digest(&String::from_iter(configs))))
+        .collect()
+}

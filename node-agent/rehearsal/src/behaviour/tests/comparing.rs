@@ -1,0 +1,102 @@
+use std::cell::Cell;
+
+use kctl_shared::rehearsal::DifferenceKind;
+use serde_json::json;
+
+use super::{Gateway, KEY, NEW_KONG, OLD_KONG, Plugin, exit, pass, send, throw_for_variant};
+use crate::behaviour::Comparison;
+
+fn upgrade_kong(before: Plugin<'_>, after: Plugin<'_>) -> Comparison {
+    Gateway::on(NEW_KONG).compare(&Gateway::on(OLD_KONG).save(before), after)
+}
+
+#[test]
+fn kongs_own_headers_are_listed_apart() {
+    let comparison = upgrade_kong(&send("a"), &send("a"));
+    assert_eq!(comparison.find_failure(), None);
+    assert!(
+        comparison
+            .kong_differences
+            .contains_key("client header via")
+    );
+}
+
+#[test]
+fn the_request_id_in_kongs_errors_is_listed_apart() {
+    for (before, after) in [
+        (
+            "{\n  \"message\":\"no\"\n}",
+            "{\n  \"message\":\"no\",\n  \"request_id\":\"0a\"\n}",
+        ),
+        ("no\n", "no\nrequest_id: 0a\n"),
+        ("<p>no.</p>\n", "<p>no.</p>\n    <p>request_id: 0a</p>\n"),
+        ("<error>\n", "<error>\n  <requestid>0a</requestid>\n"),
+    ] {
+        let comparison = upgrade_kong(&exit(401, before), &exit(401, after));
+        assert_eq!(comparison.find_failure(), None);
+        assert!(
+            comparison
+                .kong_differences
+                .contains_key("client body.request_id")
+        );
+    }
+}
+
+#[test]
+fn another_value_of_a_header_fails() {
+    let comparison = upgrade_kong(&send("a"), &send("b"));
+    assert_eq!(
+        comparison.find_failure().unwrap().kind,
+        DifferenceKind::Header
+    );
+    assert_eq!(
+        comparison.values["client header x-a"].now.as_deref(),
+        Some("b")
+    );
+}
+
+#[test]
+fn a_new_error_of_a_variant_fails_with_its_line() {
+    let comparison = upgrade_kong(&pass, &throw_for_variant);
+    let change = &comparison.find_failure().unwrap().change;
+    assert!(change.contains("guard/handler.lua:7: gone"), "{change}");
+}
+
+#[test]
+fn an_error_that_is_saved_or_that_kong_has_mended_passes() {
+    assert_eq!(
+        upgrade_kong(&throw_for_variant, &throw_for_variant).find_failure(),
+        None
+    );
+    assert_eq!(upgrade_kong(&throw_for_variant, &pass).find_failure(), None);
+}
+
+#[test]
+fn an_opening_fails_unless_it_is_accepted() {
+    let mut gateway = Gateway::on(OLD_KONG);
+    let file = gateway.save(&exit(401, "no"));
+    assert!(gateway.compare(&file, &pass).find_failure().is_some());
+    gateway.intended.open = true;
+    assert_eq!(gateway.compare(&file, &pass).find_failure(), None);
+}
+
+#[test]
+fn a_secret_may_get_another_value() {
+    let file = Gateway::on(OLD_KONG).save(&send(KEY));
+    let comparison =
+        Gateway::with_config(json!({"key": "rotated"})).compare(&file, &send("rotated"));
+    assert_eq!(comparison.find_failure(), None);
+    assert!(comparison.reconfigured.is_empty());
+}
+
+#[test]
+fn a_varying_header_may_have_any_value_but_must_be_present() {
+    let gateway = Gateway::on(OLD_KONG);
+    let count = Cell::new(0_u32);
+    let file = gateway.save(&|request, exchange| {
+        count.set(count.get() + 1);
+        send(&count.get().to_string())(request, exchange);
+    });
+    assert_eq!(gateway.compare(&file, &send("other")).find_failure(), None);
+    assert!(gateway.compare(&file, &pass).find_failure().is_some());
+}

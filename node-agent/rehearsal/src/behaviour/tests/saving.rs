@@ -1,0 +1,153 @@
+use serde_json::json;
+
+use super::{Gateway, KEY, OLD_KONG, exit, pass, send, throw_for_variant};
+use crate::behaviour::format::Behaviour;
+use crate::behaviour::{FileError, Missing, restore_plan, select_requests};
+
+const FIXTURE: &str = include_str!("version-1.yaml");
+
+#[test]
+fn a_file_of_version_1_gives_its_requests() {
+    let gateway = Gateway::on(OLD_KONG);
+    let behaviour = Behaviour::parse(FIXTURE).unwrap();
+    let restored = restore_plan(&behaviour, &gateway.plan, &gateway.collect_secrets()).unwrap();
+    let request = &restored.plan.requests[0];
+    assert_eq!(request.head.path, "/?k=Open%2FSesame");
+    assert_eq!(request.head.headers[0].1, "Basic YW5uOk9wZW4vU2VzYW1l");
+    assert_eq!(request.body, "000${a}");
+}
+
+#[test]
+fn a_file_of_version_1_matches_its_plugin() {
+    let header = format!("{KEY} 2031-02-03 9f1c2b7a-1b2c-4d3e-8f4a-5b6c7d8e9f0a");
+    let comparison = Gateway::on(OLD_KONG).compare(FIXTURE, &|request, exchange| {
+        send(&header)(request, exchange);
+        let upstream = exchange.upstream.as_mut().unwrap();
+        upstream.path += "&id=7";
+        upstream.message.body = br#"{"roles":["b","a"]}"#.to_vec();
+        if request.variant.is_some() {
+            exit(401, "")(request, exchange);
+        }
+    });
+    assert_eq!(comparison.requests, 2);
+    assert_eq!(comparison.find_failure(), None);
+}
+
+#[test]
+fn line_ends_and_a_byte_order_mark_do_not_matter() {
+    let text = format!("\u{feff}{}", FIXTURE.replace('\n', "\r\n"));
+    assert_eq!(Behaviour::parse(&text), Behaviour::parse(FIXTURE));
+}
+
+#[test]
+fn a_truncated_a_newer_and_a_foreign_file_are_rejected() {
+    for end in 0..FIXTURE.trim_end().len() {
+        assert!(Behaviour::parse(&FIXTURE[..end]).is_err(), "{end}");
+    }
+    assert_eq!(
+        Behaviour::parse("kctl_behaviour: 2\nnew: 1"),
+        Err(FileError::NewerVersion(2))
+    );
+    assert_eq!(Behaviour::parse("services: []"), Err(FileError::OtherKind));
+}
+
+#[test]
+fn the_day_the_directory_and_the_order_of_a_table_leave_no_trace() {
+    let gateway = Gateway::on(OLD_KONG);
+    for (one, other) in [
+        ("2031-02-03", "2032-11-30"),
+        ("day 20310203", "day 20321130"),
+        ("2031-02-03T04:05:06Z", "2032-11-30T23:00:59.5Z"),
+        (
+            "Mon, 03 Feb 2031 04:05:06 GMT",
+            "Tue, 30 Nov 2032 23:00:59 GMT",
+        ),
+        ("Mon Feb  3 04:05:06 2031", "Tue Nov 30 23:00:59 2032"),
+        ("t=1927857906", "t=1985468459.25"),
+        ("/tmp/a/handler.lua:3: no", "...b/handler.lua:41: no"),
+        (r#"{"a":1,"b":2}"#, r#"{"b":2,"a":1}"#),
+        ("a=1&b=2", "b=2&a=1"),
+    ] {
+        assert_eq!(gateway.save(&send(one)), gateway.save(&send(other)));
+    }
+}
+
+#[test]
+fn a_configured_date_and_the_name_of_a_header_stay() {
+    let gateway = Gateway::with_config(json!({"sunset": "2031-02-03", "key_names": ["x-login"]}));
+    assert!(
+        gateway
+            .save(&send("2031-02-03 x-login"))
+            .contains("2031-02-03 x-login")
+    );
+}
+
+#[test]
+fn secrets_stay_out_of_requests_and_answers() {
+    let mut gateway = Gateway::with_config(json!({
+        "key": KEY,
+        "marked": [{"a": "by-schema"}],
+        "keys": {"in-a-map": "ann"},
+        "redis": {"password": "zq7"},
+        "url": "https://ann:in-a-url@example.test",
+        "add": ["X-Api-Key:in-a-header"],
+        "tenant": "from-deck",
+    }));
+    gateway.plan.document["keyauth_credentials"] = json!([{"key": "of-a-consumer"}]);
+    let probe = &mut gateway.plan.requests[0];
+    probe.head.headers = vec![("authorization".into(), "Bearer of-a-probe".into())];
+    probe.head.path = "/?token=in-a-query".into();
+    probe.body = r#"{"password":"in-a-body"}"#.into();
+
+    for secret in [
+        KEY,
+        "OPEN/SESAME",
+        "Open%2FSesame",
+        "YW5uOk9wZW4vU2VzYW1l",
+        "by-schema",
+        "in-a-map",
+        "zq7",
+        "in-a-url",
+        "in-a-header",
+        "from-deck",
+        "of-a-consumer",
+        "of-a-probe",
+        "in-a-query",
+        "in-a-body",
+    ] {
+        gateway.plan.requests[1].body = secret.into();
+        assert!(!gateway.save(&send(secret)).contains(secret), "{secret}");
+    }
+}
+
+#[test]
+fn a_request_is_restored_exactly_and_needs_its_secret() {
+    let mut gateway = Gateway::on(OLD_KONG);
+    let body = format!("${{end}} ${KEY}{{ é\r\n{}", "0".repeat(20_000));
+    gateway.plan.requests[1].body.clone_from(&body);
+    let file = gateway.save(&pass);
+    assert!(file.len() < 2000, "{file}");
+
+    let behaviour = Behaviour::parse(&file).unwrap();
+    let restored = restore_plan(&behaviour, &gateway.plan, &gateway.collect_secrets()).unwrap();
+    assert_eq!(restored.plan.requests[1].body, body);
+
+    let no_secrets = Gateway::with_config(json!({})).collect_secrets();
+    let missing = restore_plan(&behaviour, &gateway.plan, &no_secrets).unwrap_err();
+    assert_eq!(missing, Missing::Value("guard.key".into()));
+}
+
+#[test]
+fn a_late_variant_with_a_new_answer_is_among_the_few_that_stay() {
+    let mut gateway = Gateway::on(OLD_KONG);
+    let telling = gateway.plan.requests[1].clone();
+    for number in 0..200 {
+        let mut dull = telling.clone();
+        dull.head.path = format!("/{number}");
+        gateway.plan.requests.insert(1, dull);
+    }
+    let run = gateway.run(&gateway.plan, &throw_for_variant);
+    let selected = select_requests(&gateway.plan, &run, &gateway.collect_secrets());
+    assert!(selected.requests.len() < 50);
+    assert_eq!(selected.requests.last().unwrap().head, telling.head);
+}

@@ -2,4 +2,5 @@
 
 mod export;
 mod local;
+mod saved_behaviour;
 mod trial;

@@ -1,0 +1,66 @@
+//! `kctl plugin try --save` and `--against FILE` (docs/saved-behaviour.md).
+
+use std::fs;
+
+use kctl_tests::output::assert_contains;
+use kctl_tests::plugins;
+
+use super::trial::try_plugin;
+
+const GUARD: &str = "function Handler:access(conf)
+  if kong.request.get_method() == 'DELETE' then return kong.response.exit(403) end
+  kong.service.request.set_header('x-user', kong.request.get_header('apikey') or 'guest')
+  kong.service.request.set_header('x-seen', tostring(ngx.now()))
+end";
+
+#[test]
+fn a_saved_file_is_a_snapshot_test() {
+    let temp = tempfile::tempdir().unwrap();
+    let guard = plugins::with_code(temp.path(), "guard", "1.0.0", GUARD);
+    let path = temp.path().join("behaviour.yaml");
+    let file = path.to_str().unwrap();
+
+    try_plugin(&guard, &["header=x-v", "--save", file]).ok();
+    let first = fs::read_to_string(file).unwrap();
+    try_plugin(&guard, &["header=x-v", "--save", file]).ok();
+    assert_eq!(fs::read_to_string(file).unwrap(), first);
+    assert_contains(
+        &try_plugin(&guard, &["--against", file]).ok(),
+        "no differences",
+    );
+
+    let code = GUARD.replace("403", "405");
+    let changed = plugins::with_code(temp.path(), "guard", "2.0.0", &code);
+    try_plugin(&changed, &["--against", file]).fails_with("403 → 405");
+}
+
+#[test]
+fn a_save_keeps_other_files_and_leaves_out_secrets() {
+    let temp = tempfile::tempdir().unwrap();
+    let guard = plugins::with_code(temp.path(), "guard", "1.0.0", GUARD);
+    let path = temp.path().join("behaviour.yaml");
+    let file = path.to_str().unwrap();
+
+    fs::write(file, "services: []\n").unwrap();
+    try_plugin(&guard, &["--save", file]).fails_with("NOT_WRITTEN");
+    try_plugin(&guard, &["--against", file]).fails_with("BEHAVIOUR_FILE_INVALID");
+    fs::remove_file(file).unwrap();
+
+    try_plugin(
+        &guard,
+        &["--probe=/", "--probe-header=apikey: sesame", "--save", file],
+    )
+    .ok();
+    assert!(!fs::read_to_string(file).unwrap().contains("sesame"));
+    try_plugin(&guard, &["--against", file]).fails_with("--probe-header");
+    try_plugin(
+        &guard,
+        &[
+            "--probe=/",
+            "--probe-header=apikey: rotated",
+            "--against",
+            file,
+        ],
+    )
+    .ok();
+}

@@ -1,5 +1,5 @@
 name: Lint a Kong plugin
-description: Check a plugin the way several versions of Kong would load it, and write the findings as SARIF. Needs a Linux runner.
+description: Check a plugin the way several versions of Kong would load it, and write the findings as SARIF. It can also compare the plugin with its saved behaviour. Needs a Linux runner.
 
 inputs:
   path:
@@ -10,6 +10,12 @@ inputs:
     default: 3.4 3.9
   args:
     description: More options for `kctl plugin lint`, separated by spaces
+    default: ""
+  against:
+    description: File of `kctl plugin try --save`. The action fails if the plugin behaves differently on the `kong` in PATH
+    default: ""
+  try-args:
+    description: More arguments for `kctl plugin try`, quoted as in a shell. Without `against`, they run a plain trial
     default: ""
   sarif:
     description: File to write
@@ -27,6 +33,8 @@ runs:
         INPUT_PATH: ${{ inputs.path }}
         INPUT_KONG: ${{ inputs.kong }}
         INPUT_ARGS: ${{ inputs.args }}
+        INPUT_AGAINST: ${{ inputs.against }}
+        INPUT_TRY_ARGS: ${{ inputs.try-args }}
         INPUT_SARIF: ${{ inputs.sarif }}
         INPUT_KCTL: ${{ inputs.kctl }}
         ACTION_REPOSITORY: ${{ github.action_repository }}

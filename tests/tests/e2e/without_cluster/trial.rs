@@ -17,7 +17,7 @@ const GUARD: &str = "function Handler:access(conf)
   kong.service.request.set_header('x-user', 'ann')
 end";
 
-fn try_plugin(source: &Path, args: &[&str]) -> KctlOutput {
+pub fn try_plugin(source: &Path, args: &[&str]) -> KctlOutput {
     build_command(source, args).output().unwrap().into()
 }
 

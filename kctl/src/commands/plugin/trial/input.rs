@@ -188,7 +188,7 @@ impl Input {
 }
 
 /// Reads `FIELD=VALUE`. In a path or a URL, a slash comes before any `=`.
-fn parse_assignment(word: &Path) -> Option<(String, String)> {
+pub fn parse_assignment(word: &Path) -> Option<(String, String)> {
     let (field, value) = word.to_str()?.split_once('=')?;
     let is_field = !field.is_empty() && !field.contains('/');
     is_field.then(|| (field.to_owned(), value.to_owned()))

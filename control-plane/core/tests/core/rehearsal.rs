@@ -131,7 +131,7 @@ fn a_current_agent_with_the_groups_releases_rehearses_configurations() {
     let mut world = world_that_finds(1, &passed());
     let reports = &mut world.fleet.reports;
     reports.get_mut(&node(0)).unwrap().build.level = Some(Level::FIVE);
-    reports.get_mut(&node(1)).unwrap().status.plugins.clear();
+    reports.get_mut(&node(1)).unwrap().status.plugins = Default::default();
 
     let mut nodes = [0, 1, 3].map(node);
     sort_for_configs(&world.state, &world.fleet, &group(), &mut nodes);

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use kctl_shared::name::is_bundled;
-use kctl_shared::rehearsal::{DifferenceKind, IntendedEffects, RehearsalReport, Severity};
+use kctl_shared::rehearsal::{DifferenceKind, IntendedEffects, RehearsalReport};
 
 use super::findings::{Cause, Change, Finding, Findings, Quote};
 use super::noise::Noise;

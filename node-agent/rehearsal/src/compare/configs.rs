@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use kctl_shared::name::is_bundled;
-use kctl_shared::rehearsal::{DifferenceKind, IntendedEffects, RehearsalReport};
+use kctl_shared::rehearsal::{DifferenceKind, IntendedEffects, RehearsalReport, Severity};
 
 use super::findings::{Cause, Change, Finding, Findings, Quote};
 use super::noise::Noise;
@@ -12,7 +12,7 @@ use super::outcome::{End, Outcome};
 use super::upgrade::{Case, Round};
 use super::{errors, examine_runs, is_cut_short, report, rounds};
 use crate::explore::Variant;
-use crate::plan::Plan;
+use crate::plan::{Holder, Plan};
 use crate::run::{Call, Run};
 
 /// Kong's plugins that do nothing but run the Lua code in their configuration.
@@ -76,6 +76,11 @@ pub(super) fn reconsider(case: &Case<'_>, round: Round<'_>, change: &mut Change)
         change.text = rounds::describe_change(former, new);
         change.quote = None;
     }
+    if change.kind == DifferenceKind::Opened && has_migrated_credential(case) {
+        // A valid credential opens nothing. The warning belongs to the clients that are locked out.
+        change.kind = DifferenceKind::Status;
+        change.severity = Severity::Note;
+    }
     if !change.is_fault() {
         // The line names all its routes, so both statuses must hold for each.
         change.cause = Cause::Replaced(former.generalize(), new.generalize());
@@ -83,6 +88,11 @@ pub(super) fn reconsider(case: &Case<'_>, round: Round<'_>, change: &mut Change)
     if !may_stop(case, change, new) {
         change.demote_failure();
     }
+}
+
+fn has_migrated_credential(case: &Case<'_>) -> bool {
+    let mut credentials = case.request.credentials.iter();
+    credentials.any(|credential| credential.holder == Holder::Migrated)
 }
 
 /// Whether a plugin has chosen the new 5xx, as `request-termination` does.

@@ -56,6 +56,14 @@ fn another_status_only_warns() {
 }
 
 #[test]
+fn a_valid_key_under_its_new_name_is_no_opening() {
+    let mut request = with_key();
+    request.credentials[0].holder = Holder::Migrated;
+    let scene = change(request, answer(401), answer(200));
+    assert_eq!(scene.summarize(), "note: 401 → 200");
+}
+
+#[test]
 fn a_hang_or_a_crash_stops_unless_it_is_accepted() {
     for end in [Answer::TimedOut, Answer::Crashed] {
         let mut scene = change(

@@ -3,11 +3,12 @@
 use std::{panic, thread};
 
 use kctl_lint::{KongTarget, Severity, format_location};
+use kctl_shared::codes::Code;
 
 use crate::cli::{LintPolicyArgs, TryArgs};
 use crate::commands::plugin::export::Release;
 use crate::commands::plugin::source::lint_silently;
-use crate::fail::Outcome;
+use crate::fail::{CliError, Outcome};
 
 /// Lints `releases` while `work` runs, because both wait for a process that loads the plugins.
 /// Returns the result of `work` and the linter's warnings. The linter's error comes first.
@@ -40,7 +41,8 @@ fn list_warnings(
     let mut warnings = Vec::new();
     for release in releases {
         let plugin = &release.loaded.package.plugin;
-        let reports = lint_silently(&release.loaded, policy, &[kong.into()])?;
+        let reports = lint_silently(&release.loaded, policy, &[kong.into()])
+            .map_err(use_code_of_failed_load)?;
         for finding in reports.iter().flat_map(|report| &report.findings) {
             if finding.severity == Severity::Warning {
                 let place = format_location(&finding.file, finding.line as usize);
@@ -51,4 +53,22 @@ fn list_warnings(
         }
     }
     Ok(warnings)
+}
+
+/// A script gets the same code for a cause, whether the linter finds it or Kong.
+fn use_code_of_failed_load(error: CliError) -> CliError {
+    let CliError::Fault(mut fault) = error else {
+        return error;
+    };
+    fault.code = match fault.code {
+        Code::SYNTAX_ERROR => Code::PLUGIN_SYNTAX_ERROR,
+        Code::HANDLER_MISSING => Code::NO_HANDLER,
+        Code::SCHEMA_MISSING => Code::NO_SCHEMA,
+        Code::PRIORITY_INVALID => Code::BAD_PRIORITY,
+        Code::HANDLER_VERSION_INVALID => Code::BAD_VERSION,
+        Code::SCHEMA_INVALID | Code::SCHEMA_OLD | Code::DAOS_INVALID => Code::BAD_SCHEMA,
+        Code::MODULE_NOT_FOUND | Code::BASE_PLUGIN_GONE => Code::MISSING_DEPENDENCY,
+        other => other,
+    };
+    CliError::Fault(fault)
 }

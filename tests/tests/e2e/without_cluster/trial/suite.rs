@@ -139,6 +139,14 @@ fn the_linter_runs_first() {
 }
 
 #[test]
+fn a_syntax_error_has_one_code_with_and_without_the_linter() {
+    let temp = tempfile::tempdir().unwrap();
+    let source = plugins::with_code(temp.path(), "slip", "1.0.0", "if then");
+    try_plugin(&source, &[]).fails_with("PLUGIN_SYNTAX_ERROR");
+    try_plugin(&source, &["--no-lint"]).fails_with("PLUGIN_SYNTAX_ERROR");
+}
+
+#[test]
 fn a_stray_word_gets_a_hint() {
     let temp = tempfile::tempdir().unwrap();
     let source = plugins::working(temp.path(), "hello", "1.0.0");

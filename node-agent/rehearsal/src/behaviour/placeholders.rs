@@ -80,13 +80,17 @@ impl Secrets {
     /// Replaces each secret with `****`.
     pub fn mask(&self, text: &str) -> String {
         let masks = self
-            .find_in(text)
+            .find_plain_and_encoded(text)
             .into_iter()
             .map(|(range, _)| (range, MASK.to_owned()));
         replace(text, masks.collect(), str::to_owned)
     }
 
     pub(super) fn hide(&self, text: &str) -> String {
+        replace(text, self.find_plain_and_encoded(text), shorten_padding)
+    }
+
+    fn find_plain_and_encoded(&self, text: &str) -> Vec<Replacement> {
         let mut replacements = self.find_in(text);
         for word in ENCODED.find_iter(text) {
             replacements.extend(
@@ -94,7 +98,7 @@ impl Secrets {
                     .map(|hidden| (word.range(), hidden)),
             );
         }
-        replace(text, replacements, shorten_padding)
+        replacements
     }
 
     /// Undoes [`Self::hide`], with the present values.

@@ -36,6 +36,7 @@ const SCOPES: [(&str, &str, &str); 3] = [
     ("route", "routes", "name"),
     ("consumer", "consumers", "username"),
 ];
+const PROBE_BODY: &str = "--probe-body";
 /// A shell has many short values under names like `XDG_SESSION_ID`.
 const MIN_VARIABLE_BYTES: usize = 8;
 
@@ -135,8 +136,16 @@ impl Secrets {
         }
         self.add_text("--probe", Secrecy::Public, &probe.head.path);
         match serde_json::from_str::<Value>(&probe.body) {
-            Ok(body) => self.add_value("--probe-body", &public, &body),
-            Err(_) => self.add_text("--probe-body", Secrecy::Public, &probe.body),
+            Ok(body) => self.add_value(PROBE_BODY, &public, &body),
+            Err(_) => self.add_text(PROBE_BODY, Secrecy::Public, &probe.body),
+        }
+        let in_body = self
+            .values_by_name
+            .get(PROBE_BODY)
+            .cloned()
+            .unwrap_or_default();
+        for written in signs::find_in_json(&probe.body, &in_body) {
+            self.add(PROBE_BODY, written.to_owned());
         }
     }
 

@@ -36,6 +36,7 @@ static CREDENTIAL: LazyLock<Regex> = LazyLock::new(|| {
 static ARGUMENT: LazyLock<Regex> = LazyLock::new(|| compile(r#"([\w.-]+)=([^&;\s"]+)"#));
 /// An item of a plugin such as `request-transformer`. A host with its port is no header.
 static HEADER: LazyLock<Regex> = LazyLock::new(|| compile(r"^([\w-]+): ?(.{6,})$"));
+static JSON_STRING: LazyLock<Regex> = LazyLock::new(|| compile(r#""(?:[^"\\]|\\.)*""#));
 static VAULT_KEY: LazyLock<Regex> = LazyLock::new(|| compile(r"\{vault://[\w-]+/([\w-]+)"));
 
 pub fn names_secret(name: &str) -> bool {
@@ -66,15 +67,29 @@ pub fn find_embedded(text: &str) -> Vec<String> {
     }
     for pair in ARGUMENT.captures_iter(text).chain(HEADER.captures(text)) {
         if names_secret(&pair[1]) {
-            secrets.push(
-                percent_decode_str(&pair[2])
-                    .decode_utf8_lossy()
-                    .into_owned(),
-            );
+            secrets.push(decode_url(&pair[2]));
             secrets.push(pair[2].to_owned());
+            // A form writes a space as `+`.
+            secrets.push(decode_url(&pair[2].replace('+', " ")));
         }
     }
     secrets
+}
+
+/// The ways in which `json` writes any of `values`. An encoder may escape any character.
+pub fn find_in_json<'a>(json: &'a str, values: &[String]) -> Vec<&'a str> {
+    JSON_STRING
+        .find_iter(json)
+        .map(|found| found.as_str())
+        .filter(|quoted| {
+            serde_json::from_str::<String>(quoted).is_ok_and(|text| values.contains(&text))
+        })
+        .map(|quoted| &quoted[1..quoted.len() - 1])
+        .collect()
+}
+
+fn decode_url(text: &str) -> String {
+    percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
 fn decode_password(login: &str) -> Option<String> {

@@ -151,3 +151,21 @@ fn a_late_variant_with_a_new_answer_is_among_the_few_that_stay() {
     assert!(selected.requests.len() < 50);
     assert_eq!(selected.requests.last().unwrap().head, telling.head);
 }
+
+#[test]
+fn an_escaped_secret_of_a_body_stays_out() {
+    for (body, secret) in [
+        (r#"{"password":"hush-\u00e9"}"#, "hush-é"),
+        ("password=hush+now%21", "hush now!"),
+    ] {
+        let mut gateway = Gateway::on(OLD_KONG);
+        gateway.plan.requests[0].body = body.into();
+        assert!(!gateway.save(&send(secret)).contains("hush"), "{body}");
+    }
+}
+
+#[test]
+fn a_secret_in_base64_is_masked_in_arguments() {
+    let secrets = Gateway::on(OLD_KONG).collect_secrets();
+    assert_eq!(secrets.mask("x-in: YW5uOk9wZW4vU2VzYW1l"), "x-in: ****");
+}

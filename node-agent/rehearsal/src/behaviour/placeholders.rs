@@ -43,7 +43,7 @@ static PADDING: LazyLock<Regex> = LazyLock::new(|| compile("0{40,}|x{40,}"));
 
 /// One way to write a secret.
 pub(super) struct Spelling {
-    name: String,
+    pub name: String,
     pub text: String,
 }
 
@@ -76,6 +76,17 @@ pub(super) fn list_spellings(name: &str, value: &str) -> Vec<Spelling> {
         .collect()
 }
 
+/// The names of the placeholders in `text`, without their encodings.
+pub(super) fn list_names(text: &str) -> impl Iterator<Item = String> {
+    PLACEHOLDER
+        .captures_iter(text)
+        .map(|found| remove_encoding(&found[1]).to_owned())
+}
+
+pub(super) fn remove_encoding(name: &str) -> &str {
+    name.split_once('|').map_or(name, |(plain, _)| plain)
+}
+
 impl Secrets {
     /// Replaces each secret with `****`.
     pub fn mask(&self, text: &str) -> String {
@@ -90,7 +101,7 @@ impl Secrets {
         replace(text, self.find_plain_and_encoded(text), shorten_padding)
     }
 
-    fn find_plain_and_encoded(&self, text: &str) -> Vec<Replacement> {
+    pub(super) fn find_plain_and_encoded(&self, text: &str) -> Vec<Replacement> {
         let mut replacements = self.find_in(text);
         for word in ENCODED.find_iter(text) {
             replacements.extend(

@@ -180,11 +180,11 @@ fn restore_request(
         origin,
         head: Probe {
             method: saved.method.clone(),
-            path: secrets.fill(&saved.path)?,
+            path: secrets.fill_request(&saved.path)?,
             headers: restore_headers(&saved.headers, secrets)?,
             status: saved.expected_status,
         },
-        body: secrets.fill(&saved.body)?,
+        body: secrets.fill_request(&saved.body)?,
         is_https: group.https,
         credentials: credentials.collect(),
         stubs: restore_stubs(saved, secrets)?,
@@ -212,7 +212,7 @@ fn restore_reply(saved: &SavedReply, secrets: &Secrets) -> Result<Reply, Missing
     Ok(Reply {
         status: saved.status,
         headers: restore_headers(&saved.headers, secrets)?,
-        body: secrets.fill(&saved.body)?,
+        body: secrets.fill_request(&saved.body)?,
         label: saved.name.clone(),
     })
 }
@@ -220,7 +220,7 @@ fn restore_reply(saved: &SavedReply, secrets: &Secrets) -> Result<Reply, Missing
 fn restore_headers(lines: &[String], secrets: &Secrets) -> Result<Vec<(String, String)>, Missing> {
     let mut headers = Vec::new();
     for line in lines {
-        let line = secrets.fill(line)?;
+        let line = secrets.fill_request(line)?;
         let (name, value) = line.split_once(':').unwrap_or((&line, ""));
         let value = value.strip_prefix(' ').unwrap_or(value);
         headers.push((name.to_owned(), value.to_owned()));

@@ -3,12 +3,12 @@
 
 mod field;
 mod signs;
+mod variables;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use aho_corasick::AhoCorasick;
-use kctl_kong_config::declarative;
 use kctl_kong_config::secret::is_vault_reference;
 use kctl_kong_config::variables::occurs_in;
 use serde_json::Value;
@@ -37,8 +37,6 @@ const SCOPES: [(&str, &str, &str); 3] = [
     ("consumer", "consumers", "username"),
 ];
 const PROBE_BODY: &str = "--probe-body";
-/// A shell has many short values under names like `XDG_SESSION_ID`.
-const MIN_VARIABLE_BYTES: usize = 8;
 
 #[derive(Default)]
 pub struct Secrets {
@@ -49,6 +47,8 @@ pub struct Secrets {
     values_by_name: BTreeMap<String, Vec<String>>,
     /// What the explorer makes of the values, such as a number plus 1.
     derived: BTreeSet<String>,
+    /// The names of the values that only the environment has.
+    unused_variables: BTreeSet<String>,
 }
 
 impl fmt::Debug for Secrets {
@@ -92,16 +92,17 @@ impl Secrets {
         secrets.add_variables(&plan.document, variables);
         let texts = secrets.spellings.iter().map(|spelling| &spelling.text);
         secrets.finder = Some(AhoCorasick::new(texts).expect("the secrets are below 2 GiB"));
+        secrets.allow_used_variables(plan);
         secrets
     }
 
-    /// Whether a variant has a value that gives a secret away, and that has no placeholder.
+    /// Whether a variant has a value that gives a secret away, and that a comparison cannot restore.
     pub(super) fn are_revealed_by(&self, request: &Request) -> bool {
         let mut values = request
             .variant
             .iter()
             .flat_map(|variant| variant.list_secrets());
-        values.any(|value| self.derived.contains(&value))
+        values.any(|value| self.derived.contains(&value)) || self.needs_unused_variable(request)
     }
 
     fn add_defaults(&mut self, plugin: &str, schema: &SchemaFields) {
@@ -146,25 +147,6 @@ impl Secrets {
             .unwrap_or_default();
         for written in signs::find_in_json(&probe.body, &in_body) {
             self.add(PROBE_BODY, written.to_owned());
-        }
-    }
-
-    fn add_variables(&mut self, document: &Value, variables: &BTreeMap<String, String>) {
-        let in_vaults = signs::list_vault_keys(&document.to_string());
-        for (name, value) in variables {
-            let value = value.trim();
-            let is_distinctive = value.len() >= MIN_VARIABLE_BYTES;
-            let is_secret = if name.starts_with("DECK_") {
-                is_distinctive || occurs_in(value, document)
-            } else {
-                (is_distinctive && signs::names_secret(name))
-                    || in_vaults.iter().any(|key| name.ends_with(key.as_str()))
-            };
-            if is_secret {
-                self.add_text(name, Secrecy::Certain, value);
-                // decK reads the value as YAML, and a vault as JSON.
-                self.add_all(name, &declarative::read(value).unwrap_or_default());
-            }
         }
     }
 

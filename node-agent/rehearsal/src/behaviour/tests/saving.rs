@@ -169,3 +169,16 @@ fn a_secret_in_base64_is_masked_in_arguments() {
     let secrets = Gateway::on(OLD_KONG).collect_secrets();
     assert_eq!(secrets.mask("x-in: YW5uOk9wZW4vU2VzYW1l"), "x-in: ****");
 }
+
+#[test]
+fn a_file_can_send_only_a_variable_that_the_gateway_uses() {
+    let mut gateway = Gateway::with_config(json!({"tenant": "from-deck"}));
+    gateway.plan.requests[1].body = "FROM-DECK".into();
+    let behaviour = Behaviour::parse(&gateway.save(&pass)).unwrap();
+    let restored = restore_plan(&behaviour, &gateway.plan, &gateway.collect_secrets()).unwrap();
+    assert_eq!(restored.plan.requests[1].body, "FROM-DECK");
+
+    let other = Gateway::with_config(json!({}));
+    let missing = restore_plan(&behaviour, &other.plan, &other.collect_secrets()).unwrap_err();
+    assert_eq!(missing, Missing::Value("DECK_TENANT".into()));
+}

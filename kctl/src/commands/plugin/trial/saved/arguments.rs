@@ -1,11 +1,12 @@
 //! Keeps the arguments that make the gateway in a behaviour file, so that `--against` needs only
 //! the secret ones again.
 
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use kctl_kong_config::secret::MASK;
 use kctl_rehearsal::behaviour::Secrets;
 use kctl_rehearsal::behaviour::format::Arguments;
+use serde_json::Value;
 
 use crate::cli::{ProbeArgs, TryArgs};
 use crate::commands::plugin::trial::input::parse_assignment;
@@ -42,7 +43,7 @@ fn name_file(path: &Path) -> String {
 pub fn restore(saved: &Arguments, file: &Path, args: &mut TryArgs) -> Vec<String> {
     let mut missing = restore_fields(&saved.fields, args);
     if args.files.is_empty() {
-        for name in &saved.files {
+        for name in saved.files.iter().filter(|name| stays_in_directory(name)) {
             let places = [PathBuf::from(name), file.with_file_name(name)];
             args.files
                 .extend(places.into_iter().find(|path| path.exists()));
@@ -59,19 +60,32 @@ pub fn restore(saved: &Arguments, file: &Path, args: &mut TryArgs) -> Vec<String
     missing
 }
 
+/// Only the user may point kctl at files elsewhere on the machine.
+fn stays_in_directory(name: &str) -> bool {
+    Path::new(name)
+        .components()
+        .all(|part| matches!(part, Component::Normal(_) | Component::CurDir))
+}
+
+/// Only the user may give a plugin a value from a vault, because the report can show it.
+fn refers_to_vault(value: &str) -> bool {
+    let unescaped = serde_json::from_str::<Value>(value).unwrap_or_else(|_| value.into());
+    unescaped.to_string().contains("{vault://")
+}
+
 fn restore_fields(saved: &[String], args: &mut TryArgs) -> Vec<String> {
     let given = Vec::from_iter(list_assignments(args).map(|(field, _)| field));
     let mut words = Vec::new();
     let mut missing = Vec::new();
     for word in saved {
         // Any other word would name a source.
-        let Some((field, _)) = parse_assignment(Path::new(word)) else {
+        let Some((field, value)) = parse_assignment(Path::new(word)) else {
             continue;
         };
         if given.iter().any(|other| is_same_field(&field, other)) {
             continue;
         }
-        if word.contains(MASK) {
+        if word.contains(MASK) || refers_to_vault(&value) {
             missing.push(quote(word));
         } else {
             words.push(PathBuf::from(word));

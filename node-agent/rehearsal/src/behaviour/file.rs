@@ -6,9 +6,12 @@ use regex::Regex;
 
 use super::compile;
 use super::format::{Behaviour, SavedRequest, VERSION};
+use super::placeholders::count_padding_bytes;
 
 const HEADING: &str =
     "# Written by `kctl plugin try --save`. To compare: kctl plugin try SOURCE --against FILE\n";
+/// For all requests together, which a comparison holds in memory.
+const MAX_PADDING_BYTES: usize = 512 << 20;
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// It is read apart from the rest, which may be damaged or have a later format.
@@ -39,6 +42,9 @@ impl Behaviour {
             && version > VERSION
         {
             return Err(FileError::NewerVersion(version));
+        }
+        if count_padding_bytes(text) > MAX_PADDING_BYTES {
+            return Err(FileError::Damaged("its requests are too large".into()));
         }
         let behaviour: Self = serde_norway::from_str(text.trim_start_matches(BYTE_ORDER_MARK))
             .map_err(|error| FileError::Damaged(error.to_string()))?;

@@ -145,8 +145,7 @@ impl Secrets {
         if let Some(spelling) = self.spellings.iter().find(|spelling| spelling.name == name) {
             return Some(spelling.text.clone());
         }
-        let (count, character) = name.split_once(" times ")?;
-        let count: usize = count.parse().ok()?;
+        let (count, character) = parse_padding(name)?;
         (character.len() == 1 && count <= room).then(|| character.repeat(count))
     }
 
@@ -190,6 +189,17 @@ fn is_word(text: &str, range: &Range<usize>) -> bool {
         .trim_start_matches('x')
         .trim_start_matches('.');
     !before.ends_with(is_in_word) && !after.starts_with(is_in_word)
+}
+
+fn parse_padding(name: &str) -> Option<(usize, &str)> {
+    let (count, character) = name.split_once(" times ")?;
+    Some((count.parse().ok()?, character))
+}
+
+pub(super) fn count_padding_bytes(text: &str) -> usize {
+    list_names(text)
+        .filter_map(|name| parse_padding(&name).map(|(count, _)| count))
+        .fold(0, usize::saturating_add)
 }
 
 fn shorten_padding(text: &str) -> String {

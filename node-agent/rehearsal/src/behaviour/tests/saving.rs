@@ -182,3 +182,12 @@ fn a_file_can_send_only_a_variable_that_the_gateway_uses() {
     let missing = restore_plan(&behaviour, &other.plan, &other.collect_secrets()).unwrap_err();
     assert_eq!(missing, Missing::Value("DECK_TENANT".into()));
 }
+
+#[test]
+fn a_file_with_huge_padding_is_damaged() {
+    let text = FIXTURE.replace("3 times 0", "999999999 times 0");
+    assert!(matches!(
+        Behaviour::parse(&text),
+        Err(FileError::Damaged(_))
+    ));
+}

@@ -61,6 +61,8 @@ impl Mask {
         // A secret may have several lines, so the message is cut only afterwards.
         let message = mask(json!([self.secrets, self.echoes, call.secrets]), message);
         let headline = message.lines().next().unwrap_or_default();
+        // A colon would announce the lines that were cut.
+        let headline = headline.trim_end_matches(':');
         format!("uncaught error in {position}: {headline}")
     }
 }

@@ -23,7 +23,7 @@ pub fn describe_success(report: &Report, comparison: Option<&RehearsalView>) -> 
         ""
     };
     let mut result = match list_caveats(report, comparison).as_slice() {
-        [] if report.has_accepted_problems => "with accepted problems".to_owned(),
+        [] if report.has_accepted_problems => describe_passed_problems(report).to_owned(),
         [] => "no errors".to_owned(),
         caveats => format!("but {}", caveats.join(", and ")),
     };
@@ -34,8 +34,24 @@ pub fn describe_success(report: &Report, comparison: Option<&RehearsalView>) -> 
         "{symbol} {} on {stand_in}Kong {}: {}, {result}",
         Vec::from_iter(releases).join(", "),
         report.kong_version,
-        plural::count(report.requests.len(), "request")
+        plural::count(count_requests(report), "request")
     )
+}
+
+fn count_requests(report: &Report) -> usize {
+    match &report.saved_comparison {
+        Some(saved) => saved.result.requests,
+        None => report.requests.len(),
+    }
+}
+
+fn describe_passed_problems(report: &Report) -> &'static str {
+    match &report.saved_comparison {
+        Some(saved) if saved.result.differences.is_empty() && !saved.intended.findings => {
+            "with the same problems as the saved file"
+        }
+        _ => "with accepted problems",
+    }
 }
 
 /// The reasons why "no errors" would promise too much.

@@ -76,6 +76,22 @@ fn describe_context(request: &RequestReport) -> String {
     format!("   ({})", parts.join(", "))
 }
 
+/// Such as `Added 40 invented requests; ran 12 of 13 lines.`
+fn describe_exploration(report: &Report) -> String {
+    let requests = plural::count(report.invented_requests, "invented request");
+    let sent = match (report.invented_requests, &report.saved_comparison) {
+        (0, _) => "No invented requests".to_owned(),
+        (_, Some(_)) => format!("Repeated {requests}"),
+        (_, None) => format!("Added {requests}"),
+    };
+    let ran: usize = report.lines.iter().map(|file| file.ran.len()).sum();
+    let total: usize = report.lines.iter().map(FileLines::count).sum();
+    match total {
+        0 => format!("{sent}; lines were not measured."),
+        _ => format!("{sent}; ran {ran} of {}.", plural::count(total, "line")),
+    }
+}
+
 struct Page<'a> {
     text: String,
     is_wide: bool,
@@ -137,14 +153,7 @@ impl Page<'_> {
     }
 
     fn add_exploration(&mut self, report: &Report) {
-        let requests = plural::count(report.invented_requests, "invented request");
-        let ran: usize = report.lines.iter().map(|file| file.ran.len()).sum();
-        let total: usize = report.lines.iter().map(FileLines::count).sum();
-        let share = match total {
-            0 => "lines were not measured".to_owned(),
-            _ => format!("ran {ran} of {}", plural::count(total, "line")),
-        };
-        self.add_line(&format!("Added {requests}; {share}."));
+        self.add_line(&describe_exploration(report));
         for error in &report.invented_errors {
             self.add_finding(&format!("▲ {error}"), &error.command);
         }

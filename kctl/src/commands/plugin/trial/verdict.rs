@@ -31,7 +31,8 @@ pub fn find_errors(calls: &[Call], release: &Staged<'_>) -> Vec<Fault> {
 }
 
 fn describe_error(call: &Call, error: &str) -> Fault {
-    let error = escape(error.lines().next().unwrap_or_default());
+    let headline = error.lines().next().unwrap_or_default();
+    let error = escape(headline.trim_end_matches(':'));
     let code = match (call.phase, call.is_timer) {
         (Phase::InitWorker, false) => Code::INIT_WORKER_FAILED,
         _ => Code::PLUGIN_THROWS,

@@ -60,6 +60,11 @@ pub fn extract_message(text: &str) -> String {
 }
 
 fn cut_between_markers(text: &str) -> &str {
+    // Only the attempts before this line name the address and the reason.
+    let giving_up = format!("\nnginx: [emerg] {}", phrases::GAVE_UP_BINDING);
+    let text = text
+        .split_once(&giving_up)
+        .map_or(text, |(attempts, _)| attempts);
     let start = START_MARKERS
         .iter()
         .filter_map(|marker| text.rfind(marker).map(|i| i + marker.len()))
@@ -196,6 +201,17 @@ pub fn may_lack_rights(message: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_failed_bind_keeps_its_address_and_reason() {
+        let cause = "bind() to 127.0.0.1:8001 failed (98: Address already in use)";
+        let output = format!(
+            "Error: /k/kong/cmd/start.lua:99: nginx: [emerg] {cause}\n\
+             nginx: [emerg] {cause}\n\
+             nginx: [emerg] still could not bind()\n"
+        );
+        assert_eq!(extract_message(&output), cause);
+    }
 
     #[test]
     fn failed_starts_are_shown_without_a_traceback() {

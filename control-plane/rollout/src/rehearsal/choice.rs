@@ -184,8 +184,8 @@ struct ConfigsRank {
     suitability: Option<Suitability>,
 }
 
-/// Puts the node first that best rehearses a change of configurations. The others can still
-/// compare it.
+/// Sorts the nodes by how well they can rehearse a change of configurations, the best first. It
+/// drops none, because a node that cannot rehearse can still compare the change with Kong.
 pub fn sort_for_configs(
     state: &ClusterState,
     fleet: &Fleet,

@@ -14,7 +14,7 @@ use crate::traffic::verdict::finding::Harm;
 
 pub(crate) struct JudgedWaves<'a> {
     pub(super) traffic: ReleaseTraffic<'a>,
-    /// The nodes that have loaded the release. Empty if harm fails no node.
+    /// The nodes that have loaded the release. Empty unless the traffic check is enforced.
     pub(super) nodes: BTreeMap<&'a NodeId, JudgedNode<'a>>,
 }
 

@@ -15,7 +15,7 @@ use crate::commands::config::report::join_lines;
 pub struct RemovalEffect(Option<RehearsalView>);
 
 impl RemovalEffect {
-    /// Rehearses the gateway without all plugins of the `previews`.
+    /// Rehearses the gateway with every plugin of the `previews` removed.
     pub async fn rehearse(
         ctx: &CommandContext,
         args: &RemovalArgs,

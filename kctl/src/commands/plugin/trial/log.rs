@@ -26,7 +26,7 @@ pub struct LogLine {
 
 /// Selects what the plugin has logged, and Kong's errors about its files. It leaves out the
 /// uncaught errors of `calls`, which the command reports as problems.
-pub fn select(log: &str, calls: &[Call], release: &Staged<'_>) -> Vec<LogLine> {
+pub fn select(log: &str, calls: &[Call], staged: &Staged<'_>) -> Vec<LogLine> {
     let mut lines: Vec<LogLine> = Vec::new();
     for entry in split_entries(log) {
         // `kong.log.inspect` draws a box, with an entry for each row.
@@ -36,7 +36,7 @@ pub fn select(log: &str, calls: &[Call], release: &Staged<'_>) -> Vec<LogLine> {
             last.message += &format!("\n{}", row.trim_end_matches([' ', '|']));
             continue;
         }
-        let line = parse_own_entry(&entry, release).or_else(|| parse_error_about(&entry, release));
+        let line = parse_own_entry(&entry, staged).or_else(|| parse_error_about(&entry, staged));
         let Some(line) = line else {
             continue;
         };
@@ -47,7 +47,7 @@ pub fn select(log: &str, calls: &[Call], release: &Staged<'_>) -> Vec<LogLine> {
             lines.push(line);
         }
     }
-    if release.has_go_plugin() {
+    if staged.has_go_plugin() {
         lines.extend(find_server_output(log));
     }
     lines
@@ -98,10 +98,10 @@ fn belongs_to_entry(line: &str) -> bool {
 }
 
 /// An entry of Kong that names a file of the plugin, such as an error in one of its callbacks.
-fn parse_error_about(entry: &Entry<'_>, release: &Staged<'_>) -> Option<LogLine> {
+fn parse_error_about(entry: &Entry<'_>, staged: &Staged<'_>) -> Option<LogLine> {
     let original = first_line_without_context(entry.message);
     // This replaces the temporary paths of the plugin's files with those in the author's sources.
-    let message = release.with_source_paths(original);
+    let message = staged.with_source_paths(original);
     let names_file_of_plugin = message != original;
     (entry.level == Level::Error && names_file_of_plugin).then(|| LogLine {
         level: level_name(entry),
@@ -115,23 +115,23 @@ fn level_name(entry: &Entry<'_>) -> String {
 }
 
 /// An entry that the plugin has written.
-fn parse_own_entry(entry: &Entry<'_>, release: &Staged<'_>) -> Option<LogLine> {
+fn parse_own_entry(entry: &Entry<'_>, staged: &Staged<'_>) -> Option<LogLine> {
     let message = entry
         .parse_kong_log()
         .or_else(|| entry.parse_ngx_log())
         .or_else(|| parse_inspection(entry))?;
     // `kong.log` names the plugin, but only in its phases. `ngx.log` never does.
-    let named = release.packages().find_map(|package| {
+    let named = staged.packages().find_map(|package| {
         let text = message
             .text
             .strip_prefix(&format!("[{}]", package.plugin))?;
         Some((package, text))
     });
     let place = match named {
-        Some((package, _)) => find_place(&message, package, release),
-        None => release
+        Some((package, _)) => find_place(&message, package, staged),
+        None => staged
             .packages()
-            .find_map(|package| find_place(&message, package, release)),
+            .find_map(|package| find_place(&message, package, staged)),
     };
     let after_name = named.map(|(_, text)| text);
     let is_from_plugin = place.is_some() || after_name.is_some();
@@ -141,7 +141,7 @@ fn parse_own_entry(entry: &Entry<'_>, release: &Staged<'_>) -> Option<LogLine> {
     Some(LogLine {
         level: level_name(entry),
         place: place.unwrap_or_default(),
-        message: release.with_source_paths(after_name.unwrap_or(message.text).trim()),
+        message: staged.with_source_paths(after_name.unwrap_or(message.text).trim()),
     })
 }
 
@@ -163,11 +163,11 @@ fn parse_inspection<'a>(entry: &Entry<'a>) -> Option<LuaMessage<'a>> {
 ///
 /// A message names its file without the directory, and Kong has a `handler.lua` too. So a file of
 /// the plugin matches only if it also has a call that logs in that line.
-fn find_place(message: &LuaMessage<'_>, package: &Package, release: &Staged<'_>) -> Option<String> {
+fn find_place(message: &LuaMessage<'_>, package: &Package, staged: &Staged<'_>) -> Option<String> {
     for (path, code) in package.installed_files() {
         let file_name = path.rsplit('/').next();
         if file_name == Some(message.file) && looks_like_logging(code, message.line as usize) {
-            return Some(format!("{}:{}", release.source_path(&path), message.line));
+            return Some(format!("{}:{}", staged.source_path(&path), message.line));
         }
     }
     None

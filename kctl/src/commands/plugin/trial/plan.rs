@@ -103,7 +103,8 @@ async fn add_missing_rows(store: &Store, kind: Kind, document: &mut Value) -> Re
     store.scan(Query::All(kind), &mut add).await
 }
 
-/// Removes the configurations of the plugins that this Kong cannot load.
+/// Removes the configurations of the plugins that this Kong cannot load, and marks them as left out
+/// on their routes.
 pub fn leave_out_missing_plugins(plan: &mut Plan, is_available: impl Fn(&str) -> bool) {
     if let Some(Value::Array(entities)) = plan.document.get_mut("plugins") {
         entities.retain(|entity| entity["name"].as_str().is_some_and(&is_available));

@@ -20,11 +20,11 @@ pub const FIX_HINT: &str =
 const NETWORK_HINT: &str = "to allow it: kctl plugin try … --network";
 
 /// The uncaught errors among `calls`.
-pub fn find_errors(calls: &[Call], release: &Staged<'_>) -> Vec<Fault> {
+pub fn find_errors(calls: &[Call], staged: &Staged<'_>) -> Vec<Fault> {
     let mut faults = Vec::new();
     for call in calls {
         if let Some(error) = &call.error {
-            faults.push(describe_error(call, &release.with_source_paths(error)));
+            faults.push(describe_error(call, &staged.with_source_paths(error)));
         }
     }
     faults
@@ -84,7 +84,7 @@ pub fn check_answer(
     }
 }
 
-/// Whether `--accept 4xx` covers this status. It does not override `--probe-status`.
+/// Whether `--accept 4xx` covers this status. It does not override a probe's expected status.
 fn is_accepted_rejection(request: &Request, status: u16, intended: IntendedEffects) -> bool {
     let has_expected_status = request.head.status.is_some();
     !has_expected_status && intended.rejections && (400..500).contains(&status)
@@ -98,7 +98,7 @@ fn check_status(request: &Request, status: u16, intended: IntendedEffects) -> Op
             Ok(_) => return None,
             Err(message) => message,
         },
-        // Generated requests have no credentials, so a plugin may well deny them.
+        // Generated requests lack the plugin's own credentials, so it may well deny them.
         Origin::Generated(_) if status < 500 => return None,
         Origin::Generated(_) => format!("{head} got status {status}"),
     };

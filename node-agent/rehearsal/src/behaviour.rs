@@ -63,10 +63,6 @@ pub fn remove_plugins(document: &Value, plugins: &BTreeSet<PluginName>) -> Value
     document
 }
 
-fn list_rows<'a>(document: &'a Value, table: &str) -> &'a [Value] {
-    document[table].as_array().map_or(&[], Vec::as_slice)
-}
-
 fn compile(pattern: &str) -> Regex {
     Regex::new(pattern).expect("the pattern is a valid constant")
 }

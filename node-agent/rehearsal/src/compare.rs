@@ -12,8 +12,8 @@
 //! | Count the changed lines that ran | `lines` |
 //! | Condense the findings | `causes`, `report` |
 //!
-//! `configs` takes the same steps for a change of configurations, with a milder rule. `single_run`
-//! lists the errors of one run.
+//! `configs` takes the same steps for a change of configurations, with a milder rule. The two
+//! "releases" are then the gateway before and after it. `single_run` lists the errors of one run.
 //!
 //! One run of each release cannot tell a difference from chance. So the caller adds runs if there
 //! are [`Verdict::suspects`], and compares again.

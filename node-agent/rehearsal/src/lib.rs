@@ -1,5 +1,6 @@
 //! Plans and judges a *rehearsal*, which sends the same requests through the former and the new
-//! release of a plugin. The crate is pure; the agent starts the Kongs and sends the requests.
+//! releases or configurations of plugins. The crate is pure; the agent starts the Kongs and sends
+//! the requests.
 //!
 //! | Module | Job |
 //! |---|---|
@@ -9,7 +10,7 @@
 //! | [`run`] | What one Kong did with these requests |
 //! | [`stubs`] | What the upstream and the services of plugins answer |
 //! | [`explore`] | Varies the requests and these answers, guided by what the plugin read and ran |
-//! | [`compare`] | Turns the runs of both releases into a report |
+//! | [`compare`] | Turns the runs of both sides into a report |
 //! | [`behaviour`] | Saves a run as a file, and compares a later run with it |
 //! | [`route_table`] | Attributes real requests to routes, for the checks on traffic |
 //! | `matching` | The model of Kong's routers, for the planner and the route table |

@@ -7,8 +7,8 @@
 //!                  └──► go_server.rs
 //! ```
 //!
-//! Each arrow is a Unix socket in the scratch directory. Each release gets its own Kong, so that no
-//! cache or counter passes from one release to the other.
+//! Each arrow is a Unix socket in the scratch directory. Each side gets its own Kong, so that no
+//! cache or counter passes from one side to the other.
 //!
 //! A *sealed* Kong has no network, and cannot write outside that directory. A *run* is the record
 //! of what one Kong did with all requests.
@@ -94,7 +94,7 @@ pub enum StartError {
     Failed(#[from] Failure),
 }
 
-/// One of the two releases.
+/// The gateway before or after the change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
     Former,

@@ -8,7 +8,8 @@ use super::format::{Arguments, Behaviour, Effect, Group, VERSION};
 use super::noise::Noise;
 use super::selection::REPEATS;
 use super::stable::{Stabilizer, digest};
-use super::{Recording, effects, list_rows, requests};
+use super::{Recording, effects, requests};
+use crate::entities::row::list_rows;
 use crate::run::{Call, Run};
 
 /// The plan must come from [`super::select_requests`]. `rerun` is a second run with the plugins, at

@@ -14,8 +14,8 @@ use kctl_kong_config::variables::occurs_in;
 use serde_json::Value;
 
 use self::field::{Field, Secrecy, is_marked};
-use super::list_rows;
 use super::placeholders::{Spelling, list_spellings};
+use crate::entities::row::{list_rows, sort_fields};
 use crate::explore::list_derived_values;
 use crate::plan::{Plan, Request};
 
@@ -204,10 +204,6 @@ impl Secrets {
         self.spellings.extend(list_spellings(&numbered, &value));
         namesakes.push(value);
     }
-}
-
-fn sort_fields(value: &Value) -> BTreeMap<&String, &Value> {
-    value.as_object().into_iter().flatten().collect()
 }
 
 /// Such as ` of pay`. It leaves out a name that comes from a variable of decK.

@@ -1,6 +1,6 @@
 //! Condenses the findings of a rehearsal into a report of a few lines.
 //!
-//! A *rehearsal* sends the same requests to the former and the new release of a plugin. A *finding*
+//! A *rehearsal* sends the same requests to the gateway before and after a change. A *finding*
 //! is one change in behaviour at one *place*, such as `route pay`. Findings of one cause share a
 //! line. So do *gaps*, the requests that were not rehearsed, if they have the same reason.
 

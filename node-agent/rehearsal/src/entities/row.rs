@@ -1,11 +1,18 @@
 //! Reads the fields that many kinds of *rows* share. A row is the JSON of one of Kong's entities.
 
+use std::collections::BTreeMap;
+
 use serde_json::Value;
 
 /// Labels are replicated with the operation, and printed on one line.
 const MAX_LABEL_CHARS: usize = 80;
 /// The protocols of nginx's HTTP subsystem. Only Kong Enterprise has the last two.
 pub const HTTP_PROTOCOLS: [&str; 6] = ["http", "https", "grpc", "grpcs", "ws", "wss"];
+
+/// The rows of one table in a declarative configuration.
+pub fn list_rows<'a>(document: &'a Value, table: &str) -> &'a [Value] {
+    document[table].as_array().map_or(&[], Vec::as_slice)
+}
 
 pub fn id(row: &Value) -> &str {
     row["id"].as_str().unwrap_or_default()
@@ -52,6 +59,11 @@ pub fn printable(text: &str) -> String {
         .map(|c| if is_printable(c) { c } else { '?' })
         .take(MAX_LABEL_CHARS)
         .collect()
+}
+
+/// Kong lists fields in another order each time.
+pub fn sort_fields(value: &Value) -> BTreeMap<&String, &Value> {
+    value.as_object().into_iter().flatten().collect()
 }
 
 pub fn remove_fields(row: &mut Value, fields: &[&str]) {

@@ -4,10 +4,11 @@
 use serde_json::Value;
 
 use super::assemble::split_target;
-use super::configured::{Configured, list_rows};
+use super::configured::Configured;
 use super::constants::is_printable;
 use super::fields::{find_header, is_same_header, read_name};
 use super::observation::Observation;
+use crate::entities::row::list_rows;
 use crate::matching::condition::Condition;
 use crate::matching::draft::{DEFAULT_HEADERS, Draft};
 use crate::matching::route::Route;

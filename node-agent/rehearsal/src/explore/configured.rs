@@ -10,6 +10,7 @@ use super::constants::extend_distinct;
 use super::inputs::find_name;
 use super::lua_pattern::invent_match;
 use super::text::{Core, Text};
+use crate::entities::row::{list_rows, sort_fields};
 use crate::plan::{Plan, Request};
 use crate::run::Input;
 
@@ -146,10 +147,6 @@ fn find_entity<'a>(
         .unwrap_or(&Value::Null)
 }
 
-pub fn list_rows<'a>(document: &'a Value, table: &str) -> &'a [Value] {
-    document[table].as_array().map_or(&[], Vec::as_slice)
-}
-
 /// The texts of all configurations and variables, each with the name of its source.
 pub fn list_secrets(plan: &Plan) -> BTreeMap<String, String> {
     let mut secrets = BTreeMap::new();
@@ -165,11 +162,6 @@ pub fn list_secrets(plan: &Plan) -> BTreeMap<String, String> {
         }
     }
     secrets
-}
-
-/// Kong lists fields in another order each time.
-fn sort_fields(value: &Value) -> BTreeMap<&String, &Value> {
-    value.as_object().into_iter().flatten().collect()
 }
 
 /// The texts, numbers and keys in `value`.

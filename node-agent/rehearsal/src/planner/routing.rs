@@ -1,5 +1,5 @@
-//! Invents the requests of a *rehearsal*, which compares two releases of a plugin in temporary
-//! Kongs. It tests the plugin on some *sampled* routes, and each request must reach its route.
+//! Invents the requests of a *rehearsal*, which compares the two sides of a change in temporary
+//! Kongs. It tests each plugin on some *sampled* routes, and each request must reach its route.
 //!
 //! A route's [`Condition`] is what it demands of a request, such as a host and a path. A [`Draft`]
 //! is a request that is still being built.

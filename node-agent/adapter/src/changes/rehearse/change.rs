@@ -95,10 +95,10 @@ async fn test_loading(
     for setup in [&mut sides.former, &mut sides.new] {
         setup.document = json!({"_format_version": "3.0"});
     }
-    let Err(error) = rehearser.run_once(&sides.new, plan).await else {
+    let Err(error) = rehearser.replay(&sides.new, plan).await else {
         return Ok(report_unrun_change(plan));
     };
-    match rehearser.run_once(&sides.former, plan).await {
+    match rehearser.replay(&sides.former, plan).await {
         Ok(_) => Err((Side::New, error)),
         Err(former_error) => Err((Side::Former, former_error)),
     }

@@ -1,7 +1,7 @@
-//! Makes the first run of both releases: the planner's requests, and then each variant that the
+//! Makes the first run of both sides: the planner's requests, and then each variant that the
 //! explorer adds, to both Kongs at the same time.
 //!
-//! If the former release hangs or crashes on a variant, the variant leaves the plan, and fresh Kongs
+//! If the former side hangs or crashes on a variant, the variant leaves the plan, and fresh Kongs
 //! replay the others. So every later run can replay the plan, and reaches the same states.
 
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The running Kong of a *rehearsal*, which tests a release with requests before the node gets it.
+//! The running Kong of a *rehearsal*, which tests a change with requests before the node gets it.
 //! For each request, this file joins what the client and these three have seen:
 //!
 //! - The *observer*, a Lua module inside Kong. Its *trace* lists the calls of plugins.

@@ -4,7 +4,7 @@
 //! 2. Their *bypasses*. If another plugin than the tested one has answered a request, and no
 //!    invented credential gets past it, the request is sent again with that plugin turned off.
 //! 3. For each [`Stage`], its *variants* and then its *repeats*. These are requests that the two
-//!    releases seem to treat differently. They show whether the former release's own answers vary.
+//!    sides seem to treat differently. They show whether the former side's own answers vary.
 //!
 //! A hang, a crash or the time limit ends the run early.
 

@@ -30,13 +30,8 @@ impl Rehearser<'_> {
         Ok((explored, recorder.run))
     }
 
-    /// Sends the requests of an explored plan to a fresh Kong, in the order of [`Self::explore`].
+    /// Sends each request of `plan` once to a fresh Kong, in the order of [`Self::explore`].
     pub async fn replay(&self, setup: &Setup, plan: &Plan) -> Result<Run, StartError> {
-        self.run_once(setup, plan).await
-    }
-
-    /// Starts a Kong, and sends each request once.
-    pub async fn run_once(&self, setup: &Setup, plan: &Plan) -> Result<Run, StartError> {
         let schedule = Schedule::new(plan, ROUNDS);
         Ok(self.run_and_stop(setup, &schedule).await?.run)
     }

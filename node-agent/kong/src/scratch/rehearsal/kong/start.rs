@@ -1,4 +1,4 @@
-//! Starts the temporary Kong of a *rehearsal*, which tests a release with requests.
+//! Starts the temporary Kong of a *rehearsal*, which tests a change with requests.
 //!
 //! 1. Create the *seal*, which denies Kong the network and counts these *refusals*.
 //! 2. Write the declarative file and the *observer*, a Lua module that records the calls of

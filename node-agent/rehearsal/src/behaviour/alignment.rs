@@ -64,7 +64,10 @@ impl<'a> Aligner<'a> {
         let mut new_details = former_details.clone();
         if saved.ending() == now.ending() {
             self.apply_changes(saved, &now, &mut new_details);
-            self.note_kongs_details(saved, &now);
+            // The file lacks Kong's details for a variant.
+            if request.variant.is_none() {
+                self.note_kongs_details(saved, &now);
+            }
         }
 
         let mut former = build_exchange(saved, &former_details);
@@ -151,10 +154,6 @@ impl<'a> Aligner<'a> {
     }
 
     fn note_kongs_details(&mut self, saved: &Effect, now: &Effect) {
-        // The file has none for a variant.
-        if saved.from_kong.is_empty() {
-            return;
-        }
         for name in saved.from_kong.keys().chain(now.from_kong.keys()) {
             let is_of_plugins =
                 saved.from_plugins.contains_key(name) || now.from_plugins.contains_key(name);

@@ -32,8 +32,7 @@ pub(super) struct Routes {
     /// a weak reason (`Traffic`), and one for a route that `table` lacks is a stronger one.
     need: Cell<Need>,
     schedule: Schedule,
-    /// By the name of the watch.
-    lookups: BTreeMap<String, Lookup>,
+    lookups: Vec<Lookup>,
     /// The keys under which a 404 was counted that may instead be Kong's "no route matched".
     /// Collected only while changes are in progress.
     keys_with_unclear_404: BTreeSet<RouteKey>,
@@ -52,9 +51,12 @@ enum Version {
     Files(u64),
 }
 
-/// The routes of one change.
+/// The routes of one selector. All recent releases of a plugin have the same one.
 #[derive(Debug)]
 struct Lookup {
+    /// The names of the watches that existed when the routes were read. A new watch needs a new
+    /// reading, because the plugin may have other configurations by then.
+    watches: BTreeSet<String>,
     selector: RouteSelector,
     /// The error says why Kong's routes could not be read.
     selection: Result<Selection, String>,
@@ -130,21 +132,30 @@ impl Routes {
     pub fn select(&mut self, watches: &RouteWatches) -> RouteSets {
         self.forget_ended_watches(watches);
         self.note_crowded_watches();
-        let sets = self.lookups.iter_mut().map(|(watch, lookup)| {
+        let mut sets = RouteSets::new();
+        for lookup in &mut self.lookups {
             let set = match &mut lookup.selection {
-                Ok(_) if self.crowded_watches.contains(watch) => {
-                    Err("the access log cannot tell its routes from many others".to_owned())
-                }
                 Ok(selection) => Ok(selection.update(&self.table, &self.keys_with_unclear_404)),
                 Err(cause) => Err(cause.clone()),
             };
-            (watch.clone(), set)
-        });
-        sets.collect()
+            for watch in &lookup.watches {
+                let own_set = if set.is_ok() && self.crowded_watches.contains(watch) {
+                    Err("the access log cannot tell its routes from many others".to_owned())
+                } else {
+                    set.clone()
+                };
+                sets.insert(watch.clone(), own_set);
+            }
+        }
+        sets
     }
 
+    /// A watch whose selector has changed keeps its former routes until the next reading.
     fn forget_ended_watches(&mut self, watches: &RouteWatches) {
-        self.lookups.retain(|watch, _| watches.contains_key(watch));
+        for lookup in &mut self.lookups {
+            lookup.watches.retain(|watch| watches.contains_key(watch));
+        }
+        self.lookups.retain(|lookup| !lookup.watches.is_empty());
         self.crowded_watches
             .retain(|watch| watches.contains_key(watch));
         if self.lookups.is_empty() {
@@ -154,11 +165,11 @@ impl Routes {
 
     fn note_crowded_watches(&mut self) {
         let crowded = self.table.take_crowded_keys();
-        for (watch, lookup) in &self.lookups {
+        for lookup in &self.lookups {
             if let Ok(selection) = &lookup.selection
                 && crowded.iter().any(|key| selection.affects(*key))
             {
-                self.crowded_watches.insert(watch.clone());
+                self.crowded_watches.extend(lookup.watches.iter().cloned());
             }
         }
     }
@@ -169,14 +180,14 @@ impl Routes {
 
     /// The most urgent reason to read the routes again, from requests or from `watches`.
     fn find_need(&self, watches: &RouteWatches) -> Need {
-        let needs = watches
-            .iter()
-            .map(|(watch, selector)| match self.lookups.get(watch) {
-                Some(lookup) if lookup.selector != *selector => Need::NewWatch,
-                Some(lookup) if lookup.selection.is_err() => Need::FailedWatch,
-                Some(_) => Need::Nothing,
-                None => Need::NewWatch,
-            });
+        let needs =
+            watches.iter().map(
+                |(watch, selector)| match self.find_lookup(watch, selector) {
+                    Some(lookup) if lookup.selection.is_err() => Need::FailedWatch,
+                    Some(_) => Need::Nothing,
+                    None => Need::NewWatch,
+                },
+            );
         needs.fold(self.need.get(), Need::max)
     }
 
@@ -200,31 +211,51 @@ impl Routes {
         outcome
     }
 
+    fn find_lookup(&self, watch: &str, selector: &RouteSelector) -> Option<&Lookup> {
+        self.lookups
+            .iter()
+            .find(|lookup| lookup.watches.contains(watch) && lookup.selector == *selector)
+    }
+
     fn look_up(&mut self, watches: &RouteWatches, plugins: &PluginScopes) {
-        let lookups = watches.iter().map(|(watch, selector)| {
-            let lookup = Lookup {
-                selector: selector.clone(),
-                selection: Ok(Selection::new(&self.table, selector, plugins)),
-            };
-            (watch.clone(), lookup)
-        });
-        self.lookups = lookups.collect();
+        self.lookups.clear();
+        for (watch, selector) in watches {
+            let mut lookups = self.lookups.iter_mut();
+            if let Some(lookup) = lookups.find(|lookup| lookup.selector == *selector) {
+                lookup.watches.insert(watch.clone());
+            } else {
+                let selection = Selection::new(&self.table, selector, plugins);
+                self.add_lookup(watch, selector, Ok(selection));
+            }
+        }
     }
 
     /// Gives `cause` to the watches without routes. The others keep theirs.
     fn note_failure(&mut self, watches: &RouteWatches, cause: &str) {
         for (watch, selector) in watches {
             let has_routes = self
-                .lookups
-                .get(watch)
-                .is_some_and(|lookup| lookup.selector == *selector && lookup.selection.is_ok());
+                .find_lookup(watch, selector)
+                .is_some_and(|lookup| lookup.selection.is_ok());
             if !has_routes {
-                let lookup = Lookup {
-                    selector: selector.clone(),
-                    selection: Err(cause.to_owned()),
-                };
-                self.lookups.insert(watch.clone(), lookup);
+                self.add_lookup(watch, selector, Err(cause.to_owned()));
             }
         }
+    }
+
+    /// Replaces the former lookup of `watch`.
+    fn add_lookup(
+        &mut self,
+        watch: &str,
+        selector: &RouteSelector,
+        selection: Result<Selection, String>,
+    ) {
+        for lookup in &mut self.lookups {
+            lookup.watches.remove(watch);
+        }
+        self.lookups.push(Lookup {
+            watches: BTreeSet::from([watch.to_owned()]),
+            selector: selector.clone(),
+            selection,
+        });
     }
 }

@@ -28,6 +28,8 @@ use later::LaterWatches;
 
 /// Old and new workers both take requests for about this long.
 const RELOAD_GAP_MS: u64 = 300;
+/// A node without a request for this long has no past that later answers could be compared with.
+const IDLE_MS: u64 = 10 * 60_000;
 /// Delayed answers are seldom older than this many reloads and outages.
 const MAX_GAPS: usize = 16;
 /// If not all routes fit into a report, they are ranked to choose some. That is slow for more
@@ -151,11 +153,19 @@ impl RouteRecorder {
 
     /// The watches whose routes the gateway has to look up.
     pub fn list_wanted(&self) -> RouteWatches {
-        match self.blind_spot {
-            // Routes are of no use while no request can be attributed to one.
-            Some(_) => RouteWatches::new(),
-            None => self.selectors.clone(),
+        // Routes are of no use while no request can be attributed to one.
+        if self.blind_spot.is_some() {
+            return RouteWatches::new();
         }
+        let mut wanted = self.selectors.clone();
+        let is_idle = self
+            .last_request_at
+            .is_none_or(|at| self.now.since(at) > IDLE_MS);
+        if is_idle {
+            // Listing thousands of routes takes Kong seconds, so this can wait for a request.
+            wanted.retain(|key, _| !self.later.lacks_routes(key));
+        }
+        wanted
     }
 
     pub fn set_routes(&mut self, mut sets: RouteSets) {

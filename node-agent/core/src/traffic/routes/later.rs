@@ -51,6 +51,11 @@ impl LaterWatches {
         self.ends.contains_key(key)
     }
 
+    /// Whether `key` is a later watch whose routes have not been found yet.
+    pub fn lacks_routes(&self, key: &str) -> bool {
+        self.contains(key) && !self.sets.contains_key(key)
+    }
+
     /// Ends the watches whose time is over, and takes them out of `selectors`.
     pub fn expire(&mut self, selectors: &mut RouteWatches, now: Timestamp) {
         self.ends.retain(|key, end| {

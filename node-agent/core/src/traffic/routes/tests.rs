@@ -201,3 +201,19 @@ fn a_watch_after_a_change_goes_on_while_its_route_is_worse() {
         .advance(end.plus_ms(kctl_shared::routes::MAX_OVERTIME_MS));
     assert!(recorder.routes.list_wanted().is_empty());
 }
+
+#[test]
+fn an_idle_node_looks_up_the_routes_of_an_ended_change_at_its_first_request() {
+    let mut recorder = start_watching();
+    let selector = RouteSelector {
+        later_ms: Some(60_000),
+        ..RouteSelector::default()
+    };
+    recorder
+        .routes
+        .watch([("unchecked".into(), selector)].into(), Timestamp(2_000));
+    assert!(recorder.routes.list_wanted().is_empty());
+
+    recorder.record(sample(1, &[answer(200, 1, None)]), Timestamp(3_000));
+    assert!(recorder.routes.list_wanted().contains_key("unchecked"));
+}

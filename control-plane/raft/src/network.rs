@@ -344,7 +344,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             option.hard_ttl(),
             client.snapshot(tokio_stream::iter(envelopes)),
         );
-        // Dropping the call cancels the stream at the peer, which discards an incomplete snapshot.
+        // Dropping the call cancels the stream. The peer rejects the fragment, see `service`.
         let outcome = tokio::select! {
             closed = cancel => return Err(closed.into()),
             outcome = upload => outcome,

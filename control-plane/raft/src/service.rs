@@ -14,6 +14,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::raft as pb;
 use kctl_shared::proto::raft::raft_service_server::RaftService;
+use kctl_shared::runtime::spawn_blocking;
 use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
@@ -163,6 +164,23 @@ async fn receive_snapshot_body(stream: &mut Streaming<pb::Envelope>) -> Result<V
     Ok(body)
 }
 
+/// Rejects a snapshot that Raft could not install, because that failure would end this member.
+///
+/// tonic reports a cancelled request as its normal end, and the head has no length. But no fragment
+/// of a state decodes, whichever release has sent it.
+fn validate_snapshot(body: &[u8]) -> Result<(), Fault> {
+    ClusterState::check_level(body)?;
+    if let Err(error) = ClusterState::decoded(body) {
+        let message = format!(
+            "the snapshot is incomplete after {} bytes: {error}",
+            body.len()
+        );
+        tracing::warn!("{message}; waiting for the leader to send it again");
+        return Err(Fault::new(Code::BAD_MESSAGE, message));
+    }
+    Ok(())
+}
+
 fn unavailable(error: impl std::fmt::Display) -> Status {
     Status::unavailable(error.to_string())
 }
@@ -238,8 +256,9 @@ impl RaftService for RaftRpc {
         let wire::SnapshotHead(vote, meta) = decode_payload(&head)?;
 
         let body = receive_snapshot_body(&mut stream).await?;
-        // Rejects a snapshot whose format is too new for this build.
-        ClusterState::check_level(&body)?;
+        let body = spawn_blocking(move || validate_snapshot(&body).map(|()| body))
+            .await
+            .map_err(unavailable)??;
         let installed = self
             .raft
             .install_full_snapshot(

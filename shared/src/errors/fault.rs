@@ -93,7 +93,9 @@ fn infer_code(status: &Status) -> Code {
     let is_local = std::error::Error::source(status).is_some();
     match status.code() {
         Grpc::Unavailable | Grpc::DeadlineExceeded | Grpc::Cancelled => Code::UNREACHABLE,
-        Grpc::Unknown | Grpc::Internal if is_local => Code::UNREACHABLE,
+        // Members never send this code. tonic gives it to an answer that ends without a status.
+        Grpc::Unknown => Code::UNREACHABLE,
+        Grpc::Internal if is_local => Code::UNREACHABLE,
         Grpc::NotFound => Code::NOT_FOUND,
         Grpc::Unauthenticated | Grpc::PermissionDenied => Code::NOT_ALLOWED,
         _ => Code::INTERNAL,

@@ -13,6 +13,7 @@ use futures_util::future::LocalBoxFuture;
 use futures_util::{FutureExt as _, stream};
 use kctl_core::state::SealingKey;
 use kctl_inventory::Inventory;
+use kctl_net::liveness::PING_TIMEOUT;
 use kctl_net::network::{Dialer, Listener, MAX_MESSAGE, Network, dialer};
 use kctl_net::tls::{Alpn, Keys};
 use kctl_raft::{Consensus, ConsensusConfig, Leadership};
@@ -59,8 +60,9 @@ use crate::status_publisher::StatusPublisher;
 use crate::webhook::Webhook;
 use crate::{data_dir, http, orchestrator};
 
-/// Interval and timeout of HTTP/2 pings, which detect a peer that vanished.
-const KEEPALIVE: Duration = Duration::from_secs(5);
+/// Most bytes of one stream that another member may have under way. On a slow link, its heartbeats
+/// and pings wait behind them.
+const PEER_WINDOW_BYTES: u32 = 256 << 10;
 /// Most streams on one connection, which carries all watches and calls of a client.
 const MAX_STREAMS: u32 = 1_024;
 /// How long tasks may take to finish at shutdown.
@@ -142,6 +144,7 @@ async fn run_member(
         }),
     };
     let peer_router = server()
+        .initial_stream_window_size(PEER_WINDOW_BYTES)
         .add_service(auth.wrap(raft_service))
         .add_service(auth.wrap(PeerServiceServer::new(api.artifacts.clone())));
     let acceptor = new_acceptor(raft_listener, Alpn::Grpc, &keys, &authorizer);
@@ -448,8 +451,8 @@ fn new_acceptor(
 
 fn server() -> tonic::transport::Server {
     tonic::transport::Server::builder()
-        .http2_keepalive_interval(Some(KEEPALIVE))
-        .http2_keepalive_timeout(Some(KEEPALIVE))
+        .http2_keepalive_interval(Some(Acceptor::PING_INTERVAL))
+        .http2_keepalive_timeout(Some(PING_TIMEOUT))
         .max_concurrent_streams(Some(MAX_STREAMS))
         .tcp_nodelay(true)
 }

@@ -81,7 +81,7 @@ const UNREACHABLE_AFTER: Duration = Duration::from_millis(3 * ELECTION_MAX_MS);
 const SNAPSHOT_EVERY: u64 = 2_000;
 /// Entries that the log keeps behind a snapshot, for members that lag slightly.
 const KEPT_ENTRIES: u64 = 500;
-/// Time limit for sending a snapshot: a large one takes minutes on a slow connection. The
+/// Time limit for installing a snapshot, on top of the time that its transfer may take. The
 /// connection's keep-alive detects a peer that is gone.
 const SNAPSHOT_MS: u64 = 600_000;
 

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt as _};
+use kctl_net::liveness::max_transfer_time;
 use kctl_net::network::{Dialer, Timeouts};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -45,6 +46,11 @@ pub const PEER_TIMEOUTS: Timeouts = Timeouts {
     connect: Duration::from_secs(1),
     keepalive: Duration::from_secs(1),
 };
+/// A snapshot that breaks off starts from its first byte, so its connection outlasts a short stall.
+const SNAPSHOT_TIMEOUTS: Timeouts = Timeouts {
+    keepalive: Duration::from_secs(5),
+    ..PEER_TIMEOUTS
+};
 
 /// Pause before the next attempt to reach a peer.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
@@ -78,7 +84,11 @@ pub(super) struct Network {
 
 impl Network {
     pub(super) fn peer(&self, member: u64, address: &MemberAddress) -> Peer {
-        let client = self.dialer.channel(&address.raft, PEER_TIMEOUTS).map(|c| {
+        self.dial(member, address, PEER_TIMEOUTS)
+    }
+
+    fn dial(&self, member: u64, address: &MemberAddress, timeouts: Timeouts) -> Peer {
+        let client = self.dialer.channel(&address.raft, timeouts).map(|c| {
             RaftServiceClient::new(c)
                 .max_decoding_message_size(MAX_MESSAGE)
                 .max_encoding_message_size(MAX_MESSAGE)
@@ -98,6 +108,10 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
     async fn new_client(&mut self, target: u64, node: &MemberAddress) -> Peer {
         self.peer(target, node)
+    }
+
+    async fn new_snapshot_client(&mut self, target: u64, node: &MemberAddress) -> Peer {
+        self.dial(target, node, SNAPSHOT_TIMEOUTS)
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &MemberAddress) -> Peer {
@@ -341,7 +355,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         let envelopes = self.split_snapshot(head, &snapshot.snapshot);
 
         let upload = tokio::time::timeout(
-            option.hard_ttl(),
+            option.hard_ttl() + max_transfer_time(snapshot.snapshot.len() as u64),
             client.snapshot(tokio_stream::iter(envelopes)),
         );
         // Dropping the call cancels the stream. The peer rejects the fragment, see `service`.

@@ -16,6 +16,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use kctl_net::connection::Io;
+use kctl_net::liveness::close_when_silent;
 use kctl_net::network::{Listener, find_fault};
 use kctl_net::tls::{Alpn, CertificateStatus, Keys};
 use kctl_shared::codes::Code;
@@ -62,6 +63,9 @@ pub struct Acceptor {
 }
 
 impl Acceptor {
+    /// Interval of the gRPC servers' pings. A peer that is silent for two of them has vanished.
+    pub const PING_INTERVAL: Duration = Duration::from_secs(5);
+
     pub fn new(
         listener: Box<dyn Listener>,
         keys: Keys,
@@ -117,6 +121,11 @@ impl Acceptor {
     /// connections.
     fn register(&self, io: Io, address: IpAddr) -> Option<AcceptedConnection> {
         let connection = Arc::new(self.limiter.register(address)?);
+        let io = match self.alpn {
+            Alpn::Grpc => close_when_silent(io, Self::PING_INTERVAL),
+            // Without pings, silence says nothing.
+            Alpn::Http => io,
+        };
         Some(AcceptedConnection {
             first_byte: None,
             io,

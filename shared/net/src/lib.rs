@@ -2,6 +2,7 @@
 //!
 //! - [`network`]: the interface to the network, which simulations replace, and the dialer.
 //! - [`connection`]: what a network opens.
+//! - [`liveness`]: tells a dead peer from a slow link.
 //! - [`in_process`]: a network without sockets, for `--local`.
 //! - [`tls`]: certificates, encrypted connections, and the tokens of people and machines.
 //! - [`endpoint`]: which addresses may be bound or dialled.
@@ -22,5 +23,6 @@ pub mod endpoint;
 pub mod file;
 pub mod http;
 pub mod in_process;
+pub mod liveness;
 pub mod network;
 pub mod tls;

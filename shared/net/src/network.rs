@@ -23,6 +23,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::connection::Io;
 use crate::endpoint;
+use crate::liveness::{PING_TIMEOUT, close_when_silent};
 use crate::tls::{Alpn, Keys};
 
 /// Largest message that a member, an agent or a person's client takes: the view of 10,000 nodes
@@ -224,7 +225,7 @@ impl Dialer {
         Ok(endpoint
             .tcp_nodelay(true)
             .http2_keep_alive_interval(keepalive)
-            .keep_alive_timeout(keepalive)
+            .keep_alive_timeout(PING_TIMEOUT)
             .keep_alive_while_idle(true))
     }
 
@@ -296,6 +297,10 @@ impl Service<Uri> for Connector {
     fn call(&mut self, uri: Uri) -> Self::Future {
         let Self(dialer, timeouts) = self;
         let connecting = dialer.connect_stream(uri, Alpn::Grpc, *timeouts);
-        Box::pin(async move { Ok(TokioIo::new(connecting.await?)) })
+        let keepalive = timeouts.keepalive;
+        Box::pin(async move {
+            let io = close_when_silent(connecting.await?, keepalive);
+            Ok(TokioIo::new(io))
+        })
     }
 }

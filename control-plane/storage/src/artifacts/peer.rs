@@ -13,6 +13,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use kctl_core::state::members::MemberState;
 use kctl_net::blob::{Blob, Spool};
+use kctl_net::liveness::max_transfer_time;
 use kctl_net::network::Dialer;
 use kctl_raft::PEER_TIMEOUTS;
 use kctl_shared::codes::Code;
@@ -29,8 +30,6 @@ use super::reports::CountMissing;
 
 /// How long a peer may take to answer, or to send the next piece.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The timeout of sending grows with the artifact's size, at this rate.
-const MIN_BYTES_PER_SECOND: u64 = 1 << 20;
 
 async fn with_timeout<T>(
     limit: Duration,
@@ -62,11 +61,7 @@ pub(super) async fn send(
     }));
 
     let upload: BoxFuture<'_, _> = Box::pin(client.store_artifact(parts));
-    let answer = with_timeout(
-        RESPONSE_TIMEOUT + Duration::from_secs(size / MIN_BYTES_PER_SECOND),
-        upload,
-    )
-    .await?;
+    let answer = with_timeout(RESPONSE_TIMEOUT + max_transfer_time(size), upload).await?;
     if answer.into_inner().present {
         Ok(())
     } else {

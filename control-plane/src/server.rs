@@ -110,7 +110,10 @@ async fn run_member(
     } else {
         config.members()?
     };
-    let consensus_config = ConsensusConfig::new(config.id, config.data_dir.clone(), founders);
+    let consensus_config = ConsensusConfig {
+        snapshot_every: ports.snapshot_every,
+        ..ConsensusConfig::new(config.id, config.data_dir.clone(), founders)
+    };
     let (consensus, raft_service) =
         Consensus::open(consensus_config, &*ports.disks, dialer.clone()).await?;
     let (api, senders) =

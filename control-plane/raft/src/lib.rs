@@ -78,9 +78,7 @@ const ELECTION_MAX_MS: u64 = 2_000;
 /// The leader shows a member as unreachable if it has not answered for this long.
 const UNREACHABLE_AFTER: Duration = Duration::from_millis(3 * ELECTION_MAX_MS);
 /// Entries between two snapshots; about as many are applied again after a restart.
-const SNAPSHOT_EVERY: u64 = 2_000;
-/// Entries that the log keeps behind a snapshot, for members that lag slightly.
-const KEPT_ENTRIES: u64 = 500;
+pub const SNAPSHOT_EVERY: u64 = 2_000;
 /// Time limit for installing a snapshot, on top of the time that its transfer may take. The
 /// connection's keep-alive detects a peer that is gone.
 const SNAPSHOT_MS: u64 = 600_000;
@@ -121,7 +119,8 @@ impl ConsensusConfig {
             election_timeout_min: self.election_ms.0,
             election_timeout_max: self.election_ms.1,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_every),
-            max_in_snapshot_log_to_keep: KEPT_ENTRIES,
+            // A member that lags only slightly needs no snapshot.
+            max_in_snapshot_log_to_keep: self.snapshot_every / 4,
             install_snapshot_timeout: SNAPSHOT_MS,
             enable_pre_vote: Some(true),
             // A restarted leader must be elected again. If it continued in its old term, it would

@@ -9,6 +9,8 @@ use rand::RngExt as _;
 use rand::rngs::SmallRng;
 use turmoil::Sim;
 
+use crate::link::Condition;
+use crate::network::link_to;
 use crate::world::{SharedWorld, lock};
 
 pub const MEMBERS: [&str; 3] = ["m1", "m2", "m3"];
@@ -20,6 +22,9 @@ const PAUSE_MS: Range<u64> = 200..1_600;
 /// Maximum latency of a message while the network is slow, and normally.
 const SLOW_LATENCY: Duration = Duration::from_millis(600);
 pub const NORMAL_LATENCY: Duration = Duration::from_millis(20);
+/// Snapshots and artifacts have only some kilobytes here, so these two ranges are small too.
+const SLOW_BYTES_PER_SECOND: Range<u32> = 1_000..20_000;
+const CUT_AFTER_BYTES: Range<usize> = 0..4_000;
 
 // The names under which faults are counted and traced.
 const PARTITION: &str = "two hosts cut off from each other";
@@ -28,29 +33,35 @@ const ISOLATION: &str = "a host cut off from all others";
 const HELD_MESSAGES: &str = "messages held back";
 const BROKEN_CONNECTIONS: &str = "connections break at random";
 const SLOW_NETWORK: &str = "a slow network";
+const SLOW_LINK: &str = "a slow link that buffers";
+const CUT_STREAMS: &str = "streams are cut";
 const HOST_CRASH: &str = "a host crashes";
 const KONG_STOP: &str = "Kong stops";
 
 /// The probability of each fault in percent.
-const FAULT_PERCENTAGES: [(&str, i32); 8] = [
-    (PARTITION, 22),
-    (ONE_WAY_PARTITION, 10),
+const FAULT_PERCENTAGES: [(&str, i32); 10] = [
+    (PARTITION, 16),
+    (ONE_WAY_PARTITION, 8),
     (ISOLATION, 10),
-    (HELD_MESSAGES, 14),
+    (HELD_MESSAGES, 10),
     (BROKEN_CONNECTIONS, 6),
-    (SLOW_NETWORK, 8),
+    (SLOW_NETWORK, 6),
+    (SLOW_LINK, 6),
+    (CUT_STREAMS, 8),
     (HOST_CRASH, 20),
     (KONG_STOP, 10),
 ];
 
 /// Faults that must happen at least once in a set of runs.
-pub const FAULT_KINDS: [&str; 8] = [
+pub const FAULT_KINDS: [&str; 10] = [
     PARTITION,
     ONE_WAY_PARTITION,
     ISOLATION,
     HELD_MESSAGES,
     BROKEN_CONNECTIONS,
     SLOW_NETWORK,
+    SLOW_LINK,
+    CUT_STREAMS,
     HOST_CRASH,
     KONG_STOP,
 ];
@@ -62,6 +73,7 @@ enum Repair {
     Rejoin(&'static str),
     ResetFailRate,
     ResetLatency,
+    RestoreLink(&'static str),
     RestartHost(&'static str),
     StartKong(&'static str),
 }
@@ -191,6 +203,14 @@ impl Chaos {
                 self.record_fault(SLOW_NETWORK, "");
                 self.schedule_repair(now, 500..4_000, Repair::ResetLatency);
             }
+            SLOW_LINK => {
+                let bytes_per_second = self.rng.random_range(SLOW_BYTES_PER_SECOND);
+                self.impair_link(SLOW_LINK, Condition::Slow { bytes_per_second }, now);
+            }
+            CUT_STREAMS => {
+                let after_bytes = self.rng.random_range(CUT_AFTER_BYTES);
+                self.impair_link(CUT_STREAMS, Condition::Cutting { after_bytes }, now);
+            }
             HOST_CRASH => {
                 let daemons: Vec<_> = MEMBERS.into_iter().chain(NODES).collect();
                 let host = self.pick(&daemons);
@@ -215,6 +235,14 @@ impl Chaos {
         }
     }
 
+    /// Impairs the link to a member, because only members are dialled.
+    fn impair_link(&mut self, fault: &'static str, condition: Condition, now: u64) {
+        let member = self.pick(&MEMBERS);
+        link_to(member).state().condition = condition;
+        self.record_fault(fault, &format!("{member} {condition:?}"));
+        self.schedule_repair(now, 500..8_000, Repair::RestoreLink(member));
+    }
+
     fn apply_repair(&mut self, sim: &mut Sim<'_>, repair: Repair) {
         match repair {
             Repair::Reconnect(a, b) => sim.repair(a, b),
@@ -222,6 +250,7 @@ impl Chaos {
             Repair::Rejoin(a) => hosts().filter(|b| *b != a).for_each(|b| sim.repair(a, b)),
             Repair::ResetFailRate => sim.set_fail_rate(0.0),
             Repair::ResetLatency => sim.set_max_message_latency(NORMAL_LATENCY),
+            Repair::RestoreLink(member) => link_to(member).state().condition = Condition::Healthy,
             Repair::RestartHost(host) => {
                 sim.bounce(host);
                 lock(&self.world).log(format!("{host} starts again"));

@@ -17,6 +17,7 @@ pub mod disks;
 pub mod entropy;
 pub mod invariants;
 pub mod kong;
+pub mod link;
 pub mod network;
 pub mod node;
 pub mod people;

@@ -1,6 +1,8 @@
 //! Turmoil as the product's network port. Every host listens on all of its addresses, and is
-//! dialled by name.
+//! dialled by name. All connections to a host pass its [`Link`].
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -8,6 +10,17 @@ use kctl_net::connection::Io;
 use kctl_net::network::{IoFuture, Listener, Network};
 use tonic::transport::Uri;
 use turmoil::net::{TcpListener, TcpStream};
+
+use crate::link::Link;
+
+thread_local! {
+    /// By host. Like turmoil's own network, they belong to the thread of the run.
+    static LINKS: RefCell<BTreeMap<String, Link>> = const { RefCell::new(BTreeMap::new()) };
+}
+
+pub fn link_to(host: &str) -> Link {
+    LINKS.with_borrow_mut(|links| links.entry(host.to_owned()).or_default().clone())
+}
 
 #[derive(Clone, Copy, Debug)]
 pub struct SimulatedNetwork;
@@ -18,7 +31,8 @@ impl Network for SimulatedNetwork {
             let invalid_uri = || io::Error::new(io::ErrorKind::InvalidInput, "no host and port");
             let host = uri.host().ok_or_else(invalid_uri)?.to_owned();
             let port = uri.port_u16().ok_or_else(invalid_uri)?;
-            Ok(Box::new(TcpStream::connect((host, port)).await?) as Io)
+            let link = link_to(&host);
+            Ok(link.relay(Box::new(TcpStream::connect((host, port)).await?)))
         })
     }
 

@@ -51,6 +51,8 @@ const STACK_BYTES: usize = 64 << 20;
 /// The last node has no Admin API.
 const NODES_WITH_ADMIN_API: usize = 2;
 const DISK_LATENCY_MS: std::ops::Range<u64> = 1..30;
+/// So few entries that a member needs a snapshot after a short absence.
+const SNAPSHOT_EVERY: u64 = 8;
 
 thread_local! {
     /// The time for code that runs between two steps, outside of any host.
@@ -240,6 +242,7 @@ fn add_member(sim: &mut Sim<'_>, id: u64, name: &str, root: &Path, latency: Dura
         let ports = MemberPorts {
             network: Arc::new(SimulatedNetwork),
             disks: disks.clone(),
+            snapshot_every: SNAPSHOT_EVERY,
         };
         async move { Ok(server::run(config, ports, CancellationToken::new()).await?) }
     });

@@ -5,8 +5,12 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
+#[path = "../../../tests/turmoil/src/link.rs"]
+mod link;
 #[path = "raft_cluster/members.rs"]
 mod members;
+#[path = "raft_cluster/snapshots.rs"]
+mod snapshots;
 #[allow(dead_code, reason = "shared with the end-to-end tests")]
 #[path = "../../../tests/src/wait.rs"]
 mod wait;
@@ -18,7 +22,7 @@ use std::time::Duration;
 
 use kctl_core::state::Command;
 use kctl_core::state::model::NodeFacts;
-use kctl_net::network::{Tcp, dialer};
+use kctl_net::network::{Network, Tcp, dialer};
 use kctl_raft::{Consensus, ConsensusConfig, MemberAddress, Sled};
 use kctl_shared::codes::Code;
 use kctl_shared::name::{GroupName, NodeId};
@@ -47,6 +51,7 @@ struct Cluster {
     snapshot_every: u64,
     /// Election timeouts of members started from now on; `None`: the default.
     election_ms: Option<(u64, u64)>,
+    network: Arc<dyn Network>,
 }
 
 impl Cluster {
@@ -83,6 +88,7 @@ impl Cluster {
                 running,
                 snapshot_every,
                 election_ms: None,
+                network: Arc::new(Tcp),
             },
             listeners,
         )
@@ -108,7 +114,8 @@ impl Cluster {
         config.election_ms = self.election_ms.unwrap_or(config.election_ms);
         // A stopped member releases its store only when its last task has ended.
         let (consensus, service) = until("the store to be released", || async {
-            match Consensus::open(config.clone(), &Sled, dialer(Arc::new(Tcp), false)).await {
+            match Consensus::open(config.clone(), &Sled, dialer(self.network.clone(), false)).await
+            {
                 Err(fault) if fault.code == Code::STORE_IN_USE => None,
                 opened => Some(opened.unwrap()),
             }

@@ -26,7 +26,7 @@ pub struct Request<'a> {
     pub target: &'a Target,
     pub waves: &'a [&'a str],
     /// The policy that the test wants. Only the fields that have a flag in kctl count, and the
-    /// limits on parallel nodes, failures and a node's time are fixed.
+    /// limits on parallel nodes and a node's time are fixed.
     pub policy: Policy,
 }
 
@@ -93,6 +93,7 @@ impl Request<'_> {
             waves: to_strings(self.waves),
             max_parallel: MAX_PARALLEL.into(),
             node_deadline_ms: NODE_DEADLINE_MS,
+            max_failures: policy.max_failures as u32,
             bake_ms: policy.bake_ms,
             progress_deadline_ms: policy.progress_deadline_ms,
             pause_after: to_strings(&policy.pause_after),

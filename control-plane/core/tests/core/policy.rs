@@ -75,6 +75,10 @@ fn operations_end_after_chaos_with_random_interventions() {
         let mut world = World::new(*seed, nodes);
         world.policy = world.any_policy();
         world.install("1.0.0");
+        assert_eq!(
+            world.operation().policy.max_failures,
+            world.policy.max_failures
+        );
         world.run_chaos_with_interventions(400, nodes, &mut accepted);
         world.finish();
         assert!(

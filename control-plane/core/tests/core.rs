@@ -21,6 +21,8 @@ mod admission;
 mod batch;
 #[path = "core/batch_times.rs"]
 mod batch_times;
+#[path = "core/catalogue.rs"]
+mod catalogue;
 #[path = "core/changes.rs"]
 mod changes;
 #[path = "core/configs.rs"]

@@ -19,12 +19,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kctl_shared::audit::{GENESIS, Record, Subject};
+use kctl_shared::level::Level;
 use kctl_shared::name::GroupName;
 
+use super::catalogue;
 use super::command::{Command, LogStamp};
 use super::model::ClusterState;
 use exemptions::{is_churn, is_repeated};
-use texts::{describe_command, describe_start, split_by_plugin};
+use texts::{describe_command, describe_signing, describe_start, split_by_plugin};
 
 pub use super::stored::audit::Audit;
 
@@ -166,6 +168,13 @@ fn is_subject_in_group(state: &ClusterState, subject: &Subject, group: &GroupNam
 /// The record of a command that makes one change, if it is accepted. `None` for a repeated command,
 /// and for churn.
 fn draft_record(state: &ClusterState, command: &Command) -> Option<AuditDraft> {
+    // Older members take a new signature for a repeated upload.
+    if let Command::RegisterRelease { release } = command
+        && state.feature_level >= Level::SIX
+        && catalogue::adds_signature(state, release)
+    {
+        return state.releases.get(&release.digest).map(describe_signing);
+    }
     if is_repeated(state, command) || is_churn(state, command) {
         return None;
     }

@@ -220,6 +220,14 @@ pub(super) fn register_release(
     Ok(vec![event])
 }
 
+/// Whether the upload gives a signature to a release that is in the catalogue for good.
+pub(super) fn adds_signature(state: &ClusterState, release: &Release) -> bool {
+    state.releases.get(&release.digest).is_some_and(|stored| {
+        !stored.provisional
+            && !select_accepted_signatures(state, release).is_subset(&stored.signatures)
+    })
+}
+
 /// Whether a new signature evicts a stored one when a release has no room left. Only old feature
 /// levels evict, so that their Raft logs replay as before. Later ones drop the new signature.
 fn evicts_signatures(feature_level: Level) -> bool {

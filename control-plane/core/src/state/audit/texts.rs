@@ -18,6 +18,7 @@ use kctl_shared::operation_id::OperationId;
 use super::AuditDraft;
 use crate::state::command::Command;
 use crate::state::configs::{ConfigRevision, WatchOutcome};
+use crate::state::model::Release;
 use crate::state::operation::Operation;
 use crate::state::stored::audit::join_with_commas;
 
@@ -44,6 +45,25 @@ pub(super) fn describe_start(operation: &Operation) -> AuditDraft {
         request_id: operation.command_id().to_owned(),
         detail: format!("{} {}{confirmation}", operation.version, operation.release),
         who: None,
+    }
+}
+
+fn describe_upload(release: &Release) -> AuditDraft {
+    AuditDraft::new(
+        "release.register",
+        Subject {
+            plugin: release.plugin.to_string(),
+            ..Subject::default()
+        },
+        format!("{} {}", release.version, release.digest),
+    )
+}
+
+/// Drafts the record for a new signature of a known release.
+pub(super) fn describe_signing(release: &Release) -> AuditDraft {
+    AuditDraft {
+        verb: "release.sign",
+        ..describe_upload(release)
     }
 }
 
@@ -81,14 +101,7 @@ pub(super) fn describe_command(command: &Command, level: Level) -> AuditDraft {
                 format!("start {boot}"),
             )
         },
-        Command::RegisterRelease { release } => AuditDraft::new(
-            "release.register",
-            Subject {
-                plugin: release.plugin.to_string(),
-                ..Subject::default()
-            },
-            format!("{} {}", release.version, release.digest),
-        ),
+        Command::RegisterRelease { release } => describe_upload(release),
         Command::PruneReleases {
             plugin,
             releases,

@@ -7,12 +7,14 @@
 use std::collections::BTreeSet;
 
 use kctl_core::state::model::Release;
-use kctl_core::state::operation::Verdict;
-use kctl_core::state::pruning::{self, Need};
+use kctl_core::state::operation::{RequestKey, Verdict};
+use kctl_core::state::pruning::{self, Need, PruneRecord, PrunedRelease};
+use kctl_core::state::rejections::id_reused;
 use kctl_core::state::{ClusterState, Command};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::proto::v1;
 use kctl_views::ViewSources;
 
@@ -21,8 +23,8 @@ use crate::request;
 /// A planned deletion, and the answer that describes it.
 #[derive(Debug, Default)]
 pub struct Pruning {
-    /// One for each plugin.
     pub commands: Vec<Command>,
+    /// The releases whose files the members delete afterwards.
     pub digests: BTreeSet<Digest>,
     pub response: v1::PruneResponse,
 }
@@ -30,8 +32,76 @@ pub struct Pruning {
 /// Plans the deletion of one named release, or of all but the newest few.
 ///
 /// # Errors
-/// `RELEASE_NEEDED`, `ARTIFACT_NOT_FOUND`, `INVALID_REQUEST`.
+/// `RELEASE_NEEDED`, `ARTIFACT_NOT_FOUND`, `INVALID_REQUEST`, `INVALID_REQUEST_ID`,
+/// `REQUEST_ID_REUSED`.
 pub fn plan(sources: ViewSources<'_>, request: &v1::PruneRequest) -> Result<Pruning, Fault> {
+    let key = read_key(sources.state, request)?;
+    if let Some(key) = &key
+        && let Some(first) = pruning::find_repeated(sources.state, key)?
+    {
+        return answer_retry(sources, request, first);
+    }
+    plan_deletion(sources, request, key)
+}
+
+/// The key by which a retry is recognized. `None` without an id, or if members cannot store it yet.
+fn read_key(state: &ClusterState, request: &v1::PruneRequest) -> Result<Option<RequestKey>, Fault> {
+    if request.request_id.is_empty() {
+        return Ok(None);
+    }
+    let id = request::parse_request_id(&request.request_id)?;
+    if state.feature_level < Level::SIX {
+        return Ok(None);
+    }
+    // A repeated command begins with its dry run again, which must count as a retry too.
+    let body = request::body_hash(&v1::PruneRequest {
+        request_id: id.clone(),
+        dry_run: false,
+        only_digests: Vec::new(),
+        ..request.clone()
+    });
+    Ok(Some(RequestKey { id, body }))
+}
+
+/// Lists what the first request has deleted, and which releases are needed now.
+fn answer_retry(
+    sources: ViewSources<'_>,
+    request: &v1::PruneRequest,
+    first: &PruneRecord,
+) -> Result<Pruning, Fault> {
+    let mut pruning = Pruning::default();
+    for release in &first.releases {
+        if !may_delete(request, &release.digest) {
+            return Err(id_reused(&first.request.id));
+        }
+        let is_uploaded_again = sources.state.releases.contains_key(&release.digest);
+        if !is_uploaded_again {
+            pruning.digests.insert(release.digest);
+        }
+        pruning.response.pruned.push(v1::ReleaseView {
+            plugin: release.plugin.to_string(),
+            version: release.version.clone(),
+            digest: release.digest.to_string(),
+            signatures: Vec::new(),
+            size: release.size,
+        });
+    }
+    // This fails if the named release or plugin is gone.
+    if let Ok(present) = plan_deletion(sources, request, None) {
+        pruning.response.needed = present.response.needed;
+    }
+    Ok(pruning)
+}
+
+fn may_delete(request: &v1::PruneRequest, digest: &Digest) -> bool {
+    request.only_digests.is_empty() || request.only_digests.contains(&digest.to_string())
+}
+
+fn plan_deletion(
+    sources: ViewSources<'_>,
+    request: &v1::PruneRequest,
+    key: Option<RequestKey>,
+) -> Result<Pruning, Fault> {
     let reason = request::parse_reason(&request.reason)?;
     let releases = list_releases(sources.state, &request.name)?;
     let has_version = !request.version.is_empty();
@@ -53,14 +123,13 @@ pub fn plan(sources: ViewSources<'_>, request: &v1::PruneRequest) -> Result<Prun
                 .hint("set `name` and `version`, or `keep`"));
         }
     };
-    if !request.only_digests.is_empty() {
-        candidates.retain(|release| request.only_digests.contains(&release.digest.to_string()));
-    }
+    candidates.retain(|release| may_delete(request, &release.digest));
     Ok(select_unneeded(
         sources,
         &candidates,
         request.give_up_undo,
         &reason,
+        key,
     ))
 }
 
@@ -79,6 +148,7 @@ pub fn plan_retention(sources: ViewSources<'_>, keep: usize) -> Pruning {
         &candidates,
         gives_up_undo,
         &format!("keep_releases = {keep}"),
+        None,
     )
 }
 
@@ -120,6 +190,7 @@ fn select_unneeded(
     candidates: &[&Release],
     gives_up_undo: bool,
     reason: &str,
+    key: Option<RequestKey>,
 ) -> Pruning {
     let mut pruning = Pruning::default();
     let mut unneeded = Vec::new();
@@ -133,22 +204,44 @@ fn select_unneeded(
             None => {
                 pruning.response.pruned.push(view);
                 pruning.digests.insert(release.digest);
-                unneeded.push(release);
+                unneeded.push(PrunedRelease {
+                    plugin: release.plugin.clone(),
+                    version: release.version.clone(),
+                    digest: release.digest,
+                    size: release.size(),
+                });
             }
         }
     }
-    for of_plugin in unneeded.chunk_by(|one, other| one.plugin == other.plugin) {
-        pruning.commands.push(Command::PruneReleases {
-            plugin: of_plugin[0].plugin.clone(),
-            releases: of_plugin
-                .iter()
-                .map(|release| (release.digest, release.version.clone()))
-                .collect(),
-            gives_up_undo,
-            reason: reason.to_owned(),
-        });
+    if !unneeded.is_empty() {
+        pruning.commands = build_commands(unneeded, gives_up_undo, reason, key);
     }
     pruning
+}
+
+/// One command that records the request's key, or without a key one for each plugin.
+fn build_commands(
+    releases: Vec<PrunedRelease>,
+    gives_up_undo: bool,
+    reason: &str,
+    key: Option<RequestKey>,
+) -> Vec<Command> {
+    if let Some(request) = key {
+        return vec![Command::PruneBatch {
+            record: PruneRecord { request, releases },
+            gives_up_undo,
+            reason: reason.to_owned(),
+        }];
+    }
+    pruning::group_by_plugin(&releases)
+        .into_iter()
+        .map(|(plugin, releases)| Command::PruneReleases {
+            plugin,
+            releases,
+            gives_up_undo,
+            reason: reason.to_owned(),
+        })
+        .collect()
 }
 
 fn find_need(sources: ViewSources<'_>, release: &Release, gives_up_undo: bool) -> Option<Need> {

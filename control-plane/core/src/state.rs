@@ -139,6 +139,11 @@ fn run_handler(
             gives_up_undo,
             reason: _,
         } => pruning::prune(state, &plugin, &releases, gives_up_undo),
+        Command::PruneBatch {
+            record,
+            gives_up_undo,
+            reason: _,
+        } => pruning::prune_batch(state, record, gives_up_undo),
         Command::StartOperation { operation } => {
             let other_plugins_in_same_reload = &[];
             lifecycle::start(state, at, *operation, other_plugins_in_same_reload)

@@ -105,4 +105,7 @@ pub struct PruneArgs {
     pub yes: bool,
     #[command(flatten)]
     pub change: ImmediateArgs,
+    /// UUID of the request. A retry with the same UUID changes nothing twice.
+    #[arg(long, value_name = "UUID")]
+    pub request_id: Option<String>,
 }

@@ -26,7 +26,9 @@ use super::catalogue;
 use super::command::{Command, LogStamp};
 use super::model::ClusterState;
 use exemptions::{is_churn, is_repeated};
-use texts::{describe_command, describe_signing, describe_start, split_by_plugin};
+use texts::{
+    describe_command, describe_prune_batch, describe_signing, describe_start, split_by_plugin,
+};
 
 pub use super::stored::audit::Audit;
 
@@ -138,6 +140,9 @@ pub(super) fn draft_records(state: &ClusterState, command: &Command) -> Vec<Audi
     }
     match (draft_record(state, command), command) {
         (Some(draft), Command::SetConfigs { revision, .. }) => split_by_plugin(draft, revision),
+        (Some(_), Command::PruneBatch { record, reason, .. }) => {
+            describe_prune_batch(record, reason)
+        }
         (draft, _) => draft.into_iter().collect(),
     }
 }

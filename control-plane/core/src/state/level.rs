@@ -100,9 +100,10 @@ impl Command {
             Self::ChangeAccess { change, .. } if change.is_for_ephemeral_nodes() => Level::THREE,
 
             // Otherwise a command needs the level that introduced it.
-            Self::StartChange { .. } | Self::AdvanceChange { .. } | Self::AcceptDenials { .. } => {
-                Level::SIX
-            }
+            Self::PruneBatch { .. }
+            | Self::StartChange { .. }
+            | Self::AdvanceChange { .. }
+            | Self::AcceptDenials { .. } => Level::SIX,
             Self::AssignRehearsal { .. } | Self::PruneReleases { .. } => Level::FIVE,
             Self::ConcludeWatch { .. } => Level::FOUR,
             Self::ChangeSealingKey { .. } => Level::THREE,

@@ -16,6 +16,13 @@ use kctl_shared::time::Timestamp;
 use super::command::{Event, Rejection};
 use super::history::{Revision, find_undo_target};
 use super::model::{ClusterState, Release};
+use super::operation::RequestKey;
+use super::rejections::id_reused;
+
+pub use super::stored::pruning::{PruneRecord, PrunedRelease};
+
+/// How many requests the state remembers for their retries.
+const KEPT_PRUNES: usize = 100;
 
 /// Why a release must stay.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -163,19 +170,91 @@ pub(super) fn prune(
     releases: &BTreeMap<Digest, String>,
     gives_up_undo: bool,
 ) -> Result<Vec<Event>, Rejection> {
-    for release in releases
-        .keys()
-        .filter_map(|digest| state.releases.get(digest))
-    {
+    ensure_unneeded(state, releases.keys(), gives_up_undo)?;
+    Ok(vec![delete(state, plugin, releases)])
+}
+
+/// Deletes the releases of a request, all or none. A retry deletes nothing, not even a release that
+/// was uploaded again.
+pub(super) fn prune_batch(
+    state: &mut ClusterState,
+    record: PruneRecord,
+    gives_up_undo: bool,
+) -> Result<Vec<Event>, Rejection> {
+    if find_repeated(state, &record.request)?.is_some() {
+        return Ok(Vec::new());
+    }
+    let digests = record.releases.iter().map(|release| &release.digest);
+    ensure_unneeded(state, digests, gives_up_undo)?;
+
+    let events = group_by_plugin(&record.releases)
+        .iter()
+        .map(|(plugin, releases)| delete(state, plugin, releases))
+        .collect();
+    state.prunes.push(record);
+    if state.prunes.len() > KEPT_PRUNES {
+        state.prunes.remove(0);
+    }
+    Ok(events)
+}
+
+/// The record of the first request with this id, if `request` is a retry.
+///
+/// # Errors
+/// `REQUEST_ID_REUSED`.
+pub fn find_repeated<'a>(
+    state: &'a ClusterState,
+    request: &RequestKey,
+) -> Result<Option<&'a PruneRecord>, Rejection> {
+    let first = state
+        .prunes
+        .iter()
+        .find(|record| record.request.id == request.id);
+    let is_reused = match first {
+        Some(record) => record.request.body != request.body,
+        None => state.requests.contains_key(&request.id),
+    };
+    if is_reused {
+        return Err(id_reused(&request.id));
+    }
+    Ok(first)
+}
+
+/// For each plugin, the versions of its releases by digest.
+pub fn group_by_plugin(
+    releases: &[PrunedRelease],
+) -> BTreeMap<PluginName, BTreeMap<Digest, String>> {
+    let mut plugins = BTreeMap::<_, BTreeMap<_, _>>::new();
+    for release in releases {
+        let versions = plugins.entry(release.plugin.clone()).or_default();
+        versions.insert(release.digest, release.version.clone());
+    }
+    plugins
+}
+
+fn ensure_unneeded<'a>(
+    state: &ClusterState,
+    digests: impl Iterator<Item = &'a Digest>,
+    gives_up_undo: bool,
+) -> Result<(), Rejection> {
+    for release in digests.filter_map(|digest| state.releases.get(digest)) {
         if let Some(need) = find_need(state, release, gives_up_undo) {
             return Err(need.to_rejection(release));
         }
     }
+    Ok(())
+}
+
+fn delete(
+    state: &mut ClusterState,
+    plugin: &PluginName,
+    releases: &BTreeMap<Digest, String>,
+) -> Event {
     state
         .releases
         .retain(|digest, _| !releases.contains_key(digest));
-    Ok(vec![Event::ReleasesPruned {
+    Event::ReleasesPruned {
         plugin: plugin.to_string(),
         count: releases.len(),
-    }])
+    }
 }

@@ -32,7 +32,7 @@ pub(super) fn locked(
         .hint(format!("kctl operation status {lock_holder} -w"))
 }
 
-pub(super) fn id_reused(id: &str) -> Rejection {
+pub fn id_reused(id: &str) -> Rejection {
     Rejection::new(
         Code::REQUEST_ID_REUSED,
         format!("request id {id} was used for another request"),

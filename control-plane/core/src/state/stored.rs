@@ -37,6 +37,7 @@ pub mod members;
 pub mod migrations;
 pub mod model;
 pub mod operation;
+pub mod pruning;
 pub mod sealing;
 mod snapshot;
 pub mod target;

@@ -1,8 +1,11 @@
 //! Tests how releases enter and leave the catalogue.
 
+use kctl_admission::prune;
 use kctl_core::state::model::Release;
 use kctl_core::state::{Command, apply};
+use kctl_shared::codes::Code;
 use kctl_shared::level::Level;
+use kctl_shared::proto::v1;
 use kctl_shared::time::Timestamp;
 
 use crate::admission::{PLUGIN, digest_of, empty_release};
@@ -42,4 +45,51 @@ fn a_new_signature_of_a_known_release_is_audited_once_from_level_six() {
         assert_eq!(upload(&mut world, release.clone()), expected);
         assert!(upload(&mut world, release).is_empty());
     }
+}
+
+fn prune_all() -> v1::PruneRequest {
+    v1::PruneRequest {
+        request_id: "0195E3A8-0000-7000-8000-00000000000A".into(),
+        keep: Some(0),
+        ..Default::default()
+    }
+}
+
+#[test]
+fn a_repeated_prune_gets_the_first_answer_and_spares_later_uploads() {
+    let mut world = World::new(1, 1);
+    upload(&mut world, build_release("one", "1.0.0"));
+    upload(&mut world, build_release("two", "2.0.0"));
+    let first = prune::plan(world.sources(), &prune_all()).unwrap();
+    assert_eq!(
+        commit(&mut world, first.commands[0].clone()),
+        ["release.prune"; 2]
+    );
+    assert!(world.state.releases.is_empty());
+
+    upload(&mut world, build_release("one", "1.0.0"));
+    upload(&mut world, build_release("three", "3.0.0"));
+    let retry = prune::plan(world.sources(), &prune_all()).unwrap();
+    assert_eq!(retry.response, first.response);
+    assert!(retry.commands.is_empty());
+
+    // Both tries may have passed admission before either was committed.
+    assert!(commit(&mut world, first.commands[0].clone()).is_empty());
+    assert_eq!(world.state.releases.len(), 2);
+
+    let other = v1::PruneRequest {
+        keep: Some(1),
+        ..prune_all()
+    };
+    let fault = prune::plan(world.sources(), &other).unwrap_err();
+    assert_eq!(fault.code, Code::REQUEST_ID_REUSED);
+}
+
+#[test]
+fn a_prune_with_an_id_still_works_beside_older_members() {
+    let mut world = World::new(1, 1);
+    world.state.feature_level = Level::FIVE;
+    upload(&mut world, build_release(PLUGIN, "1.0.0"));
+    let pruning = prune::plan(world.sources(), &prune_all()).unwrap();
+    assert_eq!(pruning.commands[0].level(), Level::FIVE);
 }

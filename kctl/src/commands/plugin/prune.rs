@@ -12,6 +12,7 @@ use kctl_shared::proto::v1::{PruneRequest, PruneResponse, ReleaseView};
 use kctl_shared::size::format_size;
 
 use super::catalogue::split_reference;
+use super::change::choose_request_id;
 use crate::cli::PruneArgs;
 use crate::client::{Client, PluginApi};
 use crate::command_context::CommandContext;
@@ -29,6 +30,12 @@ pub(crate) async fn run(ctx: &CommandContext, args: PruneArgs) -> Outcome {
             "list all releases: kctl plugin prune --keep 0 --dry-run",
         ));
     }
+    let request_id = choose_request_id(&args.request_id)?;
+    if args.request_id.is_some() {
+        ctx.client
+            .require_level(Level::SIX, "pruning with --request-id")
+            .await?;
+    }
     ctx.client
         .require_level(Level::FIVE, "pruning releases")
         .await?;
@@ -41,6 +48,7 @@ pub(crate) async fn run(ctx: &CommandContext, args: PruneArgs) -> Outcome {
         reason: args.change.reason.text,
         dry_run: true,
         only_digests: Vec::new(),
+        request_id,
     };
     let preview = ctx.client.unary(PluginApi::prune, request.clone()).await?;
     let dry_run = args.change.dry_run;
@@ -77,8 +85,8 @@ async fn delete(
         .iter()
         .map(|release| release.digest.clone())
         .collect();
-    // If the leader fails after the deletion, the client repeats the call. That retry returns an
-    // empty response, or fails because the named release is gone. Count that as empty too.
+    // If the leader fails after the deletion, the client repeats the call. Below feature level 6,
+    // that retry returns an empty response, or fails because the named release is gone.
     let mut response = match client.unary(PluginApi::prune, request).await {
         Err(fault) if fault.code == Code::ARTIFACT_NOT_FOUND => PruneResponse::default(),
         outcome => outcome?,

@@ -12,7 +12,7 @@ use crate::state::changes;
 use crate::state::command::Command;
 use crate::state::model::ClusterState;
 use crate::state::operation::Verdict;
-use crate::state::{access, maintenance};
+use crate::state::{access, maintenance, pruning};
 
 /// Whether the command only follows from an ephemeral node that comes or goes.
 pub(super) fn is_churn(state: &ClusterState, command: &Command) -> bool {
@@ -114,6 +114,9 @@ pub(super) fn is_repeated(state: &ClusterState, command: &Command) -> bool {
         Command::PruneReleases { releases, .. } => releases
             .keys()
             .all(|digest| !state.releases.contains_key(digest)),
+        Command::PruneBatch { record, .. } => {
+            matches!(pruning::find_repeated(state, &record.request), Ok(Some(_)))
+        }
         Command::AdmitMember { id, .. } => state.members.contains_key(id),
         // The member is leaving or removed already.
         Command::DismissMember { id, .. } => state

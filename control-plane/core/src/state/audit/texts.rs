@@ -9,10 +9,13 @@
 //! A text may therefore change only with a new *feature level*, the version of behaviour that all
 //! members have agreed on.
 
+use std::collections::BTreeMap;
+
 use kctl_shared::audit::Subject;
 use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
 use kctl_shared::level::Level;
-use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
 
 use super::AuditDraft;
@@ -20,6 +23,7 @@ use crate::state::command::Command;
 use crate::state::configs::{ConfigRevision, WatchOutcome};
 use crate::state::model::Release;
 use crate::state::operation::Operation;
+use crate::state::pruning::{PruneRecord, group_by_plugin};
 use crate::state::stored::audit::join_with_commas;
 
 /// Drafts the record for the start of an operation.
@@ -67,6 +71,37 @@ pub(super) fn describe_signing(release: &Release) -> AuditDraft {
     }
 }
 
+fn describe_pruning(
+    plugin: &PluginName,
+    releases: &BTreeMap<Digest, String>,
+    reason: &str,
+) -> AuditDraft {
+    AuditDraft::new(
+        "release.prune",
+        Subject {
+            plugin: plugin.to_string(),
+            ..Subject::default()
+        },
+        join_with_commas(
+            releases
+                .iter()
+                .map(|(digest, version)| format!("{version} {digest}")),
+        ),
+    )
+    .with_reason(reason)
+}
+
+/// Drafts one record for each plugin that loses releases.
+pub(super) fn describe_prune_batch(record: &PruneRecord, reason: &str) -> Vec<AuditDraft> {
+    group_by_plugin(&record.releases)
+        .iter()
+        .map(|(plugin, releases)| AuditDraft {
+            request_id: record.request.id.clone(),
+            ..describe_pruning(plugin, releases, reason)
+        })
+        .collect()
+}
+
 /// Turns the draft of a revision into one for each plugin that it is known to edit.
 pub(super) fn split_by_plugin(draft: AuditDraft, revision: &ConfigRevision) -> Vec<AuditDraft> {
     let mut drafts = Vec::new();
@@ -107,23 +142,13 @@ pub(super) fn describe_command(command: &Command, level: Level) -> AuditDraft {
             releases,
             reason,
             ..
-        } => AuditDraft::new(
-            "release.prune",
-            Subject {
-                plugin: plugin.to_string(),
-                ..Subject::default()
-            },
-            join_with_commas(
-                releases
-                    .iter()
-                    .map(|(digest, version)| format!("{version} {digest}")),
-            ),
-        )
-        .with_reason(reason),
+        } => describe_pruning(plugin, releases, reason),
         Command::StartOperation { operation } => describe_start(operation),
-        // Never reached. The caller describes each operation of a batch with `describe_start`, and
-        // the arrivals and departures of containers get no records.
-        Command::StartBatch { .. } | Command::ChangeEphemeral { .. } => AuditDraft::default(),
+        // Never reached. The caller describes each part of a batch, and the arrivals and
+        // departures of containers get no records.
+        Command::StartBatch { .. }
+        | Command::PruneBatch { .. }
+        | Command::ChangeEphemeral { .. } => AuditDraft::default(),
         Command::StartChange { group, change, .. } => {
             let tasks: Vec<_> = change.steps.iter().map(|step| step.task.as_str()).collect();
             let detail = format!("{}: {}", change.kind, tasks.join("; "));

@@ -36,6 +36,7 @@ use super::model::{NodeFacts, Release, SealingKey};
 use super::operation::{
     Intervention, Operation, PauseCause, Phase, Rehearser, RequestKey, Step, Verdict,
 };
+use super::pruning::PruneRecord;
 use super::sealing::Sealing;
 
 pub use event::Event;
@@ -81,6 +82,13 @@ pub enum Command {
         /// Their versions, by digest.
         releases: BTreeMap<Digest, String>,
         /// The user accepts that the next undo becomes impossible.
+        gives_up_undo: bool,
+        reason: String,
+    },
+    /// Like `PruneReleases`, but for all plugins of a request, whose id the state remembers. From
+    /// feature level 6.
+    PruneBatch {
+        record: PruneRecord,
         gives_up_undo: bool,
         reason: String,
     },

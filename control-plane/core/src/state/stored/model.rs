@@ -31,6 +31,7 @@ use super::history::Revision;
 use super::members::Member;
 use super::migrations::AppliedMigration;
 use super::operation::Operation;
+use super::pruning::PruneRecord;
 use super::sealing::Sealing;
 use super::target::Target;
 use super::window::Window;
@@ -88,6 +89,9 @@ pub struct ClusterState {
     /// Set once all members have the same key in a file. `sealing_key` is empty then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sealing: Option<Sealing>,
+    /// The newest requests that deleted releases, oldest first. From feature level 6.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub prunes: Vec<PruneRecord>,
 }
 
 /// A person's decision that a node or group must not be changed.
@@ -130,6 +134,7 @@ impl Default for ClusterState {
             access: Access::default(),
             feature_level: Level::ONE,
             sealing: None,
+            prunes: Vec::new(),
         }
     }
 }

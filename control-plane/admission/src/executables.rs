@@ -3,7 +3,7 @@
 //! A release in Go has one executable for each processor architecture that it supports. A release
 //! in Lua has none, but may bring compiled libraries.
 
-use kctl_core::state::model::ClusterState;
+use kctl_core::state::model::{ClusterState, Release};
 use kctl_core::state::operation::Operation;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -98,10 +98,8 @@ fn ensure_node_has_executable(
 pub(super) fn ensure_agents_accept_files(
     sources: ViewSources<'_>,
     operation: &Operation,
+    release: &Release,
 ) -> Result<(), Fault> {
-    let Some(release) = sources.state.releases.get(&operation.release) else {
-        return Ok(());
-    };
     let Some(file) = release.find_server_options_or_compiled_library() else {
         return Ok(());
     };

@@ -24,8 +24,8 @@ use kctl_shared::version;
 use kctl_views::ViewSources;
 
 use crate::{
-    Decision, OperationRequest, executables, operation_request, order, ownership, purpose,
-    recognize_retry, rehearsal, request,
+    Decision, OperationRequest, declared, executables, operation_request, order, ownership,
+    purpose, recognize_retry, rehearsal, request,
 };
 
 pub fn install(sources: ViewSources<'_>, request: &v1::InstallRequest) -> Result<Decision, Fault> {
@@ -160,11 +160,15 @@ fn check_target_nodes(
 ) -> Result<(), Fault> {
     let is_lua = architectures.is_empty();
     executables::ensure_runnable(sources, operation, architectures)?;
-    executables::ensure_agents_accept_files(sources, operation)?;
     ownership::ensure_no_foreign_copy(sources, operation, is_lua)?;
-    if !request.allow_shadow
-        && let Some(release) = sources.state.releases.get(&operation.release)
-    {
+
+    let declared = declared::read_release(request)?;
+    let uploaded = sources.state.releases.get(&operation.release);
+    let Some(release) = uploaded.or(declared.as_ref()) else {
+        return Ok(());
+    };
+    executables::ensure_agents_accept_files(sources, operation, release)?;
+    if !request.allow_shadow {
         ownership::ensure_no_shadowed_modules(sources, operation, release)?;
     }
     Ok(())

@@ -18,6 +18,7 @@ pub mod assumptions;
 pub mod change;
 pub mod change_rehearsal;
 pub mod configs;
+pub mod declared;
 mod executables;
 pub mod hybrid;
 mod install;

@@ -186,6 +186,7 @@ fn to_install_request(request: &v1::UndoRequest, revision: &Revision) -> v1::Ins
         signature: String::new(),
         architectures: Vec::new(),
         migrations: None,
+        contents: None,
         rehearse: false,
         drop_values: false,
     }

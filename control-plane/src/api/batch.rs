@@ -65,6 +65,20 @@ fn decide_parts<R>(
     Ok(decisions)
 }
 
+/// The command that would start the new operations, if there are any.
+fn build_start(batch: &str, decisions: &[Decision]) -> Option<Command> {
+    let mut operations = Vec::new();
+    for decision in decisions {
+        if let Decision::Start(operation) = decision {
+            operations.push(Operation {
+                batch: Some(batch.to_owned()),
+                ..Operation::clone(operation)
+            });
+        }
+    }
+    (!operations.is_empty()).then_some(Command::StartBatch { operations })
+}
+
 /// Adds to the response of each part its own warnings.
 pub(super) fn add_warnings(responses: &mut [v1::OperationAccepted], warnings: Vec<Vec<String>>) {
     for (response, own) in responses.iter_mut().zip(warnings) {
@@ -104,6 +118,9 @@ impl Api {
         self.publisher
             .view(|sources| kctl_admission::gather_dry_runs(sources, &mut decisions));
         let only_plans = request.dry_run && !request.rehearse;
+        if only_plans && let Some(start) = build_start(&batch, &decisions) {
+            self.try_after_uploads(&parts, start).await?;
+        }
         let mut accepted = self.start_batch(batch, decisions, only_plans).await?;
         add_warnings(&mut accepted.operations, warnings);
         Ok(accepted)

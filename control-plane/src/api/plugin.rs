@@ -34,6 +34,13 @@ impl Api {
         // A rehearsal sends test requests through the release on a node. That needs a real
         // operation even in a dry run, though it installs nothing.
         let only_plans = request.dry_run && !request.rehearse;
+        if only_plans && let Decision::Start(operation) = &decision {
+            let start = Command::StartOperation {
+                operation: operation.clone(),
+            };
+            self.try_after_uploads(std::slice::from_ref(request), start)
+                .await?;
+        }
         let mut accepted = self.execute_decision(decision, only_plans).await?;
         accepted.warnings.extend(migration_warnings);
         if let Some(warning) = warning

@@ -10,6 +10,7 @@
 use std::pin::Pin;
 
 use futures_util::{Stream, StreamExt as _};
+use kctl_admission::declared;
 use kctl_core::state::command::Command;
 use kctl_core::state::model::{Release, RockOrigin};
 use kctl_net::blob::Blob;
@@ -84,6 +85,26 @@ impl Api {
             ));
         }
         Ok((spool.finish().await?, header))
+    }
+
+    /// Tries `start` after the uploads that the dry runs in `requests` leave out. Does nothing
+    /// unless each of them declares its release.
+    pub(super) async fn try_after_uploads(
+        &self,
+        requests: &[v1::InstallRequest],
+        start: Command,
+    ) -> Result<(), Fault> {
+        let level = self.consensus.with_state(|state| state.level());
+        let mut commands = Vec::new();
+        for request in requests {
+            let Some(mut release) = declared::read_release(request)? else {
+                return Ok(());
+            };
+            fit_to_level(&mut release, level)?;
+            commands.push(Command::RegisterRelease { release });
+        }
+        commands.push(start);
+        self.dry_run(commands, |_| ()).await
     }
 
     /// Stores the artifact on a majority of members, and then adds its release to the catalogue.

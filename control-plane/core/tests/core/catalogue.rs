@@ -93,3 +93,32 @@ fn a_prune_with_an_id_still_works_beside_older_members() {
     let pruning = prune::plan(world.sources(), &prune_all()).unwrap();
     assert_eq!(pruning.commands[0].level(), Level::FIVE);
 }
+
+#[test]
+fn a_dry_run_rejects_a_compiled_library_for_an_old_agent_without_an_upload() {
+    let mut world = World::new(1, 1);
+    world.run(4);
+    let library = v1::FileView {
+        path: "zlib.so".into(),
+        sha256: digest_of("zlib").to_string(),
+        size: 1,
+    };
+    let request = v1::InstallRequest {
+        dry_run: true,
+        contents: Some(v1::DeclaredFiles {
+            files: Vec::new(),
+            modules: vec![library],
+        }),
+        ..world.request().install("1.0.0")
+    };
+    for (level, expected) in [
+        (Level::FOUR, Some(Code::FEATURE_LEVEL)),
+        (Level::FIVE, None),
+    ] {
+        for report in world.fleet.reports.values_mut() {
+            report.build.level = Some(level);
+        }
+        let rejection = kctl_admission::install(world.sources(), &request).err();
+        assert_eq!(rejection.map(|fault| fault.code), expected);
+    }
+}

@@ -22,13 +22,14 @@ use bytes::Bytes;
 use kctl_package::Package;
 use kctl_package::upload::messages;
 use kctl_shared::codes::Code;
+use kctl_shared::digest::FileEntry;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::upload_message::Part;
 use kctl_shared::proto::v1::{
-    BatchAccepted, DeclaredMigration, DeclaredMigrations, InstallBatchRequest, InstallRequest,
-    OperationAccepted, UploadMessage,
+    BatchAccepted, DeclaredFiles, DeclaredMigration, DeclaredMigrations, FileView,
+    InstallBatchRequest, InstallRequest, OperationAccepted, UploadMessage,
 };
 use kctl_source::Request;
 
@@ -340,6 +341,7 @@ fn build_request(
         allow_shadow: options.allows_shadow(package.plugin.as_str()),
         drop_values: options.drop_values.contains(package.plugin.as_str()),
         migrations: dry_run.then(|| declare_migrations(plugin)),
+        contents: dry_run.then(|| declare_files(package)),
         // The leader reads the architectures from the uploaded artifact, which a dry run lacks.
         architectures: if dry_run {
             package
@@ -353,6 +355,27 @@ fn build_request(
         request_id: request_id.to_owned(),
         dry_run,
         ..options.request.clone()
+    }
+}
+
+/// Lists the files for a dry run, so that the leader checks them as it would after the upload.
+fn declare_files(package: &Package) -> DeclaredFiles {
+    let declare = |entry: &FileEntry| FileView {
+        path: entry.path.clone(),
+        sha256: entry.sha256.to_string(),
+        size: entry.size,
+    };
+    DeclaredFiles {
+        files: package
+            .files
+            .iter()
+            .map(|file| declare(&file.entry))
+            .collect(),
+        modules: package
+            .extras
+            .iter()
+            .map(|file| declare(&file.entry))
+            .collect(),
     }
 }
 

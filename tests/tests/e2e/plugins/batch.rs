@@ -400,9 +400,12 @@ fn plugins_change_a_shared_module_in_one_reload_and_roll_back_together() {
     install_both(&cluster, "1.0.0", &[]).ok();
 
     // One plugin alone cannot change the module that the other needs too.
+    let alone = write_with_shared_module(&cluster, "seal", "2.0.0");
     cluster
-        .install(&write_with_shared_module(&cluster, "seal", "2.0.0"))
+        .install_with(&alone, &["--dry-run"])
         .fails_with("MODULE_CONFLICT");
+    install_both(&cluster, "2.0.0", &["--dry-run"]).ok();
+    cluster.install(&alone).fails_with("MODULE_CONFLICT");
 
     let before = reload_counts(&cluster);
     install_both(&cluster, "2.0.0", &[]).ok();

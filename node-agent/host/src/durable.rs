@@ -77,6 +77,9 @@ const COMMAND: &[&str] = &["before", "done"];
 /// How many threads sync files at the same time.
 const SYNC_THREADS: usize = 8;
 
+/// How many files a step holds open. A release may have more than a process's usual limit of 1,024.
+const MAX_OPEN_FILES: usize = 128;
+
 /// The exit code after a failed sync: `EX_SOFTWARE` of `sysexits.h`.
 pub const EXIT_DISK_STATE_UNKNOWN: i32 = 70;
 
@@ -185,16 +188,18 @@ fn write_unsynced(step: &'static str, path: &Path, bytes: &[u8], mode: u32) -> i
     Ok(file)
 }
 
-/// Like [`write_new`] for several files, in existing directories. Writes all of them first and then
-/// syncs them in parallel, which takes hardly longer than one sync.
+/// Like [`write_new`] for several files, in existing directories. Writes a batch first and then
+/// syncs it in parallel, which takes hardly longer than one sync.
 ///
 /// # Errors
 /// As [`write_new`].
 pub fn write_all_new(step: &'static str, files: &[(PathBuf, &[u8])], mode: u32) -> io::Result<()> {
-    let handles = files
-        .iter()
-        .map(|(path, bytes)| write_unsynced(step, path, bytes, mode));
-    sync_together(&handles.collect::<io::Result<Vec<_>>>()?);
+    for batch in files.chunks(MAX_OPEN_FILES) {
+        let handles = batch
+            .iter()
+            .map(|(path, bytes)| write_unsynced(step, path, bytes, mode));
+        sync_together(&handles.collect::<io::Result<Vec<_>>>()?);
+    }
     files.iter().try_for_each(|(path, _)| {
         faults::record_sync(path);
         fault_point(step, "synced")
@@ -206,11 +211,10 @@ pub fn write_all_new(step: &'static str, files: &[(PathBuf, &[u8])], mode: u32) 
 /// # Errors
 /// When one of them cannot be opened.
 pub fn sync_directories(directories: &[PathBuf]) -> io::Result<()> {
-    let handles = directories
-        .iter()
-        .map(File::open)
-        .collect::<io::Result<Vec<_>>>()?;
-    sync_together(&handles);
+    for batch in directories.chunks(MAX_OPEN_FILES) {
+        let handles = batch.iter().map(File::open);
+        sync_together(&handles.collect::<io::Result<Vec<_>>>()?);
+    }
     directories
         .iter()
         .for_each(|directory| faults::record_directory_sync(directory));

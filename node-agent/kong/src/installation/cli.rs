@@ -14,7 +14,7 @@ use kctl_host::seal::{FileLimit, Seal};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use rustix::fs::Mode;
-use rustix::process::{Resource, Rlimit, umask};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, umask};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child, Command};
 
@@ -243,10 +243,9 @@ impl Cli {
         wait(child).await.ok()
     }
 
-    /// Builds a command with Kong's user and variables. Also sets the agent's own umask and limit
-    /// on open files, which the command inherits.
+    /// Builds a command with Kong's user, variables and limit on open files. Also sets the agent's
+    /// own umask, which the command inherits.
     fn set_up_command(&self, program: &Path, directory: &Path) -> Result<Command, Failure> {
-        self.apply_open_files_limit()?;
         loosen_umask();
 
         let rights = &self.identity.rights;
@@ -261,33 +260,10 @@ impl Cli {
             .env("PATH", locate::search_path())
             .env("HOME", home.unwrap_or_else(|| "/".into()))
             .envs(&self.variables);
-        Ok(command)
-    }
-
-    /// Makes `open_files` the agent's own soft limit, so that commands inherit it.
-    fn apply_open_files_limit(&self) -> Result<(), Failure> {
-        let Some(wanted) = self.open_files else {
-            return Ok(());
-        };
-        let Rlimit { current, maximum } = rustix::process::getrlimit(Resource::Nofile);
-        if current == Some(wanted) {
-            return Ok(());
+        if let Some(limit) = self.open_files {
+            limit_open_files(&mut command, limit)?;
         }
-        rustix::process::setrlimit(
-            Resource::Nofile,
-            Rlimit {
-                current: Some(wanted),
-                maximum,
-            },
-        )
-        .map_err(|_| {
-            let message = format!(
-                "Kong may open {wanted} files, but the agent only {}; \
-                 raise the agent's limit (LimitNOFILE)",
-                maximum.unwrap_or_default()
-            );
-            Failure::new(Code::EFFECTIVE_CONFIG_DIFFERS, message)
-        })
+        Ok(command)
     }
 
     fn spawn_failure(&self, error: &io::Error) -> Failure {
@@ -306,6 +282,31 @@ impl Cli {
             ),
         }
     }
+}
+
+/// Gives `command` this soft limit on open files. The agent keeps its own.
+#[expect(unsafe_code, reason = "the limit must begin between fork and exec")]
+fn limit_open_files(command: &mut Command, wanted: u64) -> Result<(), Failure> {
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    if current == Some(wanted) {
+        return Ok(());
+    }
+    if let Some(maximum) = maximum
+        && maximum < wanted
+    {
+        let message = format!(
+            "Kong may open {wanted} files, but the agent only {maximum}; \
+             raise the agent's limit (LimitNOFILE)"
+        );
+        return Err(Failure::new(Code::EFFECTIVE_CONFIG_DIFFERS, message));
+    }
+    let limit = Rlimit {
+        current: Some(wanted),
+        maximum,
+    };
+    // SAFETY: The closure makes one system call. It allocates nothing and takes no lock.
+    unsafe { command.pre_exec(move || Ok(setrlimit(Resource::Nofile, limit)?)) };
+    Ok(())
 }
 
 /// Loosens the umask of this process, which commands inherit, to at most 022. With a stricter one
@@ -361,4 +362,21 @@ async fn read_bounded(stream: Option<impl AsyncRead + Unpin>) -> String {
         let _broken = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await;
     }
     String::from_utf8_lossy(&bytes).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_the_command_gets_kongs_limit_on_open_files() {
+        let own_limit = getrlimit(Resource::Nofile);
+        let mut command = Command::new("/bin/sh");
+        command.args(["-c", "ulimit -n"]);
+
+        limit_open_files(&mut command, 321).unwrap();
+
+        assert_eq!(command.output().await.unwrap().stdout, b"321\n");
+        assert_eq!(getrlimit(Resource::Nofile), own_limit);
+    }
 }

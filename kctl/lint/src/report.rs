@@ -1,6 +1,8 @@
 //! The result of linting one plugin: its findings, with the severities that the policies set, and
 //! the verdict that follows from them.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use kctl_package::Clash;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -11,7 +13,7 @@ use super::job::{FileHeader, RawFinding};
 use super::rules::{self, Policy, Severity};
 use super::target::KongTarget;
 
-/// Limit for the findings of one rule in a report.
+/// A report shows at most this many findings of one rule.
 const MAX_PER_RULE: usize = 20;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -70,6 +72,9 @@ pub struct LintReport {
     pub errors: usize,
     pub warnings: usize,
     pub findings: Vec<Finding>,
+    /// Further findings of rules that have too many to show.
+    #[serde(skip)]
+    pub omitted: Vec<Finding>,
 }
 
 word_enum! {
@@ -99,7 +104,8 @@ impl LintReport {
     }
 
     /// Replaces the findings, and derives the counts and the verdict from them.
-    pub(super) fn with_findings(self, mut findings: Vec<Finding>) -> Self {
+    pub(super) fn with_findings(mut self, mut findings: Vec<Finding>) -> Self {
+        self.omitted.extend(take_excess(&mut findings));
         findings.sort_by_key(|f| std::cmp::Reverse(f.severity));
         let count = |severity| findings.iter().filter(|f| f.severity == severity).count();
         let errors = count(Severity::Error);
@@ -158,6 +164,11 @@ impl LintReport {
         self.with_findings(all)
     }
 
+    /// The shown and the omitted findings.
+    pub fn all_findings(&self) -> impl Iterator<Item = &Finding> {
+        self.findings.iter().chain(&self.omitted)
+    }
+
     /// The first error.
     pub fn first_error(&self) -> Option<&Finding> {
         self.findings.iter().find(|f| f.severity == Severity::Error)
@@ -178,14 +189,26 @@ impl LintReport {
     }
 }
 
-/// Sets each finding's severity and path. Drops duplicates, findings whose rule is unknown or
-/// turned off, and those beyond [`MAX_PER_RULE`].
+/// Takes out the findings of each rule beyond [`MAX_PER_RULE`].
+fn take_excess(findings: &mut Vec<Finding>) -> Vec<Finding> {
+    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+    let excess = findings.extract_if(.., |finding| {
+        let count = counts.entry(finding.rule.to_string()).or_default();
+        *count += 1;
+        *count > MAX_PER_RULE
+    });
+    excess.collect()
+}
+
+/// Sets each finding's severity and path. Drops duplicates, and findings whose rule is unknown or
+/// turned off.
 pub fn apply_policies(
     raw_findings: Vec<RawFinding>,
     files: &[FileHeader],
     policies: &[Policy],
 ) -> Vec<Finding> {
     let mut findings: Vec<Finding> = Vec::new();
+    let mut seen = BTreeSet::new();
     for raw in raw_findings {
         let Some(rule) = rules::find(&raw.rule) else {
             continue;
@@ -207,9 +230,13 @@ pub fn apply_policies(
             help: rule.help(),
             missing_module,
         };
-        let is_over_limit =
-            findings.iter().filter(|f| f.rule == finding.rule).count() >= MAX_PER_RULE;
-        if !is_over_limit && !findings.contains(&finding) {
+        let key = (
+            finding.rule.to_string(),
+            finding.file.clone(),
+            finding.line,
+            finding.message.clone(),
+        );
+        if seen.insert(key) {
             findings.push(finding);
         }
     }

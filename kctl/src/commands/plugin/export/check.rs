@@ -63,7 +63,7 @@ fn ensure_modules_exist(
     image: &BaseImage,
 ) -> Result<(), Fault> {
     let plugin = &release.loaded.package.plugin;
-    for finding in reports.iter().flat_map(|report| &report.findings) {
+    for finding in reports.iter().flat_map(LintReport::all_findings) {
         let Some(module) = &finding.missing_module else {
             continue;
         };

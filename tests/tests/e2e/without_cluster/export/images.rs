@@ -251,3 +251,20 @@ fn a_plugin_in_go_keeps_the_priority_of_the_image_and_joins_its_servers() {
         "KONG_PLUGINSERVER_NAMES=py,my-auth\n",
     );
 }
+
+#[test]
+fn a_missing_module_is_found_after_many_that_the_image_has() {
+    let temp = tempfile::tempdir().unwrap();
+    let root = temp.path();
+    let mut code = String::from("function Handler:access()\n");
+    for number in 0..25 {
+        write(root, &format!("image/acme{number}.lua"), "return {}");
+        code += &format!("require 'acme{number}'\n");
+    }
+    code += "require 'zenith' end";
+    plugins::with_code(root, "many", "1.0.0", &code);
+    let variables = [("KONG_LUA_PACKAGE_PATH", "./image/?.lua;;")];
+
+    export_in_image(root, NO_KONG, &variables, "many-1.0.0 --to out")
+        .fails_with("requires zenith, which is neither");
+}

@@ -25,6 +25,9 @@ use crate::local::directory::find_lua_dirs;
 
 const LUA_PATH: &str = "lua_package_path";
 const C_PATH: &str = "lua_package_cpath";
+/// These decide whether a plugin loads. With a stream listener, Kong loads every plugin for streams
+/// too; a scratch Kong replaces its address.
+const LOADING_SETTINGS: [&str; 4] = [LUA_PATH, C_PATH, "nginx_main_env", "stream_listen"];
 /// Where LuaRocks installs compiled modules.
 const BUILTIN_C_PATH: &str = "/usr/local/lib/lua/5.1/?.so";
 
@@ -171,8 +174,7 @@ impl BaseImage {
     pub fn for_test(&self) -> Self {
         let mut settings = self.settings.clone();
         settings.retain(|key, _| {
-            [LUA_PATH, C_PATH, "nginx_main_env"].contains(&key.as_str())
-                || key.ends_with("_lua_shared_dict")
+            LOADING_SETTINGS.contains(&key.as_str()) || key.ends_with("_lua_shared_dict")
         });
 
         // Keep the plugins with database tables, because a new plugin may refer to those.

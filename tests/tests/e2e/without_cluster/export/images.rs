@@ -268,3 +268,24 @@ fn a_missing_module_is_found_after_many_that_the_image_has() {
     export_in_image(root, NO_KONG, &variables, "many-1.0.0 --to out")
         .fails_with("requires zenith, which is neither");
 }
+
+#[test]
+fn plugins_must_load_for_streams_if_the_image_listens_for_them() {
+    let temp = tempfile::tempdir().unwrap();
+    let root = temp.path();
+    let code = "assert(ngx.config.subsystem == 'http', 'only for requests')";
+    plugins::with_code(root, "web", "1.0.0", code);
+    let export_with = |listener| {
+        let variables = [("KONG_STREAM_LISTEN", listener)];
+        export_in_image(
+            root,
+            &path_with_stand_in(),
+            &variables,
+            "web-1.0.0 --to out",
+        )
+    };
+
+    export_with("127.0.0.1:7000 ssl").fails_with("only for requests");
+    assert!(!root.join("out").exists());
+    export_with("off").ok();
+}

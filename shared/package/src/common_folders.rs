@@ -116,6 +116,7 @@ pub(super) fn read_whole(source: &Path) -> Result<Vec<(String, Vec<u8>)>, Fault>
     let name = dir.file_name().unwrap_or_default().to_string_lossy();
     let mut tree = Tree::new();
     let prefix = directory::read(&dir, &mut tree)?;
+    tree.skipped.ensure_no_code()?;
     let mut modules = Vec::new();
     for (tree_path, node) in tree.nodes {
         let relative = tree_path

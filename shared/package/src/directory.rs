@@ -1,9 +1,11 @@
 //! Reads a directory from disk into a [`Tree`].
 //!
-//! It follows symbolic links that stay inside the directory, and rejects those that leave it. Tests
-//! and vendored trees are read last and leniently. Each file has two paths here: `disk_path` has
-//! its links resolved, and `tree_path` is its name in the tree, as raw bytes.
+//! It follows symbolic links that stay inside the directory. An entry that no release can hold is
+//! [skipped](crate::skipped). Tests and vendored trees are read last and leniently. Each file has
+//! two paths here: `disk_path` has its links resolved, and `tree_path` is its name in the tree, as
+//! raw bytes.
 
+use std::collections::VecDeque;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata};
 use std::io::{self, Read as _};
@@ -17,8 +19,12 @@ use kctl_shared::fault::Fault;
 use super::error::{packing_error, quote_name, read_error};
 use super::limits::{MAX_ENTRIES, MAX_FILE_BYTES};
 use super::links::{Ancestors, Target};
-use super::tree::{Body, Tree, escaping_link_error};
+use super::skipped::SkippedEntry;
+use super::tree::{Body, Tree, escaping_link_error, is_code_or_metadata};
 use super::{archive, path};
+
+/// How many names are searched for Lua in a skipped directory. A link may lead to a whole disk.
+const MAX_SEARCHED_NAMES: usize = 500;
 
 /// A directory that the walk has found, but not read yet.
 struct PendingDir {
@@ -55,7 +61,7 @@ pub(super) fn read(dir: &Path, tree: &mut Tree) -> Result<String, Fault> {
         for entry in sorted_entries(&dir.disk_path)? {
             let tree_path = join(&dir.tree_path, &entry.file_name());
             let path_text = String::from_utf8_lossy(&tree_path);
-            if path::is_hidden(&path_text) {
+            if path::is_hidden(&path_text) || is_python_environment(&entry, &path_text) {
                 continue;
             }
             if path::is_in_ignored_dir(&path_text) {
@@ -65,13 +71,43 @@ pub(super) fn read(dir: &Path, tree: &mut Tree) -> Result<String, Fault> {
                 });
                 continue;
             }
-            if let Some(subdirectory) = add_entry(&entry, &tree_path, &dir.ancestors, tree)? {
-                pending.push(subdirectory);
+            match add_entry(&entry, &tree_path, &dir.ancestors, tree) {
+                Ok(subdirectory) => pending.extend(subdirectory),
+                Err(error) if error.code == Code::TOO_MANY_ENTRIES => return Err(error),
+                Err(error) => {
+                    let has_code = is_code_or_metadata(&path_text) || contains_lua(entry.path());
+                    tree.add_skipped(path_text.into_owned(), SkippedEntry { error, has_code })?;
+                }
             }
         }
     }
     read_deferred_entries(deferred, tree);
     Ok(String::from_utf8_lossy(&prefix).into_owned())
+}
+
+/// Whether this is a virtual environment outside `kong/plugins`. It may have any name, and has
+/// thousands of files and compiled libraries.
+fn is_python_environment(entry: &fs::DirEntry, tree_path: &str) -> bool {
+    entry.file_type().is_ok_and(|kind| kind.is_dir())
+        && path::split_plugin_path(tree_path).is_none()
+        && entry.path().join("pyvenv.cfg").is_file()
+}
+
+/// Whether `dir` is a directory with a Lua file near its top. Reads only names.
+fn contains_lua(dir: PathBuf) -> bool {
+    let mut pending = VecDeque::from([dir]);
+    let mut searched = 0;
+    while searched < MAX_SEARCHED_NAMES
+        && let Some(dir) = pending.pop_front()
+    {
+        let names = list_visible_names(&dir);
+        if names.iter().any(|name| name.as_bytes().ends_with(b".lua")) {
+            return true;
+        }
+        searched += names.len();
+        pending.extend(names.iter().map(|name| dir.join(name)));
+    }
+    false
 }
 
 /// Adds a file, link or directory to the tree. A directory is also returned, so that the caller
@@ -94,10 +130,7 @@ fn add_entry(
             Target::Outside(target) => {
                 return Err(escaping_link_error(&path_text, &target.to_string_lossy()));
             }
-            Target::Nowhere(target) => {
-                tree.add_link(tree_path, target.as_os_str().as_bytes())?;
-                return Ok(None);
-            }
+            Target::Nowhere(target) => return Err(broken_link_error(&path_text, &target)),
         };
         metadata = fs::metadata(&disk_path).map_err(to_fault)?;
         if metadata.is_dir() {
@@ -109,12 +142,23 @@ fn add_entry(
         read_file(&disk_path, tree_path, &metadata, tree)?;
         return Ok(None);
     }
+    // A Kong that ran in the repository leaves directories that only its user may read.
+    fs::read_dir(&disk_path).map_err(to_fault)?;
     tree.add_directory(tree_path)?;
     Ok(Some(PendingDir {
         ancestors: ancestors.descend(disk_path.clone()),
         disk_path,
         tree_path: tree_path.to_vec(),
     }))
+}
+
+fn broken_link_error(path: &str, target: &Path) -> Fault {
+    let message = format!(
+        "{} is a link to {}, which does not exist or contains the link",
+        quote_name(path),
+        quote_name(&target.to_string_lossy())
+    );
+    packing_error(Code::LINK_NOT_ALLOWED, message)
 }
 
 /// Sorted, because the file system's order must not decide which files are kept when a budget runs

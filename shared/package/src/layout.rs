@@ -14,6 +14,7 @@
 
 mod bare;
 mod candidates;
+mod completeness;
 mod detect;
 mod extra_modules;
 mod extract;
@@ -32,6 +33,7 @@ use super::rockspec::{Evaluator, Rockspec, RockspecFile};
 use super::tree::{Body, Files, Listing, Node, Tree};
 use super::{LoadOptions, naming, path, vault};
 use candidates::Candidate;
+pub(super) use completeness::check_listed_files;
 pub(super) use extra_modules::ExtraModule;
 use extract::{extract_plugin, take_file};
 pub(super) use search::{MAX_ROCKSPECS, Search};
@@ -128,7 +130,8 @@ pub(super) fn find(tree: Tree, query: Query<'_>, lua: &dyn Evaluator) -> Result<
         ));
     }
     let Some(chosen) = candidates::pick(&tree, &candidates, wanted)? else {
-        // The tree has no plugin. A broken rockspec or an inner archive may be the reason.
+        // The tree has no plugin. Skipped code, a broken rockspec or an inner archive may be why.
+        tree.skipped.ensure_no_code()?;
         return match own_rockspec::find_rockspec_error(&rockspecs) {
             Some(error) => Err(error),
             None if query.kind == SourceKind::Archive => {
@@ -138,6 +141,7 @@ pub(super) fn find(tree: Tree, query: Query<'_>, lua: &dyn Evaluator) -> Result<
         };
     };
 
+    completeness::check_places(&tree.skipped, &query, chosen)?;
     let other_folders = list_other_folders(&candidates, chosen);
     let plugin = extract_plugin(tree, &search, &query, &rockspecs, chosen, &other_folders)?;
     Ok(Outcome::Plugin(Box::new(plugin)))
@@ -193,6 +197,9 @@ fn find_candidates(
     let wanted = query.options.name.as_ref();
     let is_rockspec_given = query.rockspec.is_some() && !query.options.ignore_rockspec;
     if is_rockspec_given && let [rockspec] = rockspecs {
+        if let Some(spec) = rockspec.spec() {
+            check_listed_files(&tree.skipped, spec)?;
+        }
         return candidates::find_for_rockspec(tree, search, rockspec, wanted);
     }
     let readable: Vec<&Rockspec> = rockspecs.iter().filter_map(RockspecFile::spec).collect();

@@ -49,6 +49,7 @@ mod published;
 pub mod rock;
 mod rockspec;
 mod rockspec_lookup;
+mod skipped;
 mod source;
 mod tar;
 mod tree;

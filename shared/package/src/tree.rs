@@ -19,6 +19,7 @@ use super::error::{packing_error, quote_name, read_error};
 use super::format::Format;
 use super::limits::{MAX_ENTRIES, MAX_FILE_BYTES, MAX_INNER, MAX_TOTAL_BYTES};
 use super::path;
+use super::skipped::{SkippedEntries, SkippedEntry};
 
 /// The path and content of each file.
 pub(super) type Files = Vec<(String, Vec<u8>)>;
@@ -51,6 +52,8 @@ pub(super) struct Tree {
     /// Directories that are links to others, whose files may also be in the tree under their real
     /// names.
     pub linked_dirs: BTreeSet<String>,
+    /// Empty for an archive, whose readers reject such entries at once.
+    pub skipped: SkippedEntries,
     /// How many entries the reader has reported. Unlike `nodes`, this counts repeated directories.
     entry_count: usize,
     /// The bytes that may still be kept, indexed by [`Category`].
@@ -114,7 +117,7 @@ impl Category {
     }
 }
 
-fn is_code_or_metadata(path: &str) -> bool {
+pub(super) fn is_code_or_metadata(path: &str) -> bool {
     path.ends_with(".lua")
         || path.ends_with(".rockspec")
         || path::is_native_library(path)
@@ -145,6 +148,7 @@ impl Tree {
         Self {
             nodes: BTreeMap::new(),
             linked_dirs: BTreeSet::new(),
+            skipped: SkippedEntries::default(),
             entry_count: 0,
             bytes_left: Category::ALL.map(Category::max_total_bytes),
             is_for_executables: false,
@@ -231,6 +235,13 @@ impl Tree {
     pub fn add_unread_file(&mut self, raw_path: &[u8], body: Body) -> Result<(), Fault> {
         let path = self.count_and_normalize(raw_path)?;
         self.insert(path, Node::File(body))
+    }
+
+    pub fn add_skipped(&mut self, path: String, entry: SkippedEntry) -> Result<(), Fault> {
+        self.entry_count += 1;
+        Self::check_entry_count(self.entry_count)?;
+        self.skipped.add(path, entry);
+        Ok(())
     }
 
     fn count_and_normalize(&mut self, raw_path: &[u8]) -> Result<String, Fault> {

@@ -9,6 +9,8 @@
 mod extra_modules;
 #[path = "package_load/fixtures.rs"]
 mod fixtures;
+#[path = "package_load/leftovers.rs"]
+mod leftovers;
 #[path = "package_load/listed.rs"]
 mod listed;
 #[path = "package_load/memory.rs"]

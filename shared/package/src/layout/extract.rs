@@ -14,7 +14,7 @@ use super::candidates::{Candidate, Layout};
 use super::nearby::find_nearby_files;
 use super::plugin_files::{self, PluginSources};
 use super::search::{self, Search};
-use super::{ChosenPlugin, Query, extra_modules, own_rockspec};
+use super::{ChosenPlugin, Query, completeness, extra_modules, own_rockspec};
 use crate::error::{corrupt, file_too_large, native_library_error, quote_name};
 use crate::naming;
 use crate::path::{self, full_path};
@@ -76,7 +76,7 @@ pub(super) fn extract_plugin(
     let origins = with_full_installed_paths(&plugin, list);
     let version =
         own_rockspec::find_version(rockspecs, rockspec.as_ref(), plugin.as_str(), &base_dir);
-    Ok(ChosenPlugin {
+    let extracted = ChosenPlugin {
         plugin,
         files,
         extra_modules: modules.packable,
@@ -85,7 +85,14 @@ pub(super) fn extract_plugin(
         rockspec,
         is_bare,
         version,
-    })
+    };
+    completeness::check_required_modules(
+        &tree.skipped,
+        &extracted,
+        &chosen.folder,
+        lua_root.as_deref(),
+    )?;
+    Ok(extracted)
 }
 
 /// The directory in which `require` finds more modules, as a prefix of paths: `lib/` for a plugin

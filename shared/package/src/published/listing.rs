@@ -7,7 +7,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
 use crate::error::{packing_error, quote_name};
-use crate::layout::{Search, SourceKind};
+use crate::layout::{Search, SourceKind, check_listed_files};
 use crate::path::{self, ENTRY_POINTS};
 use crate::rockspec::{COPIED_LUA_DIR, Rockspec};
 use crate::tree::{Listing, Node, Tree, list_files_below};
@@ -33,6 +33,7 @@ pub(super) fn list_entry_points(tree: &Tree) -> Listing {
 /// and other files are listed only if they exist.
 pub(super) fn list_from_rockspec(tree: &Tree, spec: &Rockspec) -> Result<Listing, Fault> {
     ensure_needs_no_build(spec)?;
+    check_listed_files(&tree.skipped, spec)?;
 
     // The rockspec's paths may be relative to any of these directories.
     let bases = Search::new(tree, SourceKind::Archive).base_dirs(tree, spec);

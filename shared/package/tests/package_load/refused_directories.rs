@@ -33,11 +33,6 @@ fn malicious_directories_are_rejected() {
             "LINK_NOT_ALLOWED",
         ),
         (
-            "symlink out beside",
-            |dir| symlink("/etc", dir.join("../../../etc")).unwrap(),
-            "LINK_NOT_ALLOWED",
-        ),
-        (
             "socket",
             |dir| drop(UnixListener::bind(dir.join("s")).unwrap()),
             "SPECIAL_FILE_NOT_ALLOWED",

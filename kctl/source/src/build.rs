@@ -18,6 +18,7 @@ use std::time::Duration;
 use kctl_package::{
     Evaluator, LoadOptions, LoadedPackage, Sources, packing_error, read, sources_of,
 };
+use kctl_rocks::RockVersion;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::runtime::{BlockingPoller, TimedOut};
@@ -52,9 +53,9 @@ pub fn build_and_pack(
     // `0.0.0-…` is the version that kctl generates for a plugin without one. The rock's is better.
     if loaded.package.version.starts_with("0.0.0-")
         && options.version.is_none()
-        && let Some((version, _revision)) = rock_version.rsplit_once('-')
+        && let Some(version) = RockVersion::parse(&rock_version)
     {
-        version.clone_into(&mut loaded.package.version);
+        version.release().clone_into(&mut loaded.package.version);
     }
     Ok(loaded)
 }

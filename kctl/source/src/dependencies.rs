@@ -19,7 +19,7 @@ mod solver;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_package::{KnownKong, OtherRelease, Package, RockContents};
+use kctl_package::{KnownKong, OtherRelease, Package, RockContents, without_revision};
 use kctl_rocks::{
     KongRocks, LockedRock, Provided, Provider, Requirement, RockVersion, Root, Solution, split_name,
 };
@@ -139,8 +139,15 @@ impl FetchedSources {
         let provided = self.collect_provided(&kongs, &staying, &input);
 
         let same_version_releases = fetch_same_version_releases(&input, destination).await?;
-        let mut releases = ClusterReleases::new(same_version_releases, &staying);
-        let result = self.solve(&input.roots, &provided, &mut releases).await;
+        let unrevised = list_unrevised_releases(&input, &replaced);
+        let preferred = [same_version_releases.as_slice(), &unrevised].concat();
+        let mut releases = ClusterReleases::new(preferred, &staying);
+        let mut result = self.solve(&input.roots, &provided, &mut releases).await;
+        if result.is_err() && !unrevised.is_empty() {
+            // The revision is new after all, and needs other libraries.
+            releases = ClusterReleases::new(same_version_releases, &staying);
+            result = self.solve(&input.roots, &provided, &mut releases).await;
+        }
         let (solution, rocks) =
             result.map_err(|fault| releases.add_conflict_hint(fault, &replaced))?;
 
@@ -300,6 +307,21 @@ async fn fetch_same_version_releases(
         }
     }
     Ok(releases)
+}
+
+/// The installed releases whose version lacks only the revision of the command's. They may have been
+/// packed from the same sources, so the solver chooses their modules again if it can.
+fn list_unrevised_releases(input: &SolverInput, installed: &[PluginView]) -> Vec<OtherRelease> {
+    let mut releases = Vec::new();
+    for plugin in installed {
+        if let Some(version) = input.version_by_plugin.get(&plugin.name)
+            && *version != plugin.version
+            && without_revision(version) == plugin.version
+        {
+            releases.push(OtherRelease::from(plugin));
+        }
+    }
+    releases
 }
 
 /// The rocks with files that a release cannot hold, each with those files.

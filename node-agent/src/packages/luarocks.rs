@@ -37,6 +37,12 @@ pub(super) struct Luarocks {
     pub agent_config: Option<Arc<Config>>,
 }
 
+/// In a tree, every rock of kctl has revision 1: the release `1.0-2` is the rock `1.0.2-1`. Nodes
+/// have rocks under these names, and a removal must find them.
+fn flatten_version(version: &str) -> String {
+    version.replace('-', ".")
+}
+
 /// A rock, with the name and version that a tree uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Rock {
@@ -48,7 +54,7 @@ impl Rock {
     pub fn of(plugin: &PluginName, version: &str) -> Self {
         Self {
             name: rock::name(plugin),
-            version: rock::version(version),
+            version: rock::version(&flatten_version(version)),
         }
     }
 
@@ -193,7 +199,11 @@ impl Luarocks {
         package: &Package,
         make: bool,
     ) -> Result<(), Failure> {
-        let stem = rock::stem(package);
+        let flattened = Package {
+            version: flatten_version(&package.version),
+            ..package.clone()
+        };
+        let stem = rock::stem(&flattened);
         let (command, dir_name, file) = if make {
             ("make", "source", format!("{stem}.rockspec"))
         } else {
@@ -204,15 +214,14 @@ impl Luarocks {
         // Write the input for LuaRocks, as the user that runs it.
         run_blocking({
             let input_file = source.join(&file);
-            let package = package.clone();
             let source = source.clone();
             let rights = work_dir.rights.clone();
             move || {
                 let outcome = rights.act(|| {
                     if make {
-                        write_sources(&package, &source, &input_file)
+                        write_sources(&flattened, &source, &input_file)
                     } else {
-                        write_new(&input_file, &rock::write_rock(&package)?)
+                        write_new(&input_file, &rock::write_rock(&flattened)?)
                     }
                 });
                 outcome.map_err(|e| io_failure("cannot write", &source, &e))

@@ -74,4 +74,4 @@ pub use published::{RockContents, is_built_rock, rockspec_of};
 pub use rockspec::{Evaluator, Key, NoEvaluator, RockSource, RockspecGlobals, RockspecInfo, Value};
 pub use rockspec_lookup::sources_of;
 pub use source::{LoadedPackage, Sources, load, read, read_published};
-pub use version::{MAX_VERSION, is_version};
+pub use version::{MAX_VERSION, is_version, without_revision};

@@ -11,6 +11,7 @@ use md5::{Digest as _, Md5};
 
 use super::package::Package;
 use super::path::file_name;
+use super::version::split_revision;
 
 /// Name of a plugin's rock, in lower case because LuaRocks allows no other.
 pub fn name(plugin: &PluginName) -> String {
@@ -19,14 +20,15 @@ pub fn name(plugin: &PluginName) -> String {
 
 /// A release's version in the form of LuaRocks: letters, digits and dots, then a revision.
 pub fn version(version: &str) -> String {
+    let (version, revision) = split_revision(version).unwrap_or((version, "1"));
     let plain: String = version
         .chars()
         .map(|c| if c.is_ascii_alphanumeric() { c } else { '.' })
         .collect();
-    format!("{plain}-1")
+    format!("{plain}-{revision}")
 }
 
-/// `kong-plugin-NAME-VERSION-1`, what LuaRocks calls the files of this release.
+/// `kong-plugin-NAME-VERSION-REVISION`, what LuaRocks calls the files of this release.
 pub fn stem(package: &Package) -> String {
     format!("{}-{}", name(&package.plugin), version(&package.version))
 }

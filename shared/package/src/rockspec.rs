@@ -233,8 +233,8 @@ impl Rockspec {
         self.modules.is_empty() && self.native.is_none()
     }
 
-    /// The version without its revision. `None` for a development version, which does not identify
-    /// the contents.
+    /// The version, with its revision if that was raised. `None` for a development version, which
+    /// does not identify the contents.
     pub fn release_version(&self) -> Option<String> {
         release_version(&self.version)
     }

@@ -17,11 +17,31 @@ pub(super) fn version_of_rock(stem: &str) -> Option<String> {
     release_version(&stem[rock_name(stem)?.len() + 1..])
 }
 
-/// The version in `VERSION-REVISION`. `None` for a development version, which does not identify the
-/// contents.
-pub(super) fn release_version(version: &str) -> Option<String> {
-    let (version, _) = version.rsplit_once('-')?;
-    (is_version(version) && !matches!(version, "scm" | "dev" | "cvs")).then(|| version.to_owned())
+/// The version of a release from the rock `VERSION-REVISION`. It has the revision only if that was
+/// raised. `None` for a development version, which does not identify the contents.
+pub(super) fn release_version(rock_version: &str) -> Option<String> {
+    let (plain, _) = rock_version.rsplit_once('-')?;
+    let version = if split_revision(rock_version).is_some() {
+        rock_version
+    } else {
+        plain
+    };
+    (is_version(version) && !matches!(plain, "scm" | "dev" | "cvs")).then(|| version.to_owned())
+}
+
+/// Splits `1.0-2` into `1.0` and `2`. `None` unless it ends in a *raised* revision: rocks begin with
+/// revision 0 or 1.
+pub(super) fn split_revision(version: &str) -> Option<(&str, &str)> {
+    let (plain, revision) = version.rsplit_once('-')?;
+    let is_raised = revision.parse::<u64>().is_ok_and(|number| number > 1);
+    // kctl generates `0.0.0-DIGEST`, where the digest may have only digits.
+    (is_raised && plain != "0.0.0").then_some((plain, revision))
+}
+
+/// The version without a raised revision. Up to 0.4.0, only rocks from a server kept theirs, so a
+/// cluster may know the same files under this version.
+pub fn without_revision(version: &str) -> &str {
+    split_revision(version).map_or(version, |(plain, _)| plain)
 }
 
 /// The name in `NAME-VERSION-REVISION`.
@@ -43,8 +63,9 @@ mod tests {
     fn the_version_is_read_from_a_rocks_file_name() {
         for (stem, version) in [
             ("kong-plugin-foo-1.2.0-1", Some("1.2.0")),
-            ("foo-0.1beta-12", Some("0.1beta")),
+            ("foo-0.1beta-12", Some("0.1beta-12")),
             ("foo-scm-1", None),
+            ("foo-scm-2", None),
             ("foo-1.2.0", None),
             ("foo", None),
         ] {

@@ -2,7 +2,7 @@
 //!
 //! The catalogue is the control plane's list of all uploaded releases, installed or not.
 
-use kctl_package::{MAX_VERSION, is_version};
+use kctl_package::{MAX_VERSION, Package, is_version, without_revision};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
@@ -53,6 +53,17 @@ pub(crate) async fn find_version(
         .ok()?
         .into_iter()
         .find(|release| release.version == version)
+}
+
+/// Drops the revision from the package's version if the cluster has its files without one.
+pub(crate) async fn keep_unrevised_version(ctx: &CommandContext, package: &mut Package) {
+    let unrevised = without_revision(&package.version);
+    if unrevised != package.version
+        && let Some(release) = find_version(ctx, package.plugin.as_str(), unrevised).await
+        && release.digest == package.digest().to_string()
+    {
+        package.version = release.version;
+    }
 }
 
 /// Finds the release that the arguments name. Without a version, that is the installed release.

@@ -14,6 +14,7 @@ use crate::error::{packing_error, quote_names};
 use crate::layout::{ChosenPlugin, ExtraModule, Outcome, RockspecVersion};
 use crate::options::LoadOptions;
 use crate::package::Package;
+use crate::version::{is_version, split_revision, without_revision};
 use crate::{extras, naming};
 
 impl Sources {
@@ -129,8 +130,10 @@ fn choose_version(
         }
         (_, Some(rockspec)) if rockspec.lists_plugin => Some(newer_of(handler, rockspec.version)),
         // This rockspec is only nearby, and may not be the plugin's.
-        (_, Some(rockspec)) => handler.or(Some(rockspec.version)),
-        (VersionHints::RockFileName(rock_version), None) => handler.or(Some(rock_version)),
+        (_, Some(rockspec)) => Some(prefer_handler(handler, rockspec.version)),
+        (VersionHints::RockFileName(rock_version), None) => {
+            Some(prefer_handler(handler, rock_version))
+        }
         (_, None) => handler,
     }
 }
@@ -138,7 +141,31 @@ fn choose_version(
 /// If handler and rockspec differ, one of them was not updated, so the newer one counts.
 fn newer_of(handler: Option<String>, rockspec: String) -> String {
     match handler {
+        Some(handler) if is_same_but_for_revision(&handler, &rockspec) => {
+            prefer_handler(Some(handler), rockspec)
+        }
         Some(handler) if compare(&handler, &rockspec).is_some_and(Ordering::is_ge) => handler,
         _ => rockspec,
     }
+}
+
+/// The handler's version, if it has one. It gets the revision of a rock with the same version.
+fn prefer_handler(handler: Option<String>, rock: String) -> String {
+    let Some(handler) = handler else {
+        return rock;
+    };
+    if let Some((_, revision)) = split_revision(&rock)
+        && is_same_but_for_revision(&handler, &rock)
+    {
+        let revised = format!("{handler}-{revision}");
+        if is_version(&revised) {
+            return revised;
+        }
+    }
+    handler
+}
+
+/// True for the handler's `1.2.0` and the rock's `1.2-3`.
+fn is_same_but_for_revision(handler: &str, rock: &str) -> bool {
+    compare(handler, without_revision(rock)) == Some(Ordering::Equal)
 }

@@ -418,3 +418,28 @@ fn links_that_stay_inside_are_followed() {
     assert!(error.message.contains("out.lua"), "{error}");
     assert!(error.message.contains("/etc/hostname"), "{error}");
 }
+
+#[test]
+fn a_raised_revision_is_part_of_the_version() {
+    for (in_handler, in_rockspec, expected) in [
+        ("2.1.0", "2.1.0-1", "mark 2.1.0"),
+        ("2.1.0", "2.1.0-3", "mark 2.1.0-3"),
+        ("2.1.0", "2.1-3", "mark 2.1.0-3"),
+        ("2.1.0-1", "2.1.0-3", "mark 2.1.0-3"),
+        (NO_VERSION, "2.1.0-3", "mark 2.1.0-3"),
+        ("2.2.0", "2.1.0-3", "mark 2.2.0"),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let (name, text) = rockspec_listing("mark-9", "mark", "src");
+        let rockspec = [name, text].map(|part| part.replace("9-1", in_rockspec));
+        write(dir.path(), [rockspec.into()]);
+        write(dir.path(), plugin("src", in_handler));
+        assert_eq!(load_summary(dir.path()), expected);
+        assert_eq!(load_summary(&dir.path().join("src")), expected);
+
+        let rock = dir.path().join("packed.rock");
+        let bytes = kctl_package::rock::write_rock(&read(dir.path()).unwrap()).unwrap();
+        std::fs::write(&rock, bytes).unwrap();
+        assert_eq!(load_summary(&rock), expected);
+    }
+}

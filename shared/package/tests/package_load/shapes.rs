@@ -307,7 +307,7 @@ fn the_version_comes_from_options_then_handler_then_rockspec() {
     let version = load_bytes("probe-3.1-2.all.rock", &rock, &LoadOptions::default())
         .unwrap()
         .version;
-    assert_eq!(version, "3.1");
+    assert_eq!(version, "3.1-2");
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use kctl_kong_config::deck::PluginRequirement;
-use kctl_package::Package;
+use kctl_package::{Package, without_revision};
 use kctl_rocks::RockVersion;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -14,11 +14,16 @@ pub(super) fn has_same_content(package: &Package, current: &PluginView) -> bool 
     // Without a rocks server, packing leaves out the libraries that the installed release has. The
     // digests then differ, even if the plugin's sources are the same.
     let lacks_libraries = package.libraries.is_empty() && !current.libraries.is_empty();
-    if lacks_libraries && package.version == current.version {
+    if lacks_libraries && is_version_or_revision(&package.version, &current.version) {
         has_same_files_except_libraries(package, current)
     } else {
         package.digest().to_string() == current.digest
     }
+}
+
+/// Whether `version` is `other`, or a later revision of it, as `1.0-2` is of `1.0`.
+fn is_version_or_revision(version: &str, other: &str) -> bool {
+    version == other || without_revision(version) == other
 }
 
 /// `files` are the plugin's own. `modules` and `extras` both mean the modules packed with it.
@@ -47,7 +52,7 @@ pub(super) fn has_version(
     let Some(wanted_version) = &entry.version else {
         return true;
     };
-    if wanted_version == version {
+    if is_version_or_revision(version, wanted_version) {
         return true;
     }
     let rock_version = origin.and_then(|origin| RockVersion::parse(&origin.version));

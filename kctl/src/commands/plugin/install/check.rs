@@ -20,7 +20,7 @@ use super::{InstallOptions, ResolvedPlugin, go_server, instances, libraries};
 use crate::cli::LintPolicyArgs;
 use crate::command_context::CommandContext;
 use crate::commands::plugin::change::group_name;
-use crate::commands::plugin::{sign, source};
+use crate::commands::plugin::{catalogue, sign, source};
 use crate::fail::{CliError, Outcome};
 use crate::output::{fold, is_many, merge_facts, plain_note, prefix_lines};
 use crate::query::{group_kongs, group_nodes, group_plugins};
@@ -68,6 +68,9 @@ pub(crate) async fn prepare(
         // A plugin in Go keeps the installed server options that its sources do not set.
         let options_in_sources = ServerOptions::of(&loaded.package);
         loaded.package = go_server::keep_options(ctx, loaded.package, &options.request).await?;
+        if source.options.choice.as_version.is_none() {
+            catalogue::keep_unrevised_version(ctx, &mut loaded.package).await;
+        }
         let package = &loaded.package;
 
         if has_many_plugins && describe_special_contents(package).is_empty() {

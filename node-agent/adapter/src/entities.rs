@@ -17,6 +17,7 @@ mod listings;
 pub(crate) mod memory_only;
 mod rebuild;
 mod rehearsal_plan;
+pub(crate) mod rewrites;
 pub(crate) mod state;
 mod stored;
 

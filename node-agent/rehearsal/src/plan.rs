@@ -44,7 +44,9 @@ impl Plan {
     pub fn new_document(&self) -> &Value {
         match &self.subject {
             Subject::Releases => &self.document,
-            Subject::Configurations(changed) => &changed.new_document,
+            Subject::ReleasesAndValues(changed) | Subject::Configurations(changed) => {
+                &changed.new_document
+            }
         }
     }
 
@@ -73,7 +75,9 @@ impl Plan {
     pub(crate) fn list_documents(&self) -> Vec<&Value> {
         match &self.subject {
             Subject::Releases => vec![&self.document],
-            Subject::Configurations(changed) => vec![&self.document, &changed.new_document],
+            Subject::ReleasesAndValues(changed) | Subject::Configurations(changed) => {
+                vec![&self.document, &changed.new_document]
+            }
         }
     }
 
@@ -92,6 +96,8 @@ pub enum Subject {
     /// Only the code of plugins.
     #[default]
     Releases,
+    /// The code of plugins, and values that were rewritten for it. It is judged as an upgrade.
+    ReleasesAndValues(ChangedConfigs),
     /// The configurations of plugins, and perhaps their code too.
     Configurations(ChangedConfigs),
 }

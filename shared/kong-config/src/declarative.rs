@@ -1,17 +1,19 @@
 //! The declarative configuration of a Kong without a database. The file belongs to its owner; kctl
-//! changes only its own entries in it.
+//! changes only its own entries in it, unless a former release could not return otherwise.
 //!
 //! - [`document`] parses the file, and remembers where each value is in the text.
 //! - [`entities`] flattens its nested entities into one list.
 //! - [`edit`] decides which entries change, [`splice`] patches the text, and [`edit`] parses the
 //!   result again to verify it.
 //! - [`running`] finds the differences between a file and what Kong has loaded.
+//! - [`rewrites`] finds and reverts the owner's edits for a new release of a plugin.
 //!
 //! Unlike [`crate::deck`], this module accepts whatever Kong accepts.
 
 mod document;
 mod edit;
 mod entities;
+mod rewrites;
 mod running;
 mod shorthand;
 mod splice;
@@ -21,6 +23,7 @@ use serde_json::Value;
 
 pub use edit::{Edit, refit};
 pub use entities::{Entities, Entity};
+pub use rewrites::{LoadedConfig, Rewrite, find_rewrites, revert_rewrites};
 pub use running::{Difference, DifferenceKind, Schemas, find_differences};
 pub use whole_config::WHOLE_CONFIG_KEY;
 

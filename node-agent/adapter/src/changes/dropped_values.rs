@@ -96,7 +96,7 @@ impl Kong {
             }
             let listing = tokio::time::timeout(
                 self.optional_request_timeout(intent.purpose),
-                self.record_and_summarize_losses(plugin, &old_schema, &new_schema),
+                self.record_and_summarize_losses(plugin, wanted, &old_schema, &new_schema),
             );
             let Summary { first, count } = match listing.await {
                 Ok(Ok(Losses::NothingToReport)) => continue,
@@ -163,6 +163,7 @@ impl Kong {
     async fn record_and_summarize_losses(
         &self,
         plugin: &PluginName,
+        wanted: &WantedPlugins,
         old_schema: &Schema,
         new_schema: &Schema,
     ) -> Result<Losses, Failure> {
@@ -172,8 +173,11 @@ impl Kong {
             Some(api) => api.entities(plugin).await?,
             None => config_cache::entities(self.prefix(), &prepared, plugin.as_str()),
         };
+        // An entity loses nothing if the declarative file has other values for it.
+        let coming = self.find_coming_configs(&prepared, wanted).await;
         let bodies: Vec<Value> = entities
             .iter()
+            .filter(|entity| !coming.contains_key(&entity.id))
             .filter_map(|entity| serde_json::from_str(&entity.body).ok())
             .collect();
 

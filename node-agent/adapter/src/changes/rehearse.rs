@@ -20,7 +20,7 @@ use kctl_kong::scratch::memory;
 use kctl_kong::scratch::rehearsal::Setup;
 use kctl_rehearsal::compare::compare;
 use kctl_rehearsal::plan::Plan;
-use kctl_rehearsal::planner::Tasks;
+use kctl_rehearsal::planner::{Tasks, rewrite_configs};
 use kctl_shared::rehearsal::RehearsalReport;
 use kctl_shared::spec::{Failure, PreflightCheck};
 use serde_json::Value;
@@ -69,7 +69,7 @@ impl Kong {
         rehearsal: Rehearsal<'_>,
         preflight_ended: &Notify,
     ) -> RehearsalReports {
-        let plan = match self.plan_for_node(rehearsal).await {
+        let plan = match self.plan_for_node(wanted, rehearsal).await {
             Ok(plan) => plan,
             Err(failure) => return report_obstacle(&failure.into(), &Plan::default(), rehearsal),
         };
@@ -78,7 +78,7 @@ impl Kong {
             return compare(&plan, rehearsal.tasks, &[], &[]).reports;
         }
 
-        let first_document = self.fit_document(&plan, wanted);
+        let first_document = self.fit_document(plan.new_document(), wanted);
         let mut result = self.compare_releases(&plan, wanted, rehearsal).await;
         // The new release fails to start if the document has values for which it has no field.
         // `fit_document` drops those only once it knows the release's schema. So learn the schema,
@@ -87,16 +87,24 @@ impl Kong {
             // The preflight usually learns it. Only otherwise does another scratch Kong boot.
             preflight_ended.notified().await;
             self.boot_to_learn_schemas(&[wanted]).await;
-            if self.fit_document(&plan, wanted) != first_document {
+            if self.fit_document(plan.new_document(), wanted) != first_document {
                 result = self.compare_releases(&plan, wanted, rehearsal).await;
             }
         }
         result.unwrap_or_else(|obstacle| report_obstacle(&obstacle, &plan, rehearsal))
     }
 
-    async fn plan_for_node(&self, rehearsal: Rehearsal<'_>) -> Result<Plan, Failure> {
+    async fn plan_for_node(
+        &self,
+        wanted: &WantedPlugins,
+        rehearsal: Rehearsal<'_>,
+    ) -> Result<Plan, Failure> {
         let prepared = self.read_prepared()?;
-        let plan = self.plan_rehearsal(&prepared, rehearsal.tasks).await?;
+        let mut plan = self.plan_rehearsal(&prepared, rehearsal.tasks).await?;
+        rewrite_configs(
+            &mut plan,
+            &self.find_coming_configs(&prepared, wanted).await,
+        );
         Ok(self.add_node_settings(plan, &prepared))
     }
 
@@ -107,8 +115,9 @@ impl Kong {
         rehearsal: Rehearsal<'_>,
     ) -> Result<RehearsalReports, Obstacle> {
         self.check_can_rehearse()?;
-        let former = self.set_up_releases(plan, rehearsal.before, rehearsal.tasks)?;
-        let new = self.set_up_releases(plan, wanted, rehearsal.tasks)?;
+        let former =
+            self.set_up_releases(plan, &plan.document, rehearsal.before, rehearsal.tasks)?;
+        let new = self.set_up_releases(plan, plan.new_document(), wanted, rehearsal.tasks)?;
         let command = self.find_kong_command(&new.conf, wanted).await?;
         let comparison = self
             .build_rehearser(&command)
@@ -122,6 +131,7 @@ impl Kong {
     fn set_up_releases(
         &self,
         plan: &Plan,
+        document: &Value,
         plugins: &WantedPlugins,
         tasks: &Tasks,
     ) -> Result<Setup, Failure> {
@@ -129,16 +139,16 @@ impl Kong {
         let plugins_in_use = list_plugins_in_use(plan);
         Ok(Setup {
             conf,
-            document: self.fit_document(plan, plugins),
+            document: self.fit_document(document, plugins),
             go_plugins: self.list_go_plugins(plugins, &self.config.lua_dir, &plugins_in_use),
             plugins_in_use: Some(plugins_in_use),
             tested: list_tested_modules(plugins, tasks.keys()),
         })
     }
 
-    /// The plan's document without the values for which these releases have no field.
-    fn fit_document(&self, plan: &Plan, plugins: &WantedPlugins) -> Value {
-        fit_to_schemas(&plan.document, &self.schemas().of(plugins))
+    /// The document without the values for which these releases have no field.
+    fn fit_document(&self, document: &Value, plugins: &WantedPlugins) -> Value {
+        fit_to_schemas(document, &self.schemas().of(plugins))
     }
 }
 

@@ -161,6 +161,10 @@ impl Kong {
         if self.managed_entries().is_empty() {
             return None;
         }
+        self.read_declarative_file()
+    }
+
+    fn read_declarative_file(&self) -> Option<(PathBuf, String)> {
         let path = self.declarative_file_path(&self.read_prepared().ok()?)?;
         let text = read_text(&path, &self.identity().rights).ok()?;
         Some((path, text))
@@ -178,13 +182,18 @@ impl Kong {
         &self,
         wanted: &WantedPlugins,
     ) -> Result<Option<(DeclarativeFile, String)>, Failure> {
-        let Some((path, text)) = self.read_file_with_managed_entries() else {
+        let managed = self.managed_entries();
+        if managed.is_empty() && !self.has_way_back_to(wanted) {
+            return Ok(None);
+        }
+        let Some((path, text)) = self.read_declarative_file() else {
             return Ok(None);
         };
-        // If kctl cannot edit the file, leave it unchanged. Kong then accepts or rejects it.
-        let Ok(fitted) = refit(&text, &self.managed_entries(), &self.schemas().of(wanted)) else {
-            return Ok(None);
-        };
+        let reverted = self
+            .revert_for(wanted, &text)
+            .unwrap_or_else(|| text.clone());
+        // If kctl cannot edit its entries, leave them unchanged. Kong then accepts or rejects them.
+        let fitted = refit(&reverted, &managed, &self.schemas().of(wanted)).unwrap_or(reverted);
         if fitted == text {
             return Ok(None);
         }
@@ -206,15 +215,30 @@ impl Kong {
         change: &ConfChange,
         wanted: &WantedPlugins,
     ) -> Result<(), Failure> {
-        let Some((file, text)) = self.fit_declarative_file(wanted)? else {
-            return self.write_conf(change);
-        };
-        let staged = file.stage(&text)?;
+        match self.fit_declarative_file(wanted)? {
+            Some((file, text)) => {
+                if self.revert_for(wanted, &file.text).is_some() {
+                    file.back_up_reverted()?;
+                }
+                self.write_both_files(change, &file, &text)?;
+            }
+            None => self.write_conf(change)?,
+        }
+        self.forget_ways_back_to(wanted)
+    }
+
+    fn write_both_files(
+        &self,
+        change: &ConfChange,
+        file: &DeclarativeFile,
+        text: &str,
+    ) -> Result<(), Failure> {
+        let staged = file.stage(text)?;
 
         // Kong must be able to start between the two writes, so the release in kong.conf must
         // always have a field for each value in the declarative file. Hence kong.conf comes first
         // if values are restored, and last if they are removed.
-        if restores_values(&file.text, &text) {
+        if restores_values(&file.text, text) {
             self.write_conf(change)?;
             staged.commit()
         } else {

@@ -162,8 +162,11 @@ impl Kong {
                 .collect(),
         };
 
+        let coming = self.find_coming_configs(prepared, wanted).await;
         let mut all_configs = Vec::new();
-        for ((plugin, check), entities) in checks.iter().zip(entities_by_plugin) {
+        for ((plugin, check), mut entities) in checks.iter().zip(entities_by_plugin) {
+            // The declarative file replaces these, and the preflight parses that file.
+            entities.retain(|entity| !coming.contains_key(&entity.id));
             let mut configs = ExistingConfigs {
                 entities,
                 secrets: check.secrets.clone(),

@@ -67,8 +67,8 @@ impl Kong {
     ) -> Result<(), Failure> {
         // A reload replaces the servers of Go plugins, which only their owner may do.
         self.check_owns_servers()?;
-        let no_removed_plugins = Default::default();
-        self.check_reload_keeps_entities(prepared, &no_removed_plugins)
+        let no_change = WantedPlugins::default();
+        self.check_reload_keeps_entities(prepared, &no_change)
             .await?;
         // A configuration from `POST /config` must not use a plugin that `names` lacks.
         let if_admin_api_is_broken = IfBroken::Reload;

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong::admin_api::AdminApi;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::entities::declarative_plugins::invalid;
@@ -16,45 +17,75 @@ use kctl_shared::spec::Failure;
 use md5::{Digest as _, Md5};
 
 use super::listings::time_to_load;
+use super::rewrites::Rewrites;
 use crate::Kong;
 
+const LOAD_THE_FILE: &str =
+    "add to it what was posted to /config, or load it yourself with `kong reload`";
+/// The running release would reject the file.
+const SPLIT_THE_EDIT: &str =
+    "add to it what was posted to /config, and make other edits after the change of release";
+
 impl Kong {
-    /// Checks that a reload neither drops nor changes an entity, except those of `removed` plugins.
-    /// The reload may add entities: the file can have a configuration that Kong could not load so
-    /// far, because its plugin was not installed.
+    /// Checks that the reload to `wanted` neither drops nor changes an entity, except those of
+    /// removed plugins. It may load what Kong could not load so far: configurations of a new plugin,
+    /// and values that only a new release accepts. Returns the latter.
     ///
     /// # Errors
     /// `DECLARATIVE_CONFIG_DIFFERS`.
     pub(crate) async fn check_reload_keeps_entities(
         &self,
         prepared: &KongEnv,
-        removed: &BTreeSet<PluginName>,
-    ) -> Result<(), Failure> {
+        wanted: &WantedPlugins,
+    ) -> Result<Rewrites, Failure> {
         // Without a readable declarative configuration, or without an Admin API, there is nothing
         // to compare.
         let Ok(Some(declared)) = self.read_declared_plugins(prepared) else {
-            return Ok(());
+            return Ok(Rewrites::new());
         };
         let Some(api) = self.admin_api(prepared) else {
-            return Ok(());
+            return Ok(Rewrites::new());
         };
         // If Kong is down or its Admin API fails, its entities cannot be compared. Allow the reload
         // then, because it may be what repairs Kong.
         if self.running_processes().is_err() {
-            return Ok(());
+            return Ok(Rewrites::new());
         }
         let Ok(is_file_loaded) = has_loaded(&api, &declared.text).await else {
-            return Ok(());
+            return Ok(Rewrites::new());
         };
         if is_file_loaded {
-            return Ok(());
+            return Ok(Rewrites::new());
         }
 
         let api = api.with_extra_time(time_to_load(declared.text.len() as u64));
         let mut losses = find_differences(&api, &declared.place, &declared.text).await?;
-        losses.retain(|difference| is_unintended_loss(difference, removed));
-        ensure_no_differences(&declared.place, &losses)
+        let rewrites = if losses.iter().any(|difference| difference.plugin.is_some()) {
+            self.find_rejected_rewrites(prepared, wanted, &api).await?
+        } else {
+            Rewrites::new()
+        };
+        losses.retain(|difference| {
+            is_unintended_loss(difference, &wanted.unlisted) && !is_rewrite(difference, &rewrites)
+        });
+        let advice = if rewrites.is_empty() {
+            LOAD_THE_FILE
+        } else {
+            SPLIT_THE_EDIT
+        };
+        ensure_no_differences(&declared.place, &losses, advice)?;
+        Ok(rewrites)
     }
+}
+
+/// Whether only the `config` of a plugin in `rewrites` differs.
+fn is_rewrite(difference: &Difference, rewrites: &Rewrites) -> bool {
+    let DifferenceKind::Changed(fields) = &difference.kind else {
+        return false;
+    };
+    let plugin = difference.plugin.as_deref();
+    rewrites.keys().any(|name| Some(name.as_str()) == plugin)
+        && fields.iter().all(|field| field.starts_with("config."))
 }
 
 /// Whether loading the file would drop or change an entity that is not of a `removed` plugin.
@@ -86,11 +117,11 @@ pub(super) async fn check_only_edit_takes_effect(
     }
     let differences = find_differences(api, place, edited).await?;
     let side_effects = edit.drop_planned_differences(differences);
-    ensure_no_differences(place, &side_effects)
+    ensure_no_differences(place, &side_effects, LOAD_THE_FILE)
 }
 
 /// Whether Kong has loaded exactly this text.
-async fn has_loaded(api: &AdminApi, text: &str) -> Result<bool, Failure> {
+pub(super) async fn has_loaded(api: &AdminApi, text: &str) -> Result<bool, Failure> {
     Ok(api.configuration_hash().await? == Some(hash_like_kong(text)))
 }
 
@@ -114,7 +145,11 @@ async fn find_differences(
     ))
 }
 
-fn ensure_no_differences(place: &str, differences: &[Difference]) -> Result<(), Failure> {
+fn ensure_no_differences(
+    place: &str,
+    differences: &[Difference],
+    advice: &str,
+) -> Result<(), Failure> {
     if differences.is_empty() {
         return Ok(());
     }
@@ -128,8 +163,7 @@ fn ensure_no_differences(place: &str, differences: &[Difference]) -> Result<(), 
         descriptions.push(format!("and {} more", differences.len() - MAX_NAMED));
     }
     let message = format!(
-        "Kong runs another configuration than {place} ({}), so kctl does not load it; \
-         add to it what was posted to /config, or load it yourself with `kong reload`",
+        "Kong runs another configuration than {place} ({}), so kctl does not load it; {advice}",
         descriptions.join("; ")
     );
     Err(Failure::new(Code::DECLARATIVE_CONFIG_DIFFERS, message))

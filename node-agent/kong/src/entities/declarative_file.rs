@@ -137,6 +137,10 @@ impl DeclarativeFile {
         if has_backup {
             return Ok(());
         }
+        self.copy_to(&backup)
+    }
+
+    fn copy_to(&self, backup: &Place) -> io::Result<()> {
         // The copy has the same mode, because the file can have keys in it.
         durable::write_like(
             "declarative.backup",
@@ -144,6 +148,15 @@ impl DeclarativeFile {
             self.text.as_bytes(),
             &self.metadata,
         )
+    }
+
+    /// Keeps the present text as `NAME.rolled-back`, before kctl reverts its owner's edits.
+    pub fn back_up_reverted(&self) -> Result<(), Failure> {
+        let name = format!("{}.rolled-back", self.target.name().display());
+        let backup = self.target.sibling(name);
+        // An earlier rollback may have left one.
+        let _ = backup.remove();
+        self.copy_to(&backup).map_err(|e| self.not_written(&e))
     }
 
     fn not_written(&self, error: &io::Error) -> Failure {

@@ -161,6 +161,8 @@ impl<'a> PreflightRunner<'a> {
 
         if edited != current
             && let Some(existing_failure) = self.find_existing_failure(current).await
+            // The declarative file may be written for the new release already.
+            && !is_about_configs(&existing_failure.code)
         {
             let message = format!(
                 "the node's present plugins do not load either: {}",

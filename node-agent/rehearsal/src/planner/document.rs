@@ -211,12 +211,35 @@ fn write_plugin(config: &Config, route: &Route) -> Value {
     let is_route_a_copy = route.id() != route.real_id;
     if is_route_a_copy && config.scope.route.is_some() {
         // The original route keeps the configuration's id and name, which must be unique.
-        row["id"] = json!(named_id("copies", &config.id));
+        row["id"] = json!(id_of_copy(&config.id));
         row["route"] = json!(route.id());
     } else {
         row["instance_name"] = json!(config.instance_name);
     }
     row
+}
+
+fn id_of_copy(config_id: &str) -> String {
+    named_id("copies", config_id)
+}
+
+/// Gives the new side of an upgrade other values. `configs` has them by the id of their entity.
+pub fn rewrite_configs(plan: &mut plan::Plan, configs: &BTreeMap<String, Value>) {
+    if configs.is_empty() {
+        return;
+    }
+    let copies = BTreeMap::from_iter(configs.iter().map(|(id, config)| (id_of_copy(id), config)));
+    let mut new_document = plan.document.clone();
+    let plugins = new_document
+        .get_mut("plugins")
+        .and_then(Value::as_array_mut);
+    for plugin in plugins.into_iter().flatten() {
+        let id = row::id(plugin);
+        if let Some(config) = configs.get(id).or(copies.get(id).copied()) {
+            plugin["config"] = config.as_object().cloned().unwrap_or_default().into();
+        }
+    }
+    plan.subject = plan::Subject::ReleasesAndValues(plan::ChangedConfigs { new_document });
 }
 
 /// The document's entities, by table and id.

@@ -10,7 +10,7 @@
 //! kctl tags the rows that it writes, so `has_tag` tells them from those of the file's owner. A
 //! [`Path`] leads to an entity inside the file, as pairs of a list's name and a position in it.
 
-mod plan;
+pub(super) mod plan;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -298,7 +298,7 @@ fn build_row(
 }
 
 /// Fits a row to the plugin's schema, and puts its fields in a safe order.
-fn fit_and_order_row(mut row: Map<String, Value>, schema: Option<&Schema>) -> Value {
+pub(super) fn fit_and_order_row(mut row: Map<String, Value>, schema: Option<&Schema>) -> Value {
     if let Some(schema) = schema {
         fit_row(schema, &mut row);
     }

@@ -194,7 +194,7 @@ fn can_expire(entity: &Entity) -> bool {
 }
 
 /// Describes an entity by its kind, name and parents, without ids.
-fn describe_subject(entities: &Entities, entity: &Entity) -> String {
+pub(super) fn describe_subject(entities: &Entities, entity: &Entity) -> String {
     let describe = |entity: &Entity| match entity.name() {
         Some(name) => format!("{} {name}", singular(entity.kind)),
         None => format!("one of the {}", entity.kind),
@@ -213,7 +213,7 @@ fn describe_subject(entities: &Entities, entity: &Entity) -> String {
 
 /// Compares two entities of one subject. Returns `None` if loading `written` results in `loaded`.
 /// `old_format` is true for a file whose `_format_version` is below 3.0.
-fn find_difference(
+pub(super) fn find_difference(
     written: &Entity,
     loaded: &Entity,
     old_format: bool,

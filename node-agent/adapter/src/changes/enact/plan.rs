@@ -19,6 +19,7 @@ use kctl_shared::spec::{Failure, Purpose};
 use crate::Kong;
 use crate::changes::fast_prepare::PathReplacement;
 use crate::entities::memory_only::IfBroken;
+use crate::entities::rewrites::Rewrites;
 
 /// Bytes for the files that one reload writes. Other changes need much more free space, so that
 /// this much is left for their rollback.
@@ -40,6 +41,8 @@ pub(super) struct ChangePlan<'a> {
     /// Set if replacing a path in the prepared files is enough, so that `kong prepare` need not
     /// run.
     pub replacement: Option<PathReplacement>,
+    /// The edits of the declarative file that the releases of `before` reject.
+    pub rewrites: Rewrites,
     pub cli: Cli,
     pub environment: Environment,
 }
@@ -100,7 +103,11 @@ impl Kong {
 
         // A reload reads the declarative file again, which must not change the running entities.
         // This check is skipped if Kong's workers do not answer and the reload drops no plugin.
-        let entities_check = self.check_reload_keeps_entities(&prepared, &wanted.unlisted);
+        let mut rewrites = Rewrites::new();
+        let entities_check = async {
+            rewrites = self.check_reload_keeps_entities(&prepared, wanted).await?;
+            Ok(())
+        };
         self.check_if_responsive(&prepared, &names, entities_check)
             .await
             .map_err(Refused)?;
@@ -125,6 +132,7 @@ impl Kong {
             names,
             prepared,
             replacement,
+            rewrites,
             cli,
             environment,
         })

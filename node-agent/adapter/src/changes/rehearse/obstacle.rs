@@ -49,8 +49,12 @@ pub(super) fn explain_failed_start(side: Side, error: StartError, plan: &Plan) -
     };
     let message = scrub(plan, &failure.message);
     match (&plan.subject, side) {
-        (Subject::Releases, Side::Former) => Obstacle::FormerRelease(message),
-        (Subject::Releases, Side::New) => Obstacle::NewRelease(message),
+        (Subject::Releases | Subject::ReleasesAndValues(_), Side::Former) => {
+            Obstacle::FormerRelease(message)
+        }
+        (Subject::Releases | Subject::ReleasesAndValues(_), Side::New) => {
+            Obstacle::NewRelease(message)
+        }
         (Subject::Configurations(_), Side::Former) => Obstacle::FormerGateway(message),
         (Subject::Configurations(_), Side::New) => Obstacle::NewGateway(message),
     }

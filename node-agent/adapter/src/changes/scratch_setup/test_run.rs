@@ -146,7 +146,7 @@ impl Kong {
         // Kong would reject the reload if its declarative configuration cannot be read.
         self.read_declared_plugins(prepared)?;
 
-        let entities_check = self.check_reload_keeps_entities(prepared, &wanted.unlisted);
+        let entities_check = self.check_reload_keeps_entities(prepared, wanted);
         // The check needs Kong's workers, so it is skipped if they do not answer.
         if let Some(result) = self.unless_unresponsive(prepared, entities_check).await {
             result?;

@@ -20,7 +20,7 @@ use crate::declarative::splice::{Patch, RowChange, Side};
 
 /// The changes of each `plugins` list, by the path of the entity that has the list.
 #[derive(Default)]
-pub(super) struct Plan {
+pub(in crate::declarative) struct Plan {
     /// The changes of existing rows, by their index in the list.
     replaced: BTreeMap<Path, BTreeMap<usize, RowChange>>,
     added: BTreeMap<Path, Vec<Value>>,
@@ -28,7 +28,7 @@ pub(super) struct Plan {
 
 impl Plan {
     /// Adds a row to the plugins of the entity at the position `nested_in`, or to the top level.
-    pub(super) fn add(&mut self, entities: &Entities, nested_in: Option<usize>, row: Value) {
+    pub fn add(&mut self, entities: &Entities, nested_in: Option<usize>, row: Value) {
         let path = match nested_in {
             Some(position) => entities.all[position].path.clone(),
             None => Path::new(),
@@ -37,13 +37,13 @@ impl Plan {
     }
 
     /// An unchanged row is not rewritten, so it keeps its formatting and comments.
-    pub(super) fn replace_if_changed(&mut self, old_row: &Entity, new_row: Value) {
+    pub fn replace_if_changed(&mut self, old_row: &Entity, new_row: Value) {
         if new_row.as_object() != Some(old_row.fields) {
             self.change_row(&old_row.path, RowChange::Replace(new_row));
         }
     }
 
-    pub(super) fn change_row(&mut self, path: &Path, change: RowChange) {
+    pub fn change_row(&mut self, path: &Path, change: RowChange) {
         // The last step of the path is the row's position in its list.
         if let Some(((_, position), entity_path)) = path.split_last() {
             self.replaced
@@ -54,7 +54,7 @@ impl Plan {
     }
 
     /// Returns the text of `original` with all changes made.
-    pub(super) fn write_into(self, original: &Document) -> Result<String, DeclarativeError> {
+    pub fn write_into(self, original: &Document) -> Result<String, DeclarativeError> {
         let Self { replaced, added } = self;
         let text =
             patch_lists_or_explain(original, &replaced, |lists| replace_rows(original, lists))?;

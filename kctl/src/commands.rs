@@ -26,6 +26,7 @@ mod version;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
+use clap::{ArgMatches, CommandFactory as _};
 use kctl_shared::codes::Code;
 
 use crate::cli::{Cli, Command, ConfigCommand, PluginCommand};
@@ -35,6 +36,7 @@ use crate::context_choice::choose_context;
 use crate::fail::{CliError, Outcome};
 use crate::global_flags::Format;
 use crate::local;
+use crate::names;
 use crate::output::{Printer, report_error};
 use crate::usage;
 
@@ -57,9 +59,9 @@ pub fn run(args: Vec<OsString>) -> ExitCode {
 
     let outcome = match local::Request::of(&cli, &matches) {
         Ok(Some(request)) => runtime.block_on(local::run(request, cli, async |cli, client| {
-            dispatch(cli, Some(client)).await
+            dispatch(cli, &matches, Some(client)).await
         })),
-        Ok(None) => runtime.block_on(dispatch(cli, None)),
+        Ok(None) => runtime.block_on(dispatch(cli, &matches, None)),
         Err(error) => Err(error),
     };
     match outcome {
@@ -69,7 +71,7 @@ pub fn run(args: Vec<OsString>) -> ExitCode {
 }
 
 /// `local_client` is the client of the embedded member, with `--local`.
-async fn dispatch(cli: Cli, local_client: Option<Client>) -> Outcome {
+async fn dispatch(cli: Cli, matches: &ArgMatches, local_client: Option<Client>) -> Outcome {
     let printer = Printer::new(&cli.global);
     if printer.format == Format::Sarif
         && !matches!(cli.command, Command::Plugin(PluginCommand::Lint(_)))
@@ -102,7 +104,7 @@ async fn dispatch(cli: Cli, local_client: Option<Client>) -> Outcome {
         Ok(CommandContext { client, printer })
     };
 
-    match cli.command {
+    let mut outcome = match cli.command {
         Command::Completion { shell } => completion::run(shell),
         Command::Manual { dir, markdown } if markdown => manual::write_markdown(&dir),
         Command::Manual { dir, .. } => manual::write_man_pages(&dir),
@@ -127,5 +129,11 @@ async fn dispatch(cli: Cli, local_client: Option<Client>) -> Outcome {
         Command::Cluster(command) => cluster::run(&cli.global, &printer, ctx, command).await,
         Command::Node(command) => node::run(&printer, ctx, command).await,
         Command::Plugin(command) => plugin::run(&printer, ctx, command).await,
+    };
+    if let Err(CliError::Fault(fault)) = &mut outcome
+        && let Ok(ctx) = ctx()
+    {
+        names::add_suggestion(&ctx, &Cli::command(), matches, fault).await;
     }
+    outcome
 }

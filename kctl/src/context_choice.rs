@@ -8,6 +8,7 @@ use kctl_net::endpoint;
 use kctl_net::tls::Token;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::spelling::did_you_mean;
 
 use crate::context::{Context, invalid_config, load_file};
 use crate::global_flags::Global;
@@ -91,7 +92,10 @@ fn load_stored_context(global: &Global) -> Result<Context, Fault> {
         .ok_or_else(|| {
             Fault::new(
                 Code::CONTEXT_NOT_FOUND,
-                format!("there is no context {name:?} with endpoints"),
+                format!(
+                    "there is no context {name:?} with endpoints{}",
+                    did_you_mean(&name, file.contexts.keys())
+                ),
             )
             .hint("kctl context list, or name another one with --context")
         })

@@ -19,6 +19,7 @@ mod fail;
 mod file;
 mod global_flags;
 mod local;
+mod names;
 mod output;
 mod paths;
 mod progress;

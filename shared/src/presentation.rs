@@ -11,6 +11,7 @@
 //! - [`blind_spots`]: what kctl cannot see of requests.
 //! - [`rehearsal_text`]: how a new release differs from the former one.
 //! - [`suggestion`]: the commands inside hints and messages.
+//! - [`spelling`]: the name that a misspelt one may mean.
 //! - [`size`]: numbers of bytes.
 //! - [`word`], [`plural`]: symbols for states; nouns and verbs that agree with a number.
 
@@ -25,5 +26,6 @@ pub mod reach;
 pub mod rehearsal_text;
 pub mod route_table;
 pub mod size;
+pub mod spelling;
 pub mod suggestion;
 pub mod word;

@@ -5,12 +5,18 @@ use std::borrow::Cow;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{NodeView, OperationView, StatusView};
+use kctl_shared::spelling::did_you_mean;
 
 use super::state::HttpState;
 
 pub(super) fn node<'a>(view: &'a StatusView, id: &str) -> Result<&'a NodeView, Fault> {
     view.nodes.iter().find(|node| node.id == id).ok_or_else(|| {
-        Fault::new(Code::NODE_NOT_FOUND, format!("no node is called {id}")).hint("kctl node list")
+        let similar = did_you_mean(id, view.nodes.iter().map(|node| &node.id));
+        Fault::new(
+            Code::NODE_NOT_FOUND,
+            format!("no node is called {id}{similar}"),
+        )
+        .hint("kctl node list")
     })
 }
 

@@ -15,6 +15,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{
     AuditRequest, HistoryResponse, ListNodesResponse, ListOperationsResponse, ListPluginsResponse,
 };
+use kctl_shared::spelling::did_you_mean;
 use serde::Deserialize;
 
 use super::errors::{self, fault_response};
@@ -129,7 +130,10 @@ async fn plugin(
         .filter(|p| p.name == name && query.includes(&p.group));
     match (found.next(), found.next()) {
         (Some(plugin), None) => Ok(Json(plugin).into_response()),
-        (None, _) => Err(not_installed(format!("{name} is not installed"))),
+        (None, _) => {
+            let similar = did_you_mean(&name, view.plugins.iter().map(|plugin| &plugin.name));
+            Err(not_installed(format!("{name} is not installed{similar}")))
+        }
         (Some(one), Some(other)) => {
             let message = format!(
                 "{name} is installed in group {} and in group {}",

@@ -3,6 +3,7 @@
 
 use Severity::{Error, Note, Warning};
 use kctl_shared::codes::Code;
+use kctl_shared::spelling::did_you_mean;
 use kctl_shared::word_enum;
 use serde::Serialize;
 
@@ -123,7 +124,10 @@ pub fn parse_policy(text: &str) -> Result<Policy, String> {
     let Some((code, level)) = text.split_once('=') else {
         return Err(format!("{text:?} is not RULE=error|warning|note|off"));
     };
-    let rule = find(&Code::parse(code)).ok_or_else(|| format!("there is no rule {code}"))?;
+    let rule = find(&Code::parse(code)).ok_or_else(|| {
+        let rules = RULES.iter().map(|rule| rule.code.as_str());
+        format!("there is no rule {code}{}", did_you_mean(code, rules))
+    })?;
     let severity = match Severity::parse(level) {
         known @ Some(_) => known,
         None if level == "off" => None,

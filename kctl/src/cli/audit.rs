@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 
 use super::change::parse_duration;
 use crate::complete;
+use crate::names::{NameKind, TakesName as _};
 
 #[derive(Clone, Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -19,7 +20,7 @@ pub struct AuditArgs {
         value_name = "NAME",
         default_value = "",
         hide_default_value = true,
-        add = complete::plugins()
+        takes_name = NameKind::Plugin
     )]
     pub plugin: String,
     /// Only records of this operation.

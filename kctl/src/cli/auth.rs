@@ -6,8 +6,8 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use super::change::{ReasonArgs, parse_duration};
-use crate::complete;
 use crate::global_flags::complete_contexts;
+use crate::names::{NameKind, TakesName as _};
 
 #[derive(Debug, Subcommand)]
 pub enum AuthCommand {
@@ -45,6 +45,7 @@ pub enum TokenCommand {
     /// Revoke a token. All members reject it within seconds.
     Revoke {
         /// Id of the token, as `token list` shows it.
+        #[arg(takes_name = NameKind::Token)]
         id: String,
         #[command(flatten)]
         reason: ReasonArgs,
@@ -58,7 +59,7 @@ pub struct TokenArgs {
     #[arg(long, value_parser = ["viewer", "operator", "admin"])]
     pub role: String,
     /// Limit changes to this group.
-    #[arg(long, default_value = "", hide_default_value = true, add = complete::groups())]
+    #[arg(long, default_value = "", hide_default_value = true, takes_name = NameKind::Group)]
     pub group: String,
     /// What it is for. The audit log shows it as the author of changes.
     #[arg(long, default_value = "", hide_default_value = true)]
@@ -85,7 +86,7 @@ pub enum JoinTokenCommand {
 #[derive(Clone, Debug, Args)]
 pub struct JoinTokenArgs {
     /// Group that the nodes join. Default: the group named default.
-    #[arg(long, default_value = "", hide_default_value = true, add = complete::groups())]
+    #[arg(long, default_value = "", hide_default_value = true, takes_name = NameKind::Group)]
     pub group: String,
     /// How many machines may join with it; for nodes also `unlimited`.
     #[arg(long, default_value_t = 1, value_parser = parse_uses)]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
-use crate::complete;
+use crate::names::{NameKind, TakesName as _};
 use kctl_shared::suggestion::SuggestedCommand;
 use kctl_shared::time::millis;
 use kctl_shared::traffic::LONGEST_WATCH_MS;
@@ -54,10 +54,10 @@ pub struct TargetArgs {
     #[arg(long)]
     pub local: bool,
     /// Only this node; repeatable.
-    #[arg(long = "node", value_name = "NODE", add = complete::nodes())]
+    #[arg(long = "node", value_name = "NODE", takes_name = NameKind::Node)]
     pub nodes: Vec<String>,
     /// All nodes of this group, including nodes that join later.
-    #[arg(long, value_name = "GROUP", add = complete::groups())]
+    #[arg(long, value_name = "GROUP", takes_name = NameKind::Group)]
     pub group: Option<String>,
 }
 

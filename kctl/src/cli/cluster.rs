@@ -8,6 +8,7 @@ use clap::{Args, Subcommand};
 use super::auth::{CaCommand, JoinTokenCommand};
 use super::change::{ReasonArgs, parse_duration};
 use super::init::MemberInitArgs;
+use crate::names::{NameKind, TakesName as _};
 
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
@@ -56,6 +57,7 @@ pub enum ClusterCommand {
     /// Remove a member permanently. Its id cannot be used again.
     Remove {
         /// Id of the member.
+        #[arg(takes_name = NameKind::Member)]
         id: u64,
         #[command(flatten)]
         change: MemberArgs,
@@ -66,6 +68,7 @@ pub enum ClusterCommand {
     /// Make another member the leader.
     TransferLeader {
         /// Id of the new leader. Default: the most up-to-date voter.
+        #[arg(takes_name = NameKind::Member)]
         id: Option<u64>,
     },
     /// Write a backup of the control plane and all plugin files into one file.

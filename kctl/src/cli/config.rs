@@ -7,7 +7,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use super::change::{FlowArgs, ImmediateArgs, RolloutArgs, WatchArgs, WatchLimitArgs};
 use super::plugin::LintPolicyArgs;
 use super::rocks::RocksArgs;
-use crate::complete;
+use crate::names::{NameKind, TakesName as _};
 
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
@@ -50,7 +50,7 @@ pub enum ConfigCommand {
 #[derive(Clone, Debug, Args)]
 pub struct ConfigGroupArgs {
     /// Group of the nodes whose Kong is meant. Default: the group named default.
-    #[arg(long, default_value = "", hide_default_value = true, add = complete::groups())]
+    #[arg(long, default_value = "", hide_default_value = true, takes_name = NameKind::Group)]
     pub group: String,
 }
 
@@ -102,7 +102,7 @@ pub struct ScopeArgs {
 #[derive(Clone, Debug, Args)]
 pub struct ConfigListArgs {
     /// Only configurations of this plugin.
-    #[arg(add = complete::plugins())]
+    #[arg(takes_name = NameKind::Plugin)]
     pub plugin: Option<String>,
     /// Only configurations that kctl manages.
     #[arg(long)]
@@ -114,7 +114,7 @@ pub struct ConfigListArgs {
 #[derive(Clone, Debug, Args)]
 pub struct ConfigGetArgs {
     /// Name of a plugin, or the id or instance name of a configuration.
-    #[arg(required_unless_present = "effective", add = complete::plugins())]
+    #[arg(required_unless_present = "effective", takes_name = NameKind::Plugin)]
     pub name: Option<String>,
     /// Show which configurations Kong uses for a request of this scope, and which ones they
     /// override.
@@ -132,7 +132,7 @@ pub struct ConfigGetArgs {
 #[derive(Clone, Debug, Args)]
 pub struct ConfigSetArgs {
     /// Name of the plugin.
-    #[arg(add = complete::plugins())]
+    #[arg(takes_name = NameKind::Plugin)]
     pub plugin: String,
     /// Values to change, such as `minute=5` or `redis.host=cache`; others keep their value.
     ///
@@ -161,7 +161,7 @@ pub struct ConfigIdsArgs {
     ///
     /// A plugin's name means its configuration with exactly the given scope; without a scope, its
     /// global one.
-    #[arg(required = true, value_name = "NAME", add = complete::plugins())]
+    #[arg(required = true, value_name = "NAME", takes_name = NameKind::Plugin)]
     pub ids: Vec<String>,
     #[command(flatten)]
     pub group: ConfigGroupArgs,

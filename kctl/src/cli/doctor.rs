@@ -4,12 +4,12 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::complete;
+use crate::names::{NameKind, TakesName as _};
 
 #[derive(Clone, Debug, Args)]
 pub struct DoctorArgs {
     /// Only this node; repeatable.
-    #[arg(long = "node", value_name = "NODE", conflicts_with = "local", add = complete::nodes())]
+    #[arg(long = "node", value_name = "NODE", conflicts_with = "local", takes_name = NameKind::Node)]
     pub node: Vec<String>,
     /// Check the Kong on this machine; needs no control plane and no agent.
     #[arg(long)]

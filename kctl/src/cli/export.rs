@@ -6,7 +6,7 @@ use clap::{Args, ValueEnum};
 
 use super::installed::{SOURCE_ONLY, source_unless_installed};
 use super::plugin::{LintPolicyArgs, SourceArgs};
-use crate::complete;
+use crate::names::{NameKind, TakesName as _};
 
 #[derive(Clone, Debug, Args)]
 #[command(mut_args = source_unless_installed)]
@@ -31,7 +31,7 @@ pub struct ExportArgs {
         conflicts_with = "reference",
         default_value = "",
         hide_default_value = true,
-        add = complete::groups()
+        takes_name = NameKind::Group
     )]
     pub group: String,
     /// How the Kong on this machine tests the plugins.

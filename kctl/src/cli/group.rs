@@ -5,7 +5,7 @@ use kctl_shared::proto::v1::SecretFields;
 use kctl_shared::signature;
 
 use super::change::{ImmediateArgs, parse_max_watch};
-use crate::complete;
+use crate::names::{NameKind, TakesName as _};
 
 #[derive(Debug, Subcommand)]
 pub enum GroupCommand {
@@ -22,7 +22,7 @@ pub enum GroupCommand {
 #[derive(Clone, Debug, Args)]
 pub struct GroupArgs {
     /// Name of the group.
-    #[arg(default_value = "default", add = complete::groups())]
+    #[arg(default_value = "default", takes_name = NameKind::Group)]
     pub group: String,
     #[command(flatten)]
     pub change: ImmediateArgs,
@@ -69,7 +69,7 @@ fn read_public_key(text: &str) -> Result<String, String> {
 #[command(group(ArgGroup::new("what").required(true).multiple(true)))]
 pub struct SetGroupArgs {
     /// Name of the group.
-    #[arg(default_value = "default", add = complete::groups())]
+    #[arg(default_value = "default", takes_name = NameKind::Group)]
     pub group: String,
     /// Allow changes of running plugins only in this weekly window; repeatable.
     ///

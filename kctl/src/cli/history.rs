@@ -4,6 +4,7 @@ use clap::Args;
 
 use super::change::{FlowArgs, WatchLimitArgs};
 use crate::complete;
+use crate::names::{NameKind, TakesName as _};
 
 #[derive(Clone, Debug, Args)]
 pub struct HistoryArgs {
@@ -11,10 +12,10 @@ pub struct HistoryArgs {
     #[arg(value_parser = parse_change_id, add = complete::changes())]
     pub id: Option<u32>,
     /// Only the changes that touch this plugin; with an ID, only its files and values.
-    #[arg(long, value_name = "NAME", add = complete::plugins())]
+    #[arg(long, value_name = "NAME", takes_name = NameKind::Plugin)]
     pub plugin: Option<String>,
     /// Group of the changes. Default: the group named default.
-    #[arg(long, default_value = "", hide_default_value = true, add = complete::groups())]
+    #[arg(long, default_value = "", hide_default_value = true, takes_name = NameKind::Group)]
     pub group: String,
 }
 
@@ -24,10 +25,10 @@ pub struct ChangeUndoArgs {
     #[arg(value_parser = parse_change_id, add = complete::changes())]
     pub id: Option<u32>,
     /// Take back only what the change did to this plugin; repeatable.
-    #[arg(long = "plugin", value_name = "NAME", add = complete::plugins())]
+    #[arg(long = "plugin", value_name = "NAME", takes_name = NameKind::Plugin)]
     pub plugins: Vec<String>,
     /// Group of the change. Default: the group named default.
-    #[arg(long, default_value = "", hide_default_value = true, add = complete::groups())]
+    #[arg(long, default_value = "", hide_default_value = true, takes_name = NameKind::Group)]
     pub group: String,
     /// Go back even if a former release rejects configurations that its plugin has in Kong.
     #[arg(long)]

@@ -3,7 +3,7 @@
 
 use clap::{Arg, Args};
 
-use crate::complete;
+use crate::names::{NameKind, TakesName as _};
 
 #[derive(Clone, Debug, Args)]
 pub struct InstalledArgs {
@@ -19,7 +19,7 @@ pub struct InstalledArgs {
     )]
     pub installed: bool,
     /// With --installed: check only this group. Default: all groups.
-    #[arg(long, conflicts_with = "reference", add = complete::groups())]
+    #[arg(long, conflicts_with = "reference", takes_name = NameKind::Group)]
     pub group: Option<String>,
 }
 

@@ -5,7 +5,7 @@ use clap::{Args, Subcommand};
 use super::auth::JoinTokenCommand;
 use super::change::{self, FlowArgs, ImmediateArgs, ReasonArgs};
 use super::init::NodeInitArgs;
-use crate::complete;
+use crate::names::{NameKind, TakesName as _};
 
 #[derive(Debug, Subcommand)]
 pub enum NodeCommand {
@@ -20,7 +20,7 @@ pub enum NodeCommand {
     /// Show one node.
     Get {
         /// Name of the node.
-        #[arg(add = complete::nodes())]
+        #[arg(takes_name = NameKind::Node)]
         id: String,
     },
     /// Create tokens with which new nodes join.
@@ -57,7 +57,7 @@ pub enum NodeCommand {
 #[derive(Clone, Debug, Args)]
 pub struct NodesArgs {
     /// Names of the nodes.
-    #[arg(required = true, add = complete::nodes())]
+    #[arg(required = true, takes_name = NameKind::Node)]
     pub nodes: Vec<String>,
     #[command(flatten)]
     pub change: ImmediateArgs,
@@ -66,7 +66,7 @@ pub struct NodesArgs {
 #[derive(Clone, Debug, Args)]
 pub struct DecommissionArgs {
     /// Name of the node.
-    #[arg(add = complete::nodes())]
+    #[arg(takes_name = NameKind::Node)]
     pub node: String,
     /// Confirm that the machine no longer exists, so that kctl need not wait for it.
     ///
@@ -95,7 +95,7 @@ pub struct DecommissionArgs {
 #[derive(Clone, Debug, Args)]
 pub struct ApproveArgs {
     /// Names of the nodes.
-    #[arg(add = complete::nodes())]
+    #[arg(takes_name = NameKind::Node)]
     pub nodes: Vec<String>,
     /// All rejected nodes.
     #[arg(long)]
@@ -110,9 +110,10 @@ pub struct ApproveArgs {
 #[derive(Clone, Debug, Args)]
 pub struct AdoptArgs {
     /// Name of the node.
-    #[arg(add = complete::nodes())]
+    #[arg(takes_name = NameKind::Node)]
     pub node: String,
     /// Plugins to manage. Default: all that the agent found.
+    #[arg(takes_name = NameKind::FoundPlugin)]
     pub plugins: Vec<String>,
     #[command(flatten)]
     pub flow: FlowArgs,

@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 
 use super::change::{ImmediateArgs, ProgressStyle, parse_duration};
 use crate::complete;
+use crate::names::{NameKind, TakesName as _};
 
 #[derive(Debug, Subcommand)]
 pub enum OperationCommand {
@@ -39,7 +40,7 @@ pub enum OperationCommand {
         #[arg(add = complete::operations(complete::Operations::Recent))]
         id: String,
         /// Only events of this node.
-        #[arg(long, value_name = "NODE", add = complete::nodes())]
+        #[arg(long, value_name = "NODE", takes_name = NameKind::Node)]
         node: Option<String>,
     },
     /// Start no further nodes; nodes at work finish their step.
@@ -65,7 +66,7 @@ pub enum OperationCommand {
         #[command(flatten)]
         intervention: InterventionArgs,
         /// Node to leave out.
-        #[arg(long, value_name = "NODE", add = complete::nodes())]
+        #[arg(long, value_name = "NODE", takes_name = NameKind::Node)]
         node: String,
     },
     /// Cancel an operation and restore the previous state.

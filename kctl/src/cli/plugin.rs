@@ -14,7 +14,7 @@ use super::release::{PluginDiffArgs, PromoteArgs, PruneArgs, PullArgs};
 use super::rocks::{BundleArgs, OutdatedArgs, PushArgs, RocksArgs, SearchArgs, VersionsArgs};
 use super::trial::TryArgs;
 use super::undo::{GroupPluginArgs, PinArgs, UndoArgs};
-use crate::complete;
+use crate::names::{NameKind, TakesName as _};
 
 #[derive(Debug, Subcommand)]
 pub enum PluginCommand {
@@ -74,7 +74,7 @@ pub enum PluginCommand {
             .value_name("NAME[@VERSION]")
             .help("The installed plugin. Default version: the newest")
             .long_help(None)
-            .add(complete::plugins())),
+            .takes_name(NameKind::Plugin)),
         mut_arg("dependencies", |arg| arg
             .help("More installed plugins to upgrade in the same reload; \
                    or rocks, archives or directories with Lua modules")
@@ -391,7 +391,7 @@ pub struct RemoveArgs {
 #[derive(Clone, Debug, Args)]
 pub struct RemovalArgs {
     /// Plugins to remove. Several are removed together.
-    #[arg(value_name = "NAME", required = true, add = complete::plugins())]
+    #[arg(value_name = "NAME", required = true, takes_name = NameKind::Plugin)]
     pub names: Vec<String>,
     /// Confirm that the control plane has no configuration of the plugin any more. Only for data
     /// planes whose control plane has no agent, as with Konnect.
@@ -409,16 +409,16 @@ pub struct RemovalArgs {
 #[command(next_help_heading = "Target")]
 pub struct EnableArgs {
     /// Name of the plugin.
-    #[arg(help_heading = None::<&'static str>, add = complete::plugins())]
+    #[arg(help_heading = None::<&'static str>, takes_name = NameKind::Plugin)]
     pub name: String,
     /// Install it on all nodes of the group, including nodes that join later.
     #[arg(long, conflicts_with = "nodes")]
     pub all_nodes: bool,
     /// Install it on this node too; repeatable.
-    #[arg(long = "node", value_name = "NODE", add = complete::nodes())]
+    #[arg(long = "node", value_name = "NODE", takes_name = NameKind::Node)]
     pub nodes: Vec<String>,
     /// Group of the plugin. Default: the group named default.
-    #[arg(long, default_value = "", hide_default_value = true, add = complete::groups())]
+    #[arg(long, default_value = "", hide_default_value = true, takes_name = NameKind::Group)]
     pub group: String,
     #[command(flatten)]
     pub flow: FlowArgs,

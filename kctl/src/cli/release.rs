@@ -6,16 +6,16 @@ use clap::Args;
 
 use super::change::{FlowArgs, ImmediateArgs, RolloutArgs, TargetArgs};
 use super::plugin::{LintPolicyArgs, MethodArgs, SourceArgs};
-use crate::complete;
+use crate::names::{NameKind, TakesName as _};
 
 /// A release in the cluster.
 #[derive(Clone, Debug, Args)]
 pub struct ClusterReleaseArgs {
     /// Name of the plugin. Without a version: the installed release.
-    #[arg(value_name = "NAME[@VERSION]", add = complete::plugins())]
+    #[arg(value_name = "NAME[@VERSION]", takes_name = NameKind::Plugin)]
     pub release: String,
     /// Group that has the plugin. Default: the group named default, else any group with the plugin.
-    #[arg(long, value_name = "GROUP", add = complete::groups())]
+    #[arg(long, value_name = "GROUP", takes_name = NameKind::Group)]
     pub group: Option<String>,
 }
 
@@ -43,10 +43,10 @@ pub struct PluginDiffArgs {
 pub struct PromoteArgs {
     /// Names of the plugins. With a version, it is an error if the group of --from runs another
     /// one.
-    #[arg(value_name = "NAME[@VERSION]", required = true, add = complete::plugins())]
+    #[arg(value_name = "NAME[@VERSION]", required = true, takes_name = NameKind::Plugin)]
     pub releases: Vec<String>,
     /// Group that runs the release.
-    #[arg(long, value_name = "GROUP", add = complete::groups())]
+    #[arg(long, value_name = "GROUP", takes_name = NameKind::Group)]
     pub from: String,
     /// Allow a lower version than the installed one.
     #[arg(long)]
@@ -92,7 +92,7 @@ pub struct PromoteArgs {
 #[derive(Clone, Debug, Args)]
 pub struct PruneArgs {
     /// The release to delete; with --keep, the name of a plugin. Default with --keep: every plugin.
-    #[arg(value_name = "NAME[@VERSION]", add = complete::plugins())]
+    #[arg(value_name = "NAME[@VERSION]", takes_name = NameKind::Plugin)]
     pub release: Option<String>,
     /// Delete all but the N releases of each plugin that were uploaded or installed last.
     #[arg(long, value_name = "N")]

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use kctl_lint::KongTarget;
 
-use crate::complete;
+use crate::names::{NameKind, TakesName as _};
 
 #[derive(Clone, Debug, Default, Args)]
 pub struct ServerArgs {
@@ -85,7 +85,7 @@ pub struct PushArgs {
 #[derive(Clone, Debug, Args)]
 pub struct OutdatedArgs {
     /// Only the plugins of this group.
-    #[arg(long, add = complete::groups())]
+    #[arg(long, takes_name = NameKind::Group)]
     pub group: Option<String>,
     #[command(flatten)]
     pub servers: ServerArgs,

@@ -3,25 +3,25 @@
 use clap::Args;
 
 use super::change::{FlowArgs, RolloutArgs, TargetArgs};
-use crate::complete;
+use crate::names::{NameKind, TakesName as _};
 
 #[derive(Clone, Debug, Args)]
 pub struct GroupPluginArgs {
     /// Name of the plugin.
-    #[arg(add = complete::plugins())]
+    #[arg(takes_name = NameKind::Plugin)]
     pub name: String,
     /// Group of the plugin. Default: the group named default.
-    #[arg(long, default_value = "", hide_default_value = true, add = complete::groups())]
+    #[arg(long, default_value = "", hide_default_value = true, takes_name = NameKind::Group)]
     pub group: String,
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct UndoArgs {
     /// Name of the plugin.
-    #[arg(add = complete::plugins())]
+    #[arg(takes_name = NameKind::Plugin)]
     pub name: String,
     /// More plugins, which go back in the same change.
-    #[arg(value_name = "NAME", value_parser = parse_further_name, conflicts_with = "to", add = complete::plugins())]
+    #[arg(value_name = "NAME", value_parser = parse_further_name, conflicts_with = "to", takes_name = NameKind::Plugin)]
     pub more_names: Vec<String>,
     /// Revision to restore, a number from `kctl plugin history`. Default: the one before the
     /// newest.

@@ -17,6 +17,7 @@ use crate::cli::{AuditArgs, AuditCommand};
 use crate::client::ClusterApi;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
+use crate::names::{NameKind, explain_empty_list};
 use crate::output::{Printer, Table, build_wide_table, format_time, replace_controls};
 
 /// The result of `verify`: `{"records","first","last","head"}`.
@@ -56,7 +57,8 @@ pub(crate) async fn run(
         return verify_and_print(printer, read_records(file)?, expected_end);
     }
 
-    let client = ctx()?.client;
+    let ctx = ctx()?;
+    let client = &ctx.client;
     if let Some(AuditCommand::Verify { .. }) = args.command {
         let response = client
             .unary(ClusterApi::audit, AuditRequest::default())
@@ -71,11 +73,14 @@ pub(crate) async fn run(
     let any_age = 0;
     let since_ms = args.since.map_or(any_age, millis);
     let request = AuditRequest {
-        plugin: args.plugin,
+        plugin: args.plugin.clone(),
         operation: args.operation,
         since_ms,
     };
     let records = client.unary(ClusterApi::audit, request).await?.records;
+    if records.is_empty() {
+        explain_empty_list(&ctx, NameKind::Plugin, &args.plugin).await;
+    }
     printer.print_list(
         &records,
         |record| format!("record/{}", record.seq),

@@ -103,6 +103,7 @@ fn edit(
     let new_conf = NodeConf::parse(&text, grammar).map_err(to_error)?;
     let mut warnings = ignored_lines::collect_warnings(&new_conf, plugins_key(grammar));
     warnings.extend(ignored_lines::generated_file_warning(&args.conf));
+    warnings.extend(names::warn_of_misspelt(&file.conf, &change.remove));
     warnings.extend(names::still_loaded_warnings(
         args,
         &new_conf,

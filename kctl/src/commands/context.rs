@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use kctl_net::endpoint;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::spelling::did_you_mean;
 use serde_json::json;
 use toml_edit::value;
 
@@ -26,8 +27,10 @@ pub fn run(printer: &Printer, command: ContextCommand) -> Outcome {
 }
 
 fn make_current(name: &str) -> Outcome {
-    if !context::load_file()?.contexts.contains_key(name) {
-        let message = format!("there is no context {name:?}");
+    let contexts = context::load_file()?.contexts;
+    if !contexts.contains_key(name) {
+        let similar = did_you_mean(name, contexts.keys());
+        let message = format!("there is no context {name:?}{similar}");
         return Err(Fault::new(Code::CONTEXT_NOT_FOUND, message)
             .hint("kctl context list")
             .into());

@@ -18,6 +18,7 @@ mod request;
 mod root;
 pub mod scrape;
 pub mod secret;
+mod suggestable;
 mod workspace;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -6,6 +6,7 @@
 
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
+use kctl_shared::spelling::find_similar;
 use serde_json::{Map, Value};
 
 use crate::canonical::{canonical_field, is_unset};
@@ -205,7 +206,7 @@ fn value_at<'a>(given: &'a Map<String, Value>, path: &[String]) -> Option<&'a Va
 /// The end of the message about an unknown field: a similar name, or else some that exist.
 fn suggest_field(record: &Record, written: &str) -> String {
     let names = record.fields.keys().chain(record.aliases.keys());
-    match find_nearest_name(written, names) {
+    match find_similar(written, names).first() {
         Some(nearest) => format!("; did you mean `{nearest}`?"),
         None if record.fields.is_empty() => String::new(),
         None => format!(
@@ -213,17 +214,6 @@ fn suggest_field(record: &Record, written: &str) -> String {
             join_names(&Vec::from_iter(record.fields.keys()))
         ),
     }
-}
-
-/// The name that `written` most likely means.
-fn find_nearest_name<'a>(
-    written: &str,
-    names: impl Iterator<Item = &'a String>,
-) -> Option<&'a str> {
-    let distance = names.map(|name| (strsim::damerau_levenshtein(written, name), name.as_str()));
-    let (distance, name) = distance.min()?;
-    // Allow one typo for every three characters, and at least one.
-    (distance * 3 <= name.len().max(3)).then_some(name)
 }
 
 #[cfg(test)]

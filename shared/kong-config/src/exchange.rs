@@ -15,6 +15,7 @@ mod answer;
 mod forecast;
 mod json;
 mod listing;
+mod misspelt;
 mod rehearsal;
 mod set;
 
@@ -36,6 +37,7 @@ use crate::secret::Secrets;
 pub use answer::compare_usable;
 pub use forecast::{Assumptions, Forecast, InheritedConfig};
 pub use json::Json;
+pub use misspelt::SuggestableNames;
 pub use rehearsal::{ComingRelease, RehearsalRequest};
 pub use set::{ConfigSet, Parents};
 
@@ -46,6 +48,8 @@ pub struct RequiredData {
     pub plugins: BTreeSet<String>,
     /// The consumers that the agent must fetch, by the name or id that an entry uses.
     pub consumers: BTreeSet<String>,
+    /// If Kong lacks one of these plugins or consumers, also fetch the names of the others.
+    pub wants_suggestions: bool,
 }
 
 impl<'a> FromIterator<&'a Entry> for RequiredData {
@@ -67,6 +71,7 @@ pub struct KongSnapshot {
     /// By plugin name.
     pub schemas: BTreeMap<String, Schema>,
     pub objects: Objects,
+    pub suggestable: SuggestableNames,
     /// Kong has no database: its entities come from a declarative configuration.
     pub declarative: bool,
     /// Sum of [`row_digest`] over the rows.
@@ -266,6 +271,8 @@ impl Question {
             .iter()
             .chain(&self.request.entries)
             .collect();
+        // A viewer must not learn the names of consumers by guessing.
+        needs.wants_suggestions = !self.request.entries.is_empty() && !self.blind;
         needs.plugins.extend(self.secrets.keys().cloned());
         needs
             .plugins

@@ -46,6 +46,11 @@ impl ScopeKind {
         }
     }
 
+    /// The message for a `reference` that means no object of this kind.
+    pub fn describe_unknown(self, reference: &str) -> String {
+        format!("Kong has no {} `{reference}`", self.display_name())
+    }
+
     /// The name for people.
     pub fn display_name(self) -> &'static str {
         if self == Self::ConsumerGroup {

@@ -4,6 +4,7 @@ mod brevity;
 mod conf;
 mod conveniences;
 mod explain;
+mod misspelt;
 mod usage;
 
 use std::process::Command;

@@ -4,6 +4,7 @@ use askama::Template;
 use axum::response::Response;
 use kctl_shared::codes::{self, Code, Entry};
 use kctl_shared::fault::Fault;
+use kctl_shared::spelling::did_you_mean;
 
 use super::advice::Advice;
 use super::frame::{Content, static_page};
@@ -33,9 +34,10 @@ struct CodePage {
 
 pub(super) async fn show(request: PageRequest) -> Response {
     let unknown = || {
+        let similar = did_you_mean(&request.name, codes::all().map(|entry| entry.code.as_str()));
         Fault::new(
             Code::CODE_UNKNOWN,
-            format!("there is no code {:?}", request.name),
+            format!("there is no code {:?}{similar}", request.name),
         )
         .hint("to list all codes: kctl explain")
     };

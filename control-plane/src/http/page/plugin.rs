@@ -16,6 +16,7 @@ use kctl_shared::proto::v1::{
     RevisionView,
 };
 use kctl_shared::reach::{Reach, state_on};
+use kctl_shared::spelling::did_you_mean;
 
 use super::PageRequest;
 use super::attention::{Attention, find_group, is_about_plugin};
@@ -144,7 +145,7 @@ impl<'a> PluginInGroup<'a> {
             .into_iter()
             .find(|group| requested_group.is_empty() || *group == requested_group)
             .cloned()
-            .ok_or_else(|| not_installed(name, requested_group))?;
+            .ok_or_else(|| not_installed(request, name, requested_group))?;
 
         history.retain(|revision| revision.group == group);
         operations.retain(|operation| operation.group == group);
@@ -163,11 +164,21 @@ impl<'a> PluginInGroup<'a> {
     }
 }
 
-fn not_installed(name: &str, requested_group: &str) -> Fault {
+fn not_installed(request: &PageRequest, name: &str, requested_group: &str) -> Fault {
     let mut message = format!("kctl has neither installed nor configured {name}");
     if !requested_group.is_empty() {
         message += &format!(" in group {requested_group}");
     }
+    let installed = request
+        .view
+        .plugins
+        .iter()
+        .map(|plugin| plugin.name.clone());
+    let configured = request
+        .configured_plugins()
+        .into_iter()
+        .map(|plugin| plugin.name);
+    message += &did_you_mean(name, installed.chain(configured));
     Fault::new(Code::PLUGIN_NOT_INSTALLED, message).hint("kctl plugin list")
 }
 

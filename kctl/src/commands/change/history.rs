@@ -13,6 +13,7 @@ use crate::client::ChangeApi;
 use crate::command_context::CommandContext;
 use crate::commands::config::environment::EnvValues;
 use crate::fail::Outcome;
+use crate::names::{NameKind, explain_empty_list};
 use crate::output::{Table, build_table, format_time, or_dash};
 
 pub(crate) async fn run(ctx: &CommandContext, args: HistoryArgs) -> Outcome {
@@ -56,6 +57,11 @@ async fn list(ctx: &CommandContext, args: &HistoryArgs) -> Outcome {
     };
     let answer = ctx.client.unary(ChangeApi::list, request).await;
     let mut changes = explain_failure(ctx, answer, &args.group).await?.changes;
+    if changes.is_empty()
+        && let Some(plugin) = &args.plugin
+    {
+        explain_empty_list(ctx, NameKind::Plugin, plugin).await;
+    }
     let values = EnvValues::without_files();
     for change in &mut changes {
         mask_change(change, &values);

@@ -9,6 +9,7 @@ use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{BUNDLED, PluginName, is_bundled_in};
+use kctl_shared::spelling::did_you_mean;
 
 use super::format_file_options;
 use crate::cli::{ConfEditArgs, ConfFileArgs};
@@ -115,6 +116,19 @@ pub fn still_loaded_warnings(
         .filter(|name| is_loaded_via_bundled(args, &listed, name))
         .map(|name| format!("Kong still loads `{name}`, which is a part of `bundled`"))
         .collect()
+}
+
+/// Warns of each name to remove that the list lacks, if the list has a similar one.
+pub fn warn_of_misspelt(conf: &NodeConf, remove: &BTreeSet<String>) -> Vec<String> {
+    let listed = conf.plugins().unwrap_or_default();
+    let mut warnings = Vec::new();
+    for name in remove {
+        let similar = did_you_mean(name, &listed);
+        if !similar.is_empty() {
+            warnings.push(format!("the list has no `{name}`{similar}"));
+        }
+    }
+    warnings
 }
 
 fn is_loaded_via_bundled(args: &ConfFileArgs, listed: &[String], name: &str) -> bool {

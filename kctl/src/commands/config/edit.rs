@@ -16,8 +16,8 @@ use serde_json::Value;
 use super::change::{compare, confirm_and_apply};
 use super::report::DiffOutput;
 use super::show::{
-    Secrets, describe_scope, fetch_configs, has_name, matches_scope, not_found_error, parse_scope,
-    scope_parts,
+    Secrets, build_empty_config, describe_scope, fetch_configs, has_name, matches_scope,
+    not_found_error, parse_scope, scope_parts, warn_of_unknown_scope,
 };
 use crate::cli::{ConfigIdsArgs, ConfigSetArgs, ConfigWatchArgs, FlowArgs, ScopeArgs};
 use crate::client::ConfigApi;
@@ -97,18 +97,6 @@ async fn apply_request(
         ..ApplyConfigsRequest::default()
     };
     confirm_and_apply(ctx, apply, flow).await
-}
-
-fn build_empty_config(plugin: &str, scope: &ScopeArgs) -> PluginConfig {
-    let scope = parse_scope(scope);
-    PluginConfig {
-        plugin: plugin.to_owned(),
-        service: scope.service,
-        route: scope.route,
-        consumer: scope.consumer,
-        consumer_group: scope.consumer_group,
-        ..PluginConfig::default()
-    }
 }
 
 /// Finds the plugin's configuration with exactly this scope.
@@ -233,6 +221,9 @@ async fn find_named_configs(
             // The name may be that of a plugin, which has one configuration for each scope.
             None => find_in_scope(ctx, &args.group.group, name, &args.scope).await?,
         };
+        if view.is_none() {
+            warn_of_unknown_scope(ctx, &args.group.group, &args.scope).await;
+        }
         views.push(view.ok_or_else(|| explain_missing_config(name, args, &existing))?);
     }
     Ok(views)
@@ -253,7 +244,7 @@ fn has_id_or_instance_name(view: &ConfigView, name: &str, scope: &ScopeArgs) -> 
 fn explain_missing_config(name: &str, args: &ConfigIdsArgs, existing: &[ConfigView]) -> Fault {
     let mut configs = existing.iter().filter_map(|view| view.config.as_ref());
     let Some(other) = configs.find(|config| has_name(config, name)) else {
-        return not_found_error(name);
+        return not_found_error(name, existing);
     };
     let message = if parse_scope(&args.scope) == ConfigScope::default() {
         format!("{name} has no global configuration; add --route, --service or --consumer")

@@ -8,6 +8,7 @@ mod text;
 use std::collections::BTreeMap;
 
 use kctl_kong_config::deck::FilePosition;
+use kctl_kong_config::message::parse_entry;
 use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::{
     ConfigChange, ConfigComparison, ConfigProblem, ConfigRevisionView, RehearsalView,
@@ -197,13 +198,20 @@ impl ProblemOutput {
         // The configuration refers to a route, say, that is in the files but not yet in Kong.
         let awaits_deck = code == Code::CONFIG_REFERENCE_UNKNOWN
             && entry.is_some_and(|(files, index)| files.defines_target_of(index, &problem.path));
+        let mut message = problem.message;
+        // The name is right then, so word the message without the agent's suggestion.
+        if awaits_deck
+            && let Some((files, index)) = entry
+            && let Some(plain) = describe_unknown_target(files, index, &problem.path)
+        {
+            message = plain;
+        }
         let place = entry.and_then(|(files, index)| files.find_position(index, &problem.path));
         let place = place.unwrap_or(FilePosition {
             path: problem.path,
             ..FilePosition::default()
         });
 
-        let mut message = problem.message;
         let whole_entry = "";
         if let (Some(files), Some(other_index)) = (files, problem.other)
             && let Some(other) = files.find_position(other_index, whole_entry)
@@ -225,6 +233,16 @@ impl ProblemOutput {
             awaits_deck,
         }
     }
+}
+
+/// Says that Kong lacks the object in the `field` of a configuration, such as its `route`.
+fn describe_unknown_target(files: &Files, index: u32, field: &str) -> Option<String> {
+    let entry = parse_entry(files.request.configs.get(index as usize)?).ok()?;
+    let (kind, name) = entry
+        .scope
+        .parts()
+        .find(|(kind, _)| kind.as_str() == field)?;
+    Some(choose_masked_values(Some(files)).mask_text(&kind.describe_unknown(name)))
 }
 
 /// Prints an error to standard output too, as a problem like those in files, because scripts read

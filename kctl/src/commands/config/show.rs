@@ -10,16 +10,21 @@ use kctl_kong_config::message::parse_entry;
 use kctl_shared::codes::Code;
 use kctl_shared::configs::ConfigState;
 use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{ConfigScope, ConfigView, ListConfigsRequest, PluginConfig};
+use kctl_shared::proto::v1::{
+    ConfigScope, ConfigView, ConfigsRequest, ListConfigsRequest, PluginConfig,
+};
+use kctl_shared::spelling::did_you_mean;
 use serde_json::Value;
 
+use super::change::compare;
 use super::inline_json::inline_json;
 use crate::cli::{ConfigExportArgs, ConfigGetArgs, ConfigListArgs, ScopeArgs};
 use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
 use crate::commands::plugin::change::group_name;
 use crate::fail::{CliError, Outcome};
-use crate::output::{Table, build_table, with_symbol};
+use crate::names::{NameKind, explain_empty_list};
+use crate::output::{Table, build_table, warn, with_symbol};
 use crate::query::group_plugins;
 
 /// Whether the leader sends the values of secret fields.
@@ -64,6 +69,9 @@ pub(crate) async fn list(ctx: &CommandContext, args: ConfigListArgs) -> Outcome 
     }
     if let Some(plugin) = &args.plugin {
         views.retain(|view| view.config.as_ref().is_some_and(|c| c.plugin == *plugin));
+        if views.is_empty() {
+            explain_empty_list(ctx, NameKind::Plugin, plugin).await;
+        }
     }
     print(ctx, &views, || table(&views))
 }
@@ -124,10 +132,43 @@ pub fn has_name(config: &PluginConfig, word: &str) -> bool {
         .any(|name| *name == word)
 }
 
-pub fn not_found_error(word: &str) -> Fault {
+/// Warns of each service, route or consumer in `scope` that Kong lacks. A listing only filters by
+/// them, so this compares a configuration with that scope.
+pub(super) async fn warn_of_unknown_scope(ctx: &CommandContext, group: &str, scope: &ScopeArgs) {
+    const ANY_PLUGIN: &str = "request-termination";
+    if parse_scope(scope) == ConfigScope::default() {
+        return;
+    }
+    let request = ConfigsRequest {
+        group: group.to_owned(),
+        configs: vec![build_empty_config(ANY_PLUGIN, scope)],
+        ..ConfigsRequest::default()
+    };
+    // A failure only loses the warning.
+    let mut problems = compare(ctx, &request).await.unwrap_or_default().problems;
+    problems.retain(|problem| problem.code == Code::CONFIG_REFERENCE_UNKNOWN);
+    warn(problems.iter().map(|problem| &problem.message));
+}
+
+pub fn build_empty_config(plugin: &str, scope: &ScopeArgs) -> PluginConfig {
+    let scope = parse_scope(scope);
+    PluginConfig {
+        plugin: plugin.to_owned(),
+        service: scope.service,
+        route: scope.route,
+        consumer: scope.consumer,
+        consumer_group: scope.consumer_group,
+        ..PluginConfig::default()
+    }
+}
+
+pub fn not_found_error(word: &str, existing: &[ConfigView]) -> Fault {
+    let configs = existing.iter().flat_map(|view| &view.config);
+    let names = configs.flat_map(|config| [&config.plugin, &config.id, &config.instance_name]);
+    let similar = did_you_mean(word, names);
     Fault::new(
         Code::CONFIG_NOT_FOUND,
-        format!("there is no plugin configuration {word}"),
+        format!("there is no plugin configuration {word}{similar}"),
     )
     .hint("kctl config list")
 }
@@ -178,13 +219,18 @@ pub(crate) async fn get(ctx: &CommandContext, args: ConfigGetArgs) -> Outcome {
     }
 
     let secrets = Secrets::from_flag(args.with_secrets);
-    let mut views = fetch_configs(ctx, &args.group.group, secrets, request_scope).await?;
-    views.retain(|view| is_selected(view, &args));
+    let all = fetch_configs(ctx, &args.group.group, secrets, request_scope).await?;
+    let (views, others): (Vec<_>, Vec<_>) =
+        all.into_iter().partition(|view| is_selected(view, &args));
+    // Global configurations apply even to a route that does not exist.
+    if views.is_empty() || args.effective {
+        warn_of_unknown_scope(ctx, &args.group.group, &args.scope).await;
+    }
 
     if views.is_empty()
         && let Some(word) = &args.name
     {
-        return Err(not_found_error(word).into());
+        return Err(not_found_error(word, &others).into());
     }
 
     if !ctx.printer.is_table() {

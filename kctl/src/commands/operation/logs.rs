@@ -5,12 +5,18 @@ use kctl_shared::operation_log::{self, Line};
 use super::batches;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
+use crate::names::{NameKind, explain_empty_list};
 use crate::output::{Table, build_table, format_time, or_dash};
 
 pub(crate) async fn run(ctx: &CommandContext, id: &str, node: Option<&str>) -> Outcome {
     let views = batches::find(ctx, id).await?;
     let mut lines = operation_log::collect_lines(&views);
     lines.retain(|line| node.is_none_or(|n| line.node == n));
+    if lines.is_empty()
+        && let Some(node) = node
+    {
+        explain_empty_list(ctx, NameKind::Node, node).await;
+    }
     ctx.printer
         .print_list(&lines, |line| line.what.clone(), |_| table(&lines))
 }

@@ -90,7 +90,12 @@ impl AdminApi {
             .filter(|plugin| !snapshot.schemas.contains_key(*plugin))
             .cloned()
             .collect();
-        self.add_schemas(base, snapshot, other_plugins).await
+        self.add_schemas(base, snapshot, other_plugins).await?;
+
+        // Boxed, because the futures of all callers would grow with it.
+        let suggestable = Box::pin(self.read_suggestable(base, snapshot, needs)).await;
+        snapshot.suggestable = suggestable;
+        Ok(())
     }
 
     /// The service, route and consumer that a plugin entity applies to, by name where they have

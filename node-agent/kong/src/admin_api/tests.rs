@@ -436,6 +436,7 @@ async fn a_comparison_needs_neither_all_consumers_nor_consumer_groups() {
     let needs = kctl_kong_config::exchange::RequiredData {
         consumers,
         plugins: BTreeSet::new(),
+        wants_suggestions: false,
     };
 
     let found = api

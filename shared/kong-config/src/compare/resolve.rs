@@ -93,7 +93,7 @@ fn resolve_scope(entry: &Entry, objects: &Index, report: &mut ProblemCollector) 
         match objects.find(part, text) {
             Ok(id) => scope.set(part, Some(id.to_owned())),
             Err(ResolveError::Unknown) => {
-                let message = format!("Kong has no {} `{text}`", part.display_name());
+                let message = part.describe_unknown(text);
                 report.add(Code::CONFIG_REFERENCE_UNKNOWN, part.as_str(), message);
             }
             Err(ResolveError::Ambiguous(ids)) => {

@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::codes::Code;
 
-use super::{Answer, ConfigSet, Forecast, KongSnapshot, Question, set};
+use super::{Answer, ConfigSet, Forecast, KongSnapshot, Question, misspelt, set};
 use crate::PackedJson;
 use crate::compare::{Action, Comparison, Input, compare};
 use crate::entry::Entry;
@@ -61,6 +61,7 @@ impl Question {
             kong,
             adopt,
         );
+        misspelt::add_suggestions(&mut comparison.problems, &self.request.entries, kong);
 
         // Step 3: drop the changes that were not requested.
         if self.only_shown {

@@ -1,0 +1,67 @@
+//! Reads the names to suggest for a misspelt plugin or consumer. A failure only loses the
+//! suggestion.
+
+use std::ops::ControlFlow;
+
+use kctl_kong_config::exchange::{KongSnapshot, RequiredData, SuggestableNames};
+use kctl_kong_config::scope::{Index, ScopeKind};
+use serde::Deserialize as _;
+
+use super::{AdminApi, IfMissing, PAGE_SIZE};
+
+/// A Kong can have millions of consumers.
+const MAX_CONSUMERS: usize = 5_000;
+
+impl AdminApi {
+    pub(super) async fn read_suggestable(
+        &self,
+        base: &str,
+        snapshot: &KongSnapshot,
+        needs: &RequiredData,
+    ) -> SuggestableNames {
+        let mut names = SuggestableNames::default();
+        if needs.wants_suggestions && lacks_plugin(snapshot, needs) {
+            let loaded = self.get_json("/plugins/enabled").await.unwrap_or_default();
+            names.plugins = Vec::deserialize(&loaded["enabled_plugins"]).unwrap_or_default();
+        }
+        if needs.wants_suggestions && lacks_consumer(snapshot, needs) {
+            names.consumers = self.read_consumer_names(base).await;
+        }
+        names
+    }
+
+    async fn read_consumer_names(&self, base: &str) -> Vec<String> {
+        let path = format!("{base}/consumers");
+        let mut names = Vec::new();
+        let _best_effort = self
+            .scan_rows(&path, PAGE_SIZE, IfMissing::NoRows, |id, row| {
+                let name = row["username"].as_str().or(row["custom_id"].as_str());
+                names.push(name.unwrap_or(id).to_owned());
+                if names.len() < MAX_CONSUMERS {
+                    ControlFlow::Continue(())
+                } else {
+                    ControlFlow::Break(())
+                }
+            })
+            .await;
+        names
+    }
+}
+
+fn lacks_plugin(snapshot: &KongSnapshot, needs: &RequiredData) -> bool {
+    needs
+        .plugins
+        .iter()
+        .any(|plugin| !snapshot.schemas.contains_key(plugin))
+}
+
+fn lacks_consumer(snapshot: &KongSnapshot, needs: &RequiredData) -> bool {
+    if needs.consumers.is_empty() {
+        return false;
+    }
+    let index = Index::new(&snapshot.objects);
+    needs
+        .consumers
+        .iter()
+        .any(|name| index.find(ScopeKind::Consumer, name).is_err())
+}

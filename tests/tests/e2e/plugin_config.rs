@@ -479,3 +479,15 @@ fn delete_takes_a_plugin_with_its_exact_scope() {
     assert_eq!(left.len(), 1);
     assert_eq!(left[0]["config"]["header"], "kept");
 }
+
+#[test]
+fn the_first_export_of_a_running_gateway_names_the_options_that_it_needs() {
+    let cluster = start_cluster();
+    let url = format!("{}/plugins", admin_url(&cluster));
+    request(Method::POST, &url, Some(json!({"name": "golden"}))).unwrap();
+    assert_contains(&cluster.kctl(&["config", "export"]).stderr, "add --all");
+    assert_contains(
+        &cluster.kctl(&["config", "export", "--all"]).stderr,
+        "needs --adopt",
+    );
+}

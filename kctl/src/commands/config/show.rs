@@ -10,6 +10,7 @@ use kctl_kong_config::message::parse_entry;
 use kctl_shared::codes::Code;
 use kctl_shared::configs::ConfigState;
 use kctl_shared::fault::Fault;
+use kctl_shared::plural;
 use kctl_shared::proto::v1::{
     ConfigScope, ConfigView, ConfigsRequest, ListConfigsRequest, PluginConfig,
 };
@@ -295,6 +296,10 @@ fn effective_table(views: &[ConfigView]) -> Table {
 pub(crate) async fn export(ctx: &CommandContext, args: ConfigExportArgs) -> Outcome {
     let secrets = Secrets::from_flag(args.with_secrets);
     let mut views = fetch_configs(ctx, &args.group.group, secrets, None).await?;
+    let unmanaged = views.iter().filter(|view| !view.managed).count();
+    if unmanaged > 0 {
+        warn([describe_unmanaged(unmanaged, &args)]);
+    }
     views.retain(|view| view.managed || args.all);
     if args.with_plugins {
         // A configuration is suspended if its plugin is not installed. A file with it could not be
@@ -306,6 +311,15 @@ pub(crate) async fn export(ctx: &CommandContext, args: ConfigExportArgs) -> Outc
         text += &describe_installed_plugins(ctx, &args.group.group).await?;
     }
     print_deck_file(ctx, &text)
+}
+
+fn describe_unmanaged(count: usize, args: &ConfigExportArgs) -> String {
+    let configs = plural::count(count, "configuration");
+    if args.all {
+        format!("the file has {configs} that kctl does not manage; its first apply needs --adopt")
+    } else {
+        format!("the file lacks {configs} that kctl does not manage; to export all, add --all")
+    }
 }
 
 /// The section of a decK file that asks for the group's plugins in their installed versions.

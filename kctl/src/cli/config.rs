@@ -136,7 +136,8 @@ pub struct ConfigSetArgs {
     pub plugin: String,
     /// Values to change, such as `minute=5` or `redis.host=cache`; others keep their value.
     ///
-    /// Values are JSON or text. `minute=null` restores the default.
+    /// Values are JSON or text. Quote JSON for the shell: `'methods=["GET"]'` is a list, and
+    /// `'message="404"'` a string. `minute=null` restores the default.
     #[arg(value_name = "FIELD=VALUE", value_parser = parse_field)]
     pub values: Vec<(String, String)>,
     /// Turn the configuration on or off.

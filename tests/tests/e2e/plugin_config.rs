@@ -346,6 +346,9 @@ fn a_plugin_that_is_installed_again_begins_without_its_old_configurations() {
         .ok();
     assert_eq!(cluster.json(&["config", "list"]), json!([]));
 
+    let unquoted = cluster.kctl(&["config", "set", "golden", "header=7", "-y"]);
+    assert_contains(&unquoted.stdout, r#"'header="123"'"#);
+
     let set = [
         "config",
         "set",

@@ -27,6 +27,20 @@ pub struct ProblemOutput {
     pub awaits_deck: bool,
 }
 
+/// Shows how to write each type on the command line, for the field at `path`.
+pub fn explain_quoting(path: &str) -> String {
+    let path = path.strip_prefix("config.").unwrap_or(path);
+    // An assignment sets a whole list, not one element.
+    let names: Vec<_> = path
+        .split('.')
+        .take_while(|part| part.parse::<usize>().is_err())
+        .collect();
+    let field = names.join(".");
+    format!(
+        r#"Write a string as '{field}="123"', a list as '{field}=["a","b"]', a number as {field}=5."#
+    )
+}
+
 pub fn outdated(what: &str) -> Fault {
     Fault::new(
         Code::CONFIG_PLAN_OUTDATED,

@@ -19,7 +19,7 @@ use super::environment::EnvValues;
 use super::files::Files;
 use super::inline_json::inline_json;
 use super::plugin_diff::{Install, Removal};
-use super::problem::{PASS_REHEARSAL, ProblemOutput, UNCHANGED};
+use super::problem::{PASS_REHEARSAL, ProblemOutput, UNCHANGED, explain_quoting};
 use crate::cli::FilesArgs;
 use crate::command_context::CommandContext;
 use crate::commands::plugin::install::rehearse::Rehearsals;
@@ -219,14 +219,16 @@ impl ProblemOutput {
             message += &format!("; see {}:{}", other.file, other.line);
         }
         let hint = if awaits_deck {
-            "The files define it, but kctl writes only plugins: run decK first."
+            "The files define it, but kctl writes only plugins: run decK first.".to_owned()
         } else if code == Code::REHEARSAL_FAILED {
-            PASS_REHEARSAL
+            PASS_REHEARSAL.to_owned()
+        } else if code == Code::CONFIG_FIELD_TYPE && files.is_none() {
+            explain_quoting(&place.path)
         } else {
-            code.todo()
+            code.todo().to_owned()
         };
         Self {
-            hint: hint.to_owned(),
+            hint,
             code,
             message,
             place,

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use kctl_core::state::configs::is_outdated;
 use kctl_core::state::intervene::suggest_excuse;
 use kctl_core::state::operation::{Operation, OperationKind};
 use kctl_rollout::clones;
@@ -12,6 +13,7 @@ use kctl_shared::level::Level;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::{KongRole, KongState, Runtime};
+use kctl_shared::suggestion::SuggestedCommand;
 
 use crate::ViewSources;
 
@@ -28,6 +30,7 @@ impl ViewSources<'_> {
         }
         warnings.extend(self.warn_of_replaced_servers(operation, &nodes));
         warnings.extend(self.warn_of_unrestored_configs(operation));
+        warnings.extend(self.warn_of_dropped_configs(operation));
         // A node is blind if its agent cannot see all that the check on traffic needs.
         warnings.extend(self.describe_blind_nodes(operation, &nodes).warnings);
         warnings
@@ -121,6 +124,30 @@ impl ViewSources<'_> {
             "kctl does not write the configuration of these nodes, \
              so it restores only the code of {}; add the plugin's configurations again",
             operation.plugin
+        ))
+    }
+
+    /// Warns if a removed plugin is installed anew while it has suspended configurations.
+    fn warn_of_dropped_configs(&self, operation: &Operation) -> Option<String> {
+        if operation.kind != OperationKind::Install || operation.undo_to.is_some() {
+            return None;
+        }
+        let plugin = &operation.plugin;
+        let group = self.state.groups.get(&operation.group)?;
+        let was_removed = group.history.get(plugin)?.last()?.is_removal();
+        let newest = group.configs.newest()?;
+        let has_configs = newest.plugins.contains(plugin.as_str())
+            && !is_outdated(group, plugin.as_str(), newest.at);
+        if !was_removed || !has_configs {
+            return None;
+        }
+        let undo = SuggestedCommand::new("plugin undo")
+            .arg(plugin)
+            .all_nodes()
+            .group(&operation.group);
+        Some(format!(
+            "a new install drops the suspended configurations that {plugin} had before its \
+             removal. To keep them, undo the removal in place of this install: {undo}"
         ))
     }
 

@@ -147,6 +147,23 @@ pub fn compare(input: &Input) -> Comparison {
 }
 
 impl Change {
+    /// The deletion of a stored entry that has no entity in Kong. It shows no values, because only
+    /// the plugin's schema tells which are secret.
+    pub fn forget(entry: &Entry) -> Self {
+        Self {
+            action: Action::Delete,
+            entry: None,
+            id: entry.id.clone().unwrap_or_default(),
+            plugin: entry.name.clone(),
+            scope: entry.scope.clone(),
+            names: entry.scope.clone(),
+            instance_name: entry.instance_name.clone(),
+            old_instance_name: entry.instance_name.clone(),
+            fields: Vec::new(),
+            body: None,
+        }
+    }
+
     /// Whether the change only adds the tag with which kctl marks its entities. decK drops that tag
     /// whenever it writes the same configuration.
     pub fn only_adds_tag(&self) -> bool {

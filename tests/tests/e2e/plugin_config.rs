@@ -341,9 +341,12 @@ fn a_plugin_that_is_installed_again_begins_without_its_old_configurations() {
     let deck_file = write_deck_file(&cluster, "a.json", &[("r0", json!({"header": "x-zero"}))]);
     run_on_file(&cluster, "apply", &deck_file, &["-y"]).ok();
     cluster.remove("golden").ok();
-    cluster
-        .install(&plugins::working(cluster.temp(), "golden", "1.0.0"))
-        .ok();
+    let deletion = cluster.json(&["config", "delete", "golden", "--route", "r0", "--dry-run"]);
+    assert_eq!(deletion["changes"][0]["action"], "delete");
+
+    let install = cluster.install(&plugins::working(cluster.temp(), "golden", "1.0.0"));
+    assert_contains(&install.stderr, "drops the suspended configurations");
+    install.ok();
     assert_eq!(cluster.json(&["config", "list"]), json!([]));
 
     let unquoted = cluster.kctl(&["config", "set", "golden", "header=7", "-y"]);

@@ -15,7 +15,7 @@ use kctl_core::state::access::Role;
 use kctl_core::state::configs::{ConfigRevision, is_outdated, is_suspended};
 use kctl_core::state::operation::TrafficCheck;
 use kctl_kong_config::Entry;
-use kctl_kong_config::compare::Comparison;
+use kctl_kong_config::compare::{Change, Comparison};
 use kctl_kong_config::exchange::{
     self, Answer, Assumptions, ConfigSet, Listing, Question, RehearsalRequest,
 };
@@ -214,11 +214,16 @@ impl Api {
             stored: active_set,
             ..question
         };
-        let (node, answer) = self.ask_about_configs(&group, &active_question).await?;
+        let (node, mut answer) = self.ask_about_configs(&group, &active_question).await?;
         let rehearsal = active_question
             .rehearsal
             .as_ref()
             .and_then(|request| RehearsalResult::read(request, node, &answer));
+        add_suspended_deletions(
+            &mut answer.comparison.changes,
+            &active_question.stored,
+            &plugins,
+        );
 
         Ok(ComparedRequest {
             group,
@@ -363,6 +368,24 @@ fn split_off_suspended(
         set.owned.remove(id);
     }
     (set, suspended)
+}
+
+/// The agent's set has a suspended entry only if the request deletes it. Kong lacks its entity, so
+/// the agent reports no change for it.
+fn add_suspended_deletions(
+    changes: &mut Vec<Change>,
+    agents_set: &ConfigSet,
+    suspended_plugins: &BTreeSet<String>,
+) {
+    for entry in &agents_set.entries {
+        if suspended_plugins.contains(&entry.name)
+            && changes
+                .iter()
+                .all(|change| entry.id.as_ref() != Some(&change.id))
+        {
+            changes.push(Change::forget(entry));
+        }
+    }
 }
 
 fn append_entries(mut set: ConfigSet, entries: &[Entry]) -> ConfigSet {

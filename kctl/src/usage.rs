@@ -10,7 +10,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::error::ErrorKind;
-use clap::{ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
+use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
 
 use crate::cli::Cli;
 use guess::Guess;
@@ -66,8 +66,21 @@ pub fn parse(args: &[OsString]) -> Result<(Cli, ArgMatches), ExitCode> {
 }
 
 fn parse_exactly(args: &[OsString]) -> Result<(Cli, ArgMatches), clap::Error> {
-    let matches = Cli::command().try_get_matches_from(args)?;
+    let matches = accept_yes(Cli::command()).try_get_matches_from(args)?;
     Ok((Cli::from_arg_matches(&matches)?, matches))
+}
+
+/// Lets the commands that never ask take `--yes` too. In an emergency, a habitual `-y` must not
+/// fail.
+fn accept_yes(command: Command) -> Command {
+    if command.has_subcommands() {
+        return command.mut_subcommands(accept_yes);
+    }
+    if command.get_arguments().any(|arg| arg.get_id() == "yes") {
+        return command;
+    }
+    let yes = Arg::new("yes").short('y').long("yes");
+    command.arg(yes.action(ArgAction::SetTrue).hide(true))
 }
 
 /// The tree of commands, each with its full name and the global options.

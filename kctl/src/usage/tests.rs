@@ -53,6 +53,17 @@ fn every_long_help_has_all_options() {
     }
 }
 
+#[test]
+fn a_command_that_never_asks_takes_yes() {
+    for line in [
+        "kctl operation abort a -y",
+        "kctl node hold a -ym why",
+        "kctl auth token revoke a --yes",
+    ] {
+        parse_exactly(&split(line)).expect(line);
+    }
+}
+
 fn guess_for(typed: &str) -> Option<Guess> {
     let args = split(&format!("kctl {typed}"));
     let root = build_tree();

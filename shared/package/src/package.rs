@@ -6,7 +6,7 @@ use kctl_shared::proto::v1::RockOrigin;
 use kctl_shared::spec::{Architecture, Runtime};
 
 use crate::hash;
-use crate::path::full_path;
+use crate::path::{full_path, is_native_library};
 
 /// One file of a release with its content.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,6 +40,12 @@ pub struct Package {
 }
 
 impl Package {
+    /// Whether packing it needs `--allow-native`.
+    pub fn has_native_library(&self) -> bool {
+        self.installed_files()
+            .any(|(path, _)| is_native_library(&path))
+    }
+
     pub fn runtime(&self) -> Runtime {
         Runtime::of(self.files.iter().map(|file| &file.entry.path))
     }

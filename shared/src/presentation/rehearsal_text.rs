@@ -66,7 +66,7 @@ pub fn advise_on_failures(level: Level, operations: &[OperationView]) -> String 
 fn advise(level: Level, accept_values: impl Iterator<Item = Option<&'static str>>) -> String {
     // These values help only if they cover every failure, so a single `None` makes this `None`.
     let effects: Option<BTreeSet<_>> = accept_values.collect();
-    let how_to_proceed = match effects {
+    match effects {
         Some(effects) => {
             format!(
                 "If that is intended, add --accept {}",
@@ -75,8 +75,7 @@ fn advise(level: Level, accept_values: impl Iterator<Item = Option<&'static str>
         }
         None if level < Level::SIX => "To install it anyway, add --no-traffic-check".to_owned(),
         None => "To install it anyway, add --accept rehearsal".to_owned(),
-    };
-    format!("{how_to_proceed}; to reproduce it: kctl plugin try PATH --against FORMER")
+    }
 }
 
 /// The value of `--accept` that allows this kind of difference.

@@ -16,6 +16,7 @@ mod instances;
 pub mod libraries;
 pub mod options;
 pub mod rehearse;
+mod reproduce;
 mod resolve;
 
 use bytes::Bytes;
@@ -410,16 +411,25 @@ pub(crate) async fn follow_started(
 ) -> Outcome {
     let (accepted, names) = batch::collect_started(answers);
     if let ([answer], [name]) = (&accepted.operations[..], &names[..]) {
-        return finish(
-            ctx,
-            answer.clone(),
-            flow,
-            &format!("plugin/{name}"),
-            |view| describe_install(name, view, &answer.note),
-        )
-        .await;
+        return finish_one(ctx, answer.clone(), flow, name, name).await;
     }
     finish_batch(ctx, accepted, flow, &names).await
+}
+
+async fn finish_one(
+    ctx: &CommandContext,
+    accepted: OperationAccepted,
+    flow: &FlowArgs,
+    name: &str,
+    release: &str,
+) -> Outcome {
+    let resource = format!("plugin/{name}");
+    let outcome = finish(ctx, accepted.clone(), flow, &resource, |view| {
+        describe_install(release, view, &accepted.note)
+    })
+    .await;
+    reproduce::advise_on_outcome(ctx, &[accepted], &outcome).await;
+    outcome
 }
 
 async fn finish_batch(
@@ -428,7 +438,8 @@ async fn finish_batch(
     flow: &FlowArgs,
     names: &[String],
 ) -> Outcome {
-    batch::finish(
+    let started = accepted.operations.clone();
+    let outcome = batch::finish(
         ctx,
         accepted,
         flow,
@@ -436,7 +447,9 @@ async fn finish_batch(
         describe_install,
         describe_installs,
     )
-    .await
+    .await;
+    reproduce::advise_on_outcome(ctx, &started, &outcome).await;
+    outcome
 }
 
 pub(crate) async fn follow(
@@ -454,7 +467,6 @@ pub(crate) async fn follow(
         Accepted::Batch(accepted) => finish_batch(ctx, accepted, flow, &names).await,
         Accepted::One(accepted) => {
             let name = &names[0];
-            let note = accepted.note.clone();
             let package = &plugins[0].package;
             let is_already_installed = accepted.operation.is_none();
             let release = if is_already_installed {
@@ -462,10 +474,7 @@ pub(crate) async fn follow(
             } else {
                 format!("{name} {}", package.version)
             };
-            finish(ctx, *accepted, flow, &format!("plugin/{name}"), |view| {
-                describe_install(&release, view, &note)
-            })
-            .await
+            finish_one(ctx, *accepted, flow, name, &release).await
         }
     }
 }

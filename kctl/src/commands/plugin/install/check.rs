@@ -16,6 +16,7 @@ use kctl_shared::plural;
 use kctl_shared::proto::v1::{InstallRequest, NodeView, PluginView};
 use kctl_shared::spec::{Architecture, SERVER_FILE};
 
+use super::reproduce::record_source;
 use super::{InstallOptions, ResolvedPlugin, go_server, instances, libraries};
 use crate::cli::LintPolicyArgs;
 use crate::command_context::CommandContext;
@@ -86,6 +87,7 @@ pub(crate) async fn prepare(
             })?;
         // This may add a suffix to the version. The signature names only the plugin and its digest.
         instances::avoid_version_conflict(ctx, &source, &mut loaded.package).await?;
+        record_source(&source, &loaded.package);
         candidates.push(Candidate { loaded, signature });
     }
     if !names_for_shared_line.is_empty() {

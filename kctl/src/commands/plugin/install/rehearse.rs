@@ -18,6 +18,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::check::CheckedPlugin;
+use super::reproduce::{suggest_comparison, suggest_trial};
 use super::{InstallOptions, request_dry_run, upload_provisionally};
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
@@ -266,7 +267,10 @@ fn explain_skip(plan: Option<&OperationView>) -> Option<String> {
         return skip_because("it is already installed.");
     };
     if plan.rehearsal.is_none() {
-        return skip_because("it is no upgrade. To run it alone: kctl plugin try PATH");
+        return match suggest_trial(plan) {
+            Some(trial) => skip_because(&format!("it is no upgrade. To run it alone: {trial}")),
+            None => skip_because("it is no upgrade."),
+        };
     }
     // Nothing has run yet. So the summary is `None` for a rehearsal that is due, and reads "Not
     // rehearsed, because …" for one that the leader would skip.
@@ -333,6 +337,7 @@ fn describe_errors(level: Level, views: &[OperationView]) -> Vec<String> {
         })
         .collect();
     lines.dedup();
+    lines.extend(views.iter().filter_map(suggest_comparison));
     lines
 }
 

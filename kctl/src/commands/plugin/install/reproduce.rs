@@ -1,0 +1,101 @@
+//! Suggests the `kctl plugin try` for a plugin of this command. Only the command line knows its
+//! source, so the leader's messages cannot.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+
+use kctl_package::Package;
+use kctl_shared::codes::Code;
+use kctl_shared::proto::v1::{GetOperationRequest, OperationAccepted, OperationView};
+use kctl_shared::spec::Runtime;
+use kctl_shared::suggestion::SuggestedCommand;
+use kctl_source::Source;
+
+use crate::client::OperationApi;
+use crate::command_context::CommandContext;
+use crate::fail::{CliError, Outcome};
+use crate::output::note;
+
+/// The trial of each packed plugin. Global like the output streams: a process runs one command.
+static TRIALS: Mutex<BTreeMap<String, Trial>> = Mutex::new(BTreeMap::new());
+
+#[derive(Clone)]
+struct Trial {
+    command: SuggestedCommand,
+    runtime: Runtime,
+}
+
+pub(super) fn record_source(source: &Source, package: &Package) {
+    let reference = match &package.origin {
+        Some(origin) => format!("{}@{}", origin.rock, origin.version),
+        // The file is temporary, and its URL may have credentials.
+        None if source.is_download => return,
+        None => source.path.display().to_string(),
+    };
+    let Ok(reference) = shlex::try_quote(&reference) else {
+        return;
+    };
+    let mut command = SuggestedCommand::new("plugin try").arg(reference);
+    if package.has_native_library() {
+        command = command.arg("--allow-native");
+    }
+    let trial = Trial {
+        command,
+        runtime: package.runtime(),
+    };
+    let mut trials = TRIALS.lock().unwrap_or_else(PoisonError::into_inner);
+    trials.insert(package.plugin.to_string(), trial);
+}
+
+fn find_trial(view: &OperationView) -> Option<Trial> {
+    let trials = TRIALS.lock().unwrap_or_else(PoisonError::into_inner);
+    trials.get(view.plugins.first()?).cloned()
+}
+
+/// The command that runs the operation's release alone.
+pub(super) fn suggest_trial(view: &OperationView) -> Option<SuggestedCommand> {
+    find_trial(view).map(|trial| trial.command)
+}
+
+/// The commands that compare the release of a failed rehearsal with the installed one.
+pub(super) fn suggest_comparison(view: &OperationView) -> Option<String> {
+    if view.error.as_ref()?.code != Code::REHEARSAL_FAILED {
+        return None;
+    }
+    let plugin = view.plugins.first()?;
+    let trial = find_trial(view)?;
+    let extension = if trial.runtime == Runtime::Lua {
+        "rock"
+    } else {
+        "tar.gz"
+    };
+    let file = format!("{plugin}-installed.{extension}");
+    let pull = SuggestedCommand::new("plugin pull")
+        .arg(plugin)
+        .arg("--file")
+        .arg(&file)
+        .group(&view.group);
+    let compare = trial.command.arg("--against").arg(file);
+    Some(format!("  to reproduce it: {pull}; {compare}"))
+}
+
+/// Prints [`suggest_comparison`] for the `started` operations, if following them has failed.
+pub(super) async fn advise_on_outcome(
+    ctx: &CommandContext,
+    started: &[OperationAccepted],
+    outcome: &Outcome,
+) {
+    if !matches!(outcome, Err(CliError::OperationFailed)) {
+        return;
+    }
+    for operation in started.iter().flat_map(|answer| &answer.operation) {
+        let request = GetOperationRequest {
+            id: operation.id.clone(),
+        };
+        if let Ok(view) = ctx.client.unary(OperationApi::get, request).await
+            && let Some(advice) = suggest_comparison(&view)
+        {
+            note!("{advice}");
+        }
+    }
+}

@@ -89,6 +89,10 @@ impl Request {
         self.references.push((reference, vec![choice]));
     }
 
+    pub fn load_options_mut(&mut self) -> &mut LoadOptions {
+        &mut self.options.load
+    }
+
     /// Names the origin of a rock for which the cluster has recorded none.
     pub fn add_origin(&mut self, origin: RockOrigin) {
         self.origins.others.push(origin);

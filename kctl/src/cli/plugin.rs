@@ -1,5 +1,6 @@
 //! The arguments and help texts of `kctl plugin …`.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
@@ -288,6 +289,8 @@ pub struct LintArgs {
 
 #[derive(Clone, Debug, Args)]
 pub struct InstallArgs {
+    #[arg(skip)]
+    pub kept: KeptPermissions,
     #[command(flatten)]
     pub source: SourceArgs,
     /// Allow a lower version than the installed one.
@@ -437,4 +440,11 @@ fn split_words(text: &str) -> Result<Words, &'static str> {
     shlex::split(text)
         .map(Words)
         .ok_or("a quotation mark is not closed")
+}
+
+/// The plugins of an upgrade whose installed releases needed `--allow-native` or `--allow-shadow`.
+#[derive(Clone, Debug, Default)]
+pub struct KeptPermissions {
+    pub native: BTreeSet<String>,
+    pub shadow: BTreeSet<String>,
 }

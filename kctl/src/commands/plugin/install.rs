@@ -98,14 +98,33 @@ pub(crate) async fn resolve_args(
     args: &InstallArgs,
     sources: Request,
 ) -> Outcome<(Vec<ResolvedPlugin>, InstallOptions)> {
-    let options = InstallOptions::of(ctx, args).await?;
+    let mut options = InstallOptions::of(ctx, args).await?;
+    options.allow_shadow.clone_from(&args.kept.shadow);
     let destination = Destination {
         cluster: Some((ctx, group_name(&options.request.group))),
         kong: args.linter.kong,
         may_ask: !args.flow.yes,
     };
     let plugins = resolve(sources, &destination, options::single_plugin_option(args)).await?;
+    ensure_native_is_allowed(args, &plugins)?;
     Ok((plugins, options))
+}
+
+/// All plugins of an upgrade are packed with the same options, but the permission that one of them
+/// keeps must not pass to the others.
+fn ensure_native_is_allowed(args: &InstallArgs, plugins: &[ResolvedPlugin]) -> Result<(), Fault> {
+    if args.source.allow_native || args.kept.native.is_empty() {
+        return Ok(());
+    }
+    for package in plugins.iter().map(|plugin| &plugin.loaded.package) {
+        let name = package.plugin.as_str();
+        if package.has_native_library() && !args.kept.native.contains(name) {
+            let message = format!("{name} has a compiled library, and had none before");
+            return Err(Fault::new(Code::NATIVE_NOT_ALLOWED, message)
+                .hint("to pack it, add --allow-native"));
+        }
+    }
+    Ok(())
 }
 
 /// Runs the steps after [`resolve`], and writes the lock file.

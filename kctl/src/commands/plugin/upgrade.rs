@@ -1,7 +1,7 @@
 //! `kctl plugin upgrade`: an install whose sources and options come from the installed plugins.
 //!
 //! For each named plugin, it finds the rock that the plugin came from, picks the newest or the
-//! requested version, and keeps the plugin's name, priority and nodes.
+//! requested version, and keeps the plugin's name, priority, nodes and permissions.
 //!
 //! A *rock* is a LuaRocks package. Its version ends with a *revision*, the `-1` of `1.0-1`, which
 //! the version of a kctl release normally leaves out.
@@ -9,6 +9,7 @@
 use std::path::Path;
 
 use kctl_lint::instance::Changes;
+use kctl_package::Package;
 use kctl_rocks::{Requirement, RockVersion};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -20,7 +21,7 @@ use super::change::group_name;
 use super::outdated::{compare_with_installed, find_origin, release_version};
 use super::release;
 use super::source::Terminal;
-use crate::cli::{InstallArgs, SourceArgs};
+use crate::cli::{InstallArgs, KeptPermissions, SourceArgs};
 use crate::command_context::CommandContext;
 use crate::commands::config::apply;
 use crate::fail::{CliError, Outcome};
@@ -62,6 +63,11 @@ pub(crate) async fn run(ctx: &CommandContext, mut args: InstallArgs) -> Outcome 
         // A plugin that was installed with `--all-nodes` lists no nodes.
         args.target.all_nodes = args.target.nodes.is_empty();
     }
+
+    let load = upgrade.request.load_options_mut();
+    load.allow_native |= !upgrade.kept.native.is_empty();
+    load.allow_shadow |= !upgrade.kept.shadow.is_empty();
+    args.kept = upgrade.kept;
     apply::install_and_apply(ctx, args, upgrade.request).await
 }
 
@@ -69,6 +75,7 @@ pub(crate) async fn run(ctx: &CommandContext, mut args: InstallArgs) -> Outcome 
 struct Upgrade {
     servers: Servers,
     request: Request,
+    kept: KeptPermissions,
     /// The plugins that have no newer version, each as a sentence for the user.
     up_to_date: Vec<String>,
 }
@@ -83,6 +90,7 @@ impl Upgrade {
         Ok(Self {
             servers,
             request: Request::new(options, Vec::new()),
+            kept: KeptPermissions::default(),
             up_to_date: Vec::new(),
         })
     }
@@ -125,7 +133,14 @@ impl Upgrade {
         origin: RockOrigin,
         version: RockVersion,
     ) -> Outcome {
-        let choice = inherit_options(ctx, args, plugin, &version).await?;
+        let installed = release::download(&ctx.client, &plugin.digest, &plugin.version).await?;
+        if installed.has_native_library() {
+            self.kept.native.insert(plugin.name.clone());
+        }
+        if release::has_shadows(&installed) {
+            self.kept.shadow.insert(plugin.name.clone());
+        }
+        let choice = inherit_options(&installed, args, plugin, &version);
         let rock = Requirement::exactly(&origin.rock, version);
         self.request.add(Reference::Rock(rock), Some(choice));
         self.request.add_origin(origin);
@@ -228,27 +243,26 @@ fn parse_arguments<'a>(
 }
 
 /// The options that keep the name and the priority of a plugin.
-async fn inherit_options(
-    ctx: &CommandContext,
+fn inherit_options(
+    installed: &Package,
     args: &SourceArgs,
     plugin: &PluginView,
     version: &RockVersion,
-) -> Result<PluginChoice, Fault> {
+) -> PluginChoice {
     // The installed release records whether the user renamed the plugin or changed its priority.
-    let changes =
-        Changes::of(&release::download(&ctx.client, &plugin.digest, &plugin.version).await?);
+    let changes = Changes::of(installed);
     let version_override = choose_version_override(plugin, version);
     let (name_in_rock, instance) = match changes.original {
         // The user has renamed the plugin with `--as`. Pack the original, and rename it again.
         Some(original) => (original, Some(plugin.name.clone())),
         None => (plugin.name.clone(), None),
     };
-    Ok(PluginChoice {
+    PluginChoice {
         instance,
         name: Some(name_in_rock),
         priority: args.priority.or(changes.priority),
         as_version: args.as_version.clone().or(version_override),
-    })
+    }
 }
 
 /// The version for the new release, or `None` for the default: that of the rock without its

@@ -72,3 +72,23 @@ fn kong_loads_a_plugins_own_module_and_that_of_a_binary_rock() {
     change_architecture(&library);
     install(&["--allow-native", "--as-version", "2.0.0"]).fails_with("but node kong-1 has");
 }
+
+#[test]
+fn an_upgrade_keeps_allow_native_only_for_the_plugin_that_had_it() {
+    let cluster = Cluster::start(1, 1);
+    let server = cluster.temp().join("server");
+    publish_binary_rock(cluster.temp(), &server);
+    let kctl = |line: &str| {
+        let line = format!("{line} --rocks-server file://{} -y", server.display());
+        cluster.kctl(&Vec::from_iter(line.split(' ')))
+    };
+    TestRock::plugin("quick", "1.0.0-1", &["fast"], None).publish(&server);
+    TestRock::plugin("plain", "1.0.0-1", &[], None).publish(&server);
+    kctl("plugin install kong-plugin-quick kong-plugin-plain --allow-native --all-nodes").ok();
+
+    for name in ["quick", "plain"] {
+        TestRock::plugin(name, "1.1.0-1", &["fast"], None).publish(&server);
+    }
+    kctl("plugin upgrade quick plain").fails_with("plain has a compiled library");
+    assert_contains(&kctl("plugin upgrade quick").ok(), "quick 1.1.0");
+}

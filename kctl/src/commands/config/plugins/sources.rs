@@ -85,11 +85,7 @@ impl<'a> Batches<'a> {
         // Keep the `--allow-shadow` and `--allow-native` that the installed release needed. Such an
         // entry gets its own batch, so that they do not spread to other plugins.
         options.load.allow_shadow = installed.is_some_and(release::has_shadows);
-        options.load.allow_native = installed.is_some_and(|package| {
-            package
-                .installed_files()
-                .any(|(path, _)| path.ends_with(".so"))
-        });
+        options.load.allow_native = installed.is_some_and(Package::has_native_library);
         let has_permissions = options.load.allow_shadow || options.load.allow_native;
         if has_permissions || !self.can_share(reference, &options.servers)? {
             let index = self.push_empty(options);

@@ -1,6 +1,7 @@
 //! Calls the leader: tries the members in turn, follows redirections, and retries calls that are
 //! safe to repeat.
 
+mod artifact_cache;
 mod leader_search;
 
 use std::future::Future;
@@ -24,6 +25,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use crate::context::Context;
+use artifact_cache::ArtifactCache;
 use leader_search::{LeaderSearch, may_succeed_elsewhere};
 
 const TIMEOUTS: Timeouts = Timeouts {
@@ -119,6 +121,7 @@ pub struct Client {
     caller: CallerHeaders,
     dialer: Dialer,
     last_connection: LastConnection,
+    pub artifacts: ArtifactCache,
     /// The control plane runs inside this process, for `--local`.
     pub is_local: bool,
 }
@@ -141,6 +144,7 @@ impl Client {
             context,
             dialer,
             last_connection: LastConnection::default(),
+            artifacts: ArtifactCache::default(),
             is_local: false,
         })
     }
@@ -164,6 +168,7 @@ impl Client {
             context,
             dialer,
             last_connection: LastConnection::default(),
+            artifacts: ArtifactCache::default(),
             is_local: false,
         })
     }
@@ -183,6 +188,7 @@ impl Client {
             context,
             dialer: dialer(network, insecure),
             last_connection: LastConnection::default(),
+            artifacts: ArtifactCache::default(),
             is_local: true,
         })
     }

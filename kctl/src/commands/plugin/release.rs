@@ -14,7 +14,7 @@ pub(crate) async fn download(
     digest: &str,
     version: &str,
 ) -> Result<Package, Fault> {
-    let artifact = client.call(|channel| async move {
+    let transfer = client.call(|channel| async move {
         let request = DownloadRequest {
             digest: digest.to_owned(),
         };
@@ -29,7 +29,11 @@ pub(crate) async fn download(
         Ok(bytes)
     });
 
-    let package = Package::from_artifact(&artifact.await?)?;
+    let artifact = client
+        .artifacts
+        .get_or_download(digest, Box::pin(transfer))
+        .await?;
+    let package = Package::from_artifact(&artifact)?;
     if package.digest().to_string() != digest {
         let message = format!(
             "the member sent the release {}, not {digest}",

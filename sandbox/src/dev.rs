@@ -10,6 +10,7 @@ pub mod health;
 pub mod plan;
 pub mod ports;
 pub mod postgres;
+mod start_failure;
 pub mod supervise;
 
 pub use plan::{Plan, Request};

@@ -15,6 +15,7 @@ use tonic::Response;
 
 use super::access::load_admin_credentials;
 use super::plan::Plan;
+use super::start_failure;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -55,7 +56,7 @@ fn is_node_ready(view: &StatusView, id: &str) -> bool {
 /// Waits until a leader is known and every node is live with a running, ready Kong.
 ///
 /// # Errors
-/// `DEV_UNHEALTHY` naming what is missing after `timeout`.
+/// `DEV_UNHEALTHY` as soon as a process does not start, or with what is missing after `timeout`.
 pub async fn wait_until_ready(plan: &Plan, timeout: Duration) -> Result<StatusView, Fault> {
     let (dialer, token) = load_admin_credentials(&plan.dir)?;
     let deadline = Instant::now() + timeout;
@@ -76,8 +77,9 @@ pub async fn wait_until_ready(plan: &Plan, timeout: Duration) -> Result<StatusVi
             }
             missing = format!("not ready: {}", unready_nodes.join(", "));
         }
-        if Instant::now() > deadline {
-            return Err(Fault::new(Code::DEV_UNHEALTHY, missing)
+        let failure = start_failure::read(plan);
+        if failure.is_some() || Instant::now() > deadline {
+            return Err(Fault::new(Code::DEV_UNHEALTHY, failure.unwrap_or(missing))
                 .hint(format!("see {}", plan.dir.join("log").display())));
         }
         tokio::time::sleep(POLL_INTERVAL).await;

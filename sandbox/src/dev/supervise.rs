@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::runtime::Poller;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tokio::process::{Child, Command};
@@ -21,6 +22,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::plan::{Member, Node, Plan};
+use super::start_failure::{self, Failures, describe_exit};
 
 /// Minimum time between two starts of the same process. It keeps a crash loop from using a whole
 /// processor.
@@ -108,7 +110,13 @@ pub async fn run(
         pids: Mutex::new(pids),
         plan,
     });
-    bootstrap(&board.plan).await?;
+    if let Err(fault) = bootstrap(&board.plan).await {
+        if let Some(database) = &board.plan.database {
+            let _best_effort = database.drop().await;
+        }
+        start_failure::record(&board.plan, &fault.message);
+        return Err(fault);
+    }
 
     let mut tasks = JoinSet::new();
     for index in 0..board.plan.members.len() {
@@ -218,11 +226,15 @@ fn search_path() -> String {
         .unwrap_or_else(|_| "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin".into())
 }
 
+fn log_path(dir: &Path, name: &str) -> PathBuf {
+    dir.join("log").join(format!("{name}.log"))
+}
+
 fn open_log(dir: &Path, name: &str) -> io::Result<File> {
     File::options()
         .create(true)
         .append(true)
-        .open(dir.join("log").join(format!("{name}.log")))
+        .open(log_path(dir, name))
 }
 
 fn spawn_daemon(executable: &Path, verb: &str, config: &Path, log: File) -> io::Result<Child> {
@@ -295,6 +307,7 @@ async fn keep_running(
     publish_pid: impl Fn(u32),
     shutdown: CancellationToken,
 ) {
+    let mut failures = Failures::default();
     loop {
         let next_start = Instant::now() + RESTART_INTERVAL;
         let started =
@@ -310,6 +323,7 @@ async fn keep_running(
             }
             Err(error) => tracing::warn!(name, %error, "cannot be started"),
         }
+        failures.add(plan, || describe_exit(name, &log_path(&plan.dir, name)));
         if !plan.restart {
             return shutdown.cancelled().await;
         }
@@ -359,14 +373,26 @@ async fn supervise_kong(board: Arc<PidBoard>, index: usize, shutdown: Cancellati
     let node = board.plan.nodes[index].clone();
     let mut published_pid = NOT_RUNNING;
     let mut last_start: Option<Instant> = None;
+    let mut failures = Failures::default();
+    // The result of the last `kong start`, until Kong is found up or down after it.
+    let mut last_result = None;
     loop {
         let pid = master_pid(&node.prefix).unwrap_or(NOT_RUNNING);
         if pid != published_pid {
             board.update(|pids| pids.kongs[index] = pid);
             published_pid = pid;
+            // Kong has run, so its start has not failed.
+            last_result = None;
         }
 
         let is_first_start = last_start.is_none();
+        // nginx may write its pid file just after `kong start` has returned.
+        if pid == NOT_RUNNING
+            && let Some(result) = last_result.take()
+            && stays_down(&node).await
+        {
+            failures.add(&board.plan, || describe_kong_failure(&node, result));
+        }
         let may_start = is_first_start || board.plan.restart;
         if pid == NOT_RUNNING && may_start {
             if let Some(last_start) = last_start {
@@ -376,7 +402,7 @@ async fn supervise_kong(board: Arc<PidBoard>, index: usize, shutdown: Cancellati
                 }
             }
             last_start = Some(Instant::now());
-            start_kong(&node, &board.plan.dir).await;
+            last_result = Some(start_kong(&node, &board.plan.dir).await);
             continue;
         }
         tokio::select! {
@@ -388,12 +414,24 @@ async fn supervise_kong(board: Arc<PidBoard>, index: usize, shutdown: Cancellati
 }
 
 /// Runs `kong start`, unless another process has started Kong in the meantime.
-async fn start_kong(node: &Node, dir: &Path) {
+async fn start_kong(node: &Node, dir: &Path) -> Result<(), Fault> {
     if master_pid(&node.prefix).is_some() {
-        return;
+        return Ok(());
     }
-    if let Err(fault) = run_kong(node, &["start"], dir).await {
-        tracing::warn!(%fault, "Kong does not start");
+    run_kong(node, &["start"], dir)
+        .await
+        .inspect_err(|fault| tracing::warn!(%fault, "Kong does not start"))
+}
+
+async fn stays_down(node: &Node) -> bool {
+    let poller = Poller::every(EXIT_POLL_INTERVAL).for_at_most(RESTART_INTERVAL);
+    !poller.until(|| master_pid(&node.prefix).is_some()).await
+}
+
+fn describe_kong_failure(node: &Node, start_result: Result<(), Fault>) -> String {
+    match start_result {
+        Ok(()) => describe_exit(&node.id, &node.prefix.join("logs/error.log")),
+        Err(fault) => fault.message,
     }
 }
 

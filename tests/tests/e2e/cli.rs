@@ -464,3 +464,11 @@ fn dev_down_stops_all_processes() {
         wait_for_exit(pid);
     }
 }
+
+#[test]
+fn a_development_cluster_names_the_process_that_does_not_start() {
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = taken.local_addr().unwrap().port();
+    let line = format!("dev --detach --members 1 --nodes 1 --port {port}");
+    kctl_offline(&Vec::from_iter(line.split(' '))).fails_with("member-1 has exited");
+}

@@ -1,0 +1,46 @@
+//! Tells the command that waits for a development cluster that a process does not start. The
+//! supervisor may be another process, so the reason travels in a file.
+
+use std::fs;
+use std::path::Path;
+
+use super::plan::Plan;
+
+const FILE: &str = "log/start-failure.txt";
+/// One failure may be chance, such as a port that was in use for a moment.
+const MAX_FAILURES: usize = 2;
+/// The end of a log has the reason for an exit.
+const QUOTED_LINES: usize = 3;
+
+/// Counts how often one process has failed.
+#[derive(Default)]
+pub(super) struct Failures(usize);
+
+impl Failures {
+    /// Records `reason` once further waiting is of no use.
+    pub(super) fn add(&mut self, plan: &Plan, reason: impl FnOnce() -> String) {
+        self.0 += 1;
+        if self.0 == MAX_FAILURES || !plan.restart {
+            record(plan, &reason());
+        }
+    }
+}
+
+pub(super) fn record(plan: &Plan, reason: &str) {
+    if let Err(error) = fs::write(plan.dir.join(FILE), reason) {
+        tracing::warn!(%error, reason, "cannot record a failed start");
+    }
+}
+
+pub(super) fn read(plan: &Plan) -> Option<String> {
+    let reason = fs::read_to_string(plan.dir.join(FILE)).ok()?;
+    // The file is empty for a moment while it is written.
+    (!reason.is_empty()).then_some(reason)
+}
+
+pub(super) fn describe_exit(name: &str, log: &Path) -> String {
+    let text = fs::read_to_string(log).unwrap_or_default();
+    let mut lines: Vec<_> = text.lines().rev().take(QUOTED_LINES).collect();
+    lines.reverse();
+    format!("{name} has exited: {}", lines.join("\n"))
+}

@@ -92,6 +92,7 @@ pub const RULES: &[Rule] = &[
     rule(Code::GLOBAL_WRITTEN, Warning),
     rule(Code::GLOBAL_UNDEFINED, Warning),
     rule(Code::PHASE_MISSPELT, Warning),
+    rule(Code::PHASE_PARAMETERS, Warning),
     rule(Code::PDK_MISSPELT, Warning),
     rule(Code::FIELD_MISSPELT, Warning),
     rule(Code::ROCKSPEC_VERSION_MISMATCH, Warning),

@@ -1,11 +1,13 @@
 //! Finds the slips that Kong does not report when it loads a plugin: a near miss of a phase, of a
-//! name in the PDK or of a field of the schema, and a read of an undefined global.
+//! name in the PDK or of a field of the schema, a phase with wrong parameters, and a read of an
+//! undefined global.
 //!
 //! The files are parsed into a [`Program`], and [`flow`] computes the values of its
 //! expressions. A wrong warning is worse than a missing one, so any doubt means silence.
 
 mod flow;
 mod globals;
+mod parameters;
 mod pdk;
 mod spelling;
 
@@ -72,6 +74,7 @@ pub fn find(
     for node in &program.nodes {
         findings.extend(check_phase(&program, &mut flow, node));
     }
+    findings.extend(parameters::check_phases(&program, &flow, facts));
     findings.extend(
         program
             .nodes

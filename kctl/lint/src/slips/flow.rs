@@ -27,7 +27,7 @@ const DISPATCH: &str = "<dispatch>";
 /// A made-up member that holds a table's metatable.
 const METATABLE: &str = "<metatable>";
 /// The path of the configuration in [`Facts::fields`].
-const CONFIG: &str = "config";
+pub const CONFIG: &str = "config";
 
 /// The members of libraries that [`Flow::call_library`] knows, and the tables that lead to them.
 const FOLLOWED_MEMBERS: [&str; 5] = [
@@ -154,9 +154,33 @@ impl<'a> Flow<'a> {
             .is_some_and(|member| member.is_assigned)
     }
 
+    /// The values that the plugin gives this member, or else the one that the table inherits.
+    pub fn list_assigned(&self, table: Value<'a>, name: &'a str) -> Vec<Value<'a>> {
+        if self.is_assigned(table, name) {
+            return self.list_own(table, name);
+        }
+        self.list_own(table, METATABLE)
+            .into_iter()
+            .flat_map(|metatable| self.list_own(metatable, "__index"))
+            .flat_map(|class| self.list_own(class, name))
+            .collect()
+    }
+
+    fn list_own(&self, table: Value<'a>, name: &'a str) -> Vec<Value<'a>> {
+        let member = self.members.get(&(table, name));
+        member
+            .map(|member| member.values.clone())
+            .unwrap_or_default()
+    }
+
+    /// The values that handler.lua may return.
+    pub fn list_handlers(&self) -> &[Value<'a>] {
+        self.handler.map_or(&[], |handler| self.values(handler))
+    }
+
     /// The handler's table, if `node` may be that.
     pub fn find_handler(&self, node: NodeId) -> Option<Value<'a>> {
-        let handlers = self.values(self.handler?);
+        let handlers = self.list_handlers();
         self.values(node)
             .iter()
             .copied()

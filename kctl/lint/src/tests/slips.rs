@@ -201,3 +201,54 @@ fn fields_that_only_a_node_may_have_are_not_reported() {
         );
     }
 }
+
+#[test]
+fn a_phase_with_the_configuration_in_another_parameter_is_reported() {
+    for (code, ending) in [
+        ("function H.access(conf) end", "(self, conf)"),
+        (
+            "H.log = function(pluginConf, ...) end",
+            "(self, pluginConf)",
+        ),
+        (
+            "H['rewrite'] = function(c) if c.header then end end",
+            "(self, c)",
+        ),
+        (
+            "local function f(a) return a.header end function H.log(c) f(c) end",
+            "(self, c)",
+        ),
+        ("local function f(cfg) end H.response = f", "(self, cfg)"),
+        (
+            "H = { PRIORITY = 7001, VERSION = '1', log = function(conf) end }",
+            "(self, conf)",
+        ),
+        (
+            "setmetatable(H, { __index = { log = function(conf) end } })",
+            "(self, conf)",
+        ),
+        ("function H.configure(configs) end", "(self, configs)"),
+        ("function H:access(self, c) end", "the colon adds self"),
+        ("function H:access(_, conf) end", "the colon adds self"),
+    ] {
+        assert_slip(code, Code::PHASE_PARAMETERS, ending);
+    }
+}
+
+#[test]
+fn a_phase_that_works_without_a_colon_is_not_reported() {
+    for code in [
+        "function H.access(self, conf) end function H.log(_, c) return c.header end",
+        "function H.access() end function H.log(_conf) end function H.rewrite(...) end",
+        "function H.init_worker(conf) end function H.check(conf) end",
+        "H.header = 'a' function H.access(me) return me.header, me.VERSION end",
+        "function H:access(conf, options) end",
+        "function H:access(c, options) return c.header end",
+        "local other = {} function other.access(conf) end",
+        "function H.log(conf) end local f = H.log function H:log(c) f(c) end",
+        "function H.log(conf) end for _, p in ipairs { 'log' } do \
+         local f = H[p] H[p] = function(_, c) f(c) end end",
+    ] {
+        assert!(find_warnings(code).is_empty(), "{code}");
+    }
+}

@@ -75,7 +75,7 @@ impl<'a> Flow<'a> {
     }
 
     /// The parameters and the result of one of the plugin's functions.
-    fn find_signature(&self, function: Value<'a>) -> Option<(&'a [NodeId], NodeId)> {
+    pub fn find_signature(&self, function: Value<'a>) -> Option<(&'a [NodeId], NodeId)> {
         if let Value::Function(node) = function
             && let Kind::Function { parameters, result } = self.program.kind(node)
         {

@@ -1,0 +1,149 @@
+//! Finds a phase that expects the configuration in the wrong parameter.
+//!
+//! Kong calls `handler:access(conf)`. So in `function Handler.access(conf)`, `conf` is the handler,
+//! and in `function Handler:access(self, conf)` it is nil.
+
+use kctl_package::lua::{Access, Kind, NodeId, Program};
+use kctl_shared::codes::Code;
+
+use super::Facts;
+use super::flow::{CONFIG, ELEMENT, Flow, Value};
+use super::pdk::PHASES;
+use crate::job::RawFinding;
+
+/// The usual endings of a name for the configuration, as in `plugin_conf`.
+const CONFIG_NAMES: [&str; 9] = [
+    "conf",
+    "confs",
+    "config",
+    "configs",
+    "configuration",
+    "cfg",
+    "opts",
+    "options",
+    "settings",
+];
+const HANDLER_NAMES: [&str; 4] = ["self", "this", "handler", "plugin"];
+
+pub fn check_phases<'a>(program: &Program<'a>, flow: &Flow<'a>, facts: &Facts) -> Vec<RawFinding> {
+    let mut findings = Vec::new();
+    for &handler in flow.list_handlers() {
+        // With computed keys, a loop may wrap each phase.
+        if flow.is_assigned(handler, ELEMENT) {
+            continue;
+        }
+        let check = Check {
+            program,
+            flow,
+            facts,
+            handler,
+        };
+        let phases_with_config = PHASES.into_iter().filter(|phase| *phase != "init_worker");
+        findings.extend(phases_with_config.filter_map(|phase| check.check_phase(phase)));
+    }
+    findings
+}
+
+struct Check<'a, 'b> {
+    program: &'b Program<'a>,
+    flow: &'b Flow<'a>,
+    facts: &'b Facts,
+    handler: Value<'a>,
+}
+
+impl<'a> Check<'a, '_> {
+    /// A phase with several functions is reported only if all are wrong: one may wrap the others.
+    fn check_phase(&self, phase: &'a str) -> Option<RawFinding> {
+        let functions = self.flow.list_assigned(self.handler, phase);
+        let findings: Option<Vec<_>> = functions
+            .into_iter()
+            .map(|function| self.check_function(phase, function))
+            .collect();
+        findings?.pop()
+    }
+
+    fn check_function(&self, phase: &str, function: Value<'a>) -> Option<RawFinding> {
+        let (parameters, _) = self.flow.find_signature(function)?;
+        let (parameter, message) = match *parameters {
+            [_, second, ..] if self.has_config_name(second) => return None,
+            [_, second, third, ..] if self.is_second_self(second, third) => {
+                let name = self.name(third);
+                let message = format!(
+                    "{name} is nil in {phase}, because Kong passes only the handler and the \
+                     configuration; write :{phase}({name}), where the colon adds self"
+                );
+                (third, message)
+            }
+            [first, ..] if self.has_config_name(first) => {
+                (first, self.describe_missing_self(phase, first))
+            }
+            [only] if self.is_read_as_config(only) => {
+                (only, self.describe_missing_self(phase, only))
+            }
+            _ => return None,
+        };
+        let node = &self.program.nodes[parameter];
+        Some(RawFinding::at_line(
+            Code::PHASE_PARAMETERS,
+            node.file,
+            node.line,
+            message,
+        ))
+    }
+
+    /// Whether the `second` parameter is meant for the handler, which the first has got already.
+    fn is_second_self(&self, second: NodeId, third: NodeId) -> bool {
+        match self.name(second) {
+            "self" => true,
+            "_" | "_self" | "this" => self.has_config_name(third),
+            _ => false,
+        }
+    }
+
+    fn describe_missing_self(&self, phase: &str, parameter: NodeId) -> String {
+        let name = self.name(parameter);
+        format!(
+            "{name} is the handler in {phase}, not the configuration; \
+             write :{phase}({name}) with a colon, or (self, {name})"
+        )
+    }
+
+    fn name(&self, node: NodeId) -> &'a str {
+        self.program.variable_name(node).unwrap_or_default()
+    }
+
+    /// A leading `_` marks a parameter as unused.
+    fn has_config_name(&self, node: NodeId) -> bool {
+        let name = self.name(node).to_lowercase();
+        !name.starts_with('_') && CONFIG_NAMES.iter().any(|ending| name.ends_with(ending))
+    }
+
+    /// Whether the function uses the parameter, and the plugin looks for a field in the handler.
+    /// That may happen in another function, under another name.
+    fn is_read_as_config(&self, parameter: NodeId) -> bool {
+        let kinds = || self.program.nodes.iter().map(|node| &node.kind);
+        !HANDLER_NAMES.contains(&self.name(parameter))
+            && kinds()
+                .any(|kind| matches!(kind, Kind::LocalUse { local, .. } if *local == parameter))
+            && kinds().any(|kind| self.reads_field_of_handler(kind))
+    }
+
+    /// Whether the node reads a field of the schema from the handler, which lacks it.
+    fn reads_field_of_handler(&self, kind: &Kind<'a>) -> bool {
+        let Kind::Member {
+            table,
+            name,
+            access,
+            ..
+        } = *kind
+        else {
+            return false;
+        };
+        let fields = self.facts.fields.get(CONFIG);
+        access != Access::Write
+            && fields.is_some_and(|fields| fields.contains(name))
+            && self.flow.values(table).contains(&self.handler)
+            && !HANDLER_NAMES.contains(&self.name(table))
+            && !self.flow.is_assigned(self.handler, name)
+    }
+}

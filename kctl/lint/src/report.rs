@@ -104,9 +104,9 @@ impl LintReport {
     }
 
     /// Replaces the findings, and derives the counts and the verdict from them.
-    pub(super) fn with_findings(mut self, mut findings: Vec<Finding>) -> Self {
-        self.omitted.extend(take_excess(&mut findings));
+    pub(super) fn with_findings(self, mut findings: Vec<Finding>) -> Self {
         findings.sort_by_key(|f| std::cmp::Reverse(f.severity));
+        let omitted = take_excess(&mut findings);
         let count = |severity| findings.iter().filter(|f| f.severity == severity).count();
         let errors = count(Severity::Error);
         let warnings = count(Severity::Warning);
@@ -127,6 +127,7 @@ impl LintReport {
             errors,
             warnings,
             findings,
+            omitted,
             ..self
         }
     }
@@ -155,7 +156,7 @@ impl LintReport {
     pub fn with_clashes(mut self, clashes: &[Clash], policies: &[Policy]) -> Self {
         let raw =
             |clash: &Clash| RawFinding::new(Code::MODULE_CLASH, &clash.path, clash.to_string());
-        let mut all = std::mem::take(&mut self.findings);
+        let mut all = self.take_findings();
         all.extend(apply_policies(
             clashes.iter().map(raw).collect(),
             &[],
@@ -167,6 +168,12 @@ impl LintReport {
     /// The shown and the omitted findings.
     pub fn all_findings(&self) -> impl Iterator<Item = &Finding> {
         self.findings.iter().chain(&self.omitted)
+    }
+
+    /// Takes out the shown and the omitted findings.
+    pub(super) fn take_findings(&mut self) -> Vec<Finding> {
+        self.findings.append(&mut self.omitted);
+        std::mem::take(&mut self.findings)
     }
 
     /// The first error.

@@ -60,7 +60,7 @@ impl UpgradeCheck<'_> {
                 .iter()
                 .any(|file| file.entry.path == finding.file)
         };
-        let mut findings = std::mem::take(&mut report.findings);
+        let mut findings = report.take_findings();
         findings.retain(|finding| !(finding.rule == Code::MODULE_TAKEN && is_borrowed(finding)));
         for finding in &mut findings {
             self.adjust_severity(finding, current_report.as_ref());
@@ -134,7 +134,7 @@ impl UpgradeCheck<'_> {
             .message
             .replace(&format!("Kong {}", self.target), "");
         let current_kong = format!("Kong {}", current_report.kong);
-        current_report.findings.iter().any(|old| {
+        current_report.all_findings().any(|old| {
             old.rule == finding.rule
                 && old.file == finding.file
                 && old.message.replace(&current_kong, "") == message

@@ -16,7 +16,7 @@ mod wrap;
 use std::fmt;
 
 use kctl_package::go::ServerOptions;
-use kctl_package::lua::{Token, tokenize};
+use kctl_package::lua::{Token, stream_tokens};
 use kctl_package::{LoadedPackage, Package, packing_error, parse_plugin_name};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -216,8 +216,8 @@ fn ensure_no_singleton(package: &Package) -> Result<(), Fault> {
 }
 
 fn returns_empty_table(source: &[u8]) -> bool {
-    let (tokens, _spans) = tokenize(source);
-    tokens == [Token::Name("return"), Token::Sign(b'{'), Token::Sign(b'}')]
+    let tokens = stream_tokens(source).map(|(token, _)| token);
+    tokens.eq([Token::Name("return"), Token::Sign(b'{'), Token::Sign(b'}')])
 }
 
 /// Compares the loaded instance with the request.

@@ -17,4 +17,4 @@ pub use program::{Access, Context, Form, Kind, Node, NodeId, Program, Variable};
 pub use requires::Require;
 pub use scan::{Mention, Scan};
 pub(crate) use tokens::KEYWORDS;
-pub use tokens::{Span, Token, tokenize};
+pub use tokens::{Span, Token, stream_tokens, tokenize};

@@ -1,12 +1,12 @@
 //! Reads the database migrations of a release without running them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::digest::Digest;
 use kctl_shared::spec::migration::Migration;
 
 use crate::Package;
-use crate::lua::{Token, tokenize};
+use crate::lua::{Token, stream_tokens};
 
 /// Kong finds the list of migrations in the first of these files.
 const LISTS: [&str; 2] = ["migrations.lua", "migrations/init.lua"];
@@ -27,29 +27,42 @@ fn read_migrations(files: &Files<'_>) -> Vec<Migration> {
     let Some(list) = LISTS.iter().find_map(|path| files.get(*path)) else {
         return Vec::new();
     };
-    let names = read_literal_list(list).unwrap_or_else(|| list_modules(files));
+    if is_computed(list) {
+        return read_named(list_modules(files), files);
+    }
+    let names = stream_tokens(list).filter_map(|(token, _)| match token {
+        Token::Text(name) => Some(name),
+        _ => None,
+    });
+    read_named(names, files)
+}
+
+/// Reads each file once, however often the list names it.
+fn read_named(names: impl IntoIterator<Item = String>, files: &Files<'_>) -> Vec<Migration> {
     let mut migrations = Vec::new();
+    let mut read_paths = BTreeSet::new();
     for name in names {
         let module = format!("migrations/{}", name.replace('.', "/"));
         let paths = [format!("{module}.lua"), format!("{module}/init.lua")];
-        if let Some(source) = paths.iter().find_map(|path| files.get(path.as_str())) {
+        if let Some((path, source)) = paths
+            .iter()
+            .find_map(|path| files.get_key_value(path.as_str()))
+            && read_paths.insert(*path)
+        {
             migrations.push(read_migration(name, source));
         }
     }
     migrations
 }
 
-/// The strings in the list; `None` if code computes the names.
-fn read_literal_list(source: &[u8]) -> Option<Vec<String>> {
-    let mut names = Vec::new();
-    for token in tokenize(source).0 {
-        match token {
-            Token::Text(name) if !names.contains(&name) => names.push(name),
-            Token::Concat | Token::Sign(b'(') | Token::Name("require") => return None,
-            _ => {}
-        }
-    }
-    Some(names)
+/// Whether code computes the names in the list.
+fn is_computed(list: &[u8]) -> bool {
+    stream_tokens(list).any(|(token, _)| {
+        matches!(
+            token,
+            Token::Concat | Token::Sign(b'(') | Token::Name("require")
+        )
+    })
 }
 
 /// Every module that a computed list could name.
@@ -63,25 +76,29 @@ fn list_modules(files: &Files<'_>) -> Vec<String> {
 }
 
 fn read_migration(name: String, source: &[u8]) -> Migration {
-    let (tokens, spans) = tokenize(source);
     // Indentation and line ends inside SQL do not count either.
-    let words: Vec<&[u8]> = spans
-        .into_iter()
-        .flat_map(|span| source[span.bytes].split(u8::is_ascii_whitespace))
-        .filter(|word| !word.is_empty())
-        .collect();
+    let words = stream_tokens(source)
+        .flat_map(|(_, span)| source[span.bytes].split(u8::is_ascii_whitespace))
+        .filter(|word| !word.is_empty());
+    let mut content = Vec::new();
+    for word in words {
+        if !content.is_empty() {
+            content.push(b' ');
+        }
+        content.extend_from_slice(word);
+    }
     // If another module builds the migration, assume the worse case.
-    let is_built_elsewhere = !mentions(&tokens, "up") && !mentions(&tokens, "up_f");
+    let is_built_elsewhere = !mentions(source, "up") && !mentions(source, "up_f");
     Migration {
         name,
-        content: Digest::of(&words.join(&b' ')),
-        has_teardown: is_built_elsewhere || mentions(&tokens, "teardown"),
+        content: Digest::of(&content),
+        has_teardown: is_built_elsewhere || mentions(source, "teardown"),
     }
 }
 
-fn mentions(tokens: &[Token<'_>], key: &str) -> bool {
-    tokens.iter().any(|token| match token {
-        Token::Name(name) => *name == key,
+fn mentions(source: &[u8], key: &str) -> bool {
+    stream_tokens(source).any(|(token, _)| match token {
+        Token::Name(name) => name == key,
         Token::Text(text) => text == key,
         _ => false,
     })

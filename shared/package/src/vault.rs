@@ -5,7 +5,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
 use crate::error::quote_name;
-use crate::lua::{Token, tokenize};
+use crate::lua::{Token, stream_tokens};
 use crate::tree::{Body, Node, Tree};
 use crate::{naming, path};
 
@@ -51,8 +51,9 @@ fn name_in_code(tree: &Tree, schema_path: &str) -> Option<String> {
         _ => None,
     };
     let folder = schema_path.strip_suffix("schema.lua")?;
-    let (tokens, _) = tokenize(content(&format!("{folder}init.lua"))?);
-    if !tokens.contains(&Token::Name("get")) || tokens.contains(&Token::Name("PRIORITY")) {
+    let code = content(&format!("{folder}init.lua"))?;
+    let has_name = |name: &str| stream_tokens(code).any(|(token, _)| token == Token::Name(name));
+    if !has_name("get") || has_name("PRIORITY") {
         return None;
     }
     naming::schema_name(&[("schema.lua".to_owned(), content(schema_path)?.clone())])

@@ -12,7 +12,7 @@ use super::constants::Constants;
 use super::parser::add_file;
 use super::program::{Access, Form, Kind, Node, NodeId, Program};
 use super::requires::{self, Require};
-use super::tokens::tokenize;
+use super::tokens::stream_tokens;
 
 /// How many bytes are scanned. Constants are at the head of a file, and the limit bounds the work
 /// on hostile input.
@@ -82,9 +82,8 @@ fn cut_to_limits(source: &[u8]) -> &[u8] {
         return source;
     }
     let head = &source[..source.len().min(MAX_SCAN)];
-    let (_, spans) = tokenize(head);
-    match spans.get(MAX_TOKENS) {
-        Some(first_excess) => &head[..first_excess.bytes.start],
+    match stream_tokens(head).nth(MAX_TOKENS) {
+        Some((_, first_excess)) => &head[..first_excess.bytes.start],
         None => head,
     }
 }

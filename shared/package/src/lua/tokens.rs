@@ -33,8 +33,11 @@ pub struct Span {
 
 /// The tokens, and the span of each.
 pub fn tokenize(source: &[u8]) -> (Vec<Token<'_>>, Vec<Span>) {
-    let mut tokens = Vec::new();
-    let mut spans = Vec::new();
+    stream_tokens(source).unzip()
+}
+
+/// Yields one token at a time. A list of them can take fifty times the memory of the source.
+pub fn stream_tokens(source: &[u8]) -> impl Iterator<Item = (Token<'_>, Span)> {
     let mut line = 1;
     let mut rest = source;
     // Skip a shebang line.
@@ -42,20 +45,22 @@ pub fn tokenize(source: &[u8]) -> (Vec<Token<'_>>, Vec<Span>) {
         rest = &rest[rest.iter().position(|b| *b == b'\n').unwrap_or(rest.len())..];
     }
 
-    while !rest.is_empty() {
-        let (token, len) = read_token(rest);
-        if let Some(token) = token {
-            tokens.push(token);
+    std::iter::from_fn(move || {
+        while !rest.is_empty() {
+            let (token, len) = read_token(rest);
             let start = source.len() - rest.len();
-            spans.push(Span {
+            let span = Span {
                 line,
                 bytes: start..start + len,
-            });
+            };
+            line += rest[..len].iter().filter(|b| **b == b'\n').count();
+            rest = &rest[len..];
+            if let Some(token) = token {
+                return Some((token, span));
+            }
         }
-        line += rest[..len].iter().filter(|b| **b == b'\n').count();
-        rest = &rest[len..];
-    }
-    (tokens, spans)
+        None
+    })
 }
 
 /// Reads the token at the start of `rest`, which is not empty, and returns it with its length.

@@ -152,7 +152,8 @@ fn change_lua_plugin(
     Ok(loaded)
 }
 
-fn rename_modules(loaded: LoadedPackage, name: &PluginName) -> Result<LoadedPackage, Fault> {
+/// Gives the modules another name, without loading the result.
+pub fn rename_modules(loaded: LoadedPackage, name: &PluginName) -> Result<LoadedPackage, Fault> {
     if is_bundled(loaded.package.plugin.as_str()) {
         return bundled::rename(loaded, name);
     }

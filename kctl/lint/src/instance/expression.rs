@@ -23,6 +23,8 @@ use super::chunk::{Chunk, Place, file_of};
 
 /// Limit for hostile sources, which can double a value with each line.
 const MAX_PIECES: usize = 32;
+/// Each use of a literal reads it again. A module's name must fit in a path, so it is far shorter.
+const MAX_LITERAL_BYTES: usize = 1024;
 /// Kong's own wrapper of `require`.
 const KONG_LOADER: &str = "load_module_if_exists";
 
@@ -104,7 +106,9 @@ impl<'a, 'f> Evaluation<'a, 'f> {
     /// Here and below, `None` means that nothing is known of the value.
     fn evaluate(&self, node: NodeId) -> Option<Value<'a>> {
         match *self.program.kind(node) {
-            Kind::Text(ref text) => Some(self.evaluate_literal(node, text)),
+            Kind::Text(ref text) if text.len() <= MAX_LITERAL_BYTES => {
+                Some(self.evaluate_literal(node, text))
+            }
             Kind::Concat(ref parts) => self.join(parts),
             Kind::Varargs if self.is_module_name(node) => Some(only(Piece::FromModuleName)),
             Kind::Table if self.begins_with_module_name(node) => Some(only(Piece::FromModuleName)),

@@ -152,6 +152,11 @@ fn read_with_roots(
         })
         .collect();
 
+    // With thousands of duplicate keys, the next steps would take quadratic time.
+    if problems.is_full() {
+        return Err(problems.into_sorted());
+    }
+
     let mut header = Header::default();
     let mut entities = Entities::default();
     for (key, node) in roots.iter().flat_map(Node::entries) {

@@ -1,6 +1,8 @@
 //! Limits the memory that reading files can take. Without a limit, a few lines of YAML anchors
 //! could expand to billions of values.
 
+use serde_json::Value;
+
 use super::problem::{FatalError, fail};
 
 /// Keys and values of all files together: about half a gigabyte in memory. Gateways with 100,000
@@ -39,6 +41,19 @@ impl Size {
         Self {
             values: 1 + weight(text.len()),
             depth: 1,
+        }
+    }
+
+    pub fn of_json(value: &Value) -> Self {
+        match value {
+            Value::Array(list) => list.iter().fold(Self::EMPTY, |total, element| {
+                total.with_child("", Self::of_json(element))
+            }),
+            Value::Object(map) => map.iter().fold(Self::EMPTY, |total, (key, value)| {
+                total.with_child(key, Self::of_json(value))
+            }),
+            Value::String(text) => Self::of_text(text),
+            _ => Self::EMPTY,
         }
     }
 

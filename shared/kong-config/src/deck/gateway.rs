@@ -2,10 +2,11 @@
 
 use serde_json::{Map, Value, json};
 
+use super::budget::{Budget, Size, weight};
 use super::config::Converter;
 use super::known::HEADER_FIELDS;
 use super::node::Node;
-use super::problem::DeckProblems;
+use super::problem::{DeckProblems, FILE_INVALID, FatalError, FileLine};
 use super::{DeckProblem, Source, read_with_roots, to_plugin_fields};
 
 /// Reads the files as [`super::read`] does. All plugins move to the top, with their shared
@@ -21,6 +22,7 @@ pub fn read_gateway(
     let mut problems = DeckProblems::new(files.iter().map(|source| source.name));
     let mut gateway = Map::new();
     let mut defaults = Value::Null;
+    let mut defaults_at = FileLine::default();
     for (key, node) in roots.iter().flat_map(Node::entries) {
         let mut converter = Converter {
             path: key.text.clone(),
@@ -36,17 +38,26 @@ pub fn read_gateway(
             "_info" => {
                 if let Some(node) = node.get("defaults") {
                     defaults = converter.convert_value(node).0;
+                    defaults_at = node.at;
                 }
             }
             kind if kind == "plugins" || HEADER_FIELDS.contains(&kind) => {}
             kind => append(&mut gateway, kind, converter.convert_value(node).0),
         }
     }
+    if let Err(error) = complete_children(&mut gateway, &defaults, &mut Budget::new()) {
+        problems.add(
+            FILE_INVALID,
+            defaults_at,
+            "_info.defaults",
+            error.message,
+            error.hint,
+        );
+    }
     if !problems.is_empty() {
         return Err(problems.into_sorted());
     }
 
-    complete_children(&mut gateway, &defaults);
     let plugins = contents
         .entries
         .iter()
@@ -65,18 +76,24 @@ fn append(gateway: &mut Map<String, Value>, kind: &str, entities: Value) {
 
 /// Gives the entities in `parent` the values of `_info.defaults`, and removes their nested plugins.
 /// The parser's depth limit bounds the recursion.
-fn complete_children(parent: &mut Map<String, Value>, defaults: &Value) {
+fn complete_children(
+    parent: &mut Map<String, Value>,
+    defaults: &Value,
+    budget: &mut Budget,
+) -> Result<(), FatalError> {
     for (kind, list) in parent {
         let of_kind = defaults[kind.trim_end_matches('s')].as_object();
         let entities = list.as_array_mut().into_iter().flatten();
         for entity in entities.filter_map(Value::as_object_mut) {
             entity.shift_remove("plugins");
-            complete_children(entity, defaults);
+            complete_children(entity, defaults, budget)?;
             for (field, value) in of_kind.into_iter().flatten() {
-                entity
-                    .entry(field.as_str())
-                    .or_insert_with(|| value.clone());
+                if !entity.contains_key(field) {
+                    budget.charge_copies(weight(field.len()) + Size::of_json(value).values)?;
+                    entity.insert(field.clone(), value.clone());
+                }
             }
         }
     }
+    Ok(())
 }

@@ -123,7 +123,7 @@ impl<'a> DeckProblems<'a> {
         message: impl Into<String>,
         hint: impl Into<String>,
     ) {
-        if self.problems.len() < MAX_PROBLEMS && !self.muted_lines.contains(&at) {
+        if !self.is_full() && !self.muted_lines.contains(&at) {
             let place = self.place(at, path);
             self.problems.push((
                 at,
@@ -155,6 +155,11 @@ impl<'a> DeckProblems<'a> {
     /// consequences.
     pub fn mute(&mut self, lines: Vec<FileLine>) {
         self.muted_lines.extend(lines);
+    }
+
+    /// Whether further problems would go unreported.
+    pub fn is_full(&self) -> bool {
+        self.problems.len() >= MAX_PROBLEMS
     }
 
     pub fn is_empty(&self) -> bool {

@@ -86,6 +86,8 @@ struct Renderer<'a> {
     out: Output,
     /// What remains of [`MAX_INSERTED`].
     bytes_left: usize,
+    /// The same for the results of `indent`, which count even if they are not inserted.
+    indented_bytes_left: usize,
     expression_lines: BTreeSet<u32>,
     failed_lines: Vec<FileLine>,
 }
@@ -102,6 +104,7 @@ impl<'a> Renderer<'a> {
                 is_line_blank: true,
             },
             bytes_left: MAX_INSERTED,
+            indented_bytes_left: MAX_INSERTED,
             expression_lines: BTreeSet::new(),
             failed_lines: Vec::new(),
         }
@@ -129,7 +132,7 @@ impl<'a> Renderer<'a> {
             file: self.file,
             line: self.out.line,
         };
-        let value = match expression::evaluate(self.rest, env) {
+        let value = match expression::evaluate(self.rest, env, &mut self.indented_bytes_left) {
             Ok((value, length)) => {
                 let expression = self.take(length);
                 self.trim_around(expression);
@@ -167,8 +170,15 @@ impl<'a> Renderer<'a> {
 
     /// Skips past the next `}}` of the line, or else to the end of the line.
     fn skip_invalid_expression(&mut self) {
-        let line = first_line(self.rest);
-        self.take(line.find(CLOSE).map_or(line.len(), |at| at + CLOSE.len()));
+        // A line may have many expressions, so do not search its end first.
+        let rest = self.rest;
+        let end = rest
+            .match_indices(['}', '\n'])
+            .find_map(|(at, sign)| match sign {
+                "\n" => Some(at),
+                _ => rest[at..].starts_with(CLOSE).then_some(at + CLOSE.len()),
+            });
+        self.take(end.unwrap_or(rest.len()));
     }
 
     fn finish(mut self, problems: &mut DeckProblems) -> ExpandedText {

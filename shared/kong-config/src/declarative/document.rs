@@ -15,6 +15,9 @@ use crate::deck::problem::FatalError;
 use crate::deck::scalar::{Meaning, interpret_scalar};
 use crate::deck::yaml::{Anchors, NO_ANCHOR, parser, reason};
 
+/// Characters of a key that is a list or a map. Each key within a key doubles the escapes.
+const MAX_CONVERTED_KEY: usize = 100;
+
 /// The way from the top of a file to an entity: the key of each list and the position in it, as in
 /// `[("services", 0), ("routes", 2)]`.
 pub(super) type Path = Vec<(String, usize)>;
@@ -70,7 +73,7 @@ impl<'a> Document<'a> {
         let mut loader = Loader {
             text,
             stack: Vec::new(),
-            anchors: Anchors::new(size),
+            anchors: Anchors::new(Size::of_json),
             budget: Budget::new(),
             root: None,
         };
@@ -294,10 +297,7 @@ fn build_map(keys_and_values: Vec<Value>) -> Map<String, Value> {
         && let Some(value) = rest.next()
     {
         if key != "<<" {
-            map.insert(
-                key.as_str().map_or_else(|| key.to_string(), str::to_owned),
-                value,
-            );
+            map.insert(key_to_text(key), value);
             continue;
         }
 
@@ -312,16 +312,10 @@ fn build_map(keys_and_values: Vec<Value>) -> Map<String, Value> {
     map
 }
 
-/// Measures what a copy of the value costs, so that the [`Budget`] can limit the use of aliases.
-fn size(value: &Value) -> Size {
-    match value {
-        Value::Array(list) => list.iter().fold(Size::EMPTY, |total, element| {
-            total.with_child("", size(element))
-        }),
-        Value::Object(map) => map.iter().fold(Size::EMPTY, |total, (key, value)| {
-            total.with_child(key, size(value))
-        }),
-        Value::String(text) => Size::of_text(text),
-        _ => Size::EMPTY,
+/// JSON has only text as keys.
+fn key_to_text(key: Value) -> String {
+    match key {
+        Value::String(text) => text,
+        other => other.to_string().chars().take(MAX_CONVERTED_KEY).collect(),
     }
 }

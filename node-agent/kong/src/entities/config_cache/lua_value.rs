@@ -112,6 +112,8 @@ fn table_to_json(mut items: Vec<Value>, mut pairs: Vec<(Value, Value)>) -> Value
         return Value::Array(items);
     }
 
+    // As text, each table within such a key would double the escapes.
+    pairs.retain(|(key, _)| !key.is_object() && !key.is_array());
     let mut object = Map::new();
     for (key, value) in pairs {
         let name = key.as_str().map_or_else(|| key.to_string(), str::to_owned);
@@ -126,4 +128,17 @@ fn number_to_json(float: f64) -> Value {
         .to_string()
         .parse::<i64>()
         .map_or_else(|_| float.into(), Value::from)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_table_as_a_key_is_left_out() {
+        let table_with_one_pair = [9, 1];
+        let trues = vec![2; 11];
+        let bytes = [table_with_one_pair.repeat(10), trues].concat();
+        assert_eq!(decode(&bytes), Some(Value::Object(Map::new())));
+    }
 }

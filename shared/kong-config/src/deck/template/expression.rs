@@ -44,11 +44,16 @@ enum Token {
 
 /// Evaluates the expression at the beginning of `text`, which follows a `${{`. Returns its value,
 /// and its length including the closing `}}`.
-pub(super) fn evaluate(text: &str, env: &Env) -> Result<(String, usize), ExpressionError> {
+pub(super) fn evaluate(
+    text: &str,
+    env: &Env,
+    indented_bytes_left: &mut usize,
+) -> Result<(String, usize), ExpressionError> {
     let (tokens, length) = tokenize(text)?;
     let mut expression = Expression {
         tokens: tokens.into_iter(),
         env,
+        indented_bytes_left,
     };
     let value = match expression.evaluate_pipeline(&Token::End)? {
         Token::Text(text) => text,
@@ -160,6 +165,7 @@ struct Command {
 struct Expression<'a> {
     tokens: std::vec::IntoIter<Token>,
     env: &'a Env<'a>,
+    indented_bytes_left: &'a mut usize,
 }
 
 impl Expression<'_> {
@@ -197,7 +203,7 @@ impl Expression<'_> {
         }
     }
 
-    fn evaluate_command(&self, mut tokens: Vec<Token>) -> Result<Token, ExpressionError> {
+    fn evaluate_command(&mut self, mut tokens: Vec<Token>) -> Result<Token, ExpressionError> {
         if tokens.is_empty() {
             return Err(error("an expression is empty", USAGE_HINT));
         }
@@ -212,7 +218,7 @@ impl Expression<'_> {
         }
     }
 
-    fn call_function(&self, name: &str, arguments: &[Token]) -> Result<Token, ExpressionError> {
+    fn call_function(&mut self, name: &str, arguments: &[Token]) -> Result<Token, ExpressionError> {
         let wrong_argument = |what: &str| {
             Err(error(
                 format!("the value that {name} gets is not {what}"),
@@ -245,9 +251,11 @@ impl Expression<'_> {
             ("indent", [Token::Number(width @ 0..=MAX_INDENT), Token::Text(text)]) => {
                 let width = usize::try_from(*width).unwrap_or_default();
                 let lines = text.matches('\n').count();
-                if lines.saturating_mul(width) > super::MAX_INSERTED {
+                let length = lines.saturating_mul(width).saturating_add(text.len());
+                if length > *self.indented_bytes_left {
                     return wrong_argument("short enough");
                 }
+                *self.indented_bytes_left -= length;
                 Ok(Token::Text(
                     text.replace('\n', &format!("\n{}", " ".repeat(width))),
                 ))
@@ -291,7 +299,8 @@ mod tests {
                 .find(|(known, _)| *known == name)
                 .map(|(_, value)| (*value).to_owned())
         };
-        evaluate(text, &env)
+        let mut indented_bytes_left = super::super::MAX_INSERTED;
+        evaluate(text, &env, &mut indented_bytes_left)
             .map(|(value, _)| value)
             .map_err(|error| error.message)
     }

@@ -56,6 +56,7 @@ pub mod schema;
 pub mod scope;
 pub mod secret;
 pub mod variables;
+pub mod yaml_limits;
 
 pub use entry::Entry;
 pub use packed::PackedJson;

@@ -2,16 +2,18 @@
 
 use std::sync::LazyLock;
 
+use kctl_kong_config::yaml_limits;
 use regex::Regex;
 
 use super::compile;
-use super::format::{Behaviour, SavedRequest, VERSION};
+use super::format::{Behaviour, Group, SavedRequest, VERSION};
 use super::placeholders::count_padding_bytes;
+use crate::plan::InventedCredential;
 
 const HEADING: &str =
     "# Written by `kctl plugin try --save`. To compare: kctl plugin try SOURCE --against FILE\n";
 /// For all requests together, which a comparison holds in memory.
-const MAX_PADDING_BYTES: usize = 512 << 20;
+const MAX_ADDED_BYTES: usize = 512 << 20;
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// It is read apart from the rest, which may be damaged or have a later format.
@@ -43,11 +45,10 @@ impl Behaviour {
         {
             return Err(FileError::NewerVersion(version));
         }
-        if count_padding_bytes(text) > MAX_PADDING_BYTES {
-            return Err(FileError::Damaged("its requests are too large".into()));
-        }
-        let behaviour: Self = serde_norway::from_str(text.trim_start_matches(BYTE_ORDER_MARK))
-            .map_err(|error| FileError::Damaged(error.to_string()))?;
+        let text = text.trim_start_matches(BYTE_ORDER_MARK);
+        yaml_limits::check(text).map_err(|error| FileError::Damaged(error.to_string()))?;
+        let behaviour: Self =
+            serde_norway::from_str(text).map_err(|error| FileError::Damaged(error.to_string()))?;
         match behaviour.find_damage() {
             Some(reason) => Err(FileError::Damaged(reason.to_owned())),
             None => Ok(behaviour),
@@ -68,8 +69,27 @@ impl Behaviour {
             Some("a group has no requests")
         } else if plugins.any(|plugin| !self.plugins.contains_key(plugin)) {
             Some("a group has an unknown plugin")
+        } else if self.count_added_bytes() > MAX_ADDED_BYTES {
+            Some("its requests are too large")
         } else {
             None
         }
     }
+
+    /// How much the requests grow when they are restored.
+    fn count_added_bytes(&self) -> usize {
+        // In the file's own text, aliases, escapes and folded lines can hide padding.
+        let plain_text = serde_json::to_string(&self.groups).unwrap_or_default();
+        let copied_bytes = self.groups.iter().map(count_copied_bytes).sum();
+        count_padding_bytes(&plain_text).saturating_add(copied_bytes)
+    }
+}
+
+/// Each request gets a copy of the consumer and the credentials of its group.
+fn count_copied_bytes(group: &Group) -> usize {
+    let names = group.consumer.iter().chain(&group.credentials);
+    let bytes: usize = names
+        .map(|name| size_of::<InventedCredential>() + name.len())
+        .sum();
+    bytes * group.requests.len()
 }

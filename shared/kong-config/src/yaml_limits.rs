@@ -1,0 +1,80 @@
+//! Applies the limits of decK files to YAML that serde will read. Its parser copies the value of
+//! every alias, and needs quadratic time for nested brackets.
+
+use granit_parser::Event;
+
+use crate::deck::budget::{Budget, Size};
+use crate::deck::problem::FatalError;
+use crate::deck::yaml::{Anchors, NO_ANCHOR, parser, reason};
+
+/// Only serde's parser, which follows YAML 1.1, takes these for line breaks.
+const OLD_LINE_BREAKS: [char; 3] = ['\u{85}', '\u{2028}', '\u{2029}'];
+
+#[derive(Debug, thiserror::Error)]
+#[error("line {line}: {message}")]
+pub struct YamlError {
+    line: usize,
+    message: String,
+}
+
+/// # Errors
+/// The text is no YAML, is nested too deeply, or expands to too many values.
+pub fn check(text: &str) -> Result<(), YamlError> {
+    let text = text.replace(OLD_LINE_BREAKS, "\n");
+    let to_error = |line, FatalError { message, .. }| YamlError { line, message };
+    let mut meter = Meter {
+        open_collections: Vec::new(),
+        anchors: Anchors::new(Size::clone),
+        budget: Budget::new(),
+    };
+    for event in parser(&text) {
+        let (event, span) = event
+            .map_err(|error| to_error(error.marker().line(), reason::explain(error.kind())))?;
+        meter
+            .handle_event(event)
+            .map_err(|error| to_error(span.start.line(), error))?;
+    }
+    Ok(())
+}
+
+/// Keeps the sizes of values in place of the values.
+struct Meter {
+    /// Each with its anchor, the innermost last.
+    open_collections: Vec<(Size, usize)>,
+    anchors: Anchors<Size>,
+    budget: Budget,
+}
+
+impl Meter {
+    fn handle_event(&mut self, event: Event) -> Result<(), FatalError> {
+        match event {
+            Event::Scalar {
+                value, anchor_id, ..
+            } => self.add(Size::of_text(&value), anchor_id),
+            Event::Alias { anchor_id, .. } => {
+                let nesting = self.open_collections.len();
+                let size = self.anchors.expand(anchor_id, nesting, &mut self.budget)?;
+                self.add(size, NO_ANCHOR)
+            }
+            Event::SequenceStart { anchor_id, .. } | Event::MappingStart { anchor_id, .. } => {
+                self.open_collections.push((Size::EMPTY, anchor_id));
+                Ok(())
+            }
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => {
+                match self.open_collections.pop() {
+                    Some((size, anchor)) => self.add(size, anchor),
+                    None => Ok(()),
+                }
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn add(&mut self, size: Size, anchor: usize) -> Result<(), FatalError> {
+        self.budget.charge_value()?;
+        if let Some((parent, _)) = self.open_collections.last_mut() {
+            *parent = parent.with_child("", size);
+        }
+        self.anchors.define(anchor, &size, &mut self.budget)
+    }
+}

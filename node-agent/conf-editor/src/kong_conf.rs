@@ -290,11 +290,16 @@ impl KongConf {
 
     /// The line in effect for `key`: the last one.
     fn entry(&self, key: &str) -> Option<&grammar::Entry> {
-        self.parsed
-            .entries
-            .iter()
-            .rev()
-            .find(|entry| entry.key == key)
+        self.entries_of(key).next_back()
+    }
+
+    /// All lines for `key`, in the order of the file.
+    fn entries_of<'a>(
+        &'a self,
+        key: &str,
+    ) -> impl DoubleEndedIterator<Item = &'a grammar::Entry> + use<'a> {
+        let indexes = self.parsed.indexes_by_key.get(key).into_iter().flatten();
+        indexes.map(|index| &self.parsed.entries[*index])
     }
 
     /// Whether the value of `key` is known from the text alone.

@@ -113,7 +113,7 @@ pub(super) fn edit_list(
 
     // kctl marks the lines that it adds, and deletes them once they are no longer needed.
     if edit.leaves_only_default() && conf.is_marked(entry) {
-        return Ok(conf.without_line(entry));
+        return Ok(conf.without_lines([entry]));
     }
     Ok(edit.apply())
 }

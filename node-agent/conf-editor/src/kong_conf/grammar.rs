@@ -18,6 +18,7 @@ mod documentation;
 mod line;
 mod value;
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use kctl_shared::codes::Code;
@@ -69,6 +70,8 @@ pub(super) struct Entry {
 #[derive(Clone, Debug)]
 pub(super) struct ParsedConf {
     pub entries: Vec<Entry>,
+    /// The indexes into `entries` for each key.
+    pub indexes_by_key: BTreeMap<String, Vec<usize>>,
     /// Names of sections: they replace a key of the same name.
     pub sections: Vec<String>,
     /// Where a new top-level line can be put; `None`: at the end of the file.
@@ -80,6 +83,7 @@ pub(super) fn parse(text: &[u8], comments: Comments) -> Result<ParsedConf, Failu
     let (lines, unfinished_at) = lines(text);
     let mut parsed = ParsedConf {
         entries: Vec::new(),
+        indexes_by_key: BTreeMap::new(),
         sections: Vec::new(),
         insert_before: None,
     };
@@ -98,6 +102,8 @@ pub(super) fn parse(text: &[u8], comments: Comments) -> Result<ParsedConf, Failu
         } else if parsed.sections.is_empty()
             && let Some(entry) = parse_entry(line, &joined, comments)
         {
+            let indexes = parsed.indexes_by_key.entry(entry.key.clone()).or_default();
+            indexes.push(parsed.entries.len());
             parsed.entries.push(entry);
         }
     }

@@ -158,7 +158,7 @@ fn remove_entries(conf: &KongConf, managed_path: &ManagedLuaPath) -> Vec<u8> {
     // kctl marks the lines that it adds. Delete such a line if only Kong's default would remain.
     let remaining_path = managed_path.strip_from(&String::from_utf8_lossy(&setting.value));
     if conf.is_marked(setting) && remaining_path == conf.style.lua_path {
-        return conf.without_line(setting);
+        return conf.without_lines([setting]);
     }
     conf.spliced(conf.deletions(setting, old_ranges))
 }

@@ -3,6 +3,8 @@
 //! Kong only splits such a list at its commas. It reads everything between them as names, including
 //! quotation marks and blanks.
 
+use std::collections::BTreeSet;
+
 /// Invisible characters in text that was copied from a web page or a document.
 const INVISIBLE: [char; 9] = [
     '\u{ad}', '\u{200b}', '\u{200c}', '\u{200d}', '\u{200e}', '\u{200f}', '\u{2060}', '\u{feff}',
@@ -20,10 +22,11 @@ pub fn intended_names(list: &str) -> Vec<String> {
         .filter(|c| !INVISIBLE.contains(c))
         .map(|c| if DASHES.contains(&c) { '-' } else { c })
         .collect();
-    let mut names: Vec<String> = Vec::new();
+    let mut names = Vec::new();
+    let mut seen = BTreeSet::new();
     for name in plain.split(|c| !is_name_char(c)) {
         // A lone `-` is a bullet.
-        if name.contains(char::is_alphanumeric) && !names.iter().any(|n| n == name) {
+        if name.contains(char::is_alphanumeric) && seen.insert(name) {
             names.push(name.to_owned());
         }
     }
@@ -35,13 +38,8 @@ pub fn intended_names(list: &str) -> Vec<String> {
 /// Before Kong 0.14, that key added names to the bundled plugins. So `custom_plugins = stamp` gives
 /// `bundled` and `stamp`. If the file also has a `plugins` line, its names replace `bundled`.
 pub fn names_without_custom_plugins(plugins: Option<&str>, custom_plugins: &str) -> Vec<String> {
-    let mut names = plugins.map_or_else(|| vec!["bundled".to_owned()], intended_names);
-    for name in intended_names(custom_plugins) {
-        if !names.contains(&name) {
-            names.push(name);
-        }
-    }
-    names
+    let plugins = plugins.unwrap_or("bundled");
+    intended_names(&format!("{plugins},{custom_plugins}"))
 }
 
 /// The first wrong name that Kong reads from the list: one with quotation marks, or else one with

@@ -78,9 +78,8 @@ fn is_nginx_key(key: &str) -> bool {
 }
 
 fn own_lines<'a>(conf: &'a KongConf, key: &str) -> Vec<&'a Entry> {
-    let entries = conf.parsed.entries.iter();
-    entries
-        .filter(|entry| entry.key == key && is_own(conf, entry))
+    conf.entries_of(key)
+        .filter(|entry| is_own(conf, entry))
         .collect()
 }
 
@@ -93,11 +92,7 @@ fn can_be_extended(entry: &Entry) -> bool {
 
 /// The user's line that would be in effect without ours.
 fn find_users_line<'a>(conf: &'a KongConf, key: &str) -> Option<&'a Entry> {
-    conf.parsed
-        .entries
-        .iter()
-        .rev()
-        .find(|entry| entry.key == key && !is_own(conf, entry))
+    conf.entries_of(key).rfind(|entry| !is_own(conf, entry))
 }
 
 fn trimmed_value(entry: &Entry) -> String {
@@ -128,12 +123,7 @@ pub(super) fn edit(conf: &KongConf, wanted: &BTreeSet<NginxSetting>) -> Result<K
     let user_settings = conf.users_nginx();
     check_conflicts(wanted, &user_settings)?;
 
-    // Start with all our keys, so that lines which are no longer wanted get deleted.
-    let mut additions_by_key: BTreeMap<String, Vec<&NginxSetting>> = conf
-        .own_nginx_keys()
-        .into_iter()
-        .map(|key| (key, Vec::new()))
-        .collect();
+    let mut additions_by_key: BTreeMap<String, Vec<&NginxSetting>> = BTreeMap::new();
     for setting in wanted
         .iter()
         .filter(|setting| !user_settings.contains(setting))
@@ -143,7 +133,12 @@ pub(super) fn edit(conf: &KongConf, wanted: &BTreeSet<NginxSetting>) -> Result<K
             .or_default()
             .push(setting);
     }
-    let mut edited = conf.clone();
+    let unwanted = conf
+        .parsed
+        .entries
+        .iter()
+        .filter(|entry| is_own(conf, entry) && !additions_by_key.contains_key(&entry.key));
+    let mut edited = conf.reparse(conf.without_lines(unwanted))?;
     for (key, additions) in additions_by_key {
         edited = set_own_line(&edited, &key, &additions)?;
     }
@@ -173,16 +168,12 @@ fn check_conflicts(
     Ok(())
 }
 
-/// The file with one line of ours for `key` that adds `additions`, or with none if `additions` is
-/// empty.
+/// The file with one line of ours for `key` that adds `additions`.
 fn set_own_line(
     conf: &KongConf,
     key: &str,
     additions: &[&NginxSetting],
 ) -> Result<KongConf, Failure> {
-    if additions.is_empty() {
-        return remove_own_lines(conf, key);
-    }
     let users_line = find_users_line(conf, key);
     if users_line.is_some_and(|entry| !can_be_extended(entry)) {
         return Err(unmanaged(key));
@@ -201,7 +192,7 @@ fn set_own_line(
         return Ok(conf.clone());
     }
 
-    let conf = remove_own_lines(conf, key)?;
+    let conf = conf.reparse(conf.without_lines(own_lines(conf, key)))?;
     let value = grammar::escape(value.as_bytes());
     conf.reparse(match find_users_line(&conf, key) {
         Some(users_line) => conf.with_line_at(Some(users_line.line.span.end), key, &value),
@@ -218,12 +209,4 @@ fn is_up_to_date(conf: &KongConf, key: &str, value: &str) -> bool {
         .entry(key)
         .is_some_and(|last| last.line.span == own_line.line.span);
     is_in_effect && trimmed_value(own_line) == value
-}
-
-fn remove_own_lines(conf: &KongConf, key: &str) -> Result<KongConf, Failure> {
-    let mut conf = conf.clone();
-    while let Some(entry) = own_lines(&conf, key).first() {
-        conf = conf.reparse(conf.without_line(entry))?;
-    }
-    Ok(conf)
 }

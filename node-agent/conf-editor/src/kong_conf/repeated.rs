@@ -1,12 +1,15 @@
 //! Finds keys that occur more than once. Kong uses the last line and silently ignores the others.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use kctl_shared::nginx::{NginxSetting, find_contradiction, split_settings};
 
 use super::style::{CUSTOM, PLUGINS};
 use super::{KongConf, intended_names, nginx};
+
+/// A longer line is no useful advice, and each directive is compared with all others.
+const MAX_MERGED_DIRECTIVES: usize = 200;
 
 /// A line that sets a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -124,14 +127,15 @@ fn merge_names(values: &[&str]) -> String {
 
 /// The entries of all paths. Those of the last line come first, because that line is in effect.
 fn merge_paths(values: &[&str]) -> String {
-    let mut entries: Vec<&str> = Vec::new();
+    let mut entries = Vec::new();
+    let mut seen = BTreeSet::new();
     for entry in values
         .iter()
         .rev()
         .flat_map(|value| value.split(';'))
         .map(str::trim)
     {
-        if !entry.is_empty() && !entries.contains(&entry) {
+        if !entry.is_empty() && seen.insert(entry) {
             entries.push(entry);
         }
     }
@@ -152,6 +156,9 @@ fn merge_directives(key: &str, values: &[&str]) -> Option<String> {
     for setting in values.iter().flat_map(|value| split_settings(key, value)) {
         if !all.contains(&setting) {
             all.push(setting);
+        }
+        if all.len() > MAX_MERGED_DIRECTIVES {
+            return None;
         }
     }
     let is_one_repeatable_directive = all

@@ -122,16 +122,13 @@ impl KongConf {
         file_name.strip_suffix(".socket") == Some(plugin)
     }
 
-    fn without_keys(mut self, is_dropped: impl Fn(&str) -> bool) -> Result<Self, Failure> {
-        while let Some(entry) = self
+    fn without_keys(self, is_dropped: impl Fn(&str) -> bool) -> Result<Self, Failure> {
+        let dropped = self
             .parsed
             .entries
             .iter()
-            .find(|entry| is_dropped(&entry.key))
-        {
-            self = self.reparse(self.without_line(entry))?;
-        }
-        Ok(self)
+            .filter(|entry| is_dropped(&entry.key));
+        self.reparse(self.without_lines(dropped))
     }
 }
 

@@ -73,17 +73,28 @@ impl KongConf {
         }
     }
 
-    /// The text without the line of `entry`, which [`Self::with_line`] once added.
-    pub(super) fn without_line(&self, entry: &Entry) -> Vec<u8> {
-        let mut span = entry.line.span.clone();
-        if self.marks_above() {
-            span.start = self.line_above(entry).start;
+    /// The text without lines that [`Self::with_line`] once added. `entries` has the file's order.
+    pub(super) fn without_lines<'a>(
+        &self,
+        entries: impl IntoIterator<Item = &'a Entry>,
+    ) -> Vec<u8> {
+        let mut splices = Vec::new();
+        let mut deleted_up_to = 0;
+        for entry in entries {
+            let mut span = entry.line.span.clone();
+            if self.marks_above() && self.is_marked(entry) {
+                span.start = self.line_above(entry).start;
+            }
+            deleted_up_to = span.end;
+            splices.push((span, Vec::new()));
         }
-        if !self.text[span.clone()].ends_with(b"\n") && span.start > 0 {
+
+        let mut text = self.spliced(splices);
+        if deleted_up_to == self.text.len() && !self.text.ends_with(b"\n") {
             // The file had no final line break, so `with_line_at` put one before the line instead.
-            span.start -= 1;
+            text.pop();
         }
-        self.spliced(vec![(span, Vec::new())])
+        text
     }
 
     /// Whether kctl has added the line of `entry`.

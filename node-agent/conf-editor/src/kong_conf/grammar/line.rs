@@ -18,6 +18,8 @@ use super::{is_space, trim};
 pub struct Line {
     /// The range of each piece in the file, without its `\` and newline.
     pieces: Vec<Range<usize>>,
+    /// Where each piece ends in the joined line.
+    joined_ends: Vec<usize>,
     /// From the first byte of its first line to after the newline of its last one.
     pub span: Range<usize>,
     /// Numbers of those lines in the file, from 1.
@@ -25,6 +27,12 @@ pub struct Line {
 }
 
 impl Line {
+    fn add_piece(&mut self, piece: Range<usize>) {
+        let start = self.joined_ends.last().copied().unwrap_or(0);
+        self.joined_ends.push(start + piece.len());
+        self.pieces.push(piece);
+    }
+
     /// Concatenates the pieces. `text` is the whole file.
     pub fn joined(&self, text: &[u8]) -> Vec<u8> {
         self.pieces
@@ -54,9 +62,12 @@ impl Line {
     /// two pieces, their ranges stay separate, so that it survives.
     pub fn file_ranges(&self, text: &[u8], range: Range<usize>) -> Vec<Range<usize>> {
         let mut ranges: Vec<Range<usize>> = Vec::new();
-        // Where the current piece begins in the joined line.
-        let mut offset_in_joined = 0;
-        for piece in &self.pieces {
+        let first = self.joined_ends.partition_point(|end| *end <= range.start);
+        for (piece, end) in self.pieces[first..].iter().zip(&self.joined_ends[first..]) {
+            let offset_in_joined = end - piece.len();
+            if offset_in_joined >= range.end {
+                break;
+            }
             // The part of `range` that is in this piece.
             let from = range.start.max(offset_in_joined);
             let to = range.end.min(offset_in_joined + piece.len());
@@ -70,7 +81,6 @@ impl Line {
                     _ => ranges.push(in_file),
                 }
             }
-            offset_in_joined += piece.len();
         }
         ranges
     }
@@ -103,16 +113,17 @@ pub fn lines(text: &[u8]) -> (Vec<Line>, Option<usize>) {
 
         let mut line = unfinished.take().unwrap_or(Line {
             pieces: Vec::new(),
+            joined_ends: Vec::new(),
             span: start..start,
             numbers: number..number,
         });
         line.span.end = end;
         line.numbers.end = number + 1;
         if let Some(before_backslash) = file_line[..non_blank_range.end].strip_suffix(b"\\") {
-            line.pieces.push(start..start + before_backslash.len());
+            line.add_piece(start..start + before_backslash.len());
             unfinished = Some(line);
         } else {
-            line.pieces.push(start..start + file_line.len());
+            line.add_piece(start..start + file_line.len());
             lines.push(line);
         }
     }

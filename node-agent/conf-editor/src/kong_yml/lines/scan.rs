@@ -14,6 +14,9 @@ use kctl_shared::spec::Failure;
 
 use crate::kong_yml::unsafe_yaml;
 
+/// The YAML parser needs quadratic time for nested brackets. Kong's own file has far fewer.
+const MAX_BRACKETS: usize = 1000;
+
 /// A line with its range. `is_yaml` is false inside block scalars, where the text is not YAML.
 pub struct Line<'a> {
     pub range: Range<usize>,
@@ -108,7 +111,9 @@ fn may_precede_value(c: char) -> bool {
 /// Whether a value in the line begins with `&name`, `*name` or `!`.
 fn has_anchor_or_tag(line: &str) -> bool {
     line.match_indices(['!', '&', '*']).any(|(at, sign)| {
-        let begins_value = at == 0 || line[..at].ends_with(may_precede_value);
+        // In brackets, a quoted key needs no space after its colon.
+        let follows_quoted_key = line[..at].ends_with("\":") || line[..at].ends_with("':");
+        let begins_value = at == 0 || follows_quoted_key || line[..at].ends_with(may_precede_value);
         let has_name = line[at + 1..].starts_with(|c: char| !c.is_ascii_whitespace());
         begins_value && (sign == "!" || has_name)
     })
@@ -127,6 +132,12 @@ pub fn check(text: &str) -> Result<(), Failure> {
         return Err(unsafe_yaml(
             "the file has line breaks that not every YAML parser recognizes",
         ));
+    }
+
+    if text.matches(['[', '{']).count() > MAX_BRACKETS {
+        return Err(unsafe_yaml(&format!(
+            "the file has more than {MAX_BRACKETS} opening brackets"
+        )));
     }
 
     let mut has_content = false;

@@ -6,6 +6,11 @@ pub mod includes;
 
 use std::ops::Range;
 
+/// Each directive has a copy of its context, so that is cut to these limits. Real files nest a few
+/// blocks with short names.
+const MAX_CONTEXT_DEPTH: usize = 16;
+const MAX_BLOCK_NAME_CHARS: usize = 64;
+
 /// A simple directive, or the head of a block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Directive {
@@ -109,7 +114,7 @@ impl Parser {
     }
 
     fn open_block(&mut self) {
-        let name = self.name().to_owned();
+        let name = self.name().chars().take(MAX_BLOCK_NAME_CHARS).collect();
         self.end_directive("{");
         self.context.push(name);
     }
@@ -124,7 +129,12 @@ impl Parser {
         self.position += terminator.len();
         let name = self.words.remove(0);
         self.directives.push(Directive {
-            context: self.context.clone(),
+            context: self
+                .context
+                .iter()
+                .take(MAX_CONTEXT_DEPTH)
+                .cloned()
+                .collect(),
             name,
             args: std::mem::take(&mut self.words),
             span: self.directive_start..self.position,

@@ -118,14 +118,26 @@ fn list_matching_entries(directory: &Path, mask: &[u8]) -> Vec<PathBuf> {
         .collect()
 }
 
-fn matches_glob(mask: &[u8], name: &[u8]) -> bool {
-    if let Some(after_star) = mask.strip_prefix(b"*") {
-        return (0..=name.len()).any(|skipped| matches_glob(after_star, &name[skipped..]));
+fn matches_glob(mut mask: &[u8], mut name: &[u8]) -> bool {
+    // Mask and name after the last `*`. To go back to earlier ones too would take exponential time.
+    let mut last_star = None;
+    while let Some((&byte, rest_of_name)) = name.split_first() {
+        if let Some(after_star) = mask.strip_prefix(b"*") {
+            mask = after_star;
+            last_star = Some((mask, name));
+        } else if let Some(rest_of_mask) = match_byte(mask, byte) {
+            mask = rest_of_mask;
+            name = rest_of_name;
+        } else if let Some((after_star, unmatched)) = last_star {
+            // The star takes one more byte.
+            mask = after_star;
+            name = &unmatched[1..];
+            last_star = Some((mask, name));
+        } else {
+            return false;
+        }
     }
-    let Some((&byte, rest_of_name)) = name.split_first() else {
-        return mask.is_empty();
-    };
-    match_byte(mask, byte).is_some_and(|rest_of_mask| matches_glob(rest_of_mask, rest_of_name))
+    mask.iter().all(|byte| *byte == b'*')
 }
 
 /// If the first item of `mask` matches `byte`, returns the mask after that item.
@@ -144,12 +156,33 @@ fn match_byte(mask: &[u8], byte: u8) -> Option<&[u8]> {
 }
 
 /// Whether a class such as `a-z_` contains `byte`.
-fn is_in_class(class: &[u8], byte: u8) -> bool {
-    match class {
-        [first, b'-', last, rest @ ..] => {
-            (*first..=*last).contains(&byte) || is_in_class(rest, byte)
+fn is_in_class(mut class: &[u8], byte: u8) -> bool {
+    loop {
+        let (members, rest) = match class {
+            [first, b'-', last, rest @ ..] => (*first..=*last, rest),
+            [member, rest @ ..] => (*member..=*member, rest),
+            [] => return false,
+        };
+        if members.contains(&byte) {
+            return true;
         }
-        [member, rest @ ..] => *member == byte || is_in_class(rest, byte),
-        [] => false,
+        class = rest;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pattern_may_have_many_stars_and_a_long_class() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("a".repeat(100) + "b");
+        fs::write(&file, "").unwrap();
+        let expand = |mask: String| expand_glob(&directory.path().join(mask));
+
+        assert!(expand("*a".repeat(30) + "c").is_empty());
+        assert_eq!(expand("*a".repeat(30) + "b*").len(), 1);
+        assert_eq!(expand(format!("[{}a-c]*", "x".repeat(1 << 20))), [file]);
     }
 }

@@ -11,6 +11,7 @@
 //! |---|---|
 //! | `deck` | What does a user's file say about plugins? |
 //! | `declarative` | How does a node's declarative file change, and is it what Kong runs? |
+//! | `yaml_limits` | Can serde read this YAML in modest time and memory? |
 //! | `schema` | Which fields does a plugin have? |
 //! | `check` | Does a configuration fit the schema? |
 //! | `fit` | Which values does a release lack the fields for? |

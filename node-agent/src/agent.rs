@@ -19,6 +19,7 @@ mod files;
 mod kong_change;
 mod preflight;
 mod proof_cache;
+mod publisher;
 mod rehearsal;
 mod rollback;
 
@@ -32,8 +33,6 @@ use kctl_agent_core::action::Action;
 use kctl_agent_core::gateway::{Gateway, KongObservation};
 use kctl_agent_core::reconcile::{AgentPolicy, NodeObservation, reconcile};
 use kctl_agent_core::repairs::Repairs;
-use kctl_agent_core::status;
-use kctl_net::disk;
 use kctl_shared::codes::Code;
 use kctl_shared::configs::ConfigReport;
 use kctl_shared::name::PluginName;
@@ -50,6 +49,7 @@ use crate::packages::Packages;
 use crate::traffic::Monitor;
 pub use drain::Balancer;
 use proof_cache::ProofCache;
+use publisher::Publisher;
 
 /// How often to observe Kong while nothing changes, to notice what others do to it.
 const IDLE_INTERVAL: Duration = Duration::from_millis(IDLE_INTERVAL_MS);
@@ -361,20 +361,15 @@ impl Agent {
         observed: &NodeObservation,
         current_step: Option<(&[PluginName], StepWord)>,
     ) {
-        let record = self.ledger.record();
-        let mut status = status::compose(spec, observed, &record.attempts, current_step);
-        status.disks = disk::measure_all(&self.directories);
-        status.set_entity_reports(self.entities.borrow().clone());
-        // This tells the leader that the agent is new enough to write plugin configurations.
-        status.configures = true;
-        status.configs = self.comparisons.borrow().clone();
-        if let Some(report) = &status.configs
-            && let Some(task) = spec.and_then(|spec| spec.configs.as_ref())
-        {
-            status.conditions.extend(report.conditions(task));
-        }
-        self.monitor.add_to(&mut status);
-        send_if_changed(&self.status, status);
+        let publisher = Publisher {
+            ledger: &self.ledger,
+            directories: &self.directories,
+            entities: &self.entities,
+            comparisons: &self.comparisons,
+            monitor: &self.monitor,
+            status: &self.status,
+        };
+        publisher.publish(spec, observed, current_step);
     }
 }
 
@@ -440,14 +435,4 @@ fn link_dirs_in_use(observed: &NodeObservation) -> BTreeSet<PathBuf> {
         .chain(&kong.old_link_dirs)
         .cloned()
         .collect()
-}
-
-fn send_if_changed(status: &watch::Sender<NodeStatus>, new: NodeStatus) {
-    status.send_if_modified(|old| {
-        let changed = *old != new;
-        if changed {
-            *old = new;
-        }
-        changed
-    });
 }

@@ -11,15 +11,15 @@ use std::time::Duration;
 use kctl_agent_core::gateway::{EnactError, Intent};
 use kctl_agent_core::ledger_state::LedgerState;
 use kctl_agent_core::reconcile::{NodeObservation, purpose};
-use kctl_agent_core::status;
 use kctl_agent_core::wanted::WantedPlugins;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Grant, NodeSpec, StepWord};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
+use super::Agent;
 use super::enact::spec_of;
-use super::{Agent, send_if_changed};
+use super::publisher::Publisher;
 use crate::traffic::Monitor;
 
 /// How long the final check of a change, its *proof*, may go on although the change was reverted.
@@ -75,8 +75,14 @@ impl Agent {
         observed: &NodeObservation,
     ) -> Result<(), EnactError> {
         let saved_state = self.ledger.record();
-        // Every status also carries the latest reports of the tasks that edit Kong's entities.
-        let entity_reports = self.entities.borrow().clone();
+        let publisher = Publisher {
+            ledger: &self.ledger,
+            directories: &self.directories,
+            entities: &self.entities,
+            comparisons: &self.comparisons,
+            monitor: &self.monitor,
+            status: &self.status,
+        };
         let names: Vec<PluginName> = plugins.keys().cloned().collect();
 
         let steps = StepTracker {
@@ -90,11 +96,7 @@ impl Agent {
         // The gateway calls this at the start of each step.
         let progress = |step: StepWord| {
             steps.record(step);
-            let mut status =
-                status::compose(spec, observed, &saved_state.attempts, Some((&names, step)));
-            status.set_entity_reports(entity_reports.clone());
-            self.monitor.add_to(&mut status);
-            send_if_changed(&self.status, status);
+            publisher.publish(spec, observed, Some((&names, step)));
         };
 
         // This future runs beside the change, and can only ask the gateway to stop waiting. It

@@ -178,3 +178,18 @@ async fn drift_is_only_reported_if_healing_is_off() {
         "{conditions:?}"
     );
 }
+
+#[tokio::test]
+async fn the_status_stays_complete_during_a_reload() {
+    let mut fixture = AgentFixture::new();
+    let release = fixture.publish_good("alpha");
+    fixture.request("alpha", &release);
+    fixture.dir.write_spec(&fixture.spec);
+    let exit_code = agent::run_watched(&fixture.dir, AgentPolicy::default(), |status| {
+        if !status.plugins.is_empty() {
+            assert!(status.configures, "{status:?}");
+        }
+        None
+    });
+    assert_eq!(exit_code.await, CONVERGED);
+}

@@ -147,6 +147,7 @@ impl Agent {
         self.publish_accepted_spec();
         let mut state = LoopState::new();
         loop {
+            self.ledger.catch_up();
             // Accept all queued specs first, so that the agent acts only on the newest.
             while let Ok(spec) = self.specs.try_recv() {
                 self.accept(spec);
@@ -254,7 +255,8 @@ impl Agent {
     }
 
     /// Returns the most urgent action that is due at `time`. The other actions are dropped, because
-    /// this one may change the node. Without a spec, no action is due.
+    /// this one may change the node. Without a spec, no action is due. While the ledger cannot be
+    /// written, the agent begins nothing that it would have to remember after a crash.
     fn choose_action(
         &self,
         spec: Option<&NodeSpec>,
@@ -265,6 +267,7 @@ impl Agent {
         reconcile(spec?, observed, attempts, time)
             .into_iter()
             .next()
+            .filter(|action| self.ledger.shortage().is_none() || restores_service(action))
     }
 
     /// Returns how long to sleep when no action is due. An observation costs Kong some
@@ -289,7 +292,7 @@ impl Agent {
 
     fn publish_accepted_spec(&self) {
         self.accepted
-            .send_replace(self.ledger.record().spec.clone());
+            .send_replace(self.ledger.newest_spec().cloned());
     }
 
     /// Stores `spec` in the ledger, unless the ledger has a newer one or rejects it.
@@ -298,6 +301,8 @@ impl Agent {
             Ok(true) => self.publish_accepted_spec(),
             // The agent follows this spec already.
             Ok(false) => {}
+            // The other tasks keep nothing in the ledger, and must not go on with outdated work.
+            Err(fault) if fault.code == Code::DISK_FULL => self.publish_accepted_spec(),
             Err(fault) => tracing::warn!(%fault, "rejected the spec"),
         }
     }
@@ -371,6 +376,11 @@ impl Agent {
         };
         publisher.publish(spec, observed, current_step);
     }
+}
+
+/// Whether the action returns the node to a state in which it has served clients.
+fn restores_service(action: &Action) -> bool {
+    matches!(action, Action::RollBack | Action::Undrain)
 }
 
 /// Whether the action only downloads files, or tests them in a temporary Kong.

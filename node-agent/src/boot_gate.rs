@@ -168,6 +168,9 @@ pub async fn prepare_node(
         }
         lock_result => lock_result?.start(&config.node),
     };
+    if let Some(shortage) = ledger.shortage() {
+        return Err(shortage.clone().into());
+    }
     let kong = Kong::with_limits(kong_config, Limits::default());
     let observed = kong.observe().await;
     let is_kong_running = observed.facts.master_pid != 0;

@@ -159,9 +159,10 @@ async fn run_agent(config: Config, ports: Ports, shutdown: CancellationToken) ->
 
     // Open the node's state, its certificate and its plugin files.
     let mut ledger = Ledger::lock(&config)?;
+    let nonce = ledger.durable_nonce()?;
     let certificates = tokio::select! {
         () = shutdown.cancelled() => return Ok(()),
-        opened = Certificates::open(&config, ledger.durable_nonce(), network.clone()) => opened?,
+        opened = Certificates::open(&config, nonce, network.clone()) => opened?,
     };
     let dialer = dialer(network, config.insecure).with_keys(certificates.keys());
     let control_plane = certificates.members(&config)?;

@@ -1,7 +1,8 @@
 //! The ledger: the agent's state file, which holds a [`LedgerState`].
 //!
-//! Every write replaces the file atomically. A failed write ends the process, because the content
-//! of the disk is unknown after it.
+//! Every write replaces the file atomically. A full disk leaves the former file intact, so the
+//! ledger notes the *shortage* and catches up later. Any other failed write ends the process,
+//! because the content of the disk is unknown after it.
 //!
 //! The *nonce* in it is the random id of this installation of the agent. The ledger also numbers
 //! the *link directories*, each of which has links to the files of one list of plugins.
@@ -12,13 +13,13 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use kctl_agent_core::ledger_state::LedgerState;
-use kctl_host::{durable, guarded};
+use kctl_host::{disk, durable, guarded};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::NodeId;
 use kctl_shared::nonce;
-use kctl_shared::spec::NodeSpec;
+use kctl_shared::spec::{Failure, NodeSpec};
 
 use crate::config::Config;
 
@@ -34,6 +35,10 @@ pub struct Ledger {
     last_link_dir_number: u64,
     /// The JSON that this process wrote last, to skip writes that would change nothing.
     written: Vec<u8>,
+    /// Why the last write found no room.
+    shortage: Option<Failure>,
+    /// The newest spec, if it found no room.
+    unsaved_spec: Option<NodeSpec>,
     _lock: File,
 }
 
@@ -48,6 +53,10 @@ fn corruption_fault(path: &Path, why: impl std::fmt::Display) -> Fault {
         format!("{} is damaged: {why}", path.display()),
     )
     .hint("move the agent's state directory away and register the node under a new id")
+}
+
+fn shortage_fault(shortage: Failure) -> Fault {
+    Fault::new(shortage.code, shortage.message).hint("free some space on that file system")
 }
 
 /// Puts the digest of `body` before it.
@@ -129,6 +138,8 @@ impl Ledger {
             last_link_dir_number: record.reserved_link_dirs,
             record,
             written: Vec::new(),
+            shortage: None,
+            unsaved_spec: None,
             _lock: lock,
         })
     }
@@ -151,12 +162,16 @@ impl Ledger {
     }
 
     /// The nonce of this installation, written to disk first if it is new.
-    pub fn durable_nonce(&mut self) -> &str {
+    ///
+    /// # Errors
+    /// `DISK_FULL`.
+    pub fn durable_nonce(&mut self) -> Result<&str, Fault> {
         let has_never_started = self.record.node.is_none();
         if has_never_started {
             self.write("ledger.start");
+            self.ensure_saved().map_err(shortage_fault)?;
         }
-        &self.record.nonce
+        Ok(&self.record.nonce)
     }
 
     /// Records a start of the agent, after [`Self::lock`].
@@ -191,14 +206,17 @@ impl Ledger {
 
     /// A number that no link directory ever had. Numbers are reserved on the disk in blocks of
     /// `LINK_DIR_NUMBERS_PER_WRITE`.
-    pub fn reserve_link_dir_number(&mut self) -> u64 {
+    ///
+    /// # Errors
+    /// `DISK_FULL`.
+    pub fn reserve_link_dir_number(&mut self) -> Result<u64, Failure> {
         if self.last_link_dir_number >= self.record.reserved_link_dirs {
-            self.update("ledger.generation", |record| {
+            self.try_update("ledger.generation", |record| {
                 record.reserved_link_dirs += LINK_DIR_NUMBERS_PER_WRITE
-            });
+            })?;
         }
         self.last_link_dir_number += 1;
-        self.last_link_dir_number
+        Ok(self.last_link_dir_number)
     }
 
     /// Makes a change that a crash may lose. The next [`Self::update`] writes it to the disk.
@@ -206,40 +224,107 @@ impl Ledger {
         change(&mut self.record);
     }
 
-    /// Changes the record and returns once it is on the disk. `step` names the write for the tests
-    /// that inject faults; see [`durable::STEPS`].
+    /// Records what has happened. On a full disk, it stays in memory until [`Self::catch_up`].
+    /// `step` names the write for the tests that inject faults; see [`durable::STEPS`].
     pub fn update(&mut self, step: &'static str, change: impl FnOnce(&mut LedgerState)) {
         change(&mut self.record);
         self.write(step);
     }
 
+    /// Records what must be on the disk before the caller goes on.
+    ///
+    /// # Errors
+    /// `DISK_FULL`; the record is then unchanged.
+    pub fn try_update(
+        &mut self,
+        step: &'static str,
+        change: impl FnOnce(&mut LedgerState),
+    ) -> Result<(), Failure> {
+        let former = self.record.clone();
+        self.update(step, change);
+        self.ensure_saved().inspect_err(|_| self.record = former)
+    }
+
+    /// `DISK_FULL`, while the last write has found no room.
+    pub fn shortage(&self) -> Option<&Failure> {
+        self.shortage.as_ref()
+    }
+
+    fn ensure_saved(&self) -> Result<(), Failure> {
+        self.shortage.clone().map_or(Ok(()), Err)
+    }
+
+    /// Retries the writes that have found no room.
+    pub fn catch_up(&mut self) {
+        if let Some(spec) = self.unsaved_spec.take() {
+            let _kept_as_shortage = self.save_spec(spec);
+        } else if self.shortage.is_some() {
+            self.write("ledger.caught-up");
+        }
+    }
+
     fn write(&mut self, step: &'static str) {
         let body = serde_json::to_vec(&self.record).unwrap_or_default();
-        if body == self.written {
+        if body == self.written && self.shortage.is_none() {
             return;
         }
-        if let Err(error) = durable::replace(step, &self.path, &with_checksum(&body)) {
-            tracing::error!(
-                %error,
-                path = %self.path.display(),
-                "{}: exiting, because the content of the disk is unknown",
-                Code::LEDGER_WRITE_FAILED
-            );
-            std::process::exit(durable::EXIT_DISK_STATE_UNKNOWN);
+        match durable::replace(step, &self.path, &with_checksum(&body)) {
+            Ok(()) => {
+                self.written = body;
+                if self.shortage.take().is_some() {
+                    tracing::info!("the disk has room again");
+                }
+            }
+            Err(error) if disk::is_full(&error) => {
+                let shortage = disk::io_failure("the agent cannot write", &self.path, &error);
+                if self.shortage.is_none() {
+                    tracing::warn!(%shortage, "changes of plugins wait for free space");
+                }
+                self.shortage = Some(shortage);
+            }
+            Err(error) => {
+                tracing::error!(
+                    %error,
+                    path = %self.path.display(),
+                    "{}: exiting, because the content of the disk is unknown",
+                    Code::LEDGER_WRITE_FAILED
+                );
+                std::process::exit(durable::EXIT_DISK_STATE_UNKNOWN);
+            }
         }
-        self.written = body;
     }
 
     /// Stores a new spec, the node's desired state. Returns false if the ledger has it already.
     ///
     /// # Errors
     /// `STALE_SPEC` for an older one, `SPEC_CONFLICT` for the same generation with other content.
+    /// After `DISK_FULL`, [`Self::catch_up`] stores it.
     pub fn accept(&mut self, spec: NodeSpec) -> Result<bool, Fault> {
-        if !self.record.admits(&spec)? {
+        if !self.admits(&spec)? {
             return Ok(false);
         }
-        self.update("ledger.spec", |record| record.follow(spec));
+        self.save_spec(spec).map_err(shortage_fault)?;
         Ok(true)
+    }
+
+    /// The newest valid spec, even if it is not on the disk yet.
+    pub fn newest_spec(&self) -> Option<&NodeSpec> {
+        self.unsaved_spec.as_ref().or(self.record.spec.as_ref())
+    }
+
+    fn admits(&self, spec: &NodeSpec) -> Result<bool, Fault> {
+        let Some(unsaved_spec) = &self.unsaved_spec else {
+            return self.record.admits(spec);
+        };
+        let mut caught_up = self.record.clone();
+        caught_up.follow(unsaved_spec.clone());
+        caught_up.admits(spec)
+    }
+
+    fn save_spec(&mut self, spec: NodeSpec) -> Result<(), Failure> {
+        let outcome = self.try_update("ledger.spec", |record| record.follow(spec.clone()));
+        self.unsaved_spec = outcome.is_err().then_some(spec);
+        outcome
     }
 }
 
@@ -307,7 +392,8 @@ mod tests {
         assert_eq!(
             Ledger::lock(&config(dir.path(), "node = 'n1'"))
                 .unwrap()
-                .durable_nonce(),
+                .durable_nonce()
+                .unwrap(),
             nonce
         );
         let mut ledger = Ledger::open(dir.path(), &node()).unwrap();

@@ -12,9 +12,17 @@ use kctl_shared::spec::Failure;
 
 use crate::durable;
 
+/// Whether a write has failed for lack of bytes, inodes or quota.
+pub fn is_full(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+    )
+}
+
 /// Turns an I/O error into a failure. `what` begins the message, such as "cannot write".
 pub fn io_failure(what: &str, path: &Path, error: &io::Error) -> Failure {
-    let code = if error.kind() == io::ErrorKind::StorageFull {
+    let code = if is_full(error) {
         Code::DISK_FULL
     } else {
         Code::PLACING_FAILED

@@ -53,6 +53,7 @@ pub const STEPS: &[(&str, &[&str])] = &[
 pub const RARE_STEPS: &[&str] = &[
     "ledger.failed",
     "ledger.waits",
+    "ledger.caught-up",
     "ledger.worked",
     "ledger.put-back",
     "ledger.put-back-due",

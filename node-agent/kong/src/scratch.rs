@@ -23,6 +23,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use kctl_conf_editor::kong_conf::KongConf;
+use kctl_host::disk;
 use kctl_host::rights::Rights;
 use kctl_shared::codes::Code;
 use kctl_shared::runtime::Poller;
@@ -335,7 +336,7 @@ fn scratch_failure(error: &io::Error) -> Failure {
         "cannot create a scratch prefix in {} ({error}); make room there or set TMPDIR",
         directory.display()
     );
-    let code = if error.kind() == io::ErrorKind::StorageFull {
+    let code = if disk::is_full(error) {
         Code::DISK_FULL
     } else {
         Code::SCRATCH_FAILED

@@ -62,9 +62,12 @@ impl Agent {
     /// reload.
     pub(super) async fn drain(&mut self, plugins: &BTreeMap<PluginName, Grant>) {
         // Write this first: after a crash during the hook, the node may be in either state.
-        self.ledger.update("ledger.draining", |record| {
+        let recorded = self.ledger.try_update("ledger.draining", |record| {
             record.traffic = DrainState::Unsure
         });
+        if let Err(shortage) = recorded {
+            return self.retry_all_later(plugins, &shortage);
+        }
         match self
             .balancer
             .run(Hook::Drain, self.ledger.record().node.as_ref())

@@ -44,12 +44,16 @@ impl Agent {
 
         // Record the plugins as kctl's before kong.conf changes. After a crash, the agent would
         // otherwise assume that the user has listed them.
-        self.ledger.update("ledger.managed", |record| {
+        let recorded = self.ledger.try_update("ledger.managed", |record| {
             for plugin in plugins.keys() {
                 record_ownership(record, plugin, spec, observed);
             }
             record.last_reload = Some(Timestamp::now());
         });
+        if let Err(shortage) = recorded {
+            self.restore_shared_trees(&observed.proven).await;
+            return self.retry_all_later(plugins, &shortage);
+        }
 
         // `observed.proven` has the same releases, but its link directory may be outdated: before
         // `place_files` overwrites files that a rollback needs, it links copies of them instead.
@@ -85,11 +89,15 @@ impl Agent {
             Ok(wanted) => wanted,
             Err(error) => return self.record_error(&[(plugin.clone(), grant)].into(), error),
         };
-        self.ledger.update("ledger.managed", |record| {
+        let recorded = self.ledger.try_update("ledger.managed", |record| {
             record_ownership(record, plugin, spec, observed)
         });
 
-        if let Err(failure) = self.gateway.arrange_start(&wanted, plugin).await {
+        let outcome = match recorded {
+            Ok(()) => self.gateway.arrange_start(&wanted, plugin).await,
+            Err(shortage) => Err(shortage),
+        };
+        if let Err(failure) = outcome {
             self.restore_shared_trees(&observed.proven).await;
             // If Kong has started meanwhile, the next try changes it with a reload.
             if is_transient(&failure) || failure.code == Code::KONG_RUNNING {

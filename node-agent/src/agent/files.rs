@@ -77,9 +77,9 @@ impl Agent {
         if self.packages.replaces_loaded_files(wanted, &before) {
             let link_dir_of_copies = self.link(&before, LinkTargets::Staged)?;
             let fault_injection_point = "ledger.kept";
-            self.ledger.update(fault_injection_point, |record| {
+            self.ledger.try_update(fault_injection_point, |record| {
                 record.proven.link_dir = link_dir_of_copies
-            });
+            })?;
         }
         let outcome = self.packages.deploy(wanted).await;
         if outcome.is_err() {
@@ -129,6 +129,6 @@ impl Agent {
         links: LinkTargets,
     ) -> Result<Option<PathBuf>, Failure> {
         self.packages
-            .create_link_dir(self.ledger.reserve_link_dir_number(), wanted, links)
+            .create_link_dir(self.ledger.reserve_link_dir_number()?, wanted, links)
     }
 }

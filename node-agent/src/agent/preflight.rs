@@ -151,7 +151,7 @@ impl Agent {
     ) -> Result<(), Failure> {
         let mut wanted = observed.proven.clone();
         wanted.unlisted.insert(plugin.clone());
-        let number = self.ledger.reserve_link_dir_number();
+        let number = self.ledger.reserve_link_dir_number()?;
         wanted.link_dir = Some(
             self.packages
                 .create_link_dir_hiding(number, &wanted, plugin, placement)?,

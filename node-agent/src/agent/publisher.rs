@@ -35,12 +35,16 @@ impl Publisher<'_> {
         let attempts = &self.ledger.record().attempts;
         let mut status = status::compose(spec, observed, attempts, current_step);
         status.disks = disk::measure_all(self.directories);
+        status.conditions.extend(self.ledger.shortage().cloned());
         status.set_entity_reports(self.entities.borrow().clone());
         // This tells the leader that the agent is new enough to write plugin configurations.
         status.configures = true;
         status.configs = self.comparisons.borrow().clone();
         if let Some(report) = &status.configs
-            && let Some(task) = spec.and_then(|spec| spec.configs.as_ref())
+            && let Some(task) = self
+                .ledger
+                .newest_spec()
+                .and_then(|spec| spec.configs.as_ref())
         {
             status.conditions.extend(report.conditions(task));
         }

@@ -104,7 +104,7 @@ pub(super) async fn install_plugins(
     )
     .await?;
 
-    record_ownership(ledger, managed_names, basis);
+    record_ownership(ledger, managed_names, basis)?;
     let has_conf_changed = match kong.configure_next_start(&wanted).await {
         Ok(has_conf_changed) => has_conf_changed,
         // Kong has started in the meantime.
@@ -213,8 +213,12 @@ async fn place_files(
 
 /// Records the plugins as kctl's. This must precede the write of kong.conf, because the agent takes
 /// any unrecorded name in that file for the user's, and leaves it alone.
-fn record_ownership(ledger: &mut Ledger, names: Vec<PluginName>, basis: Basis<'_>) {
-    ledger.update("ledger.managed", |record| {
+fn record_ownership(
+    ledger: &mut Ledger,
+    names: Vec<PluginName>,
+    basis: Basis<'_>,
+) -> Result<(), Fault> {
+    let recorded = ledger.try_update("ledger.managed", |record| {
         record.managed.extend(names);
         // This flag makes the agent add the plugins of its first spec to `managed` too.
         record.takes_over = !matches!(basis, Basis::Spec(_));
@@ -223,6 +227,7 @@ fn record_ownership(ledger: &mut Ledger, names: Vec<PluginName>, basis: Basis<'_
             Basis::Spec(_) | Basis::LastStart => None,
         };
     });
+    recorded.map_err(to_fault)
 }
 
 /// Records what kong.conf lists now, so that the agent expects these plugins after Kong's start.

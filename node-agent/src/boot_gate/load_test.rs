@@ -59,7 +59,7 @@ pub(super) async fn link_and_test(
         Some(link_dir) => Some(link_dir),
         None => packages
             .create_link_dir(
-                ledger.reserve_link_dir_number(),
+                ledger.reserve_link_dir_number()?,
                 wanted,
                 LinkTargets::Placed,
             )

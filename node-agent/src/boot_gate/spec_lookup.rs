@@ -65,7 +65,7 @@ pub(super) enum NoSpecReason {
     CannotAsk(Fault),
     #[error("the control plane rejects this agent ({0})")]
     Rejected(Fault),
-    #[error("this agent rejects the control plane's spec ({0})")]
+    #[error("this agent cannot accept the control plane's spec ({0})")]
     BadSpec(Fault),
 }
 
@@ -184,7 +184,7 @@ pub async fn enroll(config: &Config) -> Result<(), Fault> {
     let kong_config = config.kong()?;
     let _prefix_lock = DirectoryLock::acquire(&[&kong_config.prefix])?;
     let mut ledger = Ledger::lock(config)?;
-    let certificates = Certificates::open(config, ledger.durable_nonce(), Arc::new(Tcp)).await?;
+    let certificates = Certificates::open(config, ledger.durable_nonce()?, Arc::new(Tcp)).await?;
 
     let mut ledger = ledger.start(&config.node);
     let kong = Kong::with_limits(kong_config, Limits::default())

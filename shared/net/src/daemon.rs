@@ -105,6 +105,7 @@ impl Daemon {
         tracing_subscriber::fmt()
             .with_env_filter(self.filter())
             .with_writer(file)
+            .log_internal_errors(false)
             .with_ansi(false)
             .init();
     }
@@ -113,6 +114,8 @@ impl Daemon {
         let log = tracing_subscriber::fmt()
             .with_env_filter(self.filter())
             .with_writer(std::io::stderr)
+            // The complaint about a failed write would panic if stderr is on a full disk.
+            .log_internal_errors(false)
             .with_ansi(false);
         if json { log.json().init() } else { log.init() }
     }

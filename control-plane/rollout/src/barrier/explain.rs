@@ -53,7 +53,7 @@ pub(super) fn explain_wait(
     waiting(code, message, since)
 }
 
-/// Finds a problem of the whole node: its database, or its load balancer's hooks.
+/// Finds a problem of the whole node: its database, its disk, or its load balancer's hooks.
 fn find_node_problem<'a>(
     round: &PlanningRound<'_>,
     status: &'a NodeStatus,
@@ -64,10 +64,12 @@ fn find_node_problem<'a>(
     {
         return Some(outage);
     }
-    status
-        .conditions
-        .iter()
-        .find(|condition| matches!(condition.code, Code::DRAIN_FAILED | Code::UNDRAIN_FAILED))
+    status.conditions.iter().find(|condition| {
+        matches!(
+            condition.code,
+            Code::DISK_FULL | Code::DRAIN_FAILED | Code::UNDRAIN_FAILED
+        )
+    })
 }
 
 /// A database outage blocks reloads and preflights. Other steps need no database, so it is blamed

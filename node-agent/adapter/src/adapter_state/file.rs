@@ -12,7 +12,7 @@ use std::{fs, io};
 
 use kctl_agent_core::wanted::WantedPlugins;
 use kctl_host::durable::{Replacement, replace, replace_all};
-use kctl_host::guarded;
+use kctl_host::{disk, guarded};
 use kctl_kong::logs::error_log::LogMark;
 use kctl_kong::process::{self, ProcessTree};
 use kctl_shared::codes::Code;
@@ -252,7 +252,7 @@ impl AdapterStateFile {
 }
 
 fn not_written(path: &Path, error: &io::Error) -> Failure {
-    let code = if error.kind() == io::ErrorKind::StorageFull {
+    let code = if disk::is_full(error) {
         Code::DISK_FULL
     } else {
         Code::STATE_NOT_WRITTEN

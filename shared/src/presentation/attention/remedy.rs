@@ -164,6 +164,7 @@ fn has_fix_in_catalogue(code: &Code) -> bool {
         || matches!(
             code,
             Code::DATABASE_UNREACHABLE
+                | Code::DISK_FULL
                 | Code::ERROR_LOG_UNREADABLE
                 | Code::RENEWAL_FAILED
                 | Code::CERTIFICATE_EXPIRING

@@ -241,25 +241,29 @@ fn a_members_low_disk_is_named() {
 }
 
 #[test]
-fn a_full_disk_is_still_named_when_it_has_ended_the_agent() {
+fn an_agent_names_its_full_disk_and_goes_on_when_space_returns() {
     let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
     let node = &cluster.nodes()[0];
     stop(&node.agent_pid);
     let Some(disk) = move_to_small_disk(Path::new(&node.agent_dir)) else {
         return;
     };
-    let _agent = Daemon::agent(&agent_config(node));
+    let mut agent = Daemon::agent(&agent_config(node));
     install(&cluster, "1.0.0");
     wait_for_status(&cluster, "Nothing needs attention");
 
     let ballast = disk.fill(0);
     wait_for_status(&cluster, "DISK_FULL");
     let id = run(&cluster, "plugin remove geo --all-nodes -y --detach").ok();
-    wait_for_status(&cluster, "NODE_SUSPECT");
-    // The agent's last report may be from just before the disk was completely full.
+    wait_for_status(&cluster, "the agent cannot write");
+    assert_eq!(agent.try_exit_code(), None);
     assert_contains(&run(&cluster, "doctor").stdout, "of 200.0 MiB free");
 
+    agent.stop();
+    wait_for_status(&cluster, "has not been heard");
+    let _started_on_full_disk = Daemon::agent(&agent_config(node));
+    wait_for_status(&cluster, "the agent cannot write");
+
     fs::remove_file(ballast).unwrap();
-    let _restarted = Daemon::agent(&agent_config(node));
     assert_eq!(cluster.wait_until_ended(id.trim())["phase"], "Succeeded");
 }

@@ -73,9 +73,11 @@ impl LocalPlugins {
         let local_state_dir = self.directory.state();
         AdapterStateFile::copy(&local_agent, &agent.state_dir)
             .map_err(|e| write_error(&agent.state_dir, &e))?;
-        ledger.update("ledger.managed", |record| {
-            record.take_over(self.state.clone())
-        });
+        ledger
+            .try_update("ledger.managed", |record| {
+                record.take_over(self.state.clone())
+            })
+            .map_err(|shortage| Fault::new(shortage.code, shortage.message))?;
 
         // kctl runs as root, and the directory may belong to another user. `Place` keeps that
         // user's symbolic links from redirecting the rename.

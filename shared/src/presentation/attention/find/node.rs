@@ -94,6 +94,10 @@ fn find_conditions(node: &NodeView, plugins: &[PluginView]) -> Vec<AttentionItem
         if is_informational(&code) || is_covered_by_errors(node, &code) {
             continue;
         }
+        // A disk that lacks only inodes or quota has no item of its own.
+        if disks::find_for_node(node).any(|disk| disk.code == code) {
+            continue;
+        }
 
         // If the leader knows which change caused the condition, the fix is to undo that change.
         let facts = read_facts(condition.facts.as_ref(), &code, &condition.message);

@@ -31,6 +31,7 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
+use kctl_kong::scratch::reaper;
 use kctl_kong::servers::keeper;
 
 /// Runs the program that the name of the executable or its first argument selects.
@@ -39,6 +40,7 @@ pub fn main() -> ExitCode {
     if kctl_sandbox::kong::is_invoked() {
         return kctl_sandbox::kong::main(args);
     }
+    reaper::enable();
     // Packages install the daemons as links to this executable.
     match args
         .first()
@@ -46,6 +48,7 @@ pub fn main() -> ExitCode {
     {
         Some("kctl-control-plane") => return run_member(args),
         Some("kctl-node-agent") => return run_agent(args),
+        Some(reaper::PROGRAM) => return reaper::main(&args),
         Some(keeper::PROGRAM) => {
             allocator::tune_for_agent();
             return keeper::main(&args);

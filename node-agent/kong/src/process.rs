@@ -265,6 +265,15 @@ pub fn prefixes() -> BTreeSet<PathBuf> {
         .collect()
 }
 
+/// The processes with the option `-p PREFIX`: Kong's commands, and nginx's master.
+pub(crate) fn find_by_prefix(prefix: &Path) -> Vec<i32> {
+    let option = format!(" -p {} ", prefix.display());
+    all_processes()
+        .filter(|process| format!("{} ", title(process)).contains(&option))
+        .map(|process| process.pid())
+        .collect()
+}
+
 /// Reads the prefix from `nginx: master process <binary> -p <prefix> -c nginx.conf`.
 fn prefix_in(title: &str) -> Option<PathBuf> {
     let words = title.strip_prefix(MASTER_TITLE)?.split_whitespace();

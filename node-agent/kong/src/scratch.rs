@@ -13,6 +13,7 @@ pub mod launcher;
 mod listeners;
 pub mod memory;
 pub mod preflight;
+pub mod reaper;
 pub mod rehearsal;
 mod settings;
 
@@ -32,6 +33,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use sha2::{Digest as _, Sha256};
 
 use self::directory::PrivateDirectory;
+use self::reaper::Reaper;
 use crate::conf::rendered;
 use crate::environment::{self, Environment};
 use crate::installation::cli::{Cli, CommandOutput};
@@ -52,6 +54,7 @@ pub struct Scratch {
     /// The user and groups with which Kong's commands run. `rights.act` runs a closure as that
     /// user.
     rights: Rights,
+    _reaper: Option<Reaper>,
 }
 
 /// The text with which the names of a node's scratch directories begin. It is derived from the
@@ -75,7 +78,11 @@ impl Scratch {
         directory.create_subdirectory_for(PREFIX_DIR, &rights)?;
         directory.create_subdirectory_for(OUTPUT_DIR, &rights)?;
         directory.admit(std::slice::from_ref(&rights))?;
-        Ok(Self { directory, rights })
+        Ok(Self {
+            _reaper: Reaper::start(directory.path()),
+            directory,
+            rights,
+        })
     }
 
     /// As [`Self::new`], for a command that runs nginx: with links to the files that a custom
@@ -316,16 +323,20 @@ fn kill_all(prefix: &Path) {
     }
 
     if let Some(tree) = ProcessTree::of(prefix) {
-        // List the children first, because they lose their parent when the master ends.
-        let children = process::descendants(tree.master.pid);
-        signal(tree.master.pid, Signal::KILL);
-        // A master that is still starting may have forked since, so kill its process group too.
-        if let Some(group) = Pid::from_raw(tree.master.pid) {
-            let _group_may_be_empty = kill_process_group(group, Signal::KILL);
-        }
-        children
-            .into_iter()
-            .for_each(|pid| signal(pid, Signal::KILL));
+        kill_with_children(tree.master.pid);
+    }
+}
+
+fn kill_with_children(parent: i32) {
+    // List the children first, because they lose their parent when it ends.
+    let children = process::descendants(parent);
+    signal(parent, Signal::KILL);
+    // A process that is still starting may have forked since, so kill its process group too.
+    if let Some(group) = Pid::from_raw(parent) {
+        let _group_may_be_empty = kill_process_group(group, Signal::KILL);
+    }
+    for pid in children {
+        signal(pid, Signal::KILL);
     }
 }
 

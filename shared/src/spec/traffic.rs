@@ -126,6 +126,9 @@ pub struct LuaError {
     /// The latest error before that series.
     #[serde(default)]
     pub earlier: Option<Timestamp>,
+    /// When the node last served requests in a pause between two of these errors.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub paused_at: Option<Timestamp>,
     /// This entry counts exits of a Go plugin's server instead of Lua errors. `words` then
     /// describes the latest exit.
     #[serde(default)]

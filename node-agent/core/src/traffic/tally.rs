@@ -18,11 +18,15 @@ const MAX_ENTRIES: usize = 64;
 const SERIES_GAP_MS: u64 = 5_000;
 /// If no error follows at all, the last series still counts as ongoing for this long.
 const SERIES_TIMEOUT_MS: u64 = 60_000;
+/// A series has paused if requests have ended this long after its latest error.
+const MIN_PAUSE_MS: u64 = 400;
 
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
     /// The line with the latest error comes last.
     errors: Vec<LuaError>,
+    /// The time of the last sample with requests.
+    served_at: Timestamp,
 }
 
 impl Tally {
@@ -71,6 +75,11 @@ impl Tally {
         );
     }
 
+    /// Notes a sample with requests. Call it after recording the errors of that sample.
+    pub fn note_requests(&mut self, now: Timestamp) {
+        self.served_at = now;
+    }
+
     /// Merges an error into the entry of its line, which becomes the newest.
     fn add(&mut self, occurrence: LuaError, now: Option<Timestamp>) {
         let plugin = occurrence.plugin.clone();
@@ -91,8 +100,14 @@ impl Tally {
             error.count += existing.count;
             error.earlier = existing.earlier;
             error.ongoing = existing.ongoing;
+            error.paused_at = existing.paused_at;
         }
         if let Some(now) = now {
+            if let Some((_, latest)) = error.ongoing
+                && self.served_at.since(latest) >= MIN_PAUSE_MS
+            {
+                error.paused_at = Some(self.served_at);
+            }
             extend_series(&mut error, now);
         }
         self.errors.push(error);
@@ -266,5 +281,19 @@ mod tests {
         assert_eq!(list[0].plugin, "calm");
         assert!(list[0].ongoing.is_none());
         assert!(list[1].ongoing.is_some());
+    }
+
+    #[test]
+    fn a_pause_shows_although_another_plugin_throws_all_the_time() {
+        let mut tally = Tally::default();
+        for now in [0, 500, 1_000, 1_500, 2_000].map(Timestamp) {
+            tally.record(&uncaught_error("noisy", 1, "boom"), None, Some(now));
+            if now != Timestamp(1_000) {
+                tally.record(&uncaught_error("harmed", 1, "boom"), None, Some(now));
+            }
+            tally.note_requests(now);
+        }
+        let pauses: Vec<_> = tally.list().iter().map(|error| error.paused_at).collect();
+        assert_eq!(pauses, [Some(Timestamp(1_000)), None]);
     }
 }

@@ -146,10 +146,12 @@ message! {
     to_wire(error) {
         first_ms: error.ongoing.map(|(first, _)| first.0),
         latest_ms: error.ongoing.map(|(_, latest)| latest.0),
+        paused_ms: error.paused_at.map(|at| at.0),
         earlier_ms: error.earlier.map(|at| at.0),
     }
     from_wire(proto) {
         ongoing: proto.first_ms.map(Timestamp).zip(proto.latest_ms.map(Timestamp)),
+        paused_at: proto.paused_ms.map(Timestamp),
         earlier: proto.earlier_ms.map(Timestamp),
     }
 }

@@ -28,6 +28,7 @@ const AFTERMATH_MS: u64 = 15_000;
 struct ErrorSeries {
     first: Timestamp,
     latest: Timestamp,
+    paused_at: Option<Timestamp>,
 }
 
 impl NodeTraffic<'_> {
@@ -154,9 +155,13 @@ impl NodeTraffic<'_> {
     }
 
     /// Whether the series has a gap, just before the change or later, in which the node served
-    /// requests without any Lua error.
+    /// requests without this error.
     fn has_paused(&self, series: ErrorSeries, changed_at: Timestamp) -> bool {
         let from = series.first.max(changed_at.minus_ms(JUST_BEFORE_MS));
+        if series.paused_at.is_some_and(|at| at >= from) {
+            return true;
+        }
+        // Older agents report no pauses. A slice without any Lua error shows one too.
         self.history
             .within(from..series.latest)
             .any(|slice| slice.counts.requests > 0 && slice.counts.lua_errors == 0)
@@ -197,6 +202,7 @@ impl NodeTraffic<'_> {
         Some(ErrorSeries {
             first: self.leader_time(first),
             latest: self.leader_time(latest),
+            paused_at: error.paused_at.map(|at| self.leader_time(at)),
         })
     }
 }

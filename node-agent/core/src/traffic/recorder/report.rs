@@ -131,6 +131,7 @@ fn without_counts(report: &TrafficReport) -> TrafficReport {
     for error in watched_errors.chain(&mut report.errors) {
         error.words.clear();
         error.count = 0;
+        error.paused_at = None;
         error.ongoing = error.ongoing.map(|(first, _)| (first, first));
     }
     report

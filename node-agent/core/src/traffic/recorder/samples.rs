@@ -36,6 +36,9 @@ impl Recorder {
         }
         // The exit of a plugin server counts like an uncaught Lua error.
         counts.lua_errors += self.record_errors_and_exits(&sample, now);
+        if counts.requests > 0 {
+            self.errors.note_requests(now);
+        }
         counts.crashes += self.record_crashes(&sample);
 
         let has_begun_crashing = counts.crashes > 0 && !self.has_recent_crash(now);

@@ -347,3 +347,34 @@ fn a_rise_of_5xx_is_blamed_on_the_change_before_it() {
     assert_eq!(problem.fix, "kctl undo 3");
     assert_eq!(problem.undo.unwrap().id, 3);
 }
+
+/// The workers of node 0 gain 10 MiB a second.
+fn grow_memory(world: &mut World, seconds: u64) {
+    for _ in 0..seconds {
+        pass_seconds(world, 1);
+        let report = world.fleet.reports.get_mut(&node(0)).unwrap();
+        let timeline = &mut report.status.traffic.get_or_insert_default().timeline;
+        let slice = Slice {
+            counts: successes(10),
+            memory: timeline.slices.last().map_or(0, |slice| slice.memory) + (10 << 20),
+            ..Slice::default()
+        };
+        timeline.push(slice, world.now);
+        report.measured_at = world.now;
+    }
+}
+
+#[test]
+fn memory_counts_as_a_leak_only_if_it_still_grows_after_many_new_configurations() {
+    let mut world = upgrade();
+    configure(&mut world, "cors", "shop");
+    grow_memory(&mut world, 25);
+    assert_eq!(list_problems(&world, Code::MEMORY_GROWS).len(), 1);
+
+    let edits = newest_revision(&mut world).edits.as_mut().unwrap();
+    edits.by_plugin.get_mut("cors").unwrap().more = 4_999;
+    assert_eq!(list_problems(&world, Code::MEMORY_GROWS).len(), 0);
+
+    grow_memory(&mut world, 40);
+    assert_eq!(list_problems(&world, Code::MEMORY_GROWS).len(), 1);
+}

@@ -7,6 +7,7 @@
 use kctl_core::state::model::ClusterState;
 use kctl_shared::routes::{RouteKey, RouteTraffic};
 use kctl_shared::time::Timestamp;
+use kctl_shared::timeline::MemoryGrowth;
 
 use super::node_traffic::NodeTraffic;
 use super::verdict::finding::{Finding, Harm};
@@ -25,6 +26,7 @@ pub(super) struct JudgedNode<'a> {
     pub changed_at: Timestamp,
     /// From this time on, all of Kong's workers have the change.
     pub served_at: Timestamp,
+    pub memory_growth: Option<MemoryGrowth>,
     /// Gravest first.
     pub findings: Vec<Finding>,
 }

@@ -78,7 +78,7 @@ pub fn find_harm(
 
     let mut harms = Vec::from_iter(find_crashes(&traffic, relevant_from, now));
     if traffic.is_fresh(now) {
-        if let Some(growth) = traffic.history.find_memory_growth() {
+        if let Some(growth) = traffic.find_memory_growth(state) {
             harms.push(LaterHarm {
                 failure: Failure::new(Code::MEMORY_GROWS, describe_growth(growth)),
                 began_at: now,

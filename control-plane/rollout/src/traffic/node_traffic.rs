@@ -10,6 +10,7 @@
 //! reports times by its own clock. The leader aligns the two clocks by taking the end of the
 //! timeline to be the moment at which it arrived.
 
+mod memory;
 mod side_effects;
 
 use std::ops::Range;
@@ -178,6 +179,7 @@ impl<'a> NodeTraffic<'a> {
             routes: self.select_routes(change.key),
             changed_at: change.changed_at,
             served_at: change.served_at,
+            memory_growth: self.find_memory_growth(state),
             findings,
         }
     }

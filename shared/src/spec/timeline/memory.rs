@@ -23,13 +23,15 @@ pub struct MemoryGrowth {
 
 impl History<'_> {
     /// Looks for a memory leak in the nginx workers that serve requests now. Returns their growth
-    /// in the shortest of [`GROWTH_WINDOWS_MS`] that shows one.
-    pub fn find_memory_growth(self) -> Option<MemoryGrowth> {
+    /// in the shortest of [`GROWTH_WINDOWS_MS`] that shows one. Growth before `since` has another
+    /// cause, and does not count.
+    pub fn find_memory_growth(self, since: Timestamp) -> Option<MemoryGrowth> {
         let oldest_sample = self.memory_samples().last().map(|(span, _)| span.start);
         let latest_reload = self.reloads().next();
         let workers_started = latest_reload.or(oldest_sample)?;
         GROWTH_WINDOWS_MS
             .into_iter()
+            .map(|window_ms| window_ms.min(self.until.since(since)))
             .find_map(|window_ms| self.growth_within(window_ms, workers_started))
     }
 
@@ -116,7 +118,7 @@ mod tests {
                 timeline.push(slice, Timestamp(half_second * 500));
             }
             let history = timeline.ending_at(timeline.until);
-            history.find_memory_growth().is_some()
+            history.find_memory_growth(Timestamp(0)).is_some()
         }
     }
 

@@ -50,7 +50,7 @@ fn describe_server_errors_without_rise(nodes: &[JudgedNode<'_>]) -> Option<Strin
 }
 
 fn describe_memory_growth(node: &JudgedNode<'_>) -> Option<String> {
-    let growth = later::describe_growth(node.traffic.history.find_memory_growth()?);
+    let growth = later::describe_growth(node.memory_growth?);
     Some(format!("on {} {growth}", node.traffic.node))
 }
 

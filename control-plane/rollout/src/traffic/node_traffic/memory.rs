@@ -1,0 +1,54 @@
+//! Tells a leak of a node's workers from the memory that many new configurations need.
+
+use kctl_core::state::configs::{ConfigRevision, Configs};
+use kctl_core::state::model::ClusterState;
+use kctl_shared::time::Timestamp;
+use kctl_shared::timeline::MemoryGrowth;
+
+use super::NodeTraffic;
+use crate::traffic::ongoing::find_served_at;
+
+/// Fewer configurations cannot explain a growth that is large enough to be reported.
+const MANY_CONFIGS: usize = 100;
+/// Workers rebuild their plugins and fill their caches for about this long.
+const WARM_UP_MS: u64 = 30_000;
+
+impl NodeTraffic<'_> {
+    /// Finds growth since the workers have taken in the last large revision of configurations.
+    pub(crate) fn find_memory_growth(&self, state: &ClusterState) -> Option<MemoryGrowth> {
+        let own_group = state.nodes.get(self.node).map(|record| &record.group);
+        let warm_at = state
+            .groups
+            .iter()
+            // Data planes may be in another group than their configurations.
+            .filter(|(name, _)| self.is_hybrid || Some(*name) == own_group)
+            .filter_map(|(_, group)| self.find_end_of_warm_up(&group.configs))
+            .max();
+        self.history.find_memory_growth(warm_at.unwrap_or_default())
+    }
+
+    fn find_end_of_warm_up(&self, configs: &Configs) -> Option<Timestamp> {
+        let mut revisions = configs.revisions.iter();
+        let revision =
+            revisions.rfind(|revision| count_edits(configs, revision) >= MANY_CONFIGS)?;
+        let is_newest = configs.newest()?.number == revision.number;
+        let served_at = match find_served_at(revision, self.report.config_delay_ms) {
+            Some(at) => at,
+            None if is_newest && revision.applied.is_none() => self.history.until,
+            None => revision.at,
+        };
+        Some(served_at.plus_ms(WARM_UP_MS))
+    }
+}
+
+fn count_edits(configs: &Configs, revision: &ConfigRevision) -> usize {
+    if let Some(edits) = &revision.edits {
+        let by_plugin = edits.by_plugin.values();
+        return by_plugin.map(|edits| edits.first.len() + edits.more).sum();
+    }
+    // Below feature level 6, a revision has only the size of its set.
+    let former_count = configs
+        .revision_before(revision)
+        .map_or(0, |former| former.count);
+    revision.count.abs_diff(former_count) as usize
+}

@@ -1,6 +1,7 @@
 //! Observes the node's Kong without changing it.
 
 mod observe;
+mod rejection_watch;
 mod servers;
 pub(crate) mod state;
 mod upgrade;

@@ -20,7 +20,7 @@ mod gauges;
 mod handover;
 mod history;
 mod listeners;
-mod log_files;
+pub(crate) mod log_files;
 mod metrics;
 mod probe;
 mod reloads;

@@ -98,4 +98,7 @@ pub const REQUEST_AFTER_FAILED_INIT: &str =
     "unsafe request processing due to earlier initialization errors";
 pub const RUNTIME_ERROR: &str = "lua entry thread aborted: runtime error: ";
 pub const STALE_ITERATOR: &str = "could not rebuild plugins iterator";
+pub const CONFIG_NOT_UPDATED: &str = "[clustering] unable to update running config: ";
+/// It follows [`CONFIG_NOT_UPDATED`] if the configuration does not fit the data plane's schemas.
+pub const BAD_CONFIG: &str = "bad config received from control plane ";
 pub const DNS_FAILED: &str = "DNS resolution failed";

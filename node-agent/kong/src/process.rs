@@ -6,6 +6,7 @@
 //! `init_worker`; before that it has its master's.
 
 mod clock;
+pub mod connections;
 pub(crate) mod control_groups;
 mod environ;
 pub mod event_broker;

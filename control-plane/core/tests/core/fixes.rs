@@ -15,6 +15,7 @@ use kctl_shared::level::Level;
 use kctl_shared::proto::v1::{AttentionView, UndoChangeRequest};
 use kctl_shared::reach::Reach;
 use kctl_shared::routes::RouteScope;
+use kctl_shared::spec::KongRole;
 use kctl_shared::spec::migration::Migration;
 use kctl_shared::timeline::{Counts, SLICE_MS, Slice};
 use kctl_shared::traffic::LuaError;
@@ -377,4 +378,32 @@ fn memory_counts_as_a_leak_only_if_it_still_grows_after_many_new_configurations(
 
     grow_memory(&mut world, 40);
     assert_eq!(list_problems(&world, Code::MEMORY_GROWS).len(), 1);
+}
+
+#[test]
+fn a_data_plane_that_lacks_a_plugin_of_its_peers_needs_an_install() {
+    let mut world = upgrade();
+    for (id, report) in &mut world.fleet.reports {
+        let kong = &mut report.status.kong;
+        kong.role = KongRole::DataPlane;
+        kong.cluster = "one".into();
+        kong.plugins = "bundled".into();
+        if *id == node(0) {
+            kong.plugins = "cors,geo".into();
+            kong.in_use = ["cors".into(), "geo".into()].into();
+        }
+    }
+    let problems = list_problems(&world, Code::DATA_PLANE_INCOMPATIBLE);
+    assert_eq!(problems.len(), 1);
+    assert!(problems[0].fix.contains("DIRECTORY-OF-geo"), "{problems:?}");
+
+    world
+        .fleet
+        .reports
+        .get_mut(&node(0))
+        .unwrap()
+        .status
+        .kong
+        .cluster = "another".into();
+    assert_eq!(list_problems(&world, Code::DATA_PLANE_INCOMPATIBLE), []);
 }

@@ -29,7 +29,7 @@ use kctl_kong::installation::resolve;
 use kctl_kong::process::{ProcessTree, plugin_servers, private_memory, supervised};
 use kctl_kong::scratch::memory;
 use kctl_shared::codes::Code;
-use kctl_shared::spec::{Architecture, Failure, KongState, PostedConfig};
+use kctl_shared::spec::{Architecture, Failure, KongRole, KongState, PostedConfig};
 
 use self::warnings::list_limitations;
 use crate::Kong;
@@ -227,6 +227,13 @@ impl Kong {
         self.observe_overridden_settings(observation);
         observe_old_workers(prepared, tree, observation);
         self.observe_servers(prepared, tree, observation).await;
+        if prepared.role() == KongRole::DataPlane {
+            let rejection = self
+                .runtime
+                .rejections()
+                .check(self.prefix(), prepared, tree);
+            observation.warnings.extend(rejection);
+        }
     }
 
     /// Warns about plugin servers that are down, unusable for the workers, or at risk.

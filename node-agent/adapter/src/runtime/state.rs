@@ -11,6 +11,7 @@ use kctl_shared::spec::{Failure, FoundServer};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
+use super::rejection_watch::RejectionWatch;
 use super::upgrade_watch::UpgradeWatch;
 
 #[derive(Debug, Default)]
@@ -22,6 +23,7 @@ pub(crate) struct RuntimeState {
     found_servers: tokio::sync::Mutex<FoundServers>,
     /// Whether another version of Kong was installed while this one runs.
     upgrade: Mutex<UpgradeWatch>,
+    rejections: Mutex<RejectionWatch>,
 }
 
 /// The last check for plugin servers that are down.
@@ -73,6 +75,10 @@ impl RuntimeState {
 
     pub(super) fn was_ready_within(&self, period: Duration) -> bool {
         self.ready_at.lock().is_some_and(|at| at.elapsed() < period)
+    }
+
+    pub(super) fn rejections(&self) -> MutexGuard<'_, RejectionWatch> {
+        self.rejections.lock()
     }
 
     pub(super) fn upgrade(&self) -> MutexGuard<'_, UpgradeWatch> {

@@ -59,7 +59,7 @@ impl Sharing {
 }
 
 /// The names of the error logs of the HTTP proxy and the stream proxy.
-pub(super) fn name_error_logs(prepared: &KongEnv) -> [&str; 2] {
+pub(crate) fn name_error_logs(prepared: &KongEnv) -> [&str; 2] {
     ["proxy_error_log", "proxy_stream_error_log"].map(|key| {
         let setting = prepared.get(key).unwrap_or("logs/error.log");
         // A log level may follow the name.

@@ -12,6 +12,7 @@ mod workspaces;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use kctl_kong_config::scope::ScopeKind;
 use kctl_shared::spec::{Entity, KongRole};
@@ -30,6 +31,8 @@ const DATABASE: &str = "_default";
 const FIELDS: [&str; 5] = ["id", "name", "config", "protocols", "enabled"];
 /// Kong may write a new configuration while the former one is read.
 const TRIES: usize = 3;
+/// The cache of Kong 2.
+const LEGACY_FILE: &str = "config.cache.json.gz";
 
 /// Remembers the plugins' names until Kong writes another [`Version`] of its file.
 #[derive(Debug, Default)]
@@ -90,6 +93,12 @@ pub fn entities(prefix: &Path, prepared: &KongEnv, plugin: &str) -> Vec<Entity> 
 /// `None` if the node is no data plane, or has no readable cache.
 pub fn read_version(prefix: &Path, prepared: &KongEnv) -> Option<Version> {
     Some(Snapshot::open(&lmdb_path(prefix, prepared)?)?.version)
+}
+
+/// When the data plane last stored a configuration. This works for an encrypted cache too.
+pub fn read_write_time(prefix: &Path, prepared: &KongEnv) -> Option<SystemTime> {
+    let path = lmdb_path(prefix, prepared).unwrap_or_else(|| prefix.join(LEGACY_FILE));
+    path.metadata().ok()?.modified().ok()
 }
 
 fn lmdb_path(prefix: &Path, prepared: &KongEnv) -> Option<PathBuf> {

@@ -6,6 +6,7 @@
 
 use super::Remedy;
 use crate::codes::{Code, Topic};
+use crate::name::is_bundled;
 use crate::node_state::NodeState;
 use crate::proto::v1::{FailedStartView, NodeView, PluginView, ProblemFacts};
 use crate::suggestion::SuggestedCommand;
@@ -131,6 +132,11 @@ pub fn for_condition(
         Code::IN_USE_NOT_ENABLED | Code::STALE_ITERATOR => {
             for_plugin_in_use(plugins, node, &facts.plugins)
         }
+        Code::DATA_PLANE_INCOMPATIBLE | Code::DATA_PLANE_REJECTS_CONFIG
+            if !facts.plugins.is_empty() =>
+        {
+            for_plugin_of_control_plane(plugins, node, &facts.plugins)
+        }
         Code::KONG_DOWN if node.ephemeral => REPLACE_CONTAINER.into(),
         Code::KONG_DOWN => START_KONG.into(),
         Code::RESTART_WOULD_FAIL | Code::VERSION_SKEW => {
@@ -164,6 +170,9 @@ fn has_fix_in_catalogue(code: &Code) -> bool {
         || matches!(
             code,
             Code::DATABASE_UNREACHABLE
+                | Code::DATA_PLANE_CUT_OFF
+                | Code::DATA_PLANE_INCOMPATIBLE
+                | Code::DATA_PLANE_REJECTS_CONFIG
                 | Code::DISK_FULL
                 | Code::ERROR_LOG_UNREADABLE
                 | Code::RENEWAL_FAILED
@@ -184,6 +193,22 @@ fn has_fix_in_catalogue(code: &Code) -> bool {
                 | Code::NGINX_CONF_DIFFERS
                 | Code::REFERENCED_AFTER_REMOVAL
         )
+}
+
+/// The fix for a data plane that lacks the `missing` plugins, which its control plane configures.
+fn for_plugin_of_control_plane(
+    plugins: &[PluginView],
+    node: &NodeView,
+    missing: &[String],
+) -> Remedy {
+    match missing.iter().find(|name| is_bundled(name)) {
+        Some(name) => format!(
+            "add {name} to `plugins` in the node's kong.conf and reload Kong, \
+             or delete its configurations"
+        )
+        .into(),
+        None => for_plugin_in_use(plugins, node, missing),
+    }
 }
 
 /// The fix for a plugin that is in use but not enabled: every node of a database needs all plugins

@@ -1,0 +1,161 @@
+//! Tracks whether a data plane has rejected the latest configuration from its control plane.
+//!
+//! Kong logs each rejection, but no success. So a rejection stands until one of these happens:
+//!
+//! - Kong writes its cache: it has accepted a later configuration.
+//! - The process that logged it is replaced. Its successor gets the configuration again.
+//! - A configuration arrives, and no rejection follows. The control plane has then returned to the
+//!   running configuration, which Kong neither stores nor logs.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::entities::config_cache;
+use kctl_kong::logs::rejections::{Rejection, RejectionLog};
+use kctl_kong::logs::{kong_messages, log_file};
+use kctl_kong::process::connections::{self, Connection};
+use kctl_kong::process::{self, ProcessTree};
+use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
+
+use crate::traffic::log_files::name_error_logs;
+
+/// Less than an empty configuration, and more than several answers to Kong's pings.
+const MIN_CONFIG_BYTES: u64 = 250;
+/// How long Kong gets to reject a configuration that has arrived.
+const PARSE_TIME: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Default)]
+pub(super) struct RejectionWatch {
+    log: Option<RejectionLog>,
+    standing: Option<(Rejection, Deliveries)>,
+}
+
+impl RejectionWatch {
+    /// Returns the problem of a running data plane, while a rejection stands.
+    pub fn check(
+        &mut self,
+        prefix: &Path,
+        prepared: &KongEnv,
+        tree: &ProcessTree,
+    ) -> Option<Failure> {
+        let [log_name, _of_stream_proxy] = name_error_logs(prepared);
+        let path = log_file::locate_for(tree.master.pid, prefix, log_name);
+        if let Some(rejection) = self.read_log(&path, tree) {
+            self.standing = Some((rejection, Deliveries::default()));
+        }
+
+        let (rejection, deliveries) = self.standing.as_mut()?;
+        let now = Instant::now();
+        deliveries.record(find_connection(rejection.pid, prepared), now);
+        let has_stored_another = config_cache::read_write_time(prefix, prepared)
+            .is_some_and(|written_at| written_at > rejection.logged_by);
+        // In a restarted container, the new processes have the pids of the former ones.
+        let is_of_former_kong = process::ticks_of(rejection.logged_by) < tree.master.started;
+        let is_replaced = is_of_former_kong || !is_current(rejection.pid, tree);
+        if has_stored_another || is_replaced || deliveries.has_one_passed(now) {
+            self.standing = None;
+            return None;
+        }
+        Some(describe(rejection))
+    }
+
+    fn read_log(&mut self, path: &Path, tree: &ProcessTree) -> Option<Rejection> {
+        let poll = |log: &mut RejectionLog| log.poll(|pid| is_current(pid, tree));
+        if let Some(log) = &mut self.log
+            && log.path() == path
+        {
+            return poll(log);
+        }
+        // The rejection may be older than the agent, and than logrotate's last run.
+        let rotated = format!("{}.1", path.display());
+        poll(self.log.insert(RejectionLog::open(path)))
+            .or_else(|| poll(&mut RejectionLog::open(Path::new(&rotated))))
+    }
+}
+
+/// Kong's privileged agent may receive the configurations, and is not among the workers.
+fn is_current(pid: i32, tree: &ProcessTree) -> bool {
+    process::is_child(pid, tree.master.pid) && tree.draining().all(|worker| worker.pid != pid)
+}
+
+fn find_connection(pid: i32, prepared: &KongEnv) -> Option<Connection> {
+    let (_host, port) = prepared.get("cluster_control_plane")?.rsplit_once(':')?;
+    connections::find_only(pid, port.parse().ok()?)
+}
+
+fn describe(rejection: &Rejection) -> Failure {
+    let message = format!(
+        "this data plane rejects its control plane's configuration, so changes of routes and \
+         credentials do not reach it. {}",
+        kong_messages::quote(&rejection.reason)
+    );
+    Failure::new(Code::DATA_PLANE_REJECTS_CONFIG, message).with_plugins(&rejection.missing_plugins)
+}
+
+/// What has come from the control plane since a rejection.
+#[derive(Debug, Default)]
+struct Deliveries {
+    last_reading: Option<Connection>,
+    config_arrived_at: Option<Instant>,
+}
+
+impl Deliveries {
+    fn record(&mut self, reading: Option<Connection>, now: Instant) {
+        // A connection that does not last may have brought only a handshake.
+        let Some(reading) = reading else {
+            self.config_arrived_at = None;
+            return;
+        };
+        let last = *self.last_reading.get_or_insert(reading);
+        if reading.peer_address != last.peer_address {
+            return;
+        }
+        let known_bytes = if reading.inode == last.inode {
+            last.received_bytes
+        } else {
+            0
+        };
+        if reading.received_bytes >= known_bytes + MIN_CONFIG_BYTES {
+            self.config_arrived_at = Some(now);
+        }
+        self.last_reading = Some(reading);
+    }
+
+    fn has_one_passed(&self, now: Instant) -> bool {
+        self.config_arrived_at
+            .is_some_and(|at| now >= at + PARSE_TIME)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Takes one reading of the received bytes in each [`PARSE_TIME`].
+    fn ends_rejection(readings: impl IntoIterator<Item = Option<u64>>) -> bool {
+        let mut deliveries = Deliveries::default();
+        let mut now = Instant::now();
+        for bytes in readings {
+            now += PARSE_TIME;
+            let connection = bytes.map(|received_bytes| Connection {
+                inode: 1,
+                peer_address: [0; 16],
+                received_bytes,
+            });
+            deliveries.record(connection, now);
+        }
+        deliveries.has_one_passed(now)
+    }
+
+    #[test]
+    fn only_a_configuration_that_kong_had_time_to_reject_ends_a_rejection() {
+        assert!(ends_rejection([Some(3_000), Some(3_600), Some(3_600)]));
+        assert!(!ends_rejection([Some(3_000), Some(3_600)]));
+        assert!(!ends_rejection([Some(3_000), Some(3_600), None]));
+        assert!(!ends_rejection(
+            (0..100).map(|pings| Some(3_000 + 24 * pings))
+        ));
+    }
+}

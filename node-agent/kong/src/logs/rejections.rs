@@ -1,0 +1,154 @@
+//! Finds in a data plane's error log that it has rejected a configuration from its control plane.
+//! No API of either Kong tells that.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use jiff::civil::DateTime;
+use kctl_shared::name::PluginName;
+
+use super::entry::{self, Entry};
+use super::kong_messages;
+use super::log_file::LogFile;
+use crate::phrases;
+
+const CHUNK_BYTES: u64 = 256 << 10;
+/// One search reads at most the last 64 MiB.
+const MAX_CHUNKS: u64 = 256;
+/// The precision of an entry's time.
+const SECOND: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rejection {
+    /// The process that talks to the control plane.
+    pub pid: i32,
+    /// Kong's words, on one line.
+    pub reason: String,
+    pub missing_plugins: BTreeSet<String>,
+    /// Kong had logged it by this time.
+    pub logged_by: SystemTime,
+}
+
+/// Follows one log, starting with its past.
+#[derive(Debug)]
+pub struct RejectionLog(LogFile);
+
+impl RejectionLog {
+    pub fn open(path: &Path) -> Self {
+        Self(LogFile::near_end(path, CHUNK_BYTES * MAX_CHUNKS))
+    }
+
+    pub fn path(&self) -> &Path {
+        self.0.path()
+    }
+
+    /// The newest rejection since the last call, by a process that `is_current`.
+    pub fn poll(&mut self, is_current: impl Fn(i32) -> bool) -> Option<Rejection> {
+        self.0.skip(CHUNK_BYTES * MAX_CHUNKS);
+        let mut newest = None;
+        let mut end_of_log = None;
+        for _ in 0..=MAX_CHUNKS {
+            let bytes = self.0.read(CHUNK_BYTES);
+            if bytes.is_empty() {
+                break;
+            }
+            newest = find_newest(&bytes, &is_current).or(newest);
+            if newest.is_some() {
+                end_of_log = find_last_time(&bytes).or(end_of_log);
+            }
+        }
+        let (pid, time, text) = newest?;
+        Some(Rejection {
+            pid,
+            reason: kong_messages::extract_message(&text),
+            missing_plugins: text.lines().filter_map(parse_missing_plugin).collect(),
+            logged_by: self.convert_time(time, end_of_log?),
+        })
+    }
+
+    /// Counts back from the file's last write, because Kong's time zone is unknown.
+    fn convert_time(&self, time: DateTime, end_of_log: DateTime) -> SystemTime {
+        let written_at = self.path().metadata().and_then(|file| file.modified());
+        let written_at = written_at.unwrap_or_else(|_| SystemTime::now());
+        let age = Duration::try_from(end_of_log.duration_since(time)).unwrap_or_default();
+        written_at
+            .checked_sub(age.saturating_sub(SECOND))
+            .unwrap_or(written_at)
+    }
+}
+
+/// The process, time and reason of the last rejection in `bytes`.
+fn find_newest(bytes: &[u8], is_current: impl Fn(i32) -> bool) -> Option<(i32, DateTime, String)> {
+    // Most text has none, and a search is much cheaper than parsing.
+    memchr::memmem::find(bytes, phrases::CONFIG_NOT_UPDATED.as_bytes())?;
+    let text = entry::decode(bytes);
+    for entry in entry::entries(&text).iter().rev() {
+        if let Some(reason) = parse_reason(entry)
+            && is_current(entry.pid)
+        {
+            return Some((entry.pid, entry.time()?, reason.to_owned()));
+        }
+    }
+    None
+}
+
+fn find_last_time(bytes: &[u8]) -> Option<DateTime> {
+    entry::decode(bytes)
+        .lines()
+        .rev()
+        .find_map(|line| Entry::parse(line)?.time())
+}
+
+fn parse_reason<'a>(entry: &Entry<'a>) -> Option<&'a str> {
+    let message = entry.parse_ngx_log()?;
+    // A long list of errors is cut off before its context, and so looks like a request's entry.
+    let has_client = entry.is_about_request() && !entry.context.is_empty();
+    if has_client || message.file != "data_plane.lua" {
+        return None;
+    }
+    let reason = message.text.strip_prefix(phrases::CONFIG_NOT_UPDATED)?;
+    Some(reason.strip_prefix(phrases::BAD_CONFIG).unwrap_or(reason))
+}
+
+/// The name in `plugin 'NAME' not enabled; add it to …`.
+fn parse_missing_plugin(line: &str) -> Option<String> {
+    let (before, _) = line.split_once(phrases::DECLARED_NOT_ENABLED)?;
+    let name = before.rsplit('\'').nth(1)?;
+    // The name becomes part of a suggested command.
+    PluginName::parse(name).ok().map(|name| name.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const REJECTION: &str = "2027/01/02 10:00:00 [error] 77#0: *8 [lua] data_plane.lua:261: \
+        [clustering] unable to update running config: bad config received from control plane \
+        in 'plugins':\n  - in entry 1 of 'plugins':\n    in 'name': plugin 'geo' not enabled; \
+        add it to the 'plugins' configuration property, context: ngx.timer\n";
+
+    fn search(text: &str) -> Option<Rejection> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), text).unwrap();
+        RejectionLog::open(file.path()).poll(|pid| pid == 77)
+    }
+
+    #[test]
+    fn an_old_rejection_is_found_with_its_plugin_and_age() {
+        let noise = "2027/01/02 11:00:01 [notice] 1#0: reopening logs\n".repeat(20_000);
+        let rejection = search(&format!("{REJECTION}{noise}")).unwrap();
+        assert_eq!(Vec::from_iter(rejection.missing_plugins), ["geo"]);
+        assert!(rejection.reason.starts_with("in 'plugins': - in entry 1"));
+        assert!(rejection.logged_by.elapsed().unwrap() >= Duration::from_secs(3_600));
+    }
+
+    #[test]
+    fn entries_of_former_processes_and_of_requests_do_not_count() {
+        assert_eq!(search(&REJECTION.replace("77#0", "76#0")), None);
+        assert_eq!(
+            search(&REJECTION.replace("context: ngx.timer", "client: ::1")),
+            None
+        );
+    }
+}

@@ -116,7 +116,9 @@ fn parse_missing_plugin(line: &str) -> Option<String> {
     let (before, _) = line.split_once(phrases::DECLARED_NOT_ENABLED)?;
     let name = before.rsplit('\'').nth(1)?;
     // The name becomes part of a suggested command.
-    PluginName::parse(name).ok().map(|name| name.to_string())
+    PluginName::parse_original(name)
+        .ok()
+        .map(|name| name.to_string())
 }
 
 #[cfg(test)]

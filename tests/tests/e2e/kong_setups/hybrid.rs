@@ -7,12 +7,12 @@
 use std::fs;
 
 use kctl_sandbox::dev::ports;
-use kctl_tests::cluster::{Cluster, get};
+use kctl_tests::cluster::{Cluster, get, request};
 use kctl_tests::daemon::Daemon;
-use kctl_tests::extra_nodes::new_node_in;
+use kctl_tests::extra_nodes::{agent_config, new_node_in};
 use kctl_tests::kong_nodes::{
-    install_upgrade_and_undo, remove_and_verify, restart_with_settings, run_kong, use_on_route,
-    wait_until_served,
+    create_entity, install_upgrade_and_undo, remove_and_verify, restart_with_settings, run_kong,
+    use_on_route, wait_until_served,
 };
 use kctl_tests::output::{assert_contains, wait_for_status};
 use kctl_tests::process::kill;
@@ -441,4 +441,45 @@ fn status_names_a_data_plane_that_is_cut_off() {
     until("the data plane to be named", || is_named().then_some(()));
     relay.reconnect();
     until("the condition to go", || (!is_named()).then_some(()));
+}
+
+#[test]
+fn a_data_plane_reports_a_rejection_from_before_its_agent_until_it_accepts_a_configuration() {
+    let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
+    let nodes = cluster.nodes();
+    for (node, field) in nodes.iter().zip(["limit", "header"]) {
+        kill(&node.agent_pid);
+        let source = plugins::working(&cluster.temp().join(field), "geo", "1.0.0");
+        let schema = source.join("kong/plugins/geo/schema.lua");
+        let text = fs::read_to_string(&schema).unwrap();
+        fs::write(&schema, text.replace("header", field)).unwrap();
+        let lua_path = format!("{}/?.lua;;", source.display());
+        restart_with_settings(
+            node,
+            &[("plugins", "bundled,geo"), ("lua_package_path", &lua_path)],
+        );
+    }
+    let certificate = make_control_plane(&cluster, &nodes[0]);
+    make_data_plane(&nodes[1], &nodes[0], &certificate, &[]);
+    use_on_route(&cluster, "geo");
+    until("the rejection", || {
+        let log = fs::read_to_string(format!("{}/logs/error.log", nodes[1].prefix)).ok()?;
+        log.contains("bad config received").then_some(())
+    });
+
+    let _agent = Daemon::agent(&agent_config(&nodes[1]));
+    let status = wait_for_status(&cluster, "DATA_PLANE_REJECTS_CONFIG");
+    assert_contains(&status, "'limit'");
+
+    create_entity(
+        &cluster,
+        "/consumers",
+        serde_json::json!({ "username": "ann" }),
+    );
+    let route = format!("{}/routes/r", nodes[0].admin);
+    request(reqwest::Method::DELETE, &route, None).unwrap();
+    until("the problem to end", || {
+        let status = cluster.kctl(&["status"]).stdout;
+        (!status.contains("DATA_PLANE_REJECTS_CONFIG")).then_some(())
+    });
 }

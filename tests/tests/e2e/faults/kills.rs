@@ -4,15 +4,15 @@
 //! `KCTL_TEST_KILLS` sets the number of kills (default 30) and `KCTL_TEST_SEED` their moments. The
 //! test prints both, so that a failure can be repeated.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use kctl_tests::Cluster;
 use kctl_tests::node_invariants::NodeInvariants;
 use kctl_tests::plugins;
-use kctl_tests::process::kill;
+use kctl_tests::process::{kill, wait_for_exit};
 use kctl_tests::random::{SeededRng, env_number};
+use kctl_tests::{Cluster, until};
 use tokio_util::sync::CancellationToken;
 
 const NAME: &str = "tough";
@@ -178,4 +178,39 @@ fn kill_agents_during(cluster: &Cluster, rng: &mut SeededRng, operation_id: &str
         });
     }
     kill_count
+}
+
+#[test]
+fn a_scratch_kong_ends_with_its_killed_agent() {
+    let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
+    let hang = "function Handler:init_worker() while true do end end";
+    let source = plugins::with_code(cluster.temp(), NAME, "1.0.0", hang);
+    cluster
+        .install_with(&source, &["--no-lint", "--detach"])
+        .ok();
+
+    let agent = &cluster.nodes()[0].agent_pid;
+    let (directory, master) = until("a scratch Kong", || {
+        let directory = find_scratch_directory(agent.as_i64()?)?;
+        let pid = std::fs::read_to_string(directory.join("p/pids/nginx.pid")).ok()?;
+        Some((directory, pid.trim().parse::<i64>().ok()?))
+    });
+    kill(agent);
+    wait_for_exit(&master.into());
+    until("its directory to go", || {
+        (!directory.exists()).then_some(())
+    });
+}
+
+/// The directory of a started scratch Kong, as the agent has told it to a child.
+fn find_scratch_directory(agent: i64) -> Option<PathBuf> {
+    let processes = procfs::process::all_processes().ok()?.flatten();
+    processes
+        .filter(|process| {
+            process
+                .stat()
+                .is_ok_and(|stat| i64::from(stat.ppid) == agent)
+        })
+        .filter_map(|child| child.cmdline().ok()?.pop().map(PathBuf::from))
+        .find(|directory| directory.join("p/pids/nginx.pid").exists())
 }

@@ -6,7 +6,7 @@
 
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::kong_nodes::{attach, restart_with_settings, wait_until_served};
-use kctl_tests::output::assert_contains;
+use kctl_tests::output::{assert_contains, wait_for_status};
 use kctl_tests::{exit_code, plugins};
 
 use super::{LiveRoute, PLUGIN, access_phase, install, start_clients, until_all_answer};
@@ -50,6 +50,11 @@ pub(super) fn set_header(cluster: &Cluster, header: &str, flags: &[&str]) -> Kct
 #[test]
 fn a_configuration_that_throws_or_fails_requests_is_undone() {
     let LiveRoute { cluster, .. } = &start_with_managed_config(2);
+    // With this plugin, no moment is free of Lua errors.
+    let always_throws = "function Handler:log() error('noise') end";
+    let noisy = plugins::with_code(cluster.temp(), "noisy", "1.0.0", always_throws);
+    cluster.install_without_lint(&noisy).ok();
+    attach(cluster, "noisy");
     // Kong looks for changes every 1.5 seconds. The attempts below follow each other so closely
     // that the agent reports their errors as one series.
     for node in cluster.nodes() {
@@ -63,6 +68,7 @@ fn a_configuration_that_throws_or_fails_requests_is_undone() {
     }
     until_all_answer(&cluster.nodes(), 200);
     let _clients = start_clients(&cluster.nodes());
+    wait_for_status(cluster, "noisy 1.0.0 throws");
 
     // kctl ignores errors that began before a change. `x-throws` comes twice to check that the
     // errors of the first, undone attempt do not excuse the second.

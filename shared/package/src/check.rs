@@ -4,7 +4,7 @@
 //! An *artifact* is the tar in which kctl stores a release, so each path must fit into a ustar
 //! header. *Extra modules* are Lua files that a release brings outside `kong/plugins/NAME`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -101,6 +101,29 @@ pub(super) fn check_totals<'a>(files: impl Iterator<Item = &'a Vec<u8>>) -> Resu
         return Ok(());
     };
     Err(packing_error(Code::ARCHIVE_TOO_LARGE, message))
+}
+
+/// A rockspec may list one file as any number of modules. Checks the size of these copies before
+/// they are made. `sources` has the path and content of each module's file.
+pub(super) fn check_copies<'a>(
+    sources: impl Iterator<Item = (&'a str, &'a [u8])>,
+) -> Result<(), Fault> {
+    let mut seen = BTreeSet::new();
+    let mut copied_bytes = 0;
+    for (path, bytes) in sources {
+        if !seen.insert(path) {
+            copied_bytes += bytes.len() as u64;
+        }
+        if copied_bytes > MAX_TOTAL_BYTES {
+            let message = format!(
+                "the rockspec lists files such as {} so often that the copies have more than \
+                 {MAX_TOTAL_BYTES} bytes",
+                quote_name(path)
+            );
+            return Err(Fault::new(Code::ARCHIVE_TOO_LARGE, message).hint("list each file once"));
+        }
+    }
+    Ok(())
 }
 
 /// Checks one file, by its path below a Lua root.

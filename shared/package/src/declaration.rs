@@ -20,6 +20,9 @@ use super::package::Package;
 use super::packing_error;
 use super::path::DECLARATION_FILE;
 
+/// The most settings take less than a tenth of this. Parsing takes many times the size in memory.
+const MAX_BYTES: usize = 256 << 10;
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Declaration {
@@ -64,6 +67,9 @@ impl Package {
 }
 
 fn parse_declaration(bytes: &[u8]) -> Result<Vec<NginxSetting>, Fault> {
+    if bytes.len() > MAX_BYTES {
+        return Err(invalid(&format!("it has more than {MAX_BYTES} bytes")));
+    }
     let text = std::str::from_utf8(bytes).map_err(|_| invalid("it is not UTF-8 text"))?;
     let declared: Declaration = toml::from_str(text).map_err(|e| invalid(e.message()))?;
     let mut settings = Vec::new();

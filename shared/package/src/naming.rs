@@ -135,17 +135,16 @@ fn content<'a>(files: &'a [(String, Vec<u8>)], path: &str) -> Option<&'a [u8]> {
         .map(|(_, bytes)| bytes.as_slice())
 }
 
-fn has_module(files: &[(String, Vec<u8>)], module: &str) -> bool {
+fn has_module(paths: &BTreeSet<&String>, module: &str) -> bool {
     let path = module.replace('.', "/");
     let possible_files = [format!("{path}.lua"), format!("{path}/init.lua")];
-    possible_files
-        .iter()
-        .any(|file| content(files, file).is_some())
+    possible_files.iter().any(|file| paths.contains(file))
 }
 
 /// The name under which the files require each other: NAME, if they require `kong.plugins.NAME.x`,
 /// `x` is one of them, and there is only one such NAME.
 fn name_from_requires(files: &[(String, Vec<u8>)]) -> Option<String> {
+    let paths = files.iter().map(|(path, _)| path).collect();
     let mut names = BTreeSet::new();
     for (_, bytes) in files.iter().filter(|(path, _)| path.ends_with(".lua")) {
         for module in Scan::of(bytes).modules() {
@@ -156,7 +155,7 @@ fn name_from_requires(files: &[(String, Vec<u8>)]) -> Option<String> {
                 continue;
             };
             // A copy of one of Kong's plugins still requires the original's modules.
-            if !is_bundled(name) && has_module(files, submodule) {
+            if !is_bundled(name) && has_module(&paths, submodule) {
                 names.insert(name.to_owned());
             }
         }

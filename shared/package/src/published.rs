@@ -17,6 +17,7 @@ use std::path::Path;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
+use super::check::check_copies;
 use super::error::{file_too_large, native_library_error, quote_name, read_error};
 use super::layout::{Search, SourceKind};
 use super::limits::MAX_UNPACKED;
@@ -55,6 +56,7 @@ impl RockContents {
             vault::ensure_no_vault(&tree)?;
             list_entry_points(&tree)
         };
+        check_copies(tree.list_contents(&listing))?;
 
         let mut modules = Vec::new();
         let mut left_out = Vec::new();

@@ -162,6 +162,19 @@ impl Tree {
         }
     }
 
+    /// The tree path and content of each listed file whose content was kept.
+    pub fn list_contents<'a>(
+        &'a self,
+        listing: &'a Listing,
+    ) -> impl Iterator<Item = (&'a str, &'a [u8])> {
+        listing
+            .iter()
+            .filter_map(|(_, path)| match self.nodes.get(path)? {
+                Node::File(Body::Kept(bytes)) => Some((path.as_str(), bytes.as_slice())),
+                _ => None,
+            })
+    }
+
     pub fn is_built_rock(&self) -> bool {
         self.nodes.contains_key("rock_manifest")
     }

@@ -90,6 +90,26 @@ fn huge_migrations_and_vaults_are_read_in_little_memory() {
 }
 
 #[test]
+fn a_rockspec_may_list_one_file_very_often() {
+    let listing = include_str!("../seeds/archive/rockspec");
+    let large_file = format!("=== a.lua\n--{}", "a".repeat(200_000));
+    for module in ["kong.plugins.guard.a@", "a@", "kong.plugins.a@.handler"] {
+        let modules = enumerate(&format!("['{module}'] = 'a.lua',"), 2_000);
+        let listing = listing.replace("modules = {", &format!("modules = {{{modules}"));
+        assert_modest(archive::run, listing + &large_file);
+    }
+}
+
+#[test]
+fn a_huge_declaration_is_not_parsed() {
+    let plugin = "=== guard/handler.lua\n\n=== guard/kctl.toml\n";
+    assert_modest(
+        archive::run,
+        format!("{plugin}a = [{}]", "1,".repeat(2_000_000)),
+    );
+}
+
+#[test]
 fn a_kong_conf_may_have_very_many_names_and_lines() {
     let run: Target = |input| conf::run_with(input, Grammar::default());
     assert_modest(run, enumerate("k@=\n", 20_000));

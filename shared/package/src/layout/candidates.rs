@@ -11,6 +11,7 @@
 mod listed;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -48,7 +49,7 @@ pub(super) struct Candidate {
     /// the one that contains `kong/plugins`, or else the bare folder itself.
     pub source_root: String,
     /// The rockspec that lists its entry point, with `dir` set to `source_root`.
-    pub rockspec: Option<Rockspec>,
+    pub rockspec: Option<Rc<Rockspec>>,
 }
 
 impl Candidate {

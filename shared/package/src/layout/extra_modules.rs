@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 
 use super::search::{Search, join};
@@ -15,7 +16,7 @@ use crate::lua::Scan;
 use crate::path;
 use crate::path::{ENTRY_POINTS, plugin_of_entry_point};
 use crate::rockspec::Rockspec;
-use crate::tree::{Body, Files, Listing, Node, Tree, list_built_rock};
+use crate::tree::{Body, Files, Node, Tree, list_built_rock};
 use crate::{check, extras};
 
 /// The sources to search. The *tree* is the user's directory or archive in memory. The contents of
@@ -24,9 +25,9 @@ use crate::{check, extras};
 pub(super) struct Source<'a> {
     pub tree: &'a Tree,
     pub plugin: &'a PluginName,
-    /// The installed path and the tree path of each of the plugin's files.
-    pub list: &'a Listing,
-    /// The contents of these files, in the same order.
+    /// The content of each of the plugin's files, by its tree path.
+    pub moved: BTreeMap<&'a str, &'a [u8]>,
+    /// The same files by their installed paths.
     pub files: &'a Files,
     /// The path before `kong/plugins/NAME` in the tree, with its slash; `None` in other layouts.
     pub root: Option<&'a str>,
@@ -51,8 +52,17 @@ pub(super) struct FoundModules {
 }
 
 /// Finds the modules that the rock or rockspec declares, and those that the plugin's code requires.
-pub(super) fn find(source: &Source<'_>, search: &Search, spec: Option<&Rockspec>) -> FoundModules {
+pub(super) fn find(
+    source: &Source<'_>,
+    search: &Search,
+    spec: Option<&Rockspec>,
+) -> Result<FoundModules, Fault> {
     let mut candidates = source.find_declared(search, spec);
+    check::check_copies(
+        candidates
+            .values()
+            .map(|file| (file.tree_path.as_str(), file.bytes)),
+    )?;
     let required = source.add_required_modules(&mut candidates);
 
     let mut packable = Vec::new();
@@ -71,10 +81,10 @@ pub(super) fn find(source: &Source<'_>, search: &Search, spec: Option<&Rockspec>
             });
         }
     }
-    FoundModules {
+    Ok(FoundModules {
         packable,
         all_tree_paths,
-    }
+    })
 }
 
 struct TreeFile<'t> {
@@ -89,18 +99,8 @@ impl<'t> Source<'t> {
     fn content(&self, tree_path: &str) -> Option<&'t [u8]> {
         match self.tree.nodes.get(tree_path) {
             Some(Node::File(Body::Kept(bytes))) => Some(bytes),
-            _ => self.content_of_plugin_file(tree_path),
+            _ => self.moved.get(tree_path).copied(),
         }
-    }
-
-    /// The plugin's own files have been moved out of the tree.
-    fn content_of_plugin_file(&self, tree_path: &str) -> Option<&'t [u8]> {
-        for ((_installed_path, path_in_tree), (_, bytes)) in self.list.iter().zip(self.files) {
-            if path_in_tree == tree_path {
-                return Some(bytes.as_slice());
-            }
-        }
-        None
     }
 
     fn file(&self, tree_path: String) -> Option<TreeFile<'t>> {

@@ -15,6 +15,7 @@ use super::nearby::find_nearby_files;
 use super::plugin_files::{self, PluginSources};
 use super::search::{self, Search};
 use super::{ChosenPlugin, Query, completeness, extra_modules, own_rockspec};
+use crate::check::check_copies;
 use crate::error::{corrupt, file_too_large, native_library_error, quote_name};
 use crate::naming;
 use crate::path::{self, full_path};
@@ -60,12 +61,14 @@ pub(super) fn extract_plugin(
     let source = extra_modules::Source {
         tree: &tree,
         plugin: &plugin,
-        list: &list,
+        moved: std::iter::zip(&list, &files)
+            .map(|((_, tree_path), (_, bytes))| (tree_path.as_str(), bytes.as_slice()))
+            .collect(),
         files: &files,
         root: lua_root.as_deref(),
         plugins_dir: search::parent(&chosen.folder),
     };
-    let modules = extra_modules::find(&source, search, rockspec.as_ref());
+    let modules = extra_modules::find(&source, search, rockspec.as_ref())?;
 
     let bare_dir = is_bare.then_some(base_dir.as_str());
     let mut nearby_files = find_nearby_files(&tree, search, bare_dir, other_folders);
@@ -145,6 +148,7 @@ fn name_bare_plugin(
 
 /// Takes the listed files out of the tree. One file may be listed as two modules.
 fn take_listed(tree: &mut Tree, list: &Listing) -> Result<Files, Fault> {
+    check_copies(tree.list_contents(list))?;
     let mut files: Files = Vec::new();
     let mut index_by_path: BTreeMap<&String, usize> = BTreeMap::new();
     for (installed_path, path) in list {

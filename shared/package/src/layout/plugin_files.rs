@@ -44,7 +44,7 @@ pub(super) fn list_sources(
     chosen: &Candidate,
 ) -> Result<PluginSources, Fault> {
     let Candidate { name, folder, .. } = chosen;
-    match (chosen.layout, &chosen.rockspec) {
+    match (chosen.layout, chosen.rockspec.as_deref()) {
         (Layout::KongPlugins, _) => list_in_kong_plugins(tree, search, rockspecs, chosen),
         (Layout::Listed, Some(spec)) => {
             let list = list_from_rockspec(tree, search, spec, name)?;
@@ -75,7 +75,7 @@ fn list_in_kong_plugins(
     let base_dir = path::split_plugin_path(folder)
         .map_or("", |place| place.base_dir)
         .to_owned();
-    let rockspec = match &chosen.rockspec {
+    let rockspec = match chosen.rockspec.as_deref() {
         Some(spec) => Some(spec),
         None => find_rockspec(rockspecs, name, &base_dir)?,
     };

@@ -7,7 +7,8 @@
 //! An *entry point* is a plugin's handler or schema. The *source root* is the directory that the
 //! rockspec's paths are relative to. The path of the tree's own root is empty.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use super::{Candidate, Layout, plugin_folder};
 use crate::layout::search::{Search, find_listed_file, parent, rockspec_sort_key};
@@ -35,46 +36,74 @@ pub(super) fn find_listed(tree: &Tree, search: &Search, rockspecs: &[&Rockspec])
     let mut rockspecs = rockspecs.to_vec();
     rockspecs.sort_by_cached_key(|rockspec| rockspec_sort_key(rockspec));
 
-    let mut candidates: Vec<Candidate> = Vec::new();
+    // Plugins with the same source root are versions of each other if they share their name or their
+    // package. Either may have been renamed in between.
+    let mut newer_names = BTreeSet::new();
+    let mut newer_packages = BTreeSet::new();
+    let mut candidates = Vec::new();
     for rockspec in rockspecs {
-        let names: BTreeSet<&str> = rockspec.plugins().collect();
-        let mut plugins: Vec<Candidate> = names
-            .into_iter()
-            .filter_map(|name| locate_plugin(tree, search, rockspec, name))
-            .collect();
-        plugins.retain(|plugin| !candidates.iter().any(|newer| supersedes(newer, plugin)));
+        let package: Rc<str> = rockspec.package.to_lowercase().into();
+        let by_name = |plugin: &Candidate| (plugin.source_root.clone(), plugin.name.clone());
+        let by_package = |plugin: &Candidate| (plugin.source_root.clone(), package.clone());
+
+        let mut plugins = locate_plugins(tree, search, rockspec);
+        plugins.retain(|plugin| {
+            !newer_names.contains(&by_name(plugin)) && !newer_packages.contains(&by_package(plugin))
+        });
+        newer_names.extend(plugins.iter().map(by_name));
+        newer_packages.extend(plugins.iter().map(by_package));
         candidates.extend(plugins);
     }
     candidates
 }
 
-/// Whether plugins from two rockspecs are versions of the same sources, so that only `newer`
-/// counts. Either the plugin or the package may have been renamed in between.
-fn supersedes(newer: &Candidate, older: &Candidate) -> bool {
-    let is_same_package = package_name(newer) == package_name(older);
-    newer.source_root == older.source_root && (newer.name == older.name || is_same_package)
+fn locate_plugins(tree: &Tree, search: &Search, rockspec: &Rockspec) -> Vec<Candidate> {
+    let nearby_dirs = search.base_dirs(tree, rockspec);
+    // A rockspec may list thousands of plugins, so they share its copies.
+    let mut copies_by_root = BTreeMap::new();
+    let mut plugins = Vec::new();
+    for (name, files) in list_files_by_plugin(rockspec) {
+        let Some(source_root) = find_source_root(tree, &nearby_dirs, rockspec, &files) else {
+            continue;
+        };
+        let rooted = copies_by_root
+            .entry(source_root.clone())
+            .or_insert_with(|| {
+                Rc::new(Rockspec {
+                    // From here on, `dir` is the base of the rockspec's paths, wherever its file lies.
+                    dir: source_root,
+                    ..rockspec.clone()
+                })
+            });
+        plugins.extend(locate_plugin(tree, rooted, name, &files));
+    }
+    plugins
 }
 
-fn package_name(candidate: &Candidate) -> Option<String> {
-    Some(candidate.rockspec.as_ref()?.package.to_lowercase())
+fn list_files_by_plugin(rockspec: &Rockspec) -> BTreeMap<&str, Vec<ListedFile<'_>>> {
+    let mut by_plugin = BTreeMap::from_iter(rockspec.plugins().map(|name| (name, Vec::new())));
+    for (module, source) in rockspec.installed_modules() {
+        if let Some(place) = path::split_at_lua_root(&module)
+            && let Some(files) = by_plugin.get_mut(place.name)
+        {
+            files.push(ListedFile {
+                installed_path: place.rest.to_owned(),
+                source,
+            });
+        }
+    }
+    by_plugin
 }
 
-/// Finds the files that a rockspec lists for the plugin `name`; `None` if no entry point is there.
+/// Finds the `files` of the plugin `name` in the tree; `None` if no entry point is there.
 fn locate_plugin(
     tree: &Tree,
-    search: &Search,
-    rockspec: &Rockspec,
+    rockspec: &Rc<Rockspec>,
     name: &str,
+    files: &[ListedFile],
 ) -> Option<Candidate> {
-    let files: Vec<ListedFile> = rockspec
-        .files(name)
-        .map(|(installed_path, source)| ListedFile {
-            installed_path,
-            source,
-        })
-        .collect();
-    let source_root = find_source_root(tree, search, rockspec, &files)?;
-    let (entry_point, entry_path) = find_entry_point(tree, rockspec, &source_root, &files)?;
+    let source_root = &rockspec.dir;
+    let (entry_point, entry_path) = find_entry_point(tree, rockspec, source_root, files)?;
     let folder = plugin_folder(&entry_path, entry_point);
 
     // A folder in `kong/plugins` is packed as a whole, unless the rockspec installs one of its
@@ -82,7 +111,7 @@ fn locate_plugin(
     let is_in_kong_plugins =
         path::split_plugin_path(&entry_path).is_some_and(|place| place.rest == entry_point);
     let renames_a_file = files.iter().any(|file| {
-        find_listed_file(tree, rockspec, &source_root, file.source)
+        find_listed_file(tree, rockspec, source_root, file.source)
             .is_some_and(|tree_path| is_renamed(&tree_path, folder, &file.installed_path))
     });
     let layout = if is_in_kong_plugins && !renames_a_file {
@@ -96,11 +125,7 @@ fn locate_plugin(
         layout,
         folder: folder.to_owned(),
         source_root: source_root.clone(),
-        rockspec: Some(Rockspec {
-            // From here on, `dir` is the base of the rockspec's paths, wherever its file lies.
-            dir: source_root,
-            ..rockspec.clone()
-        }),
+        rockspec: Some(Rc::clone(rockspec)),
     })
 }
 
@@ -115,12 +140,11 @@ fn is_renamed(tree_path: &str, folder: &str, installed_path: &str) -> bool {
 /// `luarocks make` uses the directory that it runs in.
 fn find_source_root(
     tree: &Tree,
-    search: &Search,
+    nearby_dirs: &[String],
     rockspec: &Rockspec,
     files: &[ListedFile],
 ) -> Option<String> {
     // Try the rockspec's directory, its parent and its subdirectories, and then all ancestors.
-    let nearby_dirs = search.base_dirs(tree, rockspec);
     let ancestors = std::iter::successors(Some(parent(&rockspec.dir)), |dir| {
         (!dir.is_empty()).then(|| parent(dir))
     });
@@ -135,8 +159,9 @@ fn find_source_root(
 
     // An entry point is enough to find the plugin. Missing files are reported if it is picked.
     nearby_dirs
-        .into_iter()
+        .iter()
         .find(|dir| find_entry_point(tree, rockspec, dir, files).is_some())
+        .cloned()
 }
 
 /// The first listed entry point that exists below `root`, and its path in the tree.

@@ -4,6 +4,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_perc
 use serde_json::{Value, json};
 
 use super::recipe::Edit;
+use crate::matching::draft::is_same_header;
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
@@ -14,12 +15,6 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
 
 pub fn escape(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string()
-}
-
-/// Kong does not tell `-` from `_` in the name of a header.
-pub fn is_same_header(one: &str, other: &str) -> bool {
-    one.replace('_', "-")
-        .eq_ignore_ascii_case(&other.replace('_', "-"))
 }
 
 pub fn find_header<'a>(headers: &'a [(String, String)], name: &str) -> Option<&'a str> {

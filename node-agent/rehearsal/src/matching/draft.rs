@@ -202,9 +202,16 @@ fn values_of(pairs: &[(String, String)], is_wanted: impl Fn(&str) -> bool) -> Ve
         .collect()
 }
 
-/// Kong does not tell `-` from `_` in the name of a header.
-fn is_same_header(one: &str, other: &str) -> bool {
-    one.split(['-', '_']).eq(other.split(['-', '_']))
+/// In the name of a header, Kong ignores the case, and does not tell `-` from `_`.
+pub fn is_same_header(one: &str, other: &str) -> bool {
+    let fold = |byte: u8| {
+        if byte == b'_' {
+            b'-'
+        } else {
+            byte.to_ascii_lowercase()
+        }
+    };
+    one.bytes().map(fold).eq(other.bytes().map(fold))
 }
 
 fn is_sendable_method(method: &str) -> bool {

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Map, Value};
 
-use crate::PackedJson;
 use crate::fit::fit;
 use crate::schema::Schema;
 use crate::scope::Scope;
+use crate::{PackedJson, unknown_fields};
 
 /// One configured instance of a plugin.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -34,9 +34,25 @@ pub struct Entry {
     pub tags: BTreeSet<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ordering: Option<Value>,
+    /// For an entity that has to be created again. An agent takes them from
+    /// [`ConfigSet::unknown_fields`](crate::exchange::ConfigSet::unknown_fields).
+    #[serde(skip)]
+    pub unknown_fields: Option<PackedJson>,
 }
 
 impl Entry {
+    /// The unknown fields to write. Other tools manage them, so an `existing` entity decides.
+    pub(crate) fn choose_unknown_fields(
+        &self,
+        existing: Option<&Map<String, Value>>,
+    ) -> Map<String, Value> {
+        match (existing, &self.unknown_fields) {
+            (Some(entity), _) => unknown_fields::select(entity),
+            (None, Some(saved)) => saved.unpack(),
+            (None, None) => Map::new(),
+        }
+    }
+
     /// Removes the values whose fields the plugin's schema lacks. If there were any, returns the
     /// whole configuration.
     pub fn fit(&mut self, schemas: &BTreeMap<String, Schema>) -> Option<PackedJson> {

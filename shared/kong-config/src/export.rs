@@ -55,5 +55,6 @@ pub fn export(
             .get("ordering")
             .filter(|ordering| !ordering.is_null())
             .cloned(),
+        unknown_fields: None,
     })
 }

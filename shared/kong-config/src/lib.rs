@@ -26,6 +26,7 @@
 //! | `prune` | Which deletions does a prune of some plugins make? |
 //! | `review` | Has a person seen all changes that are due? |
 //! | `revert` | What did a revision edit, and which request takes only that back? |
+//! | `unknown_fields` | Which fields of an entity does kctl only pass on? |
 //! | `export` | How would a user describe what Kong has? |
 //!
 //! May use: `kctl-shared`.
@@ -56,6 +57,7 @@ pub mod review;
 pub mod schema;
 pub mod scope;
 pub mod secret;
+pub mod unknown_fields;
 pub mod variables;
 pub mod yaml_limits;
 

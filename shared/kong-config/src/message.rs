@@ -69,6 +69,7 @@ pub fn parse_entry(config: &PluginConfig) -> Result<Entry, Fault> {
             .then(|| config.protocols.iter().cloned().collect()),
         tags: config.tags.iter().cloned().collect(),
         ordering,
+        unknown_fields: None,
     })
 }
 

@@ -16,28 +16,7 @@ pub fn has_tag(entity: &Map<String, Value>) -> bool {
     string_set(entity, "tags").is_some_and(|tags| tags.contains(TAG))
 }
 
-/// Fields of an entity that an [`Entry`](crate::Entry) decides, and those that Kong sets itself.
-const KNOWN_FIELDS: [&str; 16] = [
-    "id",
-    "name",
-    "config",
-    "enabled",
-    "protocols",
-    "tags",
-    "instance_name",
-    "ordering",
-    "service",
-    "route",
-    "consumer",
-    "consumer_group",
-    "created_at",
-    "updated_at",
-    "ws_id",
-    "run_on",
-];
-
-/// The body for `PUT /plugins/ID`. PUT replaces the whole entity, so fields of `live` that an entry
-/// cannot describe (Enterprise's `partials` and `condition`) are kept.
+/// The body for `PUT /plugins/ID`. PUT replaces the whole entity, so it has the unknown fields too.
 pub(super) fn build_body(
     wanted: &ResolvedEntry,
     id: &str,
@@ -66,11 +45,7 @@ pub(super) fn build_body(
         set("ordering", ordering.clone());
     }
 
-    for (name, value) in live.into_iter().flatten() {
-        if !KNOWN_FIELDS.contains(&name.as_str()) && !value.is_null() {
-            set(name, value.clone());
-        }
-    }
+    body.extend(entry.choose_unknown_fields(live));
     body
 }
 

@@ -166,6 +166,7 @@ fn default_entry() -> Entry {
         protocols: None,
         tags: BTreeSet::new(),
         ordering: None,
+        unknown_fields: None,
     }
 }
 

@@ -122,13 +122,15 @@ impl Edit {
                     return Err(foreign_row_error(document, entry, old_row));
                 }
                 obsolete_rows.remove(&old_row.path);
-                let new_row = build_row(entry, &entities, &parents, old_row.nested_in);
+                let mut new_row = build_row(entry, &entities, &parents, old_row.nested_in);
+                new_row.extend(entry.choose_unknown_fields(Some(old_row.fields)));
                 plan.replace_if_changed(old_row, fit_and_order_row(new_row, schema));
             } else {
                 // A new row goes to the top level and refers to its parents. But only nesting can
                 // attach it to a parent that has neither a name nor an id.
                 let nested_in = find_nameless_parent(&entities, &parents);
-                let new_row = build_row(entry, &entities, &parents, nested_in);
+                let mut new_row = build_row(entry, &entities, &parents, nested_in);
+                new_row.extend(entry.choose_unknown_fields(None));
                 plan.add(&entities, nested_in, fit_and_order_row(new_row, schema));
             }
         }

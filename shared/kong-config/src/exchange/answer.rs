@@ -105,6 +105,7 @@ impl Question {
         // ids of those objects.
         if let Some(parents) = &self.request.parents {
             set::follow_renames(&mut self.request.entries, parents, kong, index);
+            self.stored.recall_unknown_fields(&mut self.request.entries);
         }
     }
 

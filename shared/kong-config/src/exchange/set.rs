@@ -45,6 +45,10 @@ pub struct ConfigSet {
     /// The ids that each entry's objects had when it was stored. They reveal a later rename.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub parents: Parents,
+    /// The [unknown fields](crate::unknown_fields) that the entities had when kctl last wrote or
+    /// deleted them, by id. They outlast a deletion, for its undo.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unknown_fields: BTreeMap<String, PackedJson>,
 }
 
 impl ConfigSet {
@@ -60,6 +64,7 @@ impl ConfigSet {
             self.created.remove(&id);
             self.adopted.remove(&id);
             self.parents.remove(&id);
+            self.unknown_fields.remove(&id);
         }
     }
 
@@ -81,11 +86,19 @@ impl ConfigSet {
         let mut set = self.clone();
         let index = Index::new(&kong.objects);
         follow_renames(&mut set.entries, &self.parents, kong, &index);
+        self.recall_unknown_fields(&mut set.entries);
         set.disown_ids_taken_by_others(kong);
         if kong.declarative {
             set.own_adopted_entities_by_scope(kong, &index);
         }
         set
+    }
+
+    pub(super) fn recall_unknown_fields(&self, entries: &mut [Entry]) {
+        for entry in entries {
+            let saved = entry.id.as_ref().and_then(|id| self.unknown_fields.get(id));
+            entry.unknown_fields = saved.cloned();
+        }
     }
 
     /// Gives up each id that kctl planned to create, but that an entity without kctl's tag has now.

@@ -175,3 +175,72 @@ fn an_adoption_affects_requests_only_with_another_value() {
         assert_eq!(changes[0].affects_requests(), affects_requests);
     }
 }
+
+/// Returns the entries before a deletion, and the set after it. Another tool had added a field.
+fn delete_entity_with_unknown_field() -> (Vec<Entry>, ConfigSet) {
+    let mut created = Question {
+        request: request("ra"),
+        ..Question::default()
+    }
+    .answer(&kong());
+    created.set.mark_applied(|_| false);
+    let mut row = json!(created.comparison.changes[0].body);
+    row["lane"] = json!({"weight": 3});
+    let mut with_row = kong();
+    with_row.add_row(&row);
+
+    let request = Request {
+        delete: created.set.owned.clone(),
+        ..Request::default()
+    };
+    let mut deleted = Question {
+        stored: created.set.clone(),
+        request,
+        ..Question::default()
+    }
+    .answer(&with_row);
+    deleted.set.mark_applied(|_| false);
+    (created.set.entries, deleted.set)
+}
+
+#[test]
+fn the_undo_of_a_deletion_restores_unknown_fields() {
+    let (entries, stored) = delete_entity_with_unknown_field();
+    let request = Request {
+        entries,
+        parents: Some(Parents::new()),
+        ..Request::default()
+    };
+    let undo = Question {
+        stored,
+        request,
+        ..Question::default()
+    }
+    .answer(&kong());
+    assert_eq!(json!(undo.comparison.changes[0].body)["lane"]["weight"], 3);
+
+    let stored: ConfigSet = serde_json::from_value(json!(undo.set)).unwrap();
+    let edit = stored
+        .align_with_kong(&kong())
+        .build_edit(&kong(), &BTreeSet::new(), |_| true);
+    let file = edit
+        .apply("_format_version: '3.0'\nroutes:\n- name: ra\n")
+        .unwrap();
+    assert!(file.contains("weight: 3"), "{file}");
+
+    let edited_by_hand = file.replace("weight: 3", "weight: 4");
+    assert_eq!(edit.apply(&edited_by_hand).unwrap(), edited_by_hand);
+}
+
+#[test]
+fn a_new_configuration_inherits_nothing_from_a_deleted_one() {
+    let (_, stored) = delete_entity_with_unknown_field();
+    let answer = Question {
+        stored,
+        request: request("ra"),
+        ..Question::default()
+    }
+    .answer(&kong());
+    assert!(json!(answer.comparison.changes[0].body)["lane"].is_null());
+    assert!(answer.set.unknown_fields.is_empty());
+}

@@ -68,6 +68,7 @@ fn any_entry(name: String, schema: &Value) -> BoxedStrategy<Entry> {
                 protocols: None,
                 tags: tags.into_iter().map(str::to_owned).collect(),
                 ordering: None,
+                unknown_fields: None,
             },
         )
         .boxed()

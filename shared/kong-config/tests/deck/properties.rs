@@ -194,7 +194,7 @@ proptest! {
             enabled: true,
             protocols: None,
             tags: BTreeSet::new(),
-            ordering: None,
+            ordering: None, unknown_fields: None,
         };
         let text = write(&[entry], &BTreeSet::new());
         let read: Value = serde_norway::from_str(&text)

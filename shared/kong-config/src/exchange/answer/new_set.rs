@@ -10,12 +10,12 @@ use std::collections::HashMap;
 
 use serde_json::Value;
 
-use crate::PackedJson;
 use crate::compare::{Action, Change, Comparison, Row};
 use crate::entry::Entry;
 use crate::exchange::{ConfigSet, KongSnapshot, Listing, Question};
 use crate::scope::Index;
 use crate::secret::contains_mask;
+use crate::{PackedJson, unknown_fields};
 
 impl Question {
     /// Replaces the entries of the `stored` set by `entries`. Each gets the id that the comparison
@@ -74,7 +74,14 @@ impl Question {
 impl ConfigSet {
     /// Records which entities have to be written, created and deleted.
     fn record_changes(&mut self, changes: &[Change], live_rows: &HashMap<&str, &Row>) {
-        for Change { id, action, .. } in changes {
+        for Change {
+            id, action, body, ..
+        } in changes
+        {
+            let live_fields = live_rows.get(id.as_str()).map(|row| &row.fields);
+            if let Some(entity) = body.as_ref().or(live_fields) {
+                self.record_unknown_fields(id, entity);
+            }
             self.changed.insert(id.clone());
             if *action == Action::Delete {
                 // The set records a deletion as an id that is in `owned` but has no entry.
@@ -82,6 +89,15 @@ impl ConfigSet {
             } else if !live_rows.contains_key(id.as_str()) {
                 self.created.insert(id.clone());
             }
+        }
+    }
+
+    fn record_unknown_fields(&mut self, id: &str, entity: &PackedJson) {
+        let fields = unknown_fields::select(&entity.unpack());
+        if fields.is_empty() {
+            self.unknown_fields.remove(id);
+        } else {
+            self.unknown_fields.insert(id.to_owned(), fields.into());
         }
     }
 

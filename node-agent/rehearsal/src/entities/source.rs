@@ -20,10 +20,15 @@ pub enum Kind {
     BasicAuths,
     HmacAuths,
     Jwts,
+    Partials,
+    /// Which plugin uses which partial. The Admin API has these links in the plugins instead.
+    PartialLinks,
+    Licences,
 }
 
 impl Kind {
-    pub const ALL: [Self; 10] = [
+    /// The kinds in a workspace. Licences belong to the whole gateway.
+    pub const ALL: [Self; 12] = [
         Self::Services,
         Self::Routes,
         Self::Plugins,
@@ -34,6 +39,8 @@ impl Kind {
         Self::BasicAuths,
         Self::HmacAuths,
         Self::Jwts,
+        Self::Partials,
+        Self::PartialLinks,
     ];
 
     /// Its name in a declarative configuration and in a data plane's cache.
@@ -49,6 +56,9 @@ impl Kind {
             Self::BasicAuths => "basicauth_credentials",
             Self::HmacAuths => "hmacauth_credentials",
             Self::Jwts => "jwt_secrets",
+            Self::Partials => "partials",
+            Self::PartialLinks => "plugins_partials",
+            Self::Licences => "licenses",
         }
     }
 
@@ -102,7 +112,7 @@ pub trait Source: Sync {
     }
 }
 
-pub(crate) async fn read_all(source: &dyn Source, query: Query<'_>) -> Result<Vec<Value>, Failure> {
+pub async fn read_all(source: &dyn Source, query: Query<'_>) -> Result<Vec<Value>, Failure> {
     let mut rows = Vec::new();
     let mut collect = |row| {
         rows.push(row);

@@ -54,6 +54,14 @@ impl Store {
             }
             store.insert(kind, row);
         }
+        // `Entities` skips this key, because in a plugin it holds links.
+        for partial in row::list_rows(root, Kind::Partials.table()) {
+            if let Some(reference) = partial["id"].as_str().or(partial["name"].as_str()) {
+                let mut row = partial.clone();
+                row["id"] = json!(reference);
+                store.insert(Kind::Partials, row);
+            }
+        }
         store
     }
 
@@ -94,7 +102,12 @@ fn choose_id(entity: &Entity, position: usize) -> String {
 
 /// Writes the entity with its id, and with a foreign key for each entity that it belongs to.
 fn to_row(entity: &Entity, id: &str, ids_by_position: &[String]) -> Value {
-    let mut row = Value::Object(entity.own_fields());
+    let mut row = Value::Object(if entity.kind == Kind::Plugins.table() {
+        // An unknown field with a list of records would look like nested entities.
+        entity.fields.clone()
+    } else {
+        entity.own_fields()
+    });
     row["id"] = json!(id);
     for field in ScopeKind::ALL.map(ScopeKind::as_str) {
         if let Some(position) = entity.parent(field) {

@@ -11,9 +11,9 @@ mod config;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
-use kctl_kong_config::Scope;
 use kctl_kong_config::effective::{self, effective};
 use kctl_kong_config::secret::is_vault_reference;
+use kctl_kong_config::{Scope, unknown_fields};
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
@@ -23,7 +23,7 @@ pub use self::change::GatewayChange;
 pub use self::config::{Config, Role, Side};
 use super::{Tasks, bundled};
 use crate::entities::row;
-use crate::entities::{Kind, Query, Source, read_all, stop_if};
+use crate::entities::{Kind, Partials, Query, Source, read_all, stop_if};
 
 /// Limits the memory of a catalog. About 100,000 ordinary configurations fit.
 const MAX_BYTES: usize = 64 << 20;
@@ -38,6 +38,7 @@ pub struct Catalog {
     /// The plugins that get another release.
     upgraded_plugins: BTreeSet<String>,
     distinct_settings: HashSet<Arc<str>>,
+    partials: Partials,
     /// Its estimated memory.
     bytes: usize,
     /// The Admin API's JSON (*rows*) of the vaults that read environment variables.
@@ -69,10 +70,11 @@ impl Catalog {
         source: &dyn Source,
         is_kept: fn(&Config) -> bool,
     ) -> Result<(), Failure> {
+        self.partials.read(source).await;
         let mut add = |row: Value| {
             if row::is_enabled(&row) {
                 let mut config = self.parse_without_settings(&row);
-                config.settings = is_kept(&config).then(|| self.intern_settings(&row));
+                config.settings = is_kept(&config).then(|| self.intern_settings(row));
                 self.add(config);
             }
             stop_if(self.bytes > MAX_BYTES)
@@ -126,12 +128,14 @@ impl Catalog {
             .push(config);
     }
 
-    fn intern_settings(&mut self, row: &Value) -> Arc<str> {
+    fn intern_settings(&mut self, mut row: Value) -> Arc<str> {
+        self.partials.merge_into(&mut row);
         let mut settings = json!({
             "config": row["config"],
             "ordering": row["ordering"],
             "protocols": row["protocols"],
         });
+        unknown_fields::carry_over(&row, &mut settings);
         settings.sort_all_objects();
         let text: Arc<str> = settings.to_string().into();
         if let Some(shared_text) = self.distinct_settings.get(&text) {

@@ -73,6 +73,8 @@ pub fn list_usable<'a>(
             gaps.add_configs(Reason::LeftOut, &[config]);
         } else if config.scope.consumer_group.is_some() {
             gaps.add_configs(Reason::ConsumerGroup, &[config]);
+        } else if config.lacks_partial() {
+            gaps.add_configs(Reason::MissingPartial, &[config]);
         } else if catalog.needs_remote_vault(config) {
             gaps.add_configs(Reason::RemoteVault, &[config]);
         } else {

@@ -1,4 +1,5 @@
 mod change;
+mod enterprise;
 mod login;
 mod pin;
 

@@ -78,7 +78,7 @@ impl Catalog {
             if let Some(former) = former {
                 stand_ins::keep_generated_secret(former, &mut row);
             }
-            config.settings = Some(self.intern_settings(&row));
+            config.settings = Some(self.intern_settings(row));
             written.push(config);
         }
         written

@@ -82,6 +82,13 @@ impl Config {
         self.parse_settings()["config"].take()
     }
 
+    /// Whether it links to a partial whose values could not be merged.
+    pub fn lacks_partial(&self) -> bool {
+        // The search spares parsing thousands of settings.
+        let text = self.settings.as_deref().unwrap_or_default();
+        text.contains("partials") && self.parse_settings().get("partials").is_some()
+    }
+
     pub(super) fn mentions_vault(&self) -> bool {
         self.settings
             .as_deref()

@@ -1,0 +1,92 @@
+//! Kong Enterprise's *partials*: blocks of a plugin's `config` that are stored apart, and that the
+//! plugin links to. A scratch Kong has none, so it gets their values in place of the links.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use super::{Kind, Query, Source, read_all, row};
+
+#[derive(Debug, Default)]
+pub struct Partials {
+    /// The `config` of each partial, by its id and by its name.
+    values: BTreeMap<String, Value>,
+    /// The links that are stored outside their plugins, by the plugin's id.
+    links: BTreeMap<String, Vec<Value>>,
+}
+
+impl Partials {
+    /// Adds the partials of a workspace. The agent's token may lack the right to read them. That is
+    /// no error: their links then stay, and callers report them.
+    pub async fn read(&mut self, source: &dyn Source) {
+        let partials = read_all(source, Query::All(Kind::Partials))
+            .await
+            .unwrap_or_default();
+        if partials.is_empty() {
+            return;
+        }
+        for partial in &partials {
+            for key in ["id", "name"]
+                .iter()
+                .filter_map(|field| partial[*field].as_str())
+            {
+                self.values
+                    .insert(key.to_owned(), partial["config"].clone());
+            }
+        }
+        let links = read_all(source, Query::All(Kind::PartialLinks)).await;
+        for link in links.unwrap_or_default() {
+            let plugin_id = read_reference(&link["plugin"]).to_ascii_lowercase();
+            let link = json!({"id": read_reference(&link["partial"]), "path": link["path"]});
+            self.links.entry(plugin_id).or_default().push(link);
+        }
+    }
+
+    /// Replaces the links of a plugin's row by their values. Only the links to an unknown partial or
+    /// place stay in its field `partials`.
+    pub fn merge_into(&self, plugin: &mut Value) {
+        let mut links = row::list_rows(plugin, "partials").to_vec();
+        links.extend(
+            self.links
+                .get(row::id(plugin))
+                .into_iter()
+                .flatten()
+                .cloned(),
+        );
+        if links.is_empty() {
+            return;
+        }
+        links.retain(|link| self.merge_link(link, plugin).is_none());
+        if links.is_empty() {
+            row::remove_fields(plugin, &["partials"]);
+        } else {
+            plugin["partials"] = links.into();
+        }
+    }
+
+    fn merge_link(&self, link: &Value, plugin: &mut Value) -> Option<()> {
+        let values = self.values.get(read_reference(link))?;
+        let path = link["path"].as_str()?;
+        // Kong's manual does not say how a partial fills the items of a list.
+        if !path.starts_with("config.") || path.contains('[') {
+            return None;
+        }
+        let mut block = plugin;
+        for name in path.split('.') {
+            block = &mut block[name];
+            if !block.is_object() && !block.is_null() {
+                return None;
+            }
+        }
+        block.clone_from(values);
+        Some(())
+    }
+}
+
+/// Reads a reference that is written as `{id: …}`, as `{name: …}` or as a text.
+fn read_reference(reference: &Value) -> &str {
+    [&reference["id"], &reference["name"], reference]
+        .into_iter()
+        .find_map(Value::as_str)
+        .unwrap_or_default()
+}

@@ -14,6 +14,7 @@
 //! drop the values that the release has no field for, where that is allowed. `prepared` has the
 //! settings from the last `kong prepare`.
 
+mod partials;
 mod test_run;
 
 use kctl_agent_core::gateway::{ConfigChecks, Preflight};
@@ -100,7 +101,7 @@ impl Kong {
 
         let reading = self.read_existing_configs(&prepared, wanted, checks);
         let reason_to_skip = match self.unless_unresponsive(&prepared, reading).await {
-            Some(Ok(configs)) => return self.test_in_scratch(wanted, mode, &configs).await,
+            Some(Ok(configs)) => return self.test_readable_values(wanted, mode, configs).await,
             Some(Err(failure)) if self.can_skip_configs(&failure, mode, checks) => {
                 format!("Kong's Admin API failed ({})", failure.code)
             }
@@ -109,6 +110,28 @@ impl Kong {
         };
         self.test_skipping_configs(wanted, mode, checks, &reason_to_skip)
             .await
+    }
+
+    /// Tests `wanted` with `all_configs`, and warns if they lack the values of a partial.
+    async fn test_readable_values(
+        &self,
+        wanted: &WantedPlugins,
+        mode: Preflight,
+        mut all_configs: Vec<ExistingConfigs>,
+    ) -> Result<PreflightCheck, Failure> {
+        let mut lacks_partials = false;
+        for configs in &mut all_configs {
+            lacks_partials |= partials::skip_unmerged(configs);
+        }
+        let check = self.test_in_scratch(wanted, mode, &all_configs).await?;
+        // After mere parsing, a warning about the skipped start matters more.
+        if lacks_partials && check != PreflightCheck::Parsed {
+            let message =
+                "kctl cannot read or place some partials, so their values were not checked";
+            self.notices
+                .set_skipped_checks(Some(Failure::new(Code::NO_PREFLIGHT, message)));
+        }
+        Ok(check)
     }
 
     /// Tests only the plugins, and warns that their configurations could not be read. Failing
@@ -167,6 +190,7 @@ impl Kong {
         for ((plugin, check), mut entities) in checks.iter().zip(entities_by_plugin) {
             // The declarative file replaces these, and the preflight parses that file.
             entities.retain(|entity| !coming.contains_key(&entity.id));
+            Box::pin(self.merge_partials(prepared, &mut entities)).await?;
             let mut configs = ExistingConfigs {
                 entities,
                 secrets: check.secrets.clone(),

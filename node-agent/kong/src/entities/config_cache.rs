@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use kctl_kong_config::scope::ScopeKind;
+use kctl_kong_config::unknown_fields::is_unknown;
 use kctl_shared::spec::{Entity, KongRole};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -27,7 +28,7 @@ pub use workspaces::read_workspaces;
 
 /// The database within the LMDB file that holds Kong's entities.
 const DATABASE: &str = "_default";
-/// The fields of an entity that are kept, besides its references to a service, route and so on.
+/// The known fields that an entity keeps, besides its references to a service, route and so on.
 const FIELDS: [&str; 5] = ["id", "name", "config", "protocols", "enabled"];
 /// Kong may write a new configuration while the former one is read.
 const TRIES: usize = 3;
@@ -151,7 +152,9 @@ fn decode_row(value: &[u8]) -> Option<(String, Value)> {
         return None;
     };
     let scopes = ScopeKind::ALL.map(ScopeKind::as_str);
-    row.retain(|field, _| FIELDS.contains(&field.as_str()) || scopes.contains(&field.as_str()));
+    row.retain(|field, _| {
+        FIELDS.contains(&field.as_str()) || scopes.contains(&field.as_str()) || is_unknown(field)
+    });
     Some((row.get("id")?.as_str()?.to_owned(), row.into()))
 }
 

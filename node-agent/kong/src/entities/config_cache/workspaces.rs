@@ -40,7 +40,15 @@ fn add_row(workspaces: &mut BTreeMap<String, Store>, kind: Kind, value: &[u8]) {
         return;
     }
     // Kong keeps its indexes under similar keys.
-    if let Some(row) = lua_value::decode(value).filter(|row| row["id"].is_string()) {
+    let Some(row) = lua_value::decode(value).filter(|row| row["id"].is_string()) else {
+        return;
+    };
+    if kind == Kind::PartialLinks {
+        // A link may name no workspace. Links are read last, and apply only to their plugin's id.
+        for store in workspaces.values_mut() {
+            store.insert(kind, row.clone());
+        }
+    } else {
         workspaces
             .entry(row["ws_id"].to_string())
             .or_default()

@@ -12,6 +12,7 @@ use futures_util::{StreamExt as _, stream};
 use kctl_kong_config::compare::live_scope;
 use kctl_kong_config::scope::ScopeKind;
 use kctl_kong_config::secret::Secrets;
+use kctl_kong_config::unknown_fields;
 use kctl_shared::attention::MAX_NAMED;
 use kctl_shared::codes::Code;
 use kctl_shared::plural;
@@ -191,6 +192,7 @@ pub(super) fn to_declarative(configs: &[ExistingConfigs]) -> Value {
         let mut plugin: Value = fields
             .filter_map(|field| Some((field, body.get(field)?.clone())))
             .collect();
+        unknown_fields::carry_over(&body, &mut plugin);
         for kind in ScopeKind::ALL {
             let Some(id) = body[kind.as_str()]["id"].as_str() else {
                 continue;

@@ -13,6 +13,7 @@ mod declare;
 mod detach;
 mod detach_watches;
 mod file_drift;
+mod licence;
 mod listings;
 pub(crate) mod memory_only;
 mod rebuild;

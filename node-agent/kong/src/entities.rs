@@ -6,5 +6,6 @@ pub mod declarative_file;
 pub mod declarative_plugins;
 pub mod grpc_routes;
 pub mod ingress;
+pub mod licence;
 pub mod plane_baselines;
 pub mod schemas;

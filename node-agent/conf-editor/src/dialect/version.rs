@@ -36,6 +36,10 @@ impl KongVersion {
         (self.major, self.minor)
     }
 
+    pub const fn is_enterprise(self) -> bool {
+        self.build.is_some()
+    }
+
     /// The open-source version that this one builds on.
     pub const fn core(self) -> Self {
         Self::new(self.major, self.minor, self.patch)

@@ -26,6 +26,14 @@ impl AdminApi {
         })
     }
 
+    /// For the entities that belong to no workspace.
+    pub(crate) fn open_root(&self) -> Workspace<'_> {
+        Workspace {
+            api: self,
+            path: String::new(),
+        }
+    }
+
     pub async fn open_workspaces(&self) -> Result<Vec<Workspace<'_>>, Failure> {
         let names = self.workspaces().await?;
         Ok(names

@@ -1,9 +1,11 @@
 //! Says why a rehearsal cannot run on this node.
 
+use kctl_kong::logs::kong_messages::is_about_licence;
 use kctl_kong::scratch::memory;
 use kctl_kong::scratch::rehearsal::{Side, StartError};
 use kctl_rehearsal::compare::scrub;
 use kctl_rehearsal::plan::{Plan, Subject};
+use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use crate::Kong;
@@ -15,6 +17,11 @@ pub(super) enum Obstacle {
     OldKong,
     #[error("the memory limit leaves no room for a scratch Kong")]
     Memory,
+    #[error(
+        "a scratch Kong lacks the licence of Kong Enterprise ({})",
+        Code::SCRATCH_UNLICENSED
+    )]
+    Unlicensed,
     #[error("{}", .0.message)]
     Node(#[from] Failure),
     /// The Kong cannot be sealed, or its plugins need something that the seal denies.
@@ -47,6 +54,9 @@ pub(super) fn explain_failed_start(side: Side, error: StartError, plan: &Plan) -
     let StartError::Failed(failure) = error else {
         return Obstacle::Seal(error);
     };
+    if is_about_licence(&failure.message) {
+        return Obstacle::Unlicensed;
+    }
     let message = scrub(plan, &failure.message);
     match (&plan.subject, side) {
         (Subject::Releases | Subject::ReleasesAndValues(_), Side::Former) => {

@@ -68,7 +68,7 @@ impl Kong {
             .await?;
         Ok(KongCommand {
             cli,
-            environment,
+            environment: self.add_licence(environment).await,
             directory: self.working_dir(),
         })
     }

@@ -51,6 +51,7 @@ impl Kong {
             // Kong was never started here, so there are no running settings to preserve.
             None => Environment::new(),
         };
+        let environment = self.add_licence(environment).await;
 
         let directory = self.working_dir();
         let declarative_file = prepared

@@ -1,0 +1,28 @@
+//! Lends the node's licence of Kong Enterprise to its scratch Kongs.
+
+use kctl_kong::entities::licence::LicenceSearch;
+use kctl_kong::environment::Environment;
+
+use crate::Kong;
+
+impl Kong {
+    /// Adds the licence to the variables of a scratch Kong, if the node has it as an entity.
+    pub(crate) async fn add_licence(&self, mut environment: Environment) -> Environment {
+        if self.dialect().version.is_enterprise()
+            && let Ok(prepared) = self.read_prepared()
+        {
+            let declared = self.read_declared_text(&prepared).ok().flatten();
+            let identity = self.identity();
+            let search = LicenceSearch {
+                prefix: self.prefix(),
+                prepared: &prepared,
+                identity: &identity,
+                api: self.admin_api(&prepared),
+                declarative_text: declared.map(|(text, _)| text),
+            };
+            let reading = self.unless_unresponsive(&prepared, search.find_variables());
+            environment.extend(Box::pin(reading).await.unwrap_or_default());
+        }
+        environment
+    }
+}

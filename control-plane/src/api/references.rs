@@ -166,6 +166,7 @@ impl Api {
 
         for (node, references) in answers {
             preview.references += references.total;
+            preview.orderings.extend(references.orderings);
             let free_rows = MAX_LISTED_ENTITIES - preview.entities.len();
             // An agent counts all references, but sends only the first ones.
             for reference in references.first.into_iter().take(free_rows) {
@@ -174,6 +175,9 @@ impl Api {
                 preview.entities.push(view);
             }
         }
+        preview.orderings.sort();
+        preview.orderings.dedup();
+        preview.orderings.truncate(MAX_LISTED_ENTITIES);
     }
 
     /// The configurations that refer to the operation's plugin. Asks nodes with an Admin API until

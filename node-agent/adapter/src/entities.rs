@@ -26,6 +26,7 @@ use async_trait::async_trait;
 use kctl_agent_core::gateway::{Entities, POSTED_CONFIG_NAME};
 use kctl_host::durable;
 use kctl_kong::admin_api::AdminApi;
+use kctl_kong::entities::declarative_plugins;
 use kctl_kong_config::fit::fit;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
@@ -49,6 +50,19 @@ impl Entities for Kong {
                 .collect()),
             None => self.entities_api()?.entities_of(plugins).await,
         }
+    }
+
+    async fn find_orderings(&self, plugin: &PluginName) -> Result<Vec<String>, Failure> {
+        let dialect = self.detect_version().await?;
+        if let Some((text, place)) = self.read_declared_text(&self.read_prepared()?)? {
+            return declarative_plugins::find_orderings(&text, &place, plugin.as_str());
+        }
+        let api = self.entities_api()?;
+        // Spare a Kong without that field a second scan.
+        if !dialect.version.is_enterprise() && !api.shows_ordering().await? {
+            return Ok(Vec::new());
+        }
+        api.find_orderings(plugin.as_str()).await
     }
 
     /// Names the place of a node's configuration, for messages; `None` if it uses a database.
@@ -79,6 +93,7 @@ impl Entities for Kong {
         plugin: &PluginName,
         entities: &[Entity],
     ) -> Result<Vec<LatePlane>, Failure> {
+        self.check_no_ordering_names(plugin).await?;
         let prepared = self.read_prepared()?;
         match prepared.home() {
             ConfigHome::Database => {

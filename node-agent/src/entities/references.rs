@@ -53,8 +53,8 @@ impl References {
                     format!("the Admin API did not list its plugins within {SCAN_TIMEOUT:?}");
                 Err(Failure::new(Code::ADMIN_API_UNREACHABLE, message))
             });
-        let entities = match outcome {
-            Ok(entities) => entities,
+        let (entities, orderings) = match outcome {
+            Ok(found) => found,
             Err(why) => {
                 return pb::References {
                     id: request.id,
@@ -79,6 +79,7 @@ impl References {
                 .map(|e| to_reference(e, &names, is_in_file))
                 .collect(),
             failure: None,
+            orderings: orderings.into_iter().take(MAX_ENTITIES).collect(),
             declared_in: declared_in.unwrap_or_default(),
         }
     }
@@ -94,10 +95,14 @@ impl References {
         }
     }
 
-    async fn scan(&self, plugin: &str) -> Result<Vec<Entity>, Failure> {
+    /// Returns the plugin's entities, and the orderings that name it.
+    async fn scan(&self, plugin: &str) -> Result<(Vec<Entity>, Vec<String>), Failure> {
         let plugin = PluginName::parse(plugin)?;
         let _permit = self.permits.acquire().await;
-        self.gateway.scan(&plugin).await
+        tokio::try_join!(
+            self.gateway.scan(&plugin),
+            self.gateway.find_orderings(&plugin)
+        )
     }
 
     /// Looks up the names of the first few services, routes and consumers that the entities refer

@@ -19,6 +19,7 @@
 //! | `scope` | Which objects does a reference mean? |
 //! | `compare` | What has to change in Kong? |
 //! | `order` | In which order can it be written? |
+//! | `ordering` | Which plugins does a configuration run before or after? |
 //! | `effective` | Which configuration does Kong use for a request? |
 //! | `secret` | Which values are secret? |
 //! | `variables` | Which fields have their values from `DECK_` variables? |
@@ -47,6 +48,7 @@ mod fake;
 pub mod fit;
 pub mod message;
 pub mod order;
+pub mod ordering;
 mod packed;
 pub mod problem;
 #[cfg(test)]

@@ -34,7 +34,7 @@ pub fn describe_removal_until(full_preview: &RemovePreview, last_step: &str) -> 
     } = preview;
     let nodes = plural::count(nodes, "node");
     let files = plural::count(files, "file");
-    let detach = describe_detach(preview, &full_preview.entities);
+    let detach = describe_orderings(preview) + &describe_detach(preview, &full_preview.entities);
 
     let waves = preview.waves.join(",");
     let disable = format!("drop it from `plugins` and reload {nodes}, waves {waves}");
@@ -51,6 +51,15 @@ pub fn describe_removal_until(full_preview: &RemovePreview, last_step: &str) -> 
         }
     }
     text + &format!("  3 purge    delete {files} from {nodes} (the release stays in the store)\n")
+}
+
+/// Begins the step `detach` if other plugins are ordered before or after this one.
+fn describe_orderings(preview: &RemovePreview) -> String {
+    if preview.orderings.is_empty() {
+        return String::new();
+    }
+    let configs = join_names(&preview.orderings);
+    format!("wait until you remove it from the `ordering` of {configs},{INDENTED_LINE}then ")
 }
 
 /// Says who deletes the plugin's configurations: kctl or the user.

@@ -29,6 +29,11 @@ pub trait Entities: Send + Sync {
         Ok(scans)
     }
 
+    /// Describes the entities of other plugins whose `ordering` names `plugin`.
+    async fn find_orderings(&self, _plugin: &PluginName) -> Result<Vec<String>, Failure> {
+        Ok(Vec::new())
+    }
+
     /// Where [`Self::scan`] reads entities on a node without a database; `None` where it asks Kong.
     fn declarative_source(&self) -> Option<String>;
 
@@ -46,7 +51,7 @@ pub trait Entities: Send + Sync {
     /// configuration with the plugin.
     ///
     /// # Errors
-    /// `DECLARED_IN_FILE`, `DATA_PLANE_BEHIND`; both may be temporary, so retry.
+    /// `DECLARED_IN_FILE`, `NAMED_IN_ORDERING`, `DATA_PLANE_BEHIND`; all may be temporary, so retry.
     async fn check_can_detach(
         &self,
         plugin: &PluginName,

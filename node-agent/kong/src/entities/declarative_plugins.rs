@@ -10,6 +10,7 @@ use std::path::Path;
 use kctl_host::regular_file;
 use kctl_host::rights::Rights;
 use kctl_kong_config::declarative::{self, Entities};
+use kctl_kong_config::ordering::depends_on;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Entity, Failure};
 
@@ -54,6 +55,27 @@ impl DeclarativePlugins {
         let matching = self.plugins.iter().filter(|(name, _)| name == plugin);
         matching.map(|(_, entity)| entity.clone()).collect()
     }
+}
+
+/// Describes the configurations in `text` whose `ordering` names `plugin`.
+///
+/// # Errors
+/// `DECLARATIVE_CONFIG_INVALID`.
+pub fn find_orderings(text: &str, place: &str, plugin: &str) -> Result<Vec<String>, Failure> {
+    // Parsing a large file takes long.
+    if !text.contains("ordering") {
+        return Ok(Vec::new());
+    }
+    let root = declarative::read(text).map_err(|why| invalid(place, why))?;
+    let entities = Entities::new(&root);
+    let mut found = Vec::new();
+    for row in entities.plugins() {
+        if depends_on(&row.own_fields().into(), plugin) {
+            let subject = entities.scope(row).subject(row.name().unwrap_or_default());
+            found.push(format!("{subject} ({place})"));
+        }
+    }
+    Ok(found)
 }
 
 pub fn invalid(place: impl Display, why: impl Display) -> Failure {
@@ -137,6 +159,18 @@ plugins:
         let targets: Vec<&str> = hello.iter().map(|entity| entity.target.as_str()).collect();
         assert_eq!(targets, ["service=s", "route=r", "route=r,consumer=c", ""]);
         assert_eq!(hello[2].scope, "route+consumer");
+    }
+
+    #[test]
+    fn only_orderings_of_other_plugins_refer_to_a_plugin() {
+        let text = "\
+plugins:
+- {name: cors, route: r, enabled: false, ordering: {after: {access: [acl, hello]}}}
+- {name: acl, ordering: {before: {access: [hello-2]}}}
+- {name: hello, ordering: {before: {access: [hello]}}}
+";
+        let found = find_orderings(text, "kong.yml", "hello").unwrap();
+        assert_eq!(found, ["cors for route r (kong.yml)"]);
     }
 
     #[test]

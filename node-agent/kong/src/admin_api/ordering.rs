@@ -1,0 +1,36 @@
+//! Finds the configurations whose `ordering` names a plugin.
+
+use kctl_kong_config::ordering::depends_on;
+use kctl_shared::spec::Failure;
+
+use super::{AdminApi, workspace_path};
+
+impl AdminApi {
+    /// Describes each of them by its plugin and its path in the Admin API.
+    ///
+    /// # Errors
+    /// As [`Self::entities`].
+    pub async fn find_orderings(&self, plugin: &str) -> Result<Vec<String>, Failure> {
+        let mut found = Vec::new();
+        self.for_each_entity(|workspace, id, row| {
+            if depends_on(row, plugin) {
+                let name = row["name"].as_str().unwrap_or_default();
+                found.push(format!(
+                    "{name} ({}/plugins/{id})",
+                    workspace_path(workspace)
+                ));
+            }
+        })
+        .await?;
+        Ok(found)
+    }
+
+    /// Whether Kong's first plugin entity has the field, even as null.
+    ///
+    /// # Errors
+    /// As [`Self::root`].
+    pub async fn shows_ordering(&self) -> Result<bool, Failure> {
+        let page = self.get_json("/plugins?size=1").await?;
+        Ok(page["data"][0].get("ordering").is_some())
+    }
+}

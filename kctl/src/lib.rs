@@ -32,7 +32,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use kctl_kong::scratch::reaper;
-use kctl_kong::servers::keeper;
+use kctl_kong::servers::{dump, keeper};
 
 /// Runs the program that the name of the executable or its first argument selects.
 pub fn main() -> ExitCode {
@@ -41,6 +41,11 @@ pub fn main() -> ExitCode {
         return kctl_sandbox::kong::main(args);
     }
     reaper::enable();
+    if let [_, subcommand, file] = &args[..]
+        && subcommand == dump::SUBCOMMAND
+    {
+        return dump::main(Path::new(file));
+    }
     // Packages install the daemons as links to this executable.
     match args
         .first()

@@ -5,6 +5,7 @@
 # Helm replaces lists. If your values have one of the three lists below, add these entries to it.
 customEnv:
   # bash reads this file before Kong's entrypoint script. It starts `kctl node-agent run`, which then runs that script.
+  # Needs bash: a distroless image ignores it, and starts Kong without kctl.
   BASH_ENV: /kctl/hook
   # Kongs that share a database are one group. The chart of the members creates a Secret for each of its `groups`.
   KCTL_GROUP: default

@@ -22,6 +22,7 @@
 
 mod clients;
 mod control;
+pub mod dump;
 pub mod keeper;
 mod keeper_copy;
 mod output;
@@ -311,7 +312,7 @@ impl Server {
     /// A query command that starts no server. It prints the *dump*: the answer to the query, which
     /// is stored with the release.
     pub fn passive_query(&self) -> String {
-        format!("cat {}", shell_quote(&self.files().join(DUMP_FILE)))
+        dump::build_query(&self.files().join(DUMP_FILE))
     }
 }
 

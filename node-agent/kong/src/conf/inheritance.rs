@@ -107,8 +107,8 @@ impl ScratchConfig {
     ///
     /// Kong rejects an empty start command. Without any, it runs the program that has the server's
     /// name. So each server gets no start command, and a new name that no program has.
-    pub fn add_query_only_servers(&mut self, servers: &[PluginServer], directory: &Path) {
-        let directory = directory.to_str().filter(|path| *path != "/");
+    pub fn add_query_only_servers(&mut self, servers: &[PluginServer], directory: Option<&Path>) {
+        let directory = directory.and_then(Path::to_str).filter(|path| *path != "/");
         let cd_command = directory
             .and_then(|path| shlex::try_quote(path).ok())
             .map(|path| format!("cd {path}; "));

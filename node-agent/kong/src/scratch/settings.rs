@@ -27,6 +27,7 @@ use crate::conf::inheritance::{self, Datastore, ScratchConfig};
 use crate::environment::Environment;
 use crate::installation::resolve;
 use crate::process::plugin_servers::{self, PluginServer};
+use crate::servers::dump::has_shell;
 
 /// Settings whose defaults would open a port, write outside the prefix or contact a peer. The last
 /// four are Kong Enterprise's.
@@ -112,10 +113,15 @@ impl Settings {
         // none of them. So it gets only the commands that print their schemas.
         let servers =
             plugin_servers::configured(|key| node_settings.get(key).cloned(), dialect.version);
+        // Only a user's own command can have relative paths, and `cd` needs a shell.
+        let has_users_server = servers
+            .iter()
+            .any(|server| server.managed_server().is_none());
+        let query_directory = (has_users_server && has_shell()).then_some(directory);
         let servers = Vec::from_iter(servers.into_iter().map(PluginServer::with_passive_query));
 
         let mut inherited = ScratchConfig::from_node(&conf, &variables, datastore);
-        inherited.add_query_only_servers(&servers, directory);
+        inherited.add_query_only_servers(&servers, query_directory);
         if datastore == Datastore::DbLess {
             inherited.set("database", "off");
         }

@@ -18,6 +18,7 @@ use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::installation::cli::Cli;
 use kctl_kong::installation::resolve;
 use kctl_kong::process::{self, ProcessTree, plugin_servers};
+use kctl_kong::servers::dump;
 use kctl_kong::servers::{self, Server};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, KongRole};
@@ -84,7 +85,7 @@ impl Kong {
         Ok(())
     }
 
-    /// Runs the query command of a user's server as Kong does: in a shell, with its user and
+    /// Runs the query command of a user's server as Kong does, with its user and
     /// variables. Returns the description of `plugin`, if the server has it.
     pub(crate) async fn query_plugin(
         &self,
@@ -93,17 +94,17 @@ impl Kong {
         tree: Option<&ProcessTree>,
         limit: Duration,
     ) -> Result<Option<Value>, Failure> {
-        let shell = Cli {
-            bin: "/bin/sh".into(),
+        let words = dump::split_query(query);
+        let Some((program, args)) = words.split_first() else {
+            return Ok(None);
+        };
+        let args = Vec::from_iter(args.iter().map(String::as_str));
+        let cli = Cli {
+            bin: program.into(),
             ..self.cli(tree)?
         };
-        let output = shell
-            .run_in(
-                &self.working_dir(),
-                &["-c", query],
-                &shell.identity.variables,
-                limit,
-            )
+        let output = cli
+            .run_in(&self.working_dir(), &args, &cli.identity.variables, limit)
             .await?;
         Ok(find_in_dump(&output.stdout, plugin))
     }

@@ -140,7 +140,7 @@ fn a_plugin_server_keeps_only_its_query() {
     };
     scratch.add_query_only_servers(
         &[server(None), server(Some("./go -dump"))],
-        Path::new("/my kong"),
+        Some(Path::new("/my kong")),
     );
 
     let expected = [

@@ -28,7 +28,7 @@ use super::GoPlugin;
 use super::kong::MAX_LOG_BYTES;
 use crate::process::plugin_servers::PluginServer;
 use crate::servers::keeper::PREFIX_FLAG;
-use crate::servers::{IDLE_START_COMMAND, START_TIMEOUT, needs_start_command, shell_quote};
+use crate::servers::{IDLE_START_COMMAND, START_TIMEOUT, dump, needs_start_command};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -43,7 +43,7 @@ impl GoPlugin {
             // kctl starts the server, but some Kongs ignore one without a start command.
             start: needs_start_command(kong).then(|| IDLE_START_COMMAND.into()),
             // Kong runs this for the plugin's schema. The file `dump` has the answer.
-            query: Some(format!("cat {}", shell_quote(&self.dump))),
+            query: Some(dump::build_query(&self.dump)),
         }
     }
 

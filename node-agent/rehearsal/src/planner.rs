@@ -49,7 +49,7 @@ use samples::{Choice, Methods};
 
 pub(crate) use bundled::replaces_upstream;
 pub use catalog::GatewayChange;
-pub use document::{rewrite_configs, to_declarative};
+pub use document::{list_needed_plugins, rewrite_configs, to_declarative};
 pub use samples::MAX_SAMPLES;
 
 /// The plugins to rehearse.

@@ -24,6 +24,8 @@ use crate::plan;
 /// The document has no certificates and no workspaces. `ttl` is a duration in the Admin API, but a
 /// point in time in a declarative file.
 const DROPPED_FIELDS: [&str; 4] = ["client_certificate", "ca_certificates", "ws_id", "ttl"];
+/// Kong has the tables of credentials and ACL groups only if it loads these plugins.
+const CREDENTIAL_PLUGINS: [&str; 5] = ["acl", "basic-auth", "hmac-auth", "jwt", "key-auth"];
 
 /// The entities that the planner has chosen for the document.
 #[derive(Default)]
@@ -263,6 +265,20 @@ impl Tables {
             .get(kind.table())
             .is_some_and(|rows| rows.contains_key(id))
     }
+}
+
+/// The plugins that Kong must load for `document`.
+pub fn list_needed_plugins(document: &Value) -> BTreeSet<&str> {
+    let configs = row::list_rows(document, "plugins").iter();
+    let mut plugins = BTreeSet::from_iter(configs.filter_map(|config| config["name"].as_str()));
+    // A plugin may look a consumer up in any of these tables, even in an empty one.
+    if !row::list_rows(document, "consumers").is_empty() {
+        plugins.extend(CREDENTIAL_PLUGINS);
+    }
+    if !row::list_rows(document, "oauth2_credentials").is_empty() {
+        plugins.insert("oauth2");
+    }
+    plugins
 }
 
 /// Turns a row of the Admin API into one of a declarative file: foreign keys are plain ids, and

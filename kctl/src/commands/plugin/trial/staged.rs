@@ -1,34 +1,24 @@
 //! *Stages* the releases of `kctl plugin try`: writes them to a temporary directory from which Kong
 //! can load them. It also translates the paths in Kong's messages back to the author's files.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use kctl_kong::scratch::rehearsal::{GoPlugin, Setup, name_lua_modules};
 use kctl_lint::Schema;
 use kctl_package::{LoadedPackage, Package};
+use kctl_rehearsal::planner::list_needed_plugins;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Architecture, DUMP_FILE};
 use serde_json::Value;
 
-use super::gateway;
 use super::input::Plugins;
 use crate::commands::plugin::export::image::BaseImage;
 use crate::commands::plugin::export::tree::Tree;
 use crate::commands::plugin::machine_kong::render_conf;
 use crate::fail::Outcome;
-
-/// Kong knows a table of credentials only if it loads the plugin that defines it.
-const PLUGINS_BY_TABLE: [(&str, &str); 6] = [
-    ("acls", "acl"),
-    ("basicauth_credentials", "basic-auth"),
-    ("hmacauth_credentials", "hmac-auth"),
-    ("jwt_secrets", "jwt"),
-    ("keyauth_credentials", "key-auth"),
-    ("oauth2_credentials", "oauth2"),
-];
 
 /// The tried plugins and their dependencies, in a temporary Lua tree.
 pub struct Staged<'a> {
@@ -193,18 +183,6 @@ impl<'a> Staged<'a> {
         }
         message.replace(&root, "")
     }
-}
-
-/// The plugins without which Kong would reject `document`.
-fn list_needed_plugins(document: &Value) -> BTreeSet<&str> {
-    let entities = gateway::list(document, "plugins").iter();
-    let mut plugins = BTreeSet::from_iter(entities.filter_map(|entity| entity["name"].as_str()));
-    for (table, plugin) in PLUGINS_BY_TABLE {
-        if document.get(table).is_some() {
-            plugins.insert(plugin);
-        }
-    }
-    plugins
 }
 
 /// Whether the code may use the tables, modules or shared memory of a bundled plugin. Kong starts

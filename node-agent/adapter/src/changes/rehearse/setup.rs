@@ -15,6 +15,7 @@ use kctl_kong::servers::Server;
 use kctl_kong_config::fit::fit;
 use kctl_kong_config::schema::Schema;
 use kctl_rehearsal::plan::Plan;
+use kctl_rehearsal::planner::list_needed_plugins;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{DUMP_FILE, Failure};
 use serde_json::Value;
@@ -25,8 +26,6 @@ use crate::traffic::list_modules;
 
 /// The values of shorter variables are words such as `on`, and no secrets.
 const MIN_SECRET_BYTES: usize = 6;
-/// Kong needs these plugins to load the credentials and ACL groups of a plan's consumers.
-const CREDENTIAL_PLUGINS: [&str; 5] = ["acl", "basic-auth", "hmac-auth", "jwt", "key-auth"];
 
 /// How to run Kong with the node's user and variables.
 pub(super) struct KongCommand {
@@ -128,13 +127,11 @@ fn may_be_secret(name: &str, value: &str) -> bool {
 pub(super) fn list_plugins_in_use(plan: &Plan) -> BTreeSet<String> {
     let routes = plan.routes.values();
     let mut plugins = BTreeSet::from_iter(routes.flat_map(|route| route.plugins.clone()));
-    let has_consumers = plan.document["consumers"].get(0).is_some();
-    if has_consumers {
-        plugins.extend(CREDENTIAL_PLUGINS.map(String::from));
-    }
-    if plan.document["oauth2_credentials"].get(0).is_some() {
-        plugins.insert("oauth2".into());
-    }
+    plugins.extend(
+        list_needed_plugins(&plan.document)
+            .into_iter()
+            .map(String::from),
+    );
     plugins
 }
 

@@ -334,6 +334,14 @@ mod tests {
     }
 
     #[test]
+    fn orderings_are_listed_also_for_an_unused_plugin() {
+        let mut preview = preview(&[]);
+        preview.orderings = vec!["cors (/plugins/1)".into()];
+        let text = describe_removal(&preview);
+        assert!(text.contains("`ordering` of cors (/plugins/1)"), "{text}");
+    }
+
+    #[test]
     fn uses_are_counted_by_scope_and_named() {
         for (entities, expected) in [
             (&[][..], "is used by nothing."),

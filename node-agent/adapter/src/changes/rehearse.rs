@@ -136,7 +136,7 @@ impl Kong {
         tasks: &Tasks,
     ) -> Result<Setup, Failure> {
         let (_, conf) = self.read_and_edit_conf(&self.change_for(plugins))?;
-        let plugins_in_use = list_plugins_in_use(plan);
+        let plugins_in_use = list_plugins_in_use(plan, &self.dialect());
         Ok(Setup {
             conf,
             document: self.fit_document(document, plugins),

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine as _};
 use kctl_kong_config::secret::Secrets;
+use kctl_kong_config::unknown_fields;
 use kctl_shared::probe::Probe;
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
@@ -147,6 +148,13 @@ fn collect_secrets(plan: &Plan) -> Vec<Value> {
         .flatten();
     for entity in lists.filter_map(|(_, list)| list.as_array()).flatten() {
         secrets.extend(SECRET_FIELDS.map(|field| entity[field].clone()));
+    }
+
+    for document in plan.list_documents() {
+        let configs = document["plugins"].as_array().into_iter().flatten();
+        for config in configs.filter_map(Value::as_object) {
+            secrets.extend(unknown_fields::select(config).into_values());
+        }
     }
 
     let unvaried = plan

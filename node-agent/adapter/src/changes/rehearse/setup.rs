@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use kctl_agent_core::wanted::WantedPlugins;
+use kctl_conf_editor::dialect::Dialect;
 use kctl_kong::conf::inheritance::is_for_plugins;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::environment::Environment;
@@ -13,6 +14,7 @@ use kctl_kong::process::ProcessTree;
 use kctl_kong::scratch::rehearsal::{Confinement, GoPlugin, Rehearser, name_lua_modules};
 use kctl_kong::servers::Server;
 use kctl_kong_config::fit::fit;
+use kctl_kong_config::ordering;
 use kctl_kong_config::schema::Schema;
 use kctl_rehearsal::plan::Plan;
 use kctl_rehearsal::planner::list_needed_plugins;
@@ -124,7 +126,7 @@ fn may_be_secret(name: &str, value: &str) -> bool {
 }
 
 /// The plugins without which Kong would reject the plan's document.
-pub(super) fn list_plugins_in_use(plan: &Plan) -> BTreeSet<String> {
+pub(super) fn list_plugins_in_use(plan: &Plan, dialect: &Dialect) -> BTreeSet<String> {
     let routes = plan.routes.values();
     let mut plugins = BTreeSet::from_iter(routes.flat_map(|route| route.plugins.clone()));
     plugins.extend(
@@ -132,6 +134,12 @@ pub(super) fn list_plugins_in_use(plan: &Plan) -> BTreeSet<String> {
             .into_iter()
             .map(String::from),
     );
+    // An `ordering` may name a bundled plugin that no rehearsed route has.
+    for document in [&plan.document, plan.new_document()] {
+        let configs = document["plugins"].as_array().into_iter().flatten();
+        let named = configs.flat_map(|config| ordering::list_plugins(&config["ordering"]));
+        plugins.extend(named.filter(|name| dialect.bundles(name)).map(String::from));
+    }
     plugins
 }
 

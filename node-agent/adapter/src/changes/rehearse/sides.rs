@@ -106,7 +106,7 @@ impl Kong {
     ) -> Result<Setup, Failure> {
         // The plan names the plugins of both sides.
         let absent = &other_side.names - &code.names;
-        let plugins_in_use = &list_plugins_in_use(plan) - &absent;
+        let plugins_in_use = &list_plugins_in_use(plan, &self.dialect()) - &absent;
         let tested = plan
             .coverage
             .keys()

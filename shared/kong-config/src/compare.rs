@@ -31,11 +31,11 @@ pub use entity::{TAG, has_tag};
 pub use id::{derived_id, named_id};
 pub use live::{Row, live_scope};
 
-use crate::PackedJson;
 use crate::entry::Entry;
 use crate::problem::EntryProblem;
 use crate::schema::Schema;
 use crate::scope::{Index, Objects, Scope};
+use crate::{PackedJson, unknown_fields};
 
 /// Everything that a comparison depends on.
 #[derive(Clone, Debug)]
@@ -178,6 +178,13 @@ impl Change {
         const LABELS: [&str; 2] = ["tags", "instance_name"];
         let mut paths = self.fields.iter().map(|field| field.path.as_str());
         self.action != Action::Update || paths.any(|path| !LABELS.contains(&path))
+    }
+
+    /// Whether Kong runs the written configuration only for some requests of its scope.
+    pub fn is_conditional(&self) -> bool {
+        self.body
+            .as_ref()
+            .is_some_and(|body| unknown_fields::is_conditional(&body.to_value()))
     }
 
     /// Whether `entity`, which Kong has under this change's id, is the result of this creation or

@@ -265,11 +265,14 @@ fn name_edits(changes: &[Change]) -> BTreeMap<String, PluginEdits> {
     by_plugin
 }
 
-pub(super) fn routes_of(Change { names, .. }: &Change) -> RouteScope {
+pub(super) fn routes_of(change: &Change) -> RouteScope {
+    let names = &change.names;
     RouteScope {
         route: names.route.clone(),
         service: names.service.clone(),
-        is_partial: names.consumer.is_some() || names.consumer_group.is_some(),
+        is_partial: names.consumer.is_some()
+            || names.consumer_group.is_some()
+            || change.is_conditional(),
     }
 }
 

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
+use kctl_kong_config::unknown_fields::is_conditional;
 use kctl_shared::routes::{RouteScope, RouteSelector, RouteWatches};
 use kctl_shared::spec::Failure;
 use serde_json::Value;
@@ -61,7 +62,9 @@ impl PluginScopes {
                 scope: RouteScope {
                     route: parent("route"),
                     service: parent("service"),
-                    is_partial: parent("consumer").is_some() || parent("consumer_group").is_some(),
+                    is_partial: parent("consumer").is_some()
+                        || parent("consumer_group").is_some()
+                        || is_conditional(row),
                 },
                 workspace,
                 is_http: row::has_protocol(row, &row::HTTP_PROTOCOLS),
@@ -93,7 +96,7 @@ impl PluginScopes {
 /// Which requests of a route a change affects. Stronger effects sort later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Effect {
-    SomeConsumers,
+    SomeRequests,
     AllRequests,
 }
 
@@ -205,7 +208,7 @@ struct ScopeIndex<'a>(BTreeMap<Target<'a>, Effect>);
 impl<'a> ScopeIndex<'a> {
     fn add(&mut self, scope: &'a RouteScope) {
         let effect = if scope.is_partial {
-            Effect::SomeConsumers
+            Effect::SomeRequests
         } else {
             Effect::AllRequests
         };

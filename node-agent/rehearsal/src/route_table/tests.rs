@@ -476,3 +476,15 @@ proptest! {
         prop_assert_eq!(found, longest.map(|prefix| table.find_by_label(prefix).unwrap()));
     }
 }
+
+#[test]
+fn a_conditional_configuration_affects_only_some_requests() {
+    for (condition, is_certain) in [(json!("a == 1"), false), (Value::Null, true)] {
+        let (table, mut selection) = select_plugin(&[json!({
+            "routes": [{"name": "a", "paths": ["/a"]}],
+            "plugins": [{"name": "mine", "condition": condition}],
+        })]);
+        let set = selection.update(&table, &BTreeSet::new());
+        assert_eq!(set.members.values().next().unwrap().is_certain, is_certain);
+    }
+}

@@ -31,6 +31,7 @@ pub fn config_view(
         entry,
         state,
         effective,
+        unknown_fields,
     } = listed;
     let managed = state != State::Foreign;
     let is_pending = entry.id.as_ref().is_some_and(|id| pending_ids.contains(id));
@@ -48,6 +49,7 @@ pub fn config_view(
         managed,
         state: view_state.into(),
         effective,
+        unknown_fields,
     }
 }
 

@@ -231,6 +231,9 @@ pub struct ListedConfig {
     /// Whether Kong uses this configuration for [`Listing::request`]. `Some(false)` means that a
     /// more specific one overrides it, and `None` that it does not apply or nobody asked.
     pub effective: Option<bool>,
+    /// The names of its [unknown fields](crate::unknown_fields).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unknown_fields: Vec<String>,
 }
 
 /// How a configuration in Kong compares with the one that kctl has stored.

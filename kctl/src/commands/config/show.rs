@@ -17,6 +17,7 @@ use kctl_shared::proto::v1::{
 use kctl_shared::spelling::did_you_mean;
 use serde_json::Value;
 
+use super::caveats::{warn_of_ordering, warn_of_unknown_fields};
 use super::change::compare;
 use super::inline_json::inline_json;
 use crate::cli::{ConfigExportArgs, ConfigGetArgs, ConfigListArgs, ScopeArgs};
@@ -65,6 +66,7 @@ pub(crate) async fn fetch_configs(
 
 pub(crate) async fn list(ctx: &CommandContext, args: ConfigListArgs) -> Outcome {
     let mut views = fetch_configs(ctx, &args.group.group, Secrets::Masked, None).await?;
+    warn_of_ordering(ctx, &args.group.group, &views).await;
     if args.managed {
         views.retain(|view| view.managed);
     }
@@ -221,12 +223,14 @@ pub(crate) async fn get(ctx: &CommandContext, args: ConfigGetArgs) -> Outcome {
 
     let secrets = Secrets::from_flag(args.with_secrets);
     let all = fetch_configs(ctx, &args.group.group, secrets, request_scope).await?;
+    warn_of_ordering(ctx, &args.group.group, &all).await;
     let (views, others): (Vec<_>, Vec<_>) =
         all.into_iter().partition(|view| is_selected(view, &args));
     // Global configurations apply even to a route that does not exist.
     if views.is_empty() || args.effective {
         warn_of_unknown_scope(ctx, &args.group.group, &args.scope).await;
     }
+    warn_of_unknown_fields(&views);
 
     if views.is_empty()
         && let Some(word) = &args.name
@@ -306,6 +310,7 @@ pub(crate) async fn export(ctx: &CommandContext, args: ConfigExportArgs) -> Outc
         // applied.
         views.retain(|view| view.state != ConfigState::Suspended);
     }
+    warn_of_unknown_fields(&views);
     let mut text = to_deck_file(&views);
     if args.with_plugins {
         text += &describe_installed_plugins(ctx, &args.group.group).await?;

@@ -15,12 +15,12 @@ use serde_json::Value;
 
 use super::{ConfigSet, KongSnapshot, ListedConfig, Listing, State};
 use crate::compare::{Comparison, Input, Row, compare};
-use crate::effective;
 use crate::entry::Entry;
 use crate::export::export;
 use crate::schema::Schema;
 use crate::scope::{Index, Scope};
 use crate::secret::Secrets;
+use crate::{effective, unknown_fields};
 
 /// The configurations that a listing covers.
 enum Selection<'a> {
@@ -161,6 +161,10 @@ impl Listing {
                 entry,
                 state: states.of(id),
                 effective: is_effective.get(id).copied(),
+                unknown_fields: unknown_fields::select(&row.fields.unpack())
+                    .keys()
+                    .cloned()
+                    .collect(),
             });
         }
         configs
@@ -192,6 +196,7 @@ impl Listing {
                 },
                 state: State::Missing,
                 effective: None,
+                unknown_fields: Vec::new(),
             });
         }
         configs

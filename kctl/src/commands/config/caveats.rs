@@ -1,0 +1,95 @@
+//! Warns where Kong Enterprise does more, or less, than a listing of configurations shows.
+
+use std::collections::BTreeSet;
+
+use kctl_conf_editor::dialect::KongVersion;
+use kctl_kong_config::ordering;
+use kctl_shared::attention::join_names;
+use kctl_shared::proto::v1::{ConfigView, PluginConfig};
+
+use crate::command_context::CommandContext;
+use crate::commands::plugin::change::group_name;
+use crate::output::warn;
+
+/// Before this version, any `ordering` in a workspace switches its consumers' configurations off.
+const ORDERING_WITH_CONSUMERS: (u16, u16) = (3, 14);
+
+pub fn warn_of_unknown_fields(views: &[ConfigView]) {
+    let mut fields = BTreeSet::new();
+    for view in views {
+        if let Some(config) = &view.config {
+            fields.extend(
+                view.unknown_fields
+                    .iter()
+                    .map(|field| format!("`{field}` of {}", config.plugin)),
+            );
+        }
+    }
+    if !fields.is_empty() {
+        let fields = join_names(&Vec::from_iter(fields));
+        warn([format!(
+            "not shown: {fields}; kctl keeps such fields in Kong, but a copy of this output lacks them"
+        )]);
+    }
+}
+
+/// `views` are all configurations of the group.
+pub(super) async fn warn_of_ordering(ctx: &CommandContext, group: &str, views: &[ConfigView]) {
+    let Some(warning) = describe_ordering_conflict(views) else {
+        return;
+    };
+    let nodes = ctx.client.status().await.unwrap_or_default().nodes;
+    let has_older_kong = nodes
+        .iter()
+        .filter(|node| node.group == group_name(group))
+        .filter_map(|node| KongVersion::parse(&node.kong_version).ok())
+        .any(|version| version.major_minor() < ORDERING_WITH_CONSUMERS);
+    if has_older_kong {
+        warn([warning]);
+    }
+}
+
+fn describe_ordering_conflict(views: &[ConfigView]) -> Option<String> {
+    let mut enabled = views
+        .iter()
+        .filter_map(|view| view.config.as_ref())
+        .filter(|config| config.enabled != Some(false));
+    let ordered = enabled.clone().find(|config| has_ordering(config))?;
+    let skipped =
+        enabled.find(|config| !config.consumer.is_empty() || !config.consumer_group.is_empty())?;
+    Some(format!(
+        "{} has an `ordering`, so Kong before 3.14 runs no configuration of a consumer or \
+         consumer group, such as that of {}",
+        ordered.plugin, skipped.plugin
+    ))
+}
+
+fn has_ordering(config: &PluginConfig) -> bool {
+    serde_json::from_str(&config.ordering)
+        .is_ok_and(|value| !ordering::list_plugins(&value).is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn view(ordering: &str, consumer: &str) -> ConfigView {
+        let config = PluginConfig {
+            ordering: ordering.into(),
+            consumer: consumer.into(),
+            ..PluginConfig::default()
+        };
+        ConfigView {
+            config: Some(config),
+            ..ConfigView::default()
+        }
+    }
+
+    #[test]
+    fn an_ordering_conflicts_only_with_configurations_of_consumers() {
+        let ordering = r#"{"before": {"access": ["acl"]}}"#;
+        assert!(describe_ordering_conflict(&[view(ordering, ""), view("", "ann")]).is_some());
+        assert!(describe_ordering_conflict(&[view(ordering, ""), view("", "")]).is_none());
+        assert!(describe_ordering_conflict(&[view("{}", ""), view("", "ann")]).is_none());
+    }
+}

@@ -47,6 +47,10 @@ pub struct DoctorArgs {
         help_heading = "Admin API"
     )]
     pub admin_key_file: Option<PathBuf>,
+    /// Print a report to attach to a bug: versions, and which checks work. It has no names, values
+    /// or messages of Kong. With --local, it also tries a preflight and a rehearsal.
+    #[arg(long, conflicts_with = "fix")]
+    pub report: bool,
     /// Repair what kctl can repair, then check again.
     #[arg(long)]
     pub fix: bool,

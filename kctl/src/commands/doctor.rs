@@ -22,6 +22,10 @@ fn fail_on_findings(findings: &[Finding]) -> Outcome {
     }
 }
 
+fn read_kernel_release() -> String {
+    std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default()
+}
+
 fn overall_status(findings: &[Finding]) -> &'static str {
     match findings.iter().map(|f| f.severity).min() {
         None => "ok",

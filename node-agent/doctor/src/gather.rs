@@ -8,6 +8,7 @@
 //! marked as such.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+mod abilities;
 mod access_log;
 mod location;
 mod lua_errors;
@@ -34,6 +35,7 @@ use kctl_shared::spec::{ConfigHome, Failure};
 
 use super::facts::{Api, Conf, Facts, PreparedConf, Processes, StalePidFile, State};
 use super::{lines, log};
+pub use abilities::try_abilities;
 use location::Settings;
 pub use location::{KongLocation, Surroundings};
 use plugins::{READ, WRITE};

@@ -10,8 +10,9 @@
 //! [`discovery`] uses the same facts to find the Kong of a machine that is being set up.
 //!
 //! May use: `kctl-shared`, `kctl-package`, `kctl-conf-editor`, `kctl-host`, `kctl-agent-core`,
-//! `kctl-kong`, `kctl-kong-adapter`, `kctl-node-agent`.
+//! `kctl-kong`, `kctl-kong-adapter`, `kctl-node-agent`, `kctl-rehearsal`.
 
+pub mod bug_report;
 pub mod causes;
 mod checks;
 pub mod discovery;

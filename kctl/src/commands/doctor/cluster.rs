@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use kctl_doctor::bug_report::BugReport;
 use kctl_doctor::{Finding, Note};
 use kctl_shared::attention::{self, AttentionItem};
 use kctl_shared::codes::Code;
@@ -11,12 +12,14 @@ use kctl_shared::plural;
 use kctl_shared::proto::v1::{NodeView, StatusView};
 use serde::Serialize;
 
-use super::{fail_on_findings, overall_status, show};
+use super::{fail_on_findings, overall_status, read_kernel_release, show};
 use crate::cli::DoctorArgs;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
-use crate::output::prefix_lines;
+use crate::output::{prefix_lines, warn};
 use crate::query;
+
+const LOCAL_REPORT: &str = "kctl doctor --local --report";
 
 #[derive(Serialize)]
 struct Report {
@@ -30,6 +33,9 @@ struct Report {
 }
 
 pub(crate) async fn run(ctx: &CommandContext, args: &DoctorArgs) -> Outcome {
+    if args.report {
+        return print_bug_report(ctx, &args.node).await;
+    }
     let report = match ctx.client.status().await {
         Ok(view) => check_cluster(&view, &args.node)?,
         Err(fault) if matches!(fault.code, Code::NO_QUORUM | Code::NOT_LEADER) => {
@@ -59,6 +65,24 @@ pub(crate) async fn run(ctx: &CommandContext, args: &DoctorArgs) -> Outcome {
             .into());
     }
     fail_on_findings(&report.findings)
+}
+
+async fn print_bug_report(ctx: &CommandContext, selected_nodes: &[String]) -> Outcome {
+    let mut view = ctx
+        .client
+        .status()
+        .await
+        .map_err(|fault| fault.hint(LOCAL_REPORT))?;
+    let findings = check_cluster(&view, selected_nodes)?.findings;
+    if !selected_nodes.is_empty() {
+        view.nodes.retain(|node| selected_nodes.contains(&node.id));
+    }
+    let report = BugReport::of_cluster(&read_kernel_release(), &view, &findings);
+    warn([format!(
+        "to try a preflight and a rehearsal too, run on a node: {LOCAL_REPORT}"
+    )]);
+    ctx.printer
+        .print_value(&report, "report", || report.to_string())
 }
 
 /// Reports on `selected_nodes`, or on the whole cluster if that list is empty.

@@ -8,14 +8,15 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kctl_doctor::gather::{KongLocation, gather};
+use kctl_doctor::bug_report::BugReport;
+use kctl_doctor::gather::{KongLocation, gather, try_abilities};
 use kctl_doctor::repair::repair;
 use kctl_doctor::{Facts, Finding, Note, Repair, check_access_log, diagnose, list_passed_checks};
 use kctl_kong::admin_api::Credentials;
 use kctl_shared::codes::Code;
 use serde::Serialize;
 
-use super::{confirm_repairs, fail_on_findings, overall_status, show};
+use super::{confirm_repairs, fail_on_findings, overall_status, read_kernel_release, show};
 use crate::cli::DoctorArgs;
 use crate::fail::Outcome;
 use crate::output::{Printer, prefix_lines};
@@ -68,6 +69,12 @@ pub(crate) async fn run(printer: &Printer, args: &DoctorArgs) -> Outcome {
     let location = locate_kong(args);
 
     let mut diagnosis = examine(&location).await;
+    if args.report {
+        let Diagnosis { facts, findings } = &diagnosis;
+        let abilities = Box::pin(try_abilities(&location, facts, &print_progress)).await;
+        let report = BugReport::of_node(&read_kernel_release(), facts, &abilities, findings);
+        return printer.print_value(&report, "report", || report.to_string());
+    }
     let initial_codes: Vec<Code> = diagnosis.findings.iter().map(|f| f.code.clone()).collect();
     let repairs = if args.fix {
         repair_in_rounds(&location, args, &mut diagnosis).await?

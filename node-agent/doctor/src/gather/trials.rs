@@ -20,6 +20,8 @@ use kctl_conf_editor::dialect::{PreflightSupport, ReloadMethod};
 use kctl_host::guarded;
 use kctl_kong::conf::file::ConfFile;
 use kctl_kong::conf::kong_env::{self, KongEnv};
+use kctl_kong::entities::declarative_plugins::read_text;
+use kctl_kong::entities::licence::LicenceSearch;
 use kctl_kong::environment::Environment;
 use kctl_kong::installation::cli::{Cli, CommandOutput};
 use kctl_kong::installation::resolve;
@@ -65,7 +67,7 @@ impl Trials<'_> {
             }
         }
 
-        let environment = self.start_environment(facts);
+        let environment = self.start_environment(facts).await;
         if facts.database.is_used {
             (self.progress)("the database");
             self.gather_database_facts(facts, &environment).await;
@@ -215,17 +217,37 @@ impl Trials<'_> {
     }
 
     /// The environment of the next start of this node, as far as it is known.
-    fn start_environment(&self, facts: &Facts) -> Environment {
-        let start_variables = self
+    pub(super) async fn start_environment(&self, facts: &Facts) -> Environment {
+        let mut start_variables = self
             .env
             .map(|env| env.as_environment(&keys_from_environment(facts)))
             .unwrap_or_default();
+        if let Some(prepared) = self.env
+            && facts.dialect.version.is_enterprise()
+        {
+            let search = LicenceSearch {
+                prefix: &facts.prefix,
+                prepared,
+                identity: &self.cli.identity,
+                api: self.location.admin_api(prepared),
+                declarative_text: self.read_declarative_text(facts),
+            };
+            start_variables.extend(search.find_variables().await);
+        }
         resolve::with_absolute_lua_path(
             &start_variables,
             &self.file.text,
             facts.dialect.grammar,
             &facts.working_dir,
         )
+    }
+
+    pub(super) fn read_declarative_text(&self, facts: &Facts) -> Option<String> {
+        let env = self.env?;
+        match env.get("declarative_config") {
+            Some(file) => read_text(&facts.working_dir.join(file), &self.cli.identity.rights).ok(),
+            None => env.get("declarative_config_string").map(str::to_owned),
+        }
     }
 
     /// Runs a Kong command on the node's own file, in a scratch prefix.
@@ -298,20 +320,31 @@ pub async fn boot_scratch_kong(
     text: &[u8],
 ) -> Result<Checked, Failure> {
     let prefix = scratch_tag(&facts.prefix);
-    let launcher = Launcher {
-        cli,
-        dialect: facts.dialect.clone(),
-        prefix: &prefix,
-        working_dir: &facts.working_dir,
-        environment,
-        timeout: location.limit,
-        required_memory: preflight::SCRATCH_KONG_MEMORY,
-    };
+    let launcher = build_launcher(location, cli, facts, environment, &prefix);
     let trial = PreflightRunner::new(launcher, Rigor::StrictBoot);
     trial.test_conf(text).await
 }
 
+/// `prefix` comes from [`scratch_tag`].
+pub(super) fn build_launcher<'a>(
+    location: &KongLocation,
+    cli: &'a Cli,
+    facts: &'a Facts,
+    environment: &'a Environment,
+    prefix: &'a Path,
+) -> Launcher<'a> {
+    Launcher {
+        cli,
+        dialect: facts.dialect.clone(),
+        prefix,
+        working_dir: &facts.working_dir,
+        environment,
+        timeout: location.limit,
+        required_memory: preflight::SCRATCH_KONG_MEMORY,
+    }
+}
+
 /// The path from which the names of the doctor's scratch directories are derived.
-fn scratch_tag(prefix: &Path) -> std::path::PathBuf {
+pub(super) fn scratch_tag(prefix: &Path) -> std::path::PathBuf {
     prefix.join("doctor")
 }

@@ -47,6 +47,30 @@ fn a_healthy_node_has_no_findings_and_is_not_changed() {
 }
 
 #[test]
+fn a_report_for_a_bug_says_what_works_and_quotes_nothing() {
+    let node = node_with_plugins(
+        "plugins = bundled,planted\npg_password = planted",
+        &["planted"],
+    );
+    node.start();
+    assert_contains(&run_doctor(&node, &["--report"]).stdout, "✔ preflight\n");
+
+    write_plugin(&node, "planted", "error('planted-token')");
+    assert_contains(&run_doctor(&node, &[]).stdout, "planted-token");
+    let (exit_status, report) = doctor(&node, &["--report"]);
+    assert_eq!(exit_status, 0, "{report:#}");
+    let checks = report["nodes"][0]["checks"].as_array().unwrap();
+    let preflight = checks
+        .iter()
+        .find(|check| check["name"] == "preflight")
+        .unwrap();
+    assert!(preflight["cause"]["code"].is_string(), "{report:#}");
+    for private in ["planted", node.prefix().to_str().unwrap()] {
+        assert!(!report.to_string().contains(private), "{report:#}");
+    }
+}
+
+#[test]
 fn a_plugin_in_use_is_listed_again() {
     let node = node_with_plugins("plugins = bundled,foo", &["foo"]);
     node.start();

@@ -1,0 +1,160 @@
+//! Tries what a rehearsal needs on this node: reading Kong's entities, and observing a request in a
+//! sealed scratch Kong. Only a report for a bug takes the time for that.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::entities::config_cache;
+use kctl_kong::logs::kong_messages::is_about_licence;
+use kctl_kong::scratch::memory;
+use kctl_kong::scratch::preflight::SCRATCH_KONG_MEMORY;
+use kctl_kong::scratch::rehearsal::{Confinement, Rehearser, Setup, StartError};
+use kctl_kong::servers::dump::has_shell;
+use kctl_rehearsal::entities::{Kind, Query, Source as _, Store};
+use kctl_rehearsal::plan::Plan;
+use kctl_rehearsal::planner::{self, Tasks};
+use kctl_shared::codes::Code;
+use kctl_shared::name::PluginName;
+use kctl_shared::rehearsal::RehearsalTask;
+use kctl_shared::spec::{ConfigHome, Failure};
+use serde_json::{Value, json};
+
+use super::trials::{Trials, build_launcher, scratch_tag};
+use super::{KongLocation, prepared_env};
+use crate::Facts;
+use crate::bug_report::{Abilities, Cause, Verdict, require};
+
+/// Every Kong has it, and it needs no values.
+const SAMPLE_PLUGIN: &str = "correlation-id";
+
+pub async fn try_abilities(
+    location: &KongLocation,
+    facts: &Facts,
+    progress: &(dyn Fn(&str) + Sync),
+) -> Abilities {
+    let mut abilities = Abilities::untried(has_shell());
+    if !matches!(facts.version, Some(Ok(_))) {
+        return abilities;
+    }
+    let cli = location.cli(&facts.prefix);
+    let Ok(settings) = location.settings(facts.dialect.grammar, facts.is_running(), &cli) else {
+        return abilities;
+    };
+    let env = prepared_env(Ok(&settings.file), facts).ok();
+    let trials = Trials {
+        location,
+        cli: &cli,
+        file: &settings.file,
+        env: env.as_ref(),
+        progress,
+    };
+
+    if let Some(env) = &env {
+        progress("routes and configurations");
+        abilities.home = Some(env.home());
+        abilities.entities = read_entities(&trials, facts, env).await;
+    }
+    // Otherwise Kong rejects kong.conf, or its user may not read the file.
+    if facts.rendered().is_some() {
+        progress("a request in a sealed Kong");
+        abilities.rehearsal = Box::pin(rehearse(&trials, facts)).await;
+    }
+    abilities
+}
+
+async fn read_entities(trials: &Trials<'_>, facts: &Facts, env: &KongEnv) -> Verdict {
+    let kinds = [Kind::Services, Kind::Routes, Kind::Plugins, Kind::Partials];
+    if let Some(api) = trials.location.admin_api(env) {
+        require(facts.is_running(), "Kong does not run.")?;
+        let mut stop_at_first = |_: Value| ControlFlow::Break(());
+        for workspace in api.open_workspaces().await? {
+            for kind in kinds {
+                workspace.scan(Query::All(kind), &mut stop_at_first).await?;
+            }
+        }
+        Ok(())
+    } else if env.home() == ConfigHome::DataPlane {
+        let cached = config_cache::read_workspaces(&facts.prefix, env, &kinds);
+        require(
+            cached.is_some(),
+            "The data plane's cache is empty, encrypted or in an unknown format.",
+        )
+    } else {
+        require(
+            trials.read_declarative_text(facts).is_some(),
+            "There is neither an Admin API nor a readable declarative file.",
+        )
+    }
+}
+
+async fn rehearse(trials: &Trials<'_>, facts: &Facts) -> Verdict {
+    require(facts.dialect.is_3_or_later(), "It needs Kong 3.0 or later.")?;
+    require(
+        memory::available() > SCRATCH_KONG_MEMORY,
+        "There is too little memory for a scratch Kong.",
+    )?;
+
+    let mut environment = trials.start_environment(facts).await;
+    let mut plugins = facts
+        .conf()
+        .map(|conf| conf.names.clone())
+        .unwrap_or_default();
+    plugins.retain(|name| name != "off");
+    plugins.push(SAMPLE_PLUGIN.into());
+    environment.insert("KONG_PLUGINS".into(), plugins.join(","));
+
+    let prefix = scratch_tag(&facts.prefix);
+    let rehearser = Rehearser {
+        launcher: build_launcher(trials.location, trials.cli, facts, &environment, &prefix),
+        confinement: Confinement::Sealed,
+        log_level: "warn",
+    };
+    let plan = plan_sample().await?;
+    let setup = Setup {
+        conf: trials.file.text.clone(),
+        document: plan.document.clone(),
+        plugins_in_use: Some(BTreeSet::new()),
+        go_plugins: Vec::new(),
+        tested: BTreeMap::new(),
+    };
+    let run = rehearser
+        .replay(&setup, &plan)
+        .await
+        .map_err(explain_failed_start)?;
+    let mut exchanges = run.exchanges.values().flatten();
+    let served = exchanges.find(|exchange| exchange.upstream.is_some());
+    let served = served.ok_or(Cause::new(
+        "A sealed Kong starts, but passes no request on.",
+    ))?;
+    require(
+        served.calls.iter().any(|call| call.plugin == SAMPLE_PLUGIN),
+        "kctl cannot observe the plugins of this Kong.",
+    )
+}
+
+async fn plan_sample() -> Result<Plan, Failure> {
+    let gateway = Store::from_declarative(&json!({
+        "services": [{"name": "sample", "host": "127.0.0.1", "routes": [{"paths": ["/"]}]}],
+        "plugins": [{"name": SAMPLE_PLUGIN}],
+    }));
+    let plugin = PluginName::parse_original(SAMPLE_PLUGIN)?;
+    planner::plan(
+        &[gateway],
+        &Tasks::from([(plugin, RehearsalTask::default())]),
+    )
+    .await
+}
+
+fn explain_failed_start(error: StartError) -> Cause {
+    match error {
+        StartError::Unsealed(_) => {
+            Cause::new("The kernel or the container lacks Landlock or seccomp.")
+        }
+        StartError::Needs(_) => Cause::new("Kong or a plugin needs the network to start."),
+        StartError::Failed(failure) if is_about_licence(&failure.message) => {
+            Cause::of_code(&Code::SCRATCH_UNLICENSED)
+        }
+        StartError::Failed(failure) => failure.into(),
+    }
+}

@@ -19,6 +19,7 @@ use kctl_shared::spec::{KongState, Stage};
 use kctl_shared::suggestion::SuggestedCommand;
 use kctl_views::ViewSources;
 
+use crate::hybrid::ConfigOwner;
 use crate::policy::parse_accepted;
 
 const USE_KONGPLUGIN: &str = "with the ingress controller, configure plugins in a KongPlugin or \
@@ -133,11 +134,36 @@ pub fn ensure_not_posted(sources: ViewSources<'_>, group: &GroupName) -> Result<
     Err(Fault::new(Code::CONFIG_UNSUPPORTED, message).hint(USE_KONGPLUGIN))
 }
 
+/// Rejects a group of data planes, whose configurations are on a control plane outside the group.
+///
+/// # Errors
+/// `CONFIG_UNSUPPORTED`.
+pub fn ensure_not_data_planes(sources: ViewSources<'_>, group: &GroupName) -> Result<(), Fault> {
+    let hint = match ConfigOwner::of(&sources, group) {
+        ConfigOwner::Group | ConfigOwner::Unreachable => return Ok(()),
+        ConfigOwner::OtherGroups(groups) => {
+            let names: Vec<_> = groups.iter().map(GroupName::as_str).collect();
+            format!(
+                "use the group of their control plane: {}",
+                join_names(&names)
+            )
+        }
+        ConfigOwner::Unmanaged => "configure plugins there, for example in Konnect or with decK; \
+            in files for this group, keep only `_kctl.plugins`"
+            .to_owned(),
+    };
+    let message = format!(
+        "the data planes of group {group} get their configurations from their control plane"
+    );
+    Err(Fault::new(Code::CONFIG_UNSUPPORTED, message).hint(hint))
+}
+
 /// Rejects a group without a database whose declarative configuration kctl may not write.
 ///
 /// # Errors
 /// `CONFIG_UNSUPPORTED`.
 pub fn ensure_writable(sources: ViewSources<'_>, group: &GroupName) -> Result<(), Fault> {
+    ensure_not_data_planes(sources, group)?;
     ensure_not_posted(sources, group)?;
 
     let may_write_files = sources.state.has_configs_in_files(group);

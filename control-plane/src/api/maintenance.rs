@@ -258,8 +258,10 @@ impl GroupService for Api {
         // `own_config` lets kctl edit the nodes' declarative files. A Kong that gets its
         // configuration through `POST /config` has no such file.
         if request.own_config == Some(true) {
-            self.publisher
-                .view(|sources| kctl_admission::configs::ensure_not_posted(sources, &group))?;
+            self.publisher.view(|sources| {
+                kctl_admission::configs::ensure_not_data_planes(sources, &group)?;
+                kctl_admission::configs::ensure_not_posted(sources, &group)
+            })?;
         }
 
         let commands = changes

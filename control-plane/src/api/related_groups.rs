@@ -43,9 +43,12 @@ fn unmanaged_control_plane_note(operation: &Operation) -> String {
         }
         _ => "it needs the plugin before you configure it",
     };
+    let pull = SuggestedCommand::new("plugin pull")
+        .arg(format!("{}@{}", operation.plugin, operation.version));
     format!(
-        "The control plane of these data planes has no agent: {consequence} (Konnect: upload \
-         schema.lua)."
+        "The control plane of these data planes has no agent: {consequence}. \
+         For Konnect, set KCTL_KONNECT_URL, or upload schema.lua of the release, which differs \
+         from the source's after --as: {pull}"
     )
 }
 

@@ -104,7 +104,7 @@ fn plan_deletion(
 
 fn explain_skipped_scan(operation: &Operation) -> &'static str {
     if operation.policy.configs_gone {
-        "not checked: a person confirmed that the control plane has no configurations of the plugin"
+        "the caller confirmed that the control plane has no configurations of the plugin"
     } else {
         "these data planes take their configuration from another group, \
          which no longer has the plugin"

@@ -191,6 +191,7 @@ impl Api {
         plugins: &BTreeSet<String>,
     ) -> Result<GroupStorage, Fault> {
         self.publisher.view(|sources| {
+            kctl_admission::configs::ensure_not_data_planes(sources, group)?;
             kctl_admission::configs::ensure_loaded_everywhere(sources, group, plugins)?;
             Ok(GroupStorage {
                 is_read_only: kctl_admission::configs::ensure_writable(sources, group).is_err(),

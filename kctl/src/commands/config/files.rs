@@ -44,6 +44,15 @@ pub struct Files {
 }
 
 impl Files {
+    /// Whether the files list plugins to install, and neither write nor delete a configuration.
+    pub fn has_only_plugins(&self) -> bool {
+        let request = &self.request;
+        self.lists_plugins
+            && request.configs.is_empty()
+            && request.delete.is_empty()
+            && !request.prune
+    }
+
     /// Reads all files as one configuration.
     pub fn read(args: &FilesArgs) -> Result<Self, Vec<ProblemOutput>> {
         if args.files.is_empty() {

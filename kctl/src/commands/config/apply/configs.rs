@@ -45,7 +45,7 @@ pub(super) async fn write_configs(
     flow: &FlowArgs,
 ) -> Outcome {
     // Without configurations, no node needs an Admin API.
-    if has_only_plugins(files) {
+    if files.has_only_plugins() {
         return results.show(DiffOutput::new(Default::default(), Some(files)));
     }
     let ctx = results.ctx;
@@ -71,10 +71,4 @@ pub(super) async fn write_configs(
             results.follow_configs(report, flow).await
         }
     }
-}
-
-/// Whether the files list plugins to install, and neither write nor delete a configuration.
-pub(super) fn has_only_plugins(files: &Files) -> bool {
-    let request = &files.request;
-    files.lists_plugins && request.configs.is_empty() && request.delete.is_empty() && !request.prune
 }

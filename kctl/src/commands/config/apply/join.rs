@@ -4,7 +4,6 @@ use kctl_shared::change::ChangeStepKind;
 use kctl_shared::proto::v1::ChangeView;
 
 use super::by_leader;
-use super::configs::has_only_plugins;
 use super::results::Results;
 use crate::cli::FlowArgs;
 use crate::commands::change::follow::interrupt::until_ctrl_c;
@@ -40,7 +39,7 @@ pub(super) async fn run(
 
 async fn follow_and_compare(results: &mut Results<'_>, files: &Files, flow: &FlowArgs) -> Outcome {
     by_leader::follow(results, files, flow).await?;
-    if flow.detach || has_only_plugins(files) {
+    if flow.detach || files.has_only_plugins() {
         return Ok(());
     }
     // The change may have written its configurations long before this command.

@@ -9,7 +9,7 @@ use kctl_shared::proto::v1::{
     ChangeStepRequest, ConfigChange, ConfigStepRequest, PluginConfig, RemoveRequest, UnplannedField,
 };
 
-use super::configs::{has_only_plugins, list_accepted};
+use super::configs::list_accepted;
 use crate::cli::{AcceptArg, ApplyArgs, RolloutArgs};
 use crate::commands::config::files::Files;
 use crate::commands::config::plan::Plan;
@@ -86,7 +86,7 @@ pub(super) fn list<'a>(
     }
     steps.extend(changes.installs.chunks(MAX_BATCH).map(Step::Install));
 
-    if !has_only_plugins(files) && !plan.is_read_only {
+    if !files.has_only_plugins() && !plan.is_read_only {
         // A removal deletes the configurations of its plugin itself.
         let mut step = plan_configs(files, plan, args, |plugin| {
             !changes.removals.contains(plugin)

@@ -42,6 +42,10 @@ pub(super) async fn forecast_or_defer_all(
                 ..ConfigForecast::default()
             })
         }
+        // Data planes have no configurations to compare, and these files need only releases.
+        Err(fault) if fault.code == Code::CONFIG_UNSUPPORTED && files.has_only_plugins() => {
+            Ok(ConfigForecast::default())
+        }
         outcome => outcome,
     }
 }

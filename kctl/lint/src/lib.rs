@@ -20,6 +20,7 @@ mod inspect;
 pub mod instance;
 mod isolated;
 mod job;
+mod konnect;
 mod report;
 mod rockspec;
 mod rules;

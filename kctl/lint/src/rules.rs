@@ -98,6 +98,10 @@ pub const RULES: &[Rule] = &[
     rule(Code::ROCKSPEC_VERSION_MISMATCH, Warning),
     rule(Code::ROCKSPEC_MISPLACED, Warning),
     rule(Code::ROCKSPEC_MODULES, Warning),
+    rule(Code::KONNECT_SCHEMA_UNUSABLE, Error),
+    rule(Code::KONNECT_UNSUPPORTED, Error),
+    rule(Code::KONNECT_DOUBTFUL, Warning),
+    rule(Code::KONNECT_TYPEDEFS, Note),
 ];
 
 /// The rule of a code; `None` for the errors of packing.

@@ -283,6 +283,9 @@ pub struct LintArgs {
     /// Also report modules that clash with plugins installed in the cluster.
     #[arg(long)]
     pub against_cluster: bool,
+    /// Also check Konnect's rules for custom plugins.
+    #[arg(long, conflicts_with = "installed")]
+    pub konnect: bool,
     #[command(flatten, next_help_heading = "Before Kong is upgraded")]
     pub cluster: InstalledArgs,
 }
@@ -397,7 +400,7 @@ pub struct RemovalArgs {
     #[arg(value_name = "NAME", required = true, takes_name = NameKind::Plugin)]
     pub names: Vec<String>,
     /// Confirm that the control plane has no configuration of the plugin any more. Only for data
-    /// planes whose control plane has no agent, as with Konnect.
+    /// planes whose control plane has no agent. With KCTL_KONNECT_URL, kctl checks that itself.
     #[arg(long)]
     pub configs_gone: bool,
     #[command(flatten)]

@@ -39,6 +39,7 @@ pub(crate) async fn run(
         options: source.load_options()?,
         kong: args.linter.kong.unwrap_or_default(),
         policy: &args.linter.policy,
+        is_for_konnect: args.konnect,
     };
     let plugins = linter.lint_all()?;
 
@@ -91,6 +92,7 @@ struct SourceLinter<'a> {
     options: LoadOptions,
     kong: KongTarget,
     policy: &'a [Policy],
+    is_for_konnect: bool,
 }
 
 impl SourceLinter<'_> {
@@ -129,7 +131,10 @@ impl SourceLinter<'_> {
     /// Lints a packed plugin. Having the name of one of Kong's bundled plugins counts as an error
     /// in packing.
     fn lint_package(&self, loaded: LoadedPackage) -> Outcome<LintedPlugin> {
-        let report = kctl_lint::check_package(&loaded, &self.kong.into(), self.policy)?;
+        let mut report = kctl_lint::check_package(&loaded, &self.kong.into(), self.policy)?;
+        if self.is_for_konnect {
+            report = report.with_konnect_rules(&loaded, self.policy)?;
+        }
         Ok(match self.kong.ensure_not_bundled(&loaded.package.plugin) {
             Ok(()) => LintedPlugin {
                 report,

@@ -1,0 +1,154 @@
+//! Orders the steps of a change, so that Konnect never sends what a data plane rejects.
+//!
+//! A data plane rejects its whole configuration for one unknown plugin or field. So the nodes learn
+//! a plugin or a field before Konnect does, and forget it after Konnect.
+//!
+//! The steps follow only from what is observed now. A repeated command gets the remaining ones.
+#![deny(clippy::disallowed_methods)]
+
+use serde::Serialize;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Step {
+    PutSchema,
+    /// From then on, the plugin cannot be configured.
+    DeleteSchema,
+    /// Stops while a configuration would not fit the nodes afterwards.
+    CheckConfigurations,
+    WaitForDataPlanes,
+    /// The operation of the cluster.
+    ChangeNodes,
+}
+
+impl Step {
+    pub fn describe(self) -> &'static str {
+        match self {
+            Self::PutSchema => "upload the release's schema",
+            Self::DeleteSchema => "delete the schema",
+            Self::CheckConfigurations => "check the configurations of all workspaces again",
+            Self::WaitForDataPlanes => "wait until the data planes are current",
+            Self::ChangeNodes => "change the nodes",
+        }
+    }
+}
+
+/// Konnect's schema, compared with that of the wanted release.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SchemaState {
+    Missing,
+    Different,
+    Same,
+}
+
+/// The fields of the wanted release, compared with those of the running one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FieldChange {
+    None,
+    Adds,
+    Drops,
+    AddsAndDrops,
+}
+
+/// How a stored configuration suits the wanted release, from best to worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Fit {
+    Fits,
+    /// It has values for fields that the release lacks. Without them, both releases accept it.
+    Outdated,
+    Rejected,
+}
+
+/// The steps towards a release. `None` if data planes would reject a configuration in any order.
+pub fn plan_release(schema: SchemaState, fields: FieldChange, worst: Fit) -> Option<Vec<Step>> {
+    use Step::{ChangeNodes, CheckConfigurations, PutSchema, WaitForDataPlanes};
+    let schema_first = [
+        PutSchema,
+        CheckConfigurations,
+        WaitForDataPlanes,
+        ChangeNodes,
+    ];
+    let steps: &[Step] = match (worst, fields) {
+        // A write under the new schema would add fields that the running release lacks.
+        (Fit::Rejected, _) | (Fit::Outdated, FieldChange::Adds | FieldChange::AddsAndDrops) => {
+            return None;
+        }
+        (Fit::Outdated, _) => &schema_first,
+        // Under the former schema, any write during the rollout could bring the field back.
+        (Fit::Fits, FieldChange::Drops) if schema != SchemaState::Missing => &schema_first,
+        // In this order, a rollback needs no call to Konnect.
+        (Fit::Fits, _) => &[ChangeNodes, PutSchema],
+    };
+    Some(skip_done(steps, schema))
+}
+
+/// The order of Kong's manual, for a user who accepts that data planes lag for a while.
+pub fn plan_forced_release(schema: SchemaState) -> Vec<Step> {
+    skip_done(&[Step::PutSchema, Step::ChangeNodes], schema)
+}
+
+/// The steps for a plugin without configurations.
+pub fn plan_removal(schema: SchemaState) -> Vec<Step> {
+    use Step::{ChangeNodes, CheckConfigurations, DeleteSchema, WaitForDataPlanes};
+    skip_done(
+        &[
+            DeleteSchema,
+            CheckConfigurations,
+            WaitForDataPlanes,
+            ChangeNodes,
+        ],
+        schema,
+    )
+}
+
+fn skip_done(steps: &[Step], schema: SchemaState) -> Vec<Step> {
+    let done = match schema {
+        SchemaState::Missing => Step::DeleteSchema,
+        SchemaState::Same => Step::PutSchema,
+        SchemaState::Different => return steps.to_vec(),
+    };
+    steps.iter().copied().filter(|step| *step != done).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::FieldChange::{Adds, AddsAndDrops, Drops};
+    use super::SchemaState::{Different, Missing, Same};
+    use super::Step::*;
+    use super::*;
+
+    #[test]
+    fn nodes_learn_a_plugin_or_a_field_before_konnect() {
+        for (schema, fields) in [
+            (Missing, Drops),
+            (Different, Adds),
+            (Different, AddsAndDrops),
+        ] {
+            assert_eq!(
+                plan_release(schema, fields, Fit::Fits),
+                Some(vec![ChangeNodes, PutSchema])
+            );
+        }
+    }
+
+    #[test]
+    fn konnect_forgets_a_field_first_and_a_repeat_gets_the_remaining_steps() {
+        let steps = [
+            PutSchema,
+            CheckConfigurations,
+            WaitForDataPlanes,
+            ChangeNodes,
+        ];
+        for fit in [Fit::Fits, Fit::Outdated] {
+            assert_eq!(plan_release(Different, Drops, fit).unwrap(), steps);
+            assert_eq!(plan_release(Same, Drops, fit).unwrap(), steps[1..]);
+        }
+        assert_eq!(plan_removal(Missing), steps[1..]);
+    }
+
+    #[test]
+    fn no_order_is_safe_if_no_values_fit_both_releases() {
+        assert_eq!(plan_release(Different, Adds, Fit::Rejected), None);
+        assert_eq!(plan_release(Different, AddsAndDrops, Fit::Outdated), None);
+    }
+}

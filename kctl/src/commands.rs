@@ -16,6 +16,7 @@ mod dev;
 mod doctor;
 mod explain;
 mod group;
+pub mod konnect;
 mod manual;
 mod node;
 mod operation;

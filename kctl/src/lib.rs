@@ -3,7 +3,7 @@
 //! May use: `kctl-agent-core`, `kctl-conf-editor`, `kctl-control-plane`, `kctl-core`,
 //! `kctl-doctor`, `kctl-host`, `kctl-kong`, `kctl-kong-adapter`, `kctl-kong-config`, `kctl-lint`,
 //! `kctl-net`, `kctl-node-agent`, `kctl-package`, `kctl-raft`, `kctl-rehearsal`, `kctl-rocks`,
-//! `kctl-sandbox`, `kctl-shared`, `kctl-source`, `kctl-storage`.
+//! `kctl-sandbox`, `kctl-shared`, `kctl-source`, `kctl-storage`, `kctl-konnect`.
 
 mod allocator;
 mod cli;
@@ -36,6 +36,7 @@ use kctl_kong::servers::{dump, keeper};
 
 /// Runs the program that the name of the executable or its first argument selects.
 pub fn main() -> ExitCode {
+    commands::konnect::settings::take_token();
     let mut args: Vec<_> = std::env::args_os().collect();
     if kctl_sandbox::kong::is_invoked() {
         return kctl_sandbox::kong::main(args);

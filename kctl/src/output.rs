@@ -5,6 +5,7 @@
 //! [`Printer::print_list`] and [`Printer::print_text`], which change nothing. Notes and
 //! [`Printer::print_report`] also break long lines.
 
+mod attachments;
 mod fold;
 mod groups;
 mod suggestions;
@@ -18,6 +19,7 @@ use serde::Serialize;
 
 use crate::fail::{CliError, Outcome};
 use crate::global_flags::{Format, Global};
+pub use attachments::attach;
 pub use fold::{MAX_WIDTH, fold, fold_to};
 pub use groups::{group_by_key, is_many, merge_facts};
 #[cfg(test)]
@@ -135,6 +137,9 @@ impl Printer {
         name: &str,
         text: impl FnOnce() -> String,
     ) -> Outcome {
+        if let Some(document) = attachments::merge(value) {
+            return self.print_data(&document, name, text);
+        }
         self.print_text(&match self.format {
             Format::Table | Format::Wide | Format::Markdown => text(),
             Format::Json | Format::Sarif => to_pretty_json(value) + "\n",

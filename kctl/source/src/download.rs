@@ -2,7 +2,7 @@
 
 mod credentials;
 mod failure;
-mod proxy;
+pub mod proxy;
 
 use std::cell::OnceCell;
 use std::path::Path;

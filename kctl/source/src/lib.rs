@@ -29,6 +29,7 @@ mod rocks;
 mod source;
 
 pub use dependencies::{Destination, Resolution};
+pub use download::proxy::from_environment as read_proxies;
 pub use fetch::{FetchError, FetchedSources};
 pub use host::{Config, Host};
 pub use origins::find_installed;

@@ -15,7 +15,7 @@ mod history;
 pub mod inline_json;
 mod plan;
 mod plugin_diff;
-mod plugins;
+pub mod plugins;
 pub mod problem;
 pub mod rehearsal;
 pub mod report;

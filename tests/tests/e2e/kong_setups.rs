@@ -5,6 +5,7 @@ mod distribution;
 pub mod hybrid;
 mod kong_down;
 mod kong_upgrade;
+mod konnect;
 mod migrations;
 mod plugin_servers;
 mod repairs;

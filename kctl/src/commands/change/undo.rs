@@ -15,6 +15,7 @@ use crate::client::ChangeApi;
 use crate::command_context::CommandContext;
 use crate::commands::config::environment::EnvValues;
 use crate::commands::config::report::join_lines;
+use crate::commands::konnect::undo::{UndoPlan, plan_change_undo};
 use crate::commands::plugin::change::choose_request_id;
 use crate::commands::plugin::summary::list_traffic_lines;
 use crate::confirmation;
@@ -41,13 +42,18 @@ pub(crate) async fn run(ctx: &CommandContext, args: ChangeUndoArgs) -> Outcome {
         configs_gone: args.configs_gone,
         max_watch_ms: args.limit.max_watch_ms,
     };
+    let UndoPlan::Start(konnect) = plan_change_undo(ctx, &mut request, flow).await? else {
+        return Ok(());
+    };
     if !needs_confirmation(&args) {
-        return show_and_finish(ctx, send(ctx, request, flow).await?, flow).await;
+        let work = async { show_and_finish(ctx, send(ctx, request, flow).await?, flow).await };
+        return konnect.run_around(Box::pin(work)).await;
     }
 
     // Another change may become the newest while the user reads the plan.
     request.id = confirm(ctx, &request, flow).await?;
-    finish(ctx, &Plan::new(send(ctx, request, flow).await?), flow).await
+    let work = async { finish(ctx, &Plan::new(send(ctx, request, flow).await?), flow).await };
+    konnect.run_around(Box::pin(work)).await
 }
 
 /// Without a terminal an id is consent enough, so that a fix from the status runs as printed.

@@ -34,6 +34,7 @@ use super::saved_plan::{self, SavedPlan};
 use crate::cli::{ApplyArgs, FlowArgs, ProgressStyle};
 use crate::command_context::CommandContext;
 use crate::commands::change::follow::interrupt::until_ctrl_c;
+use crate::commands::konnect::{self, KonnectPlan};
 use crate::commands::plugin::change::{choose_request_id, group_name};
 use crate::commands::plugin::source::NewLock;
 use crate::fail::{CliError, Outcome};
@@ -140,7 +141,10 @@ async fn join_or_start(results: &mut Results<'_>, wanted: Wanted, args: &ApplyAr
         );
         // This comes before the plan, which would find the plugins busy.
         if let Some(change) = intent::find_running(ctx, &results.group, &hash).await? {
-            return join::run(results, change, &wanted.files, &args.flow).await;
+            let group = change.group.clone();
+            let listed = wanted.digests.keys();
+            let work = Box::pin(join::run(results, change, &wanted.files, &args.flow));
+            return konnect::hooks::around_installed(ctx, &group, listed, &args.flow, work).await;
         }
         intent = Some(hash);
     }
@@ -167,8 +171,13 @@ async fn plan_and_start(
         }
         None => !wanted.changes.is_empty(),
     };
+    let listed = wanted.digests.keys();
+    let konnect =
+        konnect::hooks::plan_apply(results.ctx, listed, &wanted.changes, &args.flow).await?;
     if !needs_plan {
-        return apply_only_configs(results, &wanted, intent, args).await;
+        return konnect
+            .run_around(Box::pin(apply_only_configs(results, &wanted, intent, args)))
+            .await;
     }
 
     let plan = plan::make(results.ctx, &wanted.files, &mut wanted.changes, Timing::Now).await?;
@@ -183,7 +192,7 @@ async fn plan_and_start(
     {
         return Err(outdated("Kong or its configurations").into());
     }
-    execute(results, &wanted, plan, intent, args).await
+    execute(results, &wanted, plan, &konnect, intent, args).await
 }
 
 async fn apply_only_configs(
@@ -221,6 +230,7 @@ async fn execute(
     results: &mut Results<'_>,
     wanted: &Wanted,
     mut plan: Plan,
+    konnect: &KonnectPlan<'_>,
     intent: Option<&str>,
     args: &ApplyArgs,
 ) -> Outcome {
@@ -238,8 +248,13 @@ async fn execute(
     if !steps.is_empty() {
         rehearse(results.ctx, changes, &mut plan, flow).await?;
     }
-    if flow.dry_run || steps.is_empty() || plan.report.is_refused() {
+    if flow.dry_run || plan.report.is_refused() {
         return results.show(plan.report);
+    }
+    if steps.is_empty() {
+        results.show(plan.report)?;
+        // An interrupted run may have left only the upload of a schema.
+        return konnect.run_around(Box::pin(async { Ok(()) })).await;
     }
     show_and_confirm(&plan.report, flow)?;
     results.report = Some(plan.report);
@@ -252,7 +267,9 @@ async fn execute(
             intent,
             args,
         };
-        return runner.run(results, &steps).await;
+        return konnect
+            .run_around(Box::pin(runner.run(results, &steps)))
+            .await;
     };
     let ctx = results.ctx;
     let requests = steps
@@ -263,7 +280,7 @@ async fn execute(
         by_leader::start(results, requests, &changes.installs, intent, flow).await?;
         by_leader::follow(results, files, flow).await
     });
-    let outcome = until_ctrl_c(ctx, work).await;
+    let outcome = konnect.run_around(Box::pin(until_ctrl_c(ctx, work))).await;
     if matches!(outcome, Err(CliError::Interrupted)) && results.change.is_none() {
         let history = SuggestedCommand::new("history").group(&results.group);
         note!("▲ The leader may have begun the change: {history}");

@@ -11,6 +11,7 @@ use super::report::{print_error_for_scripts, read_files_or_report};
 use super::saved_plan;
 use crate::cli::{DiffArgs, FlowArgs};
 use crate::command_context::CommandContext;
+use crate::commands::konnect;
 use crate::commands::plugin::install::rehearse::Rehearsals;
 use crate::fail::{CliError, Outcome};
 use crate::output::warn;
@@ -35,6 +36,11 @@ async fn show_differences(ctx: &CommandContext, args: DiffArgs) -> Outcome {
     };
     let mut changes =
         PluginChanges::find(ctx, &mut files, &args.plugins, &FlowArgs::default()).await?;
+    let dry_run = FlowArgs {
+        dry_run: true,
+        ..FlowArgs::default()
+    };
+    konnect::hooks::plan_apply(ctx, &changes.listed, &changes, &dry_run).await?;
     let time_of_apply = Timing::Later;
     let mut plan = plan::make(ctx, &files, &mut changes, time_of_apply).await?;
     if ctx.printer.is_table() {

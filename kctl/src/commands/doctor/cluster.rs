@@ -15,6 +15,7 @@ use serde::Serialize;
 use super::{fail_on_findings, overall_status, read_kernel_release, show};
 use crate::cli::DoctorArgs;
 use crate::command_context::CommandContext;
+use crate::commands::konnect;
 use crate::fail::Outcome;
 use crate::output::{prefix_lines, warn};
 use crate::query;
@@ -37,7 +38,16 @@ pub(crate) async fn run(ctx: &CommandContext, args: &DoctorArgs) -> Outcome {
         return print_bug_report(ctx, &args.node).await;
     }
     let report = match ctx.client.status().await {
-        Ok(view) => check_cluster(&view, &args.node)?,
+        Ok(view) => {
+            let mut report = check_cluster(&view, &args.node)?;
+            if args.node.is_empty() {
+                let schemas = konnect::doctor::compare_cluster(&ctx.client, &view).await;
+                report.findings.extend(schemas.findings);
+                report.passed.extend(schemas.passed);
+                report.status = overall_status(&report.findings);
+            }
+            report
+        }
         Err(fault) if matches!(fault.code, Code::NO_QUORUM | Code::NOT_LEADER) => {
             let findings = diagnose_without_leader(ctx, &fault).await;
             Report {

@@ -18,6 +18,7 @@ use serde::Serialize;
 
 use super::{confirm_repairs, fail_on_findings, overall_status, read_kernel_release, show};
 use crate::cli::DoctorArgs;
+use crate::commands::konnect;
 use crate::fail::Outcome;
 use crate::output::{Printer, prefix_lines};
 
@@ -81,7 +82,14 @@ pub(crate) async fn run(printer: &Printer, args: &DoctorArgs) -> Outcome {
     } else {
         RepairOutcome::default()
     };
-    let Diagnosis { facts, findings } = diagnosis;
+    let Diagnosis {
+        facts,
+        mut findings,
+    } = diagnosis;
+    let mut passed = list_passed_checks(&facts, &findings);
+    let schemas = konnect::doctor::compare_local(&facts).await;
+    findings.extend(schemas.findings);
+    passed.extend(schemas.passed);
 
     // A problem is fixed if the last diagnosis no longer finds it.
     let remaining_codes: Vec<&Code> = findings.iter().map(|f| &f.code).collect();
@@ -97,7 +105,7 @@ pub(crate) async fn run(printer: &Printer, args: &DoctorArgs) -> Outcome {
         conf: location.conf.clone(),
         prefix: facts.prefix.clone(),
         notes: Vec::from_iter(check_access_log(&facts)),
-        passed: list_passed_checks(&facts, &findings),
+        passed,
         fixed,
         not_fixed: repairs.failure,
         findings,

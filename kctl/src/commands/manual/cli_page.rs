@@ -40,7 +40,7 @@ Any member will do: kctl finds the leader by itself. It shows the context's toke
 ";
 
 /// Environment variables without an option: name, reader, meaning.
-const VARIABLES: [(&str, &str, &str); 14] = [
+const VARIABLES: [(&str, &str, &str); 18] = [
     (
         "KCTL_CONFIG",
         "`kctl`",
@@ -52,6 +52,22 @@ const VARIABLES: [(&str, &str, &str); 14] = [
         "The token to show, instead of that of the context",
     ),
     ("KCTL_TOKEN_FILE", "`kctl`", "A file with that token"),
+    (
+        "KCTL_KONNECT_URL",
+        "`kctl`",
+        "The control plane in [Konnect](konnect.md) whose schemas follow the releases",
+    ),
+    (
+        "KCTL_KONNECT_GROUP",
+        "`kctl`",
+        "The group of its data planes, instead of `default`",
+    ),
+    ("KCTL_KONNECT_TOKEN", "`kctl`", "The token for Konnect"),
+    (
+        "KCTL_KONNECT_TOKEN_FILE",
+        "`kctl`",
+        "A file with that token",
+    ),
     (
         "KCTL_LOCAL_DIR",
         "`kctl --local`",

@@ -16,12 +16,18 @@ use super::summary::describe_install;
 use crate::cli::{EnableArgs, FlowArgs};
 use crate::client::{OperationApi, PluginApi};
 use crate::command_context::CommandContext;
+use crate::commands::konnect::hooks::{around_installed, drop_manual_steps};
 use crate::commands::operation::{describe, fetch_operation};
 use crate::fail::Outcome;
 use crate::progress;
 use crate::query::{self, get_plugin};
 
 pub(crate) async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
+    let work = Box::pin(enable(ctx, args.clone()));
+    around_installed(ctx, &args.group, [&args.name], &args.flow, work).await
+}
+
+async fn enable(ctx: &CommandContext, args: EnableArgs) -> Outcome {
     let EnableArgs {
         name,
         group,
@@ -116,7 +122,8 @@ async fn install_on_more_nodes(
         ..build_install_request(&plugin.group, flow)?
     };
 
-    let accepted = ctx.client.unary(PluginApi::install, request).await?;
+    let mut accepted = ctx.client.unary(PluginApi::install, request).await?;
+    drop_manual_steps(&mut accepted);
     let release = format!("{} {}", plugin.name, plugin.version);
     let note = accepted.note.clone();
     finish(

@@ -41,6 +41,7 @@ use super::summary::{describe_install, describe_installs};
 use crate::cli::{FlowArgs, InstallArgs};
 use crate::client::{Api as _, ArtifactApi, PluginApi};
 use crate::command_context::CommandContext;
+use crate::commands::konnect::hooks::{around_install, drop_manual_steps};
 use crate::fail::{CliError, Outcome};
 use crate::output::{merge_facts, note};
 use crate::query::group_plugins;
@@ -150,6 +151,16 @@ pub(crate) async fn roll_out_checked(
         // `--rehearse` is a dry run in which one node tests the releases, and writes no lock file.
         return rehearse::run(ctx, plugins.to_vec(), options).await;
     }
+    let work = Box::pin(change_nodes(ctx, plugins, lock, options));
+    around_install(ctx, plugins, options, work).await
+}
+
+async fn change_nodes(
+    ctx: &CommandContext,
+    plugins: &[CheckedPlugin],
+    lock: Option<NewLock>,
+    options: &InstallOptions,
+) -> Outcome {
     let dry_run = options.flow.dry_run;
     if dry_run {
         let plan = start(ctx, plugins, options, dry_run).await?;
@@ -425,9 +436,10 @@ pub(crate) async fn request_dry_run(
 /// Like [`follow`], for answers that all have an operation.
 pub(crate) async fn follow_started(
     ctx: &CommandContext,
-    answers: Vec<OperationAccepted>,
+    mut answers: Vec<OperationAccepted>,
     flow: &FlowArgs,
 ) -> Outcome {
+    answers.iter_mut().for_each(drop_manual_steps);
     let (accepted, names) = batch::collect_started(answers);
     if let ([answer], [name]) = (&accepted.operations[..], &names[..]) {
         return finish_one(ctx, answer.clone(), flow, name, name).await;
@@ -453,10 +465,11 @@ async fn finish_one(
 
 async fn finish_batch(
     ctx: &CommandContext,
-    accepted: BatchAccepted,
+    mut accepted: BatchAccepted,
     flow: &FlowArgs,
     names: &[String],
 ) -> Outcome {
+    accepted.operations.iter_mut().for_each(drop_manual_steps);
     let started = accepted.operations.clone();
     let outcome = batch::finish(
         ctx,
@@ -484,7 +497,8 @@ pub(crate) async fn follow(
         .collect();
     match accepted {
         Accepted::Batch(accepted) => finish_batch(ctx, accepted, flow, &names).await,
-        Accepted::One(accepted) => {
+        Accepted::One(mut accepted) => {
+            drop_manual_steps(&mut accepted);
             let name = &names[0];
             let package = &plugins[0].package;
             let is_already_installed = accepted.operation.is_none();

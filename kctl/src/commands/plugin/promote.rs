@@ -21,6 +21,7 @@ use super::release::{self, ensure_settled};
 use super::{catalogue, sign};
 use crate::cli::{PromoteArgs, value_name};
 use crate::command_context::CommandContext;
+use crate::commands::konnect::hooks::around_install;
 use crate::commands::operation;
 use crate::fail::{CliError, Outcome};
 use crate::output::warn;
@@ -61,13 +62,16 @@ pub(crate) async fn run(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
     if args.signature.is_some() && !options.flow.dry_run {
         upload(ctx, &plugins).await?;
     }
-    let accepted = start(ctx, &plugins, &options, options.flow.dry_run)
-        .await
-        .map_err(|fault| {
-            let source = find_rejected_plugin(&fault, &sources);
-            replace_hint(fault, source)
-        })?;
-    follow(ctx, accepted, &plugins, &options).await
+    let work = Box::pin(async {
+        let accepted = start(ctx, &plugins, &options, options.flow.dry_run)
+            .await
+            .map_err(|fault| {
+                let source = find_rejected_plugin(&fault, &sources);
+                replace_hint(fault, source)
+            })?;
+        follow(ctx, accepted, &plugins, &options).await
+    });
+    around_install(ctx, &plugins, &options, work).await
 }
 
 /// Downloads the release that the source group runs, and prints the warnings about it. Also adds

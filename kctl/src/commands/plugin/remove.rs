@@ -24,6 +24,7 @@ use super::summary::{self, Success, describe_duration_after};
 use crate::cli::{FlowArgs, ProgressStyle, RemovalArgs, RemoveStep, TargetArgs, value_name};
 use crate::client::PluginApi;
 use crate::command_context::CommandContext;
+use crate::commands::konnect;
 use crate::commands::operation;
 use crate::confirmation;
 use crate::fail::Outcome;
@@ -42,8 +43,10 @@ pub(crate) async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveSte
         confirmation::ensure_terminal("removing")?;
     }
 
+    // With Konnect, this command checks that itself.
+    let configs_gone = args.configs_gone || konnect::settings::applies_to(&group);
     // An older leader would ignore the option.
-    if args.configs_gone {
+    if configs_gone {
         ctx.client
             .require_level(Level::FOUR, "--configs-gone")
             .await?;
@@ -60,16 +63,36 @@ pub(crate) async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveSte
         reason: args.flow.reason.clone(),
         dry_run: args.flow.dry_run,
         step: value_name(Some(step)),
-        configs_gone: args.configs_gone,
+        configs_gone,
     };
     let requests: Vec<RemoveRequest> = args.names.iter().map(request).collect();
 
+    let (plan, running) = konnect::hooks::plan_removals(ctx, &group, &requests, &args.flow).await?;
+    if !running.is_empty() {
+        return plan
+            .run_around(Box::pin(follow_started(
+                ctx,
+                running,
+                &args.target,
+                &args.flow,
+            )))
+            .await;
+    }
     if needs_confirmation {
         confirm(ctx, &args, &requests).await?;
     }
+    plan.run_around(Box::pin(remove_all(ctx, &args, id, requests)))
+        .await
+}
 
+async fn remove_all(
+    ctx: &CommandContext,
+    args: &RemovalArgs,
+    id: String,
+    requests: Vec<RemoveRequest>,
+) -> Outcome {
     if let [request] = &requests[..] {
-        return remove_one(ctx, &args, request).await;
+        return remove_one(ctx, args, request).await;
     }
     let batch = RemoveBatchRequest {
         request_id: id,
@@ -78,7 +101,7 @@ pub(crate) async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveSte
     };
     let accepted = ctx.client.unary(PluginApi::remove_batch, batch).await?;
     if args.flow.dry_run {
-        return print_batch_dry_run(ctx, &args, &accepted).await;
+        return print_batch_dry_run(ctx, args, &accepted).await;
     }
     follow_batch(ctx, accepted, &args.names, &args.target, &args.flow).await
 }

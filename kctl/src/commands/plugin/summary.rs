@@ -10,6 +10,7 @@ use kctl_shared::plural;
 use kctl_shared::proto::v1::OperationView;
 use kctl_shared::rehearsal_text;
 
+use crate::commands::konnect;
 use crate::output::{group_by_key, merge_facts, prefix_lines};
 pub use traffic::list_traffic_lines;
 
@@ -177,6 +178,7 @@ fn list_skipped_checks(view: &OperationView) -> Vec<String> {
         .policy
         .as_ref()
         .is_some_and(|policy| policy.configs_gone)
+        && !konnect::settings::applies_to(&view.group)
     {
         lines.push(
             "kctl did not check the control plane for configurations of the plugin: \

@@ -1,6 +1,7 @@
 //! `kctl plugin undo`: returns plugins to an earlier revision.
 
 use kctl_shared::evidence::describe_migrations_left;
+use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::operation::StepKind;
 use kctl_shared::proto::v1::{
@@ -15,6 +16,8 @@ use crate::client::{ChangeApi, PluginApi};
 use crate::command_context::CommandContext;
 use crate::commands::change::explain_old_members;
 use crate::commands::change::undo::show_and_finish;
+use crate::commands::konnect::hooks::drop_manual_steps;
+use crate::commands::konnect::undo::{around_plugin_undo, list_planned};
 use crate::fail::Outcome;
 
 pub(crate) async fn run(ctx: &CommandContext, args: UndoArgs) -> Outcome {
@@ -44,15 +47,37 @@ pub(crate) async fn run(ctx: &CommandContext, args: UndoArgs) -> Outcome {
         dry_run: args.flow.dry_run,
     };
 
-    if !args.more_names.is_empty() {
-        return undo_several(ctx, &args, request).await;
+    let dry_run = request_dry_run(ctx, &args, request.clone());
+    let work = Box::pin(undo(ctx, &args, request.clone()));
+    around_plugin_undo(ctx, &request.group, &args, dry_run, work).await
+}
+
+async fn request_dry_run(
+    ctx: &CommandContext,
+    args: &UndoArgs,
+    mut request: UndoRequest,
+) -> Result<Vec<OperationAccepted>, Fault> {
+    request.dry_run = true;
+    if args.more_names.is_empty() {
+        return Ok(vec![ctx.client.unary(PluginApi::undo, request).await?]);
     }
-    let accepted = ctx.client.unary(PluginApi::undo, request).await?;
+    let start = build_change(args, request);
+    Ok(list_planned(
+        ctx.client.unary(ChangeApi::start, start).await?,
+    ))
+}
+
+async fn undo(ctx: &CommandContext, args: &UndoArgs, request: UndoRequest) -> Outcome {
+    if !args.more_names.is_empty() {
+        return undo_several(ctx, args, request).await;
+    }
+    let mut accepted = ctx.client.unary(PluginApi::undo, request).await?;
+    drop_manual_steps(&mut accepted);
 
     if let Some(aborted) = find_aborted_operation(&accepted)
         && !args.flow.detach
     {
-        return follow_abort(ctx, &args, aborted).await;
+        return follow_abort(ctx, args, aborted).await;
     }
 
     let note = accepted.note.clone();
@@ -63,8 +88,8 @@ pub(crate) async fn run(ctx: &CommandContext, args: UndoArgs) -> Outcome {
     .await
 }
 
-/// Starts one change that has `request` for each of the plugins.
-async fn undo_several(ctx: &CommandContext, args: &UndoArgs, request: UndoRequest) -> Outcome {
+/// One change that has `request` for each of the plugins.
+fn build_change(args: &UndoArgs, request: UndoRequest) -> StartChangeRequest {
     let undos = args
         .names()
         .into_iter()
@@ -73,7 +98,7 @@ async fn undo_several(ctx: &CommandContext, args: &UndoArgs, request: UndoReques
             ..request.clone()
         })
         .collect();
-    let start = StartChangeRequest {
+    StartChangeRequest {
         request_id: request.request_id,
         group: request.group,
         reason: request.reason,
@@ -83,7 +108,11 @@ async fn undo_several(ctx: &CommandContext, args: &UndoArgs, request: UndoReques
         }],
         intent: String::new(),
         dry_run: request.dry_run,
-    };
+    }
+}
+
+async fn undo_several(ctx: &CommandContext, args: &UndoArgs, request: UndoRequest) -> Outcome {
+    let start = build_change(args, request);
     let first = SuggestedCommand::new("plugin undo").arg(&args.name);
     let alternative = format!("{}, and then the next plugin", args.target.add_to(first));
     let answer = ctx.client.unary(ChangeApi::start, start).await;

@@ -24,6 +24,7 @@ use super::source::Terminal;
 use crate::cli::{InstallArgs, KeptPermissions, SourceArgs};
 use crate::command_context::CommandContext;
 use crate::commands::config::apply;
+use crate::commands::konnect::hooks::around_installed;
 use crate::fail::{CliError, Outcome};
 use crate::query::{get_plugin, group_plugins};
 
@@ -54,7 +55,10 @@ pub(crate) async fn run(ctx: &CommandContext, mut args: InstallArgs) -> Outcome 
     }
 
     if upgrade.up_to_date.len() == plugins.len() {
-        return print_up_to_date(ctx, &plugins, &upgrade.up_to_date);
+        let group = args.target.group.as_deref().unwrap_or_default();
+        let names = plugins.iter().map(|plugin| &plugin.name);
+        let work = Box::pin(async { print_up_to_date(ctx, &plugins, &upgrade.up_to_date) });
+        return around_installed(ctx, group, names, &args.flow, work).await;
     }
 
     // Without a target, upgrade the nodes that have the plugins.

@@ -12,6 +12,7 @@ use crate::client::PluginApi;
 use crate::command_context::CommandContext;
 use crate::commands::config::plugin_diff::{ChangedFile, Install, Removal};
 use crate::commands::config::plugins::PluginChanges;
+use crate::commands::konnect;
 use crate::commands::plugin::diff;
 use crate::commands::plugin::install::check::CheckedPlugin;
 use crate::commands::plugin::install::request_dry_run;
@@ -234,6 +235,7 @@ pub fn build_removal(changes: &PluginChanges, plugin: &str) -> RemoveRequest {
     RemoveRequest {
         request_id: install.request_id,
         plugin: plugin.to_owned(),
+        configs_gone: konnect::settings::applies_to(&install.group),
         group: install.group,
         target: install.target,
         policy: install.policy.map(|policy| RolloutPolicy {

@@ -1,0 +1,110 @@
+//! Compares Konnect's schemas with the releases, for `kctl doctor`.
+
+use std::collections::BTreeMap;
+
+use kctl_doctor::{Facts, Finding};
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::plural;
+use kctl_shared::proto::v1::StatusView;
+use kctl_shared::suggestion::SuggestedCommand;
+
+use super::release::schema_text;
+use super::settings;
+use crate::cli::ProgressStyle;
+use crate::client::Client;
+use crate::commands::plugin::release::download;
+
+/// The text of `schema.lua`, by plugin.
+type Schemas = BTreeMap<String, String>;
+
+#[derive(Default)]
+pub struct Comparison {
+    pub findings: Vec<Finding>,
+    pub passed: Option<String>,
+}
+
+impl From<Fault> for Comparison {
+    fn from(fault: Fault) -> Self {
+        Self {
+            findings: vec![Finding::error(fault.code, fault.message).fix(fault.hint)],
+            passed: None,
+        }
+    }
+}
+
+pub(crate) async fn compare_cluster(client: &Client, status: &StatusView) -> Comparison {
+    let Some(group) = settings::find_group() else {
+        return Comparison::default();
+    };
+    if status.groups.iter().all(|view| view.name != group) {
+        let message = format!("there is no group {group} for the data planes of Konnect");
+        return Fault::new(Code::GROUP_NOT_FOUND, message)
+            .hint("set KCTL_KONNECT_GROUP")
+            .into();
+    }
+    let mut schemas = Schemas::new();
+    for view in &status.plugins {
+        // During an operation, either schema may be right.
+        if view.group == group && view.operation.is_empty() {
+            match download(client, &view.digest, &view.version).await {
+                Ok(package) => schemas.insert(view.name.clone(), schema_text(&package).to_owned()),
+                Err(fault) => return fault.into(),
+            };
+        }
+    }
+    let add_target = |command: SuggestedCommand| command.all_nodes().group(&group);
+    compare(&schemas, add_target)
+        .await
+        .unwrap_or_else(Comparison::from)
+}
+
+/// Compares the files that this machine's Kong loads. Other checks report unreadable ones.
+pub(crate) async fn compare_local(facts: &Facts) -> Comparison {
+    if settings::find_group().is_none() {
+        return Comparison::default();
+    }
+    let mut schemas = Schemas::new();
+    for (plugin, files) in &facts.plugins {
+        if let Some(path) = files.schemas.first()
+            && path.is_file()
+            && let Ok(text) = std::fs::read_to_string(path)
+        {
+            schemas.insert(plugin.clone(), text);
+        }
+    }
+    compare(&schemas, SuggestedCommand::local)
+        .await
+        .unwrap_or_else(Comparison::from)
+}
+
+async fn compare(
+    schemas: &Schemas,
+    add_target: impl Fn(SuggestedCommand) -> SuggestedCommand,
+) -> Result<Comparison, Fault> {
+    let konnect = settings::connect(ProgressStyle::Plain).await?;
+    let mut findings = Vec::new();
+    for (plugin, text) in schemas {
+        let finding = match konnect.find_schema(plugin).await? {
+            Some(stored) if stored.equals(text) => continue,
+            Some(_) => Finding::error(
+                Code::KONNECT_SCHEMA_DIFFERS,
+                format!("Konnect's schema of {plugin} differs from that of the release"),
+            ),
+            None => Finding::warning(
+                Code::KONNECT_SCHEMA_DIFFERS,
+                format!("Konnect has no schema of {plugin}, so it cannot be configured"),
+            ),
+        };
+        let upload = add_target(SuggestedCommand::new("plugin enable").arg(plugin));
+        findings.push(Finding {
+            subject: Some(plugin.clone()),
+            ..finding.fix(upload.to_string())
+        });
+    }
+    let plugins = plural::count(schemas.len(), "plugin");
+    let passed = findings
+        .is_empty()
+        .then(|| format!("Konnect has the release's schema for {plugins}"));
+    Ok(Comparison { findings, passed })
+}

@@ -386,6 +386,9 @@ pub struct References {
     /// On a node without a database: the declarative configuration file that has them.
     #[prost(string, tag = "5")]
     pub declared_in: ::prost::alloc::string::String,
+    /// As in kctl.v1.RemovePreview.
+    #[prost(string, repeated, tag = "6")]
+    pub orderings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Reference {
@@ -1030,6 +1033,9 @@ pub struct LuaError {
     /// These are exits of the release's plugin server.
     #[prost(bool, tag = "11")]
     pub is_exit: bool,
+    /// When the node last served requests in a pause between two of these errors.
+    #[prost(uint64, optional, tag = "12")]
+    pub paused_ms: ::core::option::Option<u64>,
 }
 /// What the node's Kong answered before and after the last reload for an operation, from Kong's own counters.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -1488,6 +1488,19 @@ pub struct InstallRequest {
     /// For a dry run of a release that is not uploaded yet: its migrations. If absent, they are not checked.
     #[prost(message, optional, tag = "23")]
     pub migrations: ::core::option::Option<DeclaredMigrations>,
+    /// For a dry run of a release that is not uploaded yet: its files. If absent, they are not checked.
+    #[prost(message, optional, tag = "24")]
+    pub contents: ::core::option::Option<DeclaredFiles>,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DeclaredFiles {
+    /// Relative to the plugin's directory.
+    #[prost(message, repeated, tag = "1")]
+    pub files: ::prost::alloc::vec::Vec<FileView>,
+    /// Modules and libraries beside the plugin, relative to a Lua root.
+    #[prost(message, repeated, tag = "2")]
+    pub modules: ::prost::alloc::vec::Vec<FileView>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1615,6 +1628,10 @@ pub struct PruneRequest {
     /// If not empty, delete no other releases than these, such as those of a dry run that a person has confirmed.
     #[prost(string, repeated, tag = "7")]
     pub only_digests: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Client-minted UUID; optional. A retry with the same id deletes nothing more, and lists the releases that the first
+    /// request deleted. Ignored below feature level 6.
+    #[prost(string, tag = "8")]
+    pub request_id: ::prost::alloc::string::String,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1764,6 +1781,9 @@ pub struct RemovePreview {
     /// The node whose Admin API was asked.
     #[prost(string, tag = "10")]
     pub asked: ::prost::alloc::string::String,
+    /// Configurations of other plugins whose `ordering` names the plugin. The removal waits while there are any.
+    #[prost(string, repeated, tag = "11")]
+    pub orderings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// One configured instance of a plugin (a Kong plugin entity).
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -7175,6 +7195,9 @@ pub struct ConfigView {
     /// the configuration does not apply to the request, or none was given.
     #[prost(bool, optional, tag = "4")]
     pub effective: ::core::option::Option<bool>,
+    /// Names of the fields that it has in Kong and that `config` lacks, such as "condition". kctl keeps their values.
+    #[prost(string, repeated, tag = "5")]
+    pub unknown_fields: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

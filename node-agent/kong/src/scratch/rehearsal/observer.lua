@@ -35,6 +35,7 @@ local response = require "kctl.response"
 local services = require "kctl.services"
 local sources = require "kctl.sources"
 local spy = require "kctl.spy"
+local startup = require "kctl.startup"
 local timers = require "kctl.timers"
 
 local is_pdk_observed = false
@@ -46,6 +47,7 @@ local function observe_pdk()
     return
   end
   is_pdk_observed = true
+  startup.resume_compiler()
   for _, part in ipairs { connection, context, environment, request, response } do
     part.observe_pdk()
   end
@@ -75,7 +77,9 @@ timers.observe_nginx()
 timers.observe_threads()
 loading.observe(observe_pdk)
 
+startup.pause_compiler()
 local Kong = require "kong.init"
+startup.shrink_caches()
 local Observed = setmetatable({}, { __index = Kong })
 
 function Observed.init()

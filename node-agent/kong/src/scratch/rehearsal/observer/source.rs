@@ -9,7 +9,7 @@ use kctl_shared::name::PluginName;
 
 const MAIN: &str = include_str!("../observer.lua");
 /// Lua loads each of them with `require "kctl.NAME"`.
-const PARTS: [(&str, &str); 20] = [
+const PARTS: [(&str, &str); 21] = [
     ("bytecode", include_str!("bytecode.lua")),
     ("cache", include_str!("cache.lua")),
     ("calls", include_str!("calls.lua")),
@@ -29,6 +29,7 @@ const PARTS: [(&str, &str); 20] = [
     ("services", include_str!("services.lua")),
     ("sources", include_str!("sources.lua")),
     ("spy", include_str!("spy.lua")),
+    ("startup", include_str!("startup.lua")),
     ("timers", include_str!("timers.lua")),
 ];
 

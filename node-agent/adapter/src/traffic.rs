@@ -21,6 +21,7 @@ mod handover;
 mod history;
 mod listeners;
 pub(crate) mod log_files;
+mod memory;
 mod metrics;
 mod probe;
 mod reloads;
@@ -83,6 +84,7 @@ impl Traffic for Kong {
             sampler.read_into(&mut sample, &prepared, master, &mut self.traffic.routes());
 
         self.add_workers(&mut sample, tree);
+        self.explain_memory(&prepared, &mut sample);
         if has_crash_in_newest_worker_set(&sample) {
             sampler.crashed_at = Some(Instant::now());
         }

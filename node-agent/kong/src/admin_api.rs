@@ -12,6 +12,7 @@ mod declarative;
 mod hybrid;
 pub mod listen;
 mod metrics;
+mod new_entities;
 mod ordering;
 mod page;
 mod paging;

@@ -7,6 +7,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::gauges::Readings;
+use super::memory::MemoryWatch;
 use super::routes::Routes;
 use super::sampler::Sampler;
 
@@ -22,6 +23,7 @@ pub(crate) struct TrafficState {
     gauges: Mutex<Readings>,
     /// Kong's routes, to which requests are attributed.
     routes: Mutex<Routes>,
+    memory: Mutex<MemoryWatch>,
 }
 
 impl TrafficState {
@@ -50,6 +52,10 @@ impl TrafficState {
 
     pub(super) fn gauges(&self) -> MutexGuard<'_, Readings> {
         self.gauges.lock()
+    }
+
+    pub(super) fn memory(&self) -> MutexGuard<'_, MemoryWatch> {
+        self.memory.lock()
     }
 
     pub(super) fn routes(&self) -> MutexGuard<'_, Routes> {

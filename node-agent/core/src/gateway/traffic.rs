@@ -39,6 +39,8 @@ pub struct TrafficSample {
     pub predecessors: BTreeSet<i32>,
     /// Bytes of private memory of the serving workers.
     pub memory: u64,
+    /// New entities explain its growth so far.
+    pub is_memory_explained: bool,
     /// The logs from before the agent's start. Only the first sample has them.
     pub history: Option<LogHistory>,
     /// Why an error log cannot be read, so that `errors` may be incomplete.

@@ -46,6 +46,9 @@ impl Recorder {
             self.is_report_urgent = true;
         }
 
+        if sample.is_memory_explained {
+            self.forget_memory();
+        }
         let slice = Slice {
             counts,
             least_in_flight: sample.least_in_flight,
@@ -60,6 +63,13 @@ impl Recorder {
         }
         self.routes.record(&sample.answers, slice_start);
         self.note_kong_setup(sample);
+    }
+
+    /// Marks the past memory as not measured, so that the search for a leak starts over.
+    fn forget_memory(&mut self) {
+        for slice in &mut self.draft.timeline.slices {
+            slice.memory = 0;
+        }
     }
 
     fn has_recent_crash(&self, now: Timestamp) -> bool {

@@ -1,0 +1,101 @@
+//! Finds out whether new entities in Kong's database explain a rise of the workers' memory. The
+//! leader knows only of those that kctl has written.
+//!
+//! Listing them is costly, so it happens only at a new peak, halfway to a reported leak.
+
+use futures_util::FutureExt as _;
+use kctl_agent_core::gateway::TrafficSample;
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_shared::spec::ConfigHome;
+use kctl_shared::time::Timestamp;
+use tokio::task::JoinHandle;
+
+use crate::Kong;
+
+/// A rise is examined once it has these bytes, and this part of the former peak.
+const MIN_RISE_BYTES: u64 = 32 << 20;
+const MIN_RISE_DIVISOR: u64 = 8;
+/// The most that an entity adds to a worker, with the garbage of rebuilds. Kong 3.9 needs a fifth.
+const BYTES_PER_ENTITY: u64 = 128 << 10;
+/// Workers may still grow this long after an entity was created.
+const REBUILD_MS: u64 = 30_000;
+
+#[derive(Debug, Default)]
+pub(super) struct MemoryWatch {
+    /// The time and the bytes of the last peak that was examined.
+    peak: Option<(Timestamp, u64)>,
+    /// Tells whether entities explain that peak.
+    inquiry: Option<JoinHandle<bool>>,
+}
+
+/// A rise is explained if so many entities were created since this time.
+#[derive(Debug, PartialEq, Eq)]
+struct Explanation {
+    entities: u64,
+    since: Timestamp,
+}
+
+impl MemoryWatch {
+    /// At a new peak, returns what would explain it.
+    fn record(&mut self, bytes: u64, workers: usize, now: Timestamp) -> Option<Explanation> {
+        let (peak_at, peak) = *self.peak.get_or_insert((now, bytes));
+        let rise = bytes.saturating_sub(peak);
+        if rise < MIN_RISE_BYTES.max(peak / MIN_RISE_DIVISOR) {
+            return None;
+        }
+        self.peak = Some((now, bytes));
+        Some(Explanation {
+            entities: rise.div_ceil(BYTES_PER_ENTITY * workers.max(1) as u64),
+            since: peak_at.minus_ms(REBUILD_MS),
+        })
+    }
+}
+
+impl Kong {
+    /// Passes on the result of the last inquiry, and starts the next one if it is due.
+    pub(super) fn explain_memory(&self, prepared: &KongEnv, sample: &mut TrafficSample) {
+        let mut watch = self.traffic.memory();
+        if let Some(inquiry) = watch.inquiry.take_if(|inquiry| inquiry.is_finished()) {
+            sample.is_memory_explained = matches!(inquiry.now_or_never(), Some(Ok(true)));
+        }
+        // During a reload, two sets of workers may serve for a moment.
+        let workers = sample.serving.len();
+        let is_one_set = prepared
+            .worker_processes()
+            .is_none_or(|count| count == workers);
+        // Without a database, every load creates all entities anew.
+        if prepared.home() != ConfigHome::Database || !is_one_set || watch.inquiry.is_some() {
+            return;
+        }
+        if let Some(needed) = watch.record(sample.memory, workers, Timestamp::now())
+            && let Some(api) = self.admin_api(prepared)
+        {
+            watch.inquiry = Some(tokio::spawn(async move {
+                let count = api.count_new_entities(needed.since).await;
+                count.is_ok_and(|count| count >= needed.entities)
+            }));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_new_peak_needs_entities_in_proportion_to_its_rise() {
+        let mut watch = MemoryWatch::default();
+        for mib in [150, 170, 60, 150] {
+            assert_eq!(watch.record(mib << 20, 2, Timestamp(100_000)), None);
+        }
+        let expected = Explanation {
+            entities: 200,
+            since: Timestamp(70_000),
+        };
+        assert_eq!(
+            watch.record(200 << 20, 2, Timestamp(110_000)),
+            Some(expected)
+        );
+        assert_eq!(watch.record(210 << 20, 2, Timestamp(111_000)), None);
+    }
+}

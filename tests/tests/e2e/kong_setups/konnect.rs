@@ -3,6 +3,7 @@
 mod mock;
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
@@ -185,4 +186,32 @@ fn the_linter_checks_the_rules_of_konnect_only_when_asked() {
         let output = KctlOutput::from(command.arg("--konnect").output().unwrap());
         assert_contains(&output.stdout, code);
     }
+}
+
+#[test]
+fn kong_does_not_inherit_the_token() {
+    let root = tempfile::tempdir().unwrap();
+    let kong = root.path().join("kong");
+    fs::write(&kong, "#!/bin/sh\nenv >> \"$0.env\"\nexit 1\n").unwrap();
+    fs::set_permissions(&kong, fs::Permissions::from_mode(0o755)).unwrap();
+    fs::write(root.path().join("kong.conf"), "").unwrap();
+    Command::new(kctl_binary())
+        .args([
+            "doctor",
+            "--local",
+            "--conf",
+            "kong.conf",
+            "--prefix",
+            ".",
+            "--kong",
+        ])
+        .arg(&kong)
+        .current_dir(root.path())
+        .env("KCTL_TEST_ETC", root.path())
+        .env("KCTL_KONNECT_TOKEN", TOKEN)
+        .output()
+        .unwrap();
+    let inherited = fs::read_to_string(kong.with_extension("env")).unwrap();
+    assert!(inherited.contains("KCTL_TEST_ETC"));
+    assert!(!inherited.contains(TOKEN));
 }

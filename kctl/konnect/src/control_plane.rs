@@ -178,12 +178,17 @@ impl ControlPlane {
         let expected: String = self
             .read_field(&["expected-config-hash"], "/expected_hash")
             .await?;
+        let mut planes = self.list_connected_data_planes().await?;
+        planes.retain(|plane| plane.config_hash.as_ref() != Some(&expected));
+        Ok(planes)
+    }
+
+    pub async fn list_connected_data_planes(&self) -> Result<Vec<DataPlane>, Fault> {
         let url = self.0.address.join(&["nodes"]);
         let listed = self.list::<DataPlane>(&url, &NODE_PAGING).await?;
         let mut planes = listed.ok_or_else(|| not_found(&url))?;
         let oldest_ping = Timestamp::now().as_second() - MAX_SILENCE_SECONDS;
         planes.retain(|plane| plane.last_ping.is_none_or(|ping| ping >= oldest_ping));
-        planes.retain(|plane| plane.config_hash.as_ref() != Some(&expected));
         Ok(planes)
     }
 

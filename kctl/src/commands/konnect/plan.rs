@@ -73,6 +73,12 @@ impl<'a> KonnectPlan<'a> {
                 steps,
             });
         }
+        if plugins
+            .iter()
+            .any(|plugin| plugin.steps.contains(&Step::PutSchema))
+        {
+            session.warn_of_other_data_planes().await?;
+        }
         if session.flow.dry_run {
             show(&session, &plugins)?;
         }

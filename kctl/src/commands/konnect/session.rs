@@ -155,6 +155,26 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
+    /// The order protects only the group's nodes. This is no error, because Konnect also counts
+    /// data planes that have just stopped.
+    pub async fn warn_of_other_data_planes(&self) -> Outcome {
+        let connected = self
+            .konnect()
+            .await?
+            .list_connected_data_planes()
+            .await?
+            .len();
+        let managed = group_nodes(self.ctx, &self.group).await?.len();
+        if connected > managed {
+            self.warn(format!(
+                "Konnect lists {}, but kctl manages {managed} here; give the others the same \
+                 release before you write a configuration",
+                plural::count(connected, "data plane")
+            ));
+        }
+        Ok(())
+    }
+
     pub async fn ensure_unconfigured(&self, plugin: &str) -> Outcome {
         let configurations = self.konnect().await?.list_configurations(plugin).await?;
         if configurations.is_empty() {

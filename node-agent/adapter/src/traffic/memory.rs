@@ -22,7 +22,7 @@ const REBUILD_MS: u64 = 30_000;
 
 #[derive(Debug, Default)]
 pub(super) struct MemoryWatch {
-    /// The time and the bytes of the last peak that was examined.
+    /// The time and the bytes per worker of the last peak that was examined.
     peak: Option<(Timestamp, u64)>,
     /// Tells whether entities explain that peak.
     inquiry: Option<JoinHandle<bool>>,
@@ -38,14 +38,17 @@ struct Explanation {
 impl MemoryWatch {
     /// At a new peak, returns what would explain it.
     fn record(&mut self, bytes: u64, workers: usize, now: Timestamp) -> Option<Explanation> {
+        // Count per worker, because two sets of them serve for a moment during a reload.
+        let workers = workers.max(1) as u64;
+        let bytes = bytes / workers;
         let (peak_at, peak) = *self.peak.get_or_insert((now, bytes));
         let rise = bytes.saturating_sub(peak);
-        if rise < MIN_RISE_BYTES.max(peak / MIN_RISE_DIVISOR) {
+        if rise < (MIN_RISE_BYTES / workers).max(peak / MIN_RISE_DIVISOR) {
             return None;
         }
         self.peak = Some((now, bytes));
         Some(Explanation {
-            entities: rise.div_ceil(BYTES_PER_ENTITY * workers.max(1) as u64),
+            entities: rise.div_ceil(BYTES_PER_ENTITY),
             since: peak_at.minus_ms(REBUILD_MS),
         })
     }
@@ -58,16 +61,11 @@ impl Kong {
         if let Some(inquiry) = watch.inquiry.take_if(|inquiry| inquiry.is_finished()) {
             sample.is_memory_explained = matches!(inquiry.now_or_never(), Some(Ok(true)));
         }
-        // During a reload, two sets of workers may serve for a moment.
-        let workers = sample.serving.len();
-        let is_one_set = prepared
-            .worker_processes()
-            .is_none_or(|count| count == workers);
         // Without a database, every load creates all entities anew.
-        if prepared.home() != ConfigHome::Database || !is_one_set || watch.inquiry.is_some() {
+        if prepared.home() != ConfigHome::Database || watch.inquiry.is_some() {
             return;
         }
-        if let Some(needed) = watch.record(sample.memory, workers, Timestamp::now())
+        if let Some(needed) = watch.record(sample.memory, sample.serving.len(), Timestamp::now())
             && let Some(api) = self.admin_api(prepared)
         {
             watch.inquiry = Some(tokio::spawn(async move {

@@ -137,7 +137,10 @@ prop_compose! {
         let scope = Scope { service, route, consumer, consumer_group };
         let ordering = ordering.map(Value::Object);
         let config = PackedJson::from(config);
-        Entry { name, id, scope, instance_name, config, enabled, protocols, tags, ordering }
+        Entry {
+            name, id, scope, instance_name, config, enabled, protocols, tags, ordering,
+            unknown_fields: None,
+        }
     }
 }
 

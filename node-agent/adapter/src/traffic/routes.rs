@@ -12,7 +12,7 @@ mod reading;
 mod schedule;
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use kctl_agent_core::gateway::RouteSets;
 use kctl_kong::entities::config_cache;

@@ -171,6 +171,7 @@ fn is_in_class(mut class: &[u8], byte: u8) -> bool {
 }
 
 #[cfg(test)]
+#[allow(clippy::disallowed_methods)]
 mod tests {
     use super::*;
 

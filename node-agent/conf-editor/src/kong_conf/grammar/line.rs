@@ -35,11 +35,11 @@ impl Line {
 
     /// Concatenates the pieces. `text` is the whole file.
     pub fn joined(&self, text: &[u8]) -> Vec<u8> {
-        self.pieces
-            .iter()
-            .flat_map(|piece| &text[piece.clone()])
-            .copied()
-            .collect()
+        let mut joined = Vec::new();
+        for piece in &self.pieces {
+            joined.extend_from_slice(&text[piece.clone()]);
+        }
+        joined
     }
 
     /// Maps a position in the joined line to one in the file. The end of the joined line maps to

@@ -192,3 +192,12 @@ fn blocks_of_nginx_may_be_deep_and_have_long_names() {
     let name = "a".repeat(100_000);
     assert_modest(log::run, format!("{name} {{ {}\n===\n", "b;".repeat(4_000)));
 }
+
+#[test]
+fn a_server_may_have_very_many_access_logs() {
+    let logs = enumerate("access_log @.log;", 3_000);
+    assert_modest(
+        log::run,
+        format!("http {{ server {{ server_name kong; {logs} }} }}\n===\n"),
+    );
+}

@@ -55,9 +55,11 @@ pub(super) fn find_bare(tree: &Tree, search: &Search, others: &[Candidate]) -> V
 fn list_outermost<'t>(folders: &BTreeMap<&'t str, Evidence>) -> Vec<&'t str> {
     let mut outermost = Vec::new();
     for folder in folders.keys() {
-        let is_nested = folders
-            .keys()
-            .any(|outer| outer != folder && is_at_or_above(outer, folder));
+        let mut outer_folders = folder
+            .match_indices('/')
+            .map(|(slash, _)| &folder[..slash])
+            .chain([""]);
+        let is_nested = outer_folders.any(|outer| outer != *folder && folders.contains_key(outer));
         if !is_nested {
             outermost.push(*folder);
         }

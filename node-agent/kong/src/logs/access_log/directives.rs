@@ -19,6 +19,8 @@ pub const API_SERVERS: [&str; 3] = ["kong_admin", "kong_status", "kong_gui"];
 
 /// The name of the proxy's server in Kong's own template.
 const PROXY_SERVER: &str = "kong";
+/// Further logs of one level are ignored, because each is compared with all others.
+const MAX_LOGS: usize = 32;
 
 /// The `access_log` directives in effect at one place.
 pub(super) type Logs<'a> = Vec<&'a Directive>;
@@ -175,7 +177,10 @@ fn list_ports(server: &[Directive]) -> impl Iterator<Item = u16> {
 
 /// The logs in effect in a block: its own, or else those of the `outer` level.
 fn logs_in_effect<'a>(body: &'a [Directive], outer: &Logs<'a>) -> Logs<'a> {
-    let own: Logs<'a> = children(body, "access_log").map(|(_, log)| log).collect();
+    let own: Logs<'a> = children(body, "access_log")
+        .map(|(_, log)| log)
+        .take(MAX_LOGS)
+        .collect();
     if own.is_empty() { outer.clone() } else { own }
 }
 

@@ -138,6 +138,7 @@ fn examine_runs(
     if intended.findings {
         findings.accept_failures();
     }
+    findings.drop_gaps_beside_failures(plan);
     findings
 }
 

@@ -178,6 +178,19 @@ impl Findings {
         }
     }
 
+    /// A configuration that fails has been rehearsed, even if its crash kept further requests back.
+    pub fn drop_gaps_beside_failures(&mut self, plan: &Plan) {
+        let failed: BTreeSet<_> = self
+            .differences
+            .iter()
+            .filter(|finding| finding.change.severity == Severity::Failure)
+            .filter_map(|finding| Some((&finding.place, finding.find_request(plan)?.consumer_id())))
+            .collect();
+        self.gaps.retain(|position, gap| {
+            !failed.contains(&(&gap.place, plan.requests[*position].consumer_id()))
+        });
+    }
+
     fn failures(&mut self) -> impl Iterator<Item = &mut Finding> {
         self.differences
             .iter_mut()

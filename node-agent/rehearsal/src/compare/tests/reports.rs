@@ -156,3 +156,21 @@ fn another_order_is_named_but_the_plugins_own_version_is_not() {
     scene.new[0].plugins = vec![load("guard", "1.1.0"), load("key-auth", "3.9.1")];
     assert_eq!(scene.summarize(), "note: guard now runs before key-auth");
 }
+
+#[test]
+fn a_request_that_a_crash_keeps_back_is_a_gap_only_if_the_upgrade_goes_on() {
+    for first in [generated(), probe()] {
+        let crash = Exchange {
+            answer: Answer::Crashed,
+            ..answer(200)
+        };
+        let mut scene = Scene::of(first, answer(200), crash);
+        scene.plan.requests.push(generated());
+        assert!(scene.stops());
+        assert!(scene.report().gaps.is_empty());
+        assert_eq!(scene.report().rehearsed, 3);
+
+        scene.task.intended.findings = true;
+        assert_eq!(scene.report().gaps.len(), 1);
+    }
+}

@@ -6,7 +6,10 @@ use super::assumptions::{Assumption, Assumptions};
 use super::findings::{Change, Findings};
 use super::upgrade::Upgrade;
 use super::{blame, errors, evidence};
+use crate::plan::Plan;
 use crate::run::{Call, Run};
+
+const PLACE: &str = "outside of requests";
 
 pub(super) fn compare(upgrade: &Upgrade<'_>, findings: &mut Findings) {
     let thrown = list_errors(upgrade.new, upgrade.plugin);
@@ -17,11 +20,39 @@ pub(super) fn compare(upgrade: &Upgrade<'_>, findings: &mut Findings) {
     if upgrade.plan.changes_configs() && call.is_timer && errors::is_in_kong(call) {
         change.demote_failure();
     }
-    findings.add("outside of requests".into(), change);
+    findings.add(PLACE.into(), change);
 }
 
-/// A former error may have hidden this one. But a `configure` may throw only until the plugin
-/// gets its first configuration.
+/// Warns of new errors in the plugins that a change leaves alone. They may use a removed plugin.
+pub(super) fn compare_other_plugins(
+    plan: &Plan,
+    former: &[Run],
+    new: &[Run],
+    findings: &mut Findings,
+) {
+    let Some((first_former, first_new)) = former.first().zip(new.first()) else {
+        return;
+    };
+    for plugin in &first_former.plugins {
+        let name = plugin.name.as_str();
+        let is_changed = plan.coverage.keys().any(|changed| changed.as_str() == name);
+        let has_thrown_before = former.iter().any(|run| !list_errors(run, name).is_empty());
+        if is_changed || has_thrown_before {
+            continue;
+        }
+        let assumptions = evidence::derive_from_background(first_new, name);
+        // A timer that the seal breaks may have fired on only one side so far.
+        let mut thrown = list_errors(first_new, name).into_iter();
+        if let Some(call) = thrown.find(|call| !call.is_timer || call.needs.is_empty()) {
+            let mut change = Change::for_background_error(call, assumptions);
+            change.demote_failure();
+            findings.add(PLACE.into(), change);
+        }
+    }
+}
+
+/// An error is new if the former side had none, because any error may hide a later one. For a
+/// plugin's first configuration, another line is enough: `configure` may have thrown for lack of one.
 fn is_new(upgrade: &Upgrade<'_>, call: &Call) -> bool {
     let plan = upgrade.plan;
     let is_first_config = plan.changes_configs() && !configures(&plan.document, upgrade.plugin);

@@ -10,7 +10,7 @@ use super::findings::{Cause, Change, Finding, Findings, Quote};
 use super::noise::Noise;
 use super::outcome::{End, Outcome};
 use super::upgrade::{Case, Round};
-use super::{errors, examine_runs, is_cut_short, report, rounds};
+use super::{background, errors, examine_runs, is_cut_short, report, rounds};
 use crate::explore::Variant;
 use crate::plan::{Holder, Plan};
 use crate::run::{Call, Run};
@@ -38,6 +38,7 @@ pub fn compare_change(
     for plugin in &plugins {
         findings.extend(examine_runs(plugin, intended, plan, &noise, former, new));
     }
+    background::compare_other_plugins(plan, former, new, &mut findings);
     drop_consequences(plan, &mut findings.differences);
     let suspects = findings.list_suspects(plan);
     let report = RehearsalReport {

@@ -11,7 +11,7 @@ use crate::commands::config::environment::EnvValues;
 use crate::commands::config::rehearsal::{GatewayChange, report_not_rehearsed};
 use crate::commands::config::report::join_lines;
 
-/// Empty with `--no-traffic-check`, and for plugins without configurations.
+/// Empty with `--no-traffic-check`, and for unconfigured plugins that no other plugin needs.
 pub struct RemovalEffect(Option<RehearsalView>);
 
 impl RemovalEffect {
@@ -29,7 +29,7 @@ impl RemovalEffect {
                 "kctl cannot read the configurations",
             )));
         }
-        let Some(in_use) = previews.iter().find(|preview| preview.references > 0) else {
+        let Some(first) = previews.first() else {
             return Self(None);
         };
 
@@ -41,13 +41,18 @@ impl RemovalEffect {
             ..GatewayChange::default()
         };
         change.forecast.configs = Some(ConfigsRequest {
-            group: in_use.group.clone(),
+            group: first.group.clone(),
             ..ConfigsRequest::default()
         });
         change.accept_findings();
         let mut comparison = change.rehearse(ctx).await;
         EnvValues::without_files().mask(&mut comparison);
-        Self(comparison.rehearsal)
+        let is_in_use = previews.iter().any(|preview| preview.references > 0);
+        Self(
+            comparison
+                .rehearsal
+                .filter(|rehearsal| is_in_use || !rehearsal.differences.is_empty()),
+        )
     }
 
     pub fn render(&self) -> String {

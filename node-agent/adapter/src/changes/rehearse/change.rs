@@ -8,7 +8,7 @@ use kctl_kong::logs::kong_messages::find_quotation;
 use kctl_kong::logs::subject::find_plugin_name;
 use kctl_kong::scratch::rehearsal::{Rehearser, Side, StartError};
 use kctl_kong_config::exchange::RehearsalRequest;
-use kctl_rehearsal::compare::{report_unrun_change, scrub};
+use kctl_rehearsal::compare::{compare_change, report_unrun_change, scrub};
 use kctl_rehearsal::plan::Plan;
 use kctl_shared::codes::Code;
 use kctl_shared::rehearsal::{
@@ -86,7 +86,7 @@ impl Kong {
     }
 }
 
-/// For a plan without requests: tests only that the new side's plugins load.
+/// For a plan without requests: tests only that the new side's plugins load and start.
 async fn test_loading(
     rehearser: &Rehearser<'_>,
     mut sides: Sides,
@@ -95,13 +95,21 @@ async fn test_loading(
     for setup in [&mut sides.former, &mut sides.new] {
         setup.document = json!({"_format_version": "3.0"});
     }
-    let Err(error) = rehearser.replay(&sides.new, plan).await else {
+    let new = rehearser.replay(&sides.new, plan).await;
+    if let Ok(run) = &new
+        && run.background.iter().all(|call| call.error.is_none())
+    {
         return Ok(report_unrun_change(plan));
-    };
-    match rehearser.replay(&sides.former, plan).await {
-        Ok(_) => Err((Side::New, error)),
-        Err(former_error) => Err((Side::Former, former_error)),
     }
+    let former = rehearser.replay(&sides.former, plan).await;
+    let former = former.map_err(|error| (Side::Former, error))?;
+    let new = new.map_err(|error| (Side::New, error))?;
+    // A single run without configurations is too little evidence to stop a change.
+    let only_warn = IntendedEffects {
+        findings: true,
+        ..IntendedEffects::default()
+    };
+    Ok(compare_change(plan, only_warn, &[former], &[new]).report)
 }
 
 fn describe_missing_module(

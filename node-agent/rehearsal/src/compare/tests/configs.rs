@@ -250,3 +250,25 @@ fn a_plugin_that_goes_changes_no_order() {
     scene.new[0].plugins = vec![load("key-auth")];
     assert_eq!(scene.summarize(), "");
 }
+
+#[test]
+fn an_error_at_the_start_of_another_plugin_warns_if_it_is_new() {
+    let thrown = Call {
+        plugin: "audit".into(),
+        error: Some("/opt/kong/plugins/audit/handler.lua:3: no guard".into()),
+        ..call(Phase::InitWorker, &[])
+    };
+    let mut scene = change_without_effect();
+    scene.former[0].plugins.push(LoadedPlugin {
+        name: "audit".into(),
+        ..LoadedPlugin::default()
+    });
+    scene.new[0].background.push(thrown.clone());
+    assert_eq!(
+        scene.summarize(),
+        "warning: uncaught error in audit/handler.lua:3: no guard"
+    );
+
+    scene.former[0].background.push(thrown);
+    assert_eq!(scene.summarize(), "");
+}

@@ -6,6 +6,7 @@ use kctl_tests::cluster::KctlOutput;
 use kctl_tests::exit_code;
 use kctl_tests::kong_nodes::str_field;
 use kctl_tests::output::assert_contains;
+use kctl_tests::plugins;
 use serde_json::{Value, json};
 
 use super::gateway::{Edit, Gateway};
@@ -125,4 +126,18 @@ fn new_code_that_throws_with_new_values_changes_nothing_and_keeps_its_version() 
     assert_contains(upgrade, "no differences; ran 1 of 1 changed line");
     assert_contains(outcome, DENIAL);
     cluster.kctl(&["apply", &file, "-y"]).ok();
+}
+
+#[test]
+fn the_preview_of_a_removal_names_a_plugin_that_would_throw_at_its_start() {
+    let gateway = Gateway::start(1, HANDLER);
+    let cluster = &gateway.cluster;
+    let code = "function Handler:init_worker() require('kong.plugins.guard.handler') end";
+    let audit = plugins::with_code(cluster.temp(), "audit", "1.0.0", code);
+    cluster.install_with(&audit, &["--no-lint"]).ok();
+    let removal = ["plugin", "remove", "guard", "--all-nodes", "--dry-run"];
+    assert_contains(&cluster.kctl(&removal).ok(), "uncaught error in audit");
+
+    gateway.add_route("shop", json!({}));
+    assert_contains(&cluster.kctl(&removal).ok(), "uncaught error in audit");
 }

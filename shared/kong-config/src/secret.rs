@@ -5,6 +5,7 @@
 //! too.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use serde_json::{Map, Value};
 
@@ -115,9 +116,14 @@ impl Secrets {
         self.collect_secret_values(&[], body, &mut secrets);
         // Longer ones first, because one secret can contain another.
         secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
-        secrets
+        let (short, long): (Vec<_>, Vec<_>) = secrets
+            .iter()
+            .partition(|secret| secret.len() < SHORT_SECRET_BYTES);
+        short
             .into_iter()
-            .fold(text.to_owned(), |text, secret| mask_in_text(&text, &secret))
+            .fold(mask_all(text, long), |text, secret| {
+                mask_word(&text, secret)
+            })
     }
 
     /// Whether the body of a plugin entity has a secret value that is not masked.
@@ -213,15 +219,37 @@ fn overlap(secret: &[String], path: &[String]) -> bool {
         .all(|(secret, part)| secret == "*" || secret == part)
 }
 
-/// Masks `secret` in `text`. A short one counts only as a word of its own, because it may be part
-/// of any other.
-fn mask_in_text(text: &str, secret: &str) -> String {
+/// Masks all `secrets` at once. One after the other, a mask could cut the next secret in two.
+pub fn mask_all<'a>(text: &str, secrets: impl IntoIterator<Item = &'a String>) -> String {
+    let ranges = secrets
+        .into_iter()
+        .flat_map(|secret| text.match_indices(secret.as_str()))
+        .map(|(start, secret)| start..start + secret.len());
+    mask_ranges(text, ranges.collect())
+}
+
+/// Overlapping ranges share one mask.
+pub fn mask_ranges(text: &str, mut ranges: Vec<Range<usize>>) -> String {
+    ranges.sort_by_key(|range| range.start);
+    let mut masked = String::new();
+    let mut done = 0;
+    for range in ranges {
+        if range.start >= done {
+            masked.extend([&text[done..range.start], MASK]);
+        }
+        done = done.max(range.end);
+    }
+    masked + &text[done..]
+}
+
+/// Masks a short `secret` only as a word of its own, because it may be part of any other.
+fn mask_word(text: &str, secret: &str) -> String {
     let mut out = String::new();
     let mut copied_until = 0;
     for (at, _) in text.match_indices(secret) {
         let is_inside_word = text[..at].ends_with(char::is_alphanumeric)
             || text[at + secret.len()..].starts_with(char::is_alphanumeric);
-        if secret.len() < SHORT_SECRET_BYTES && is_inside_word {
+        if is_inside_word {
             continue;
         }
         out.extend([&text[copied_until..at], MASK]);
@@ -320,5 +348,14 @@ mod tests {
             "targets": [{"name": "t", "key": "****"}, {"name": "u", "key": null}],
             "text": "t", "paths": ["****"]}});
         assert_eq!(body, masked);
+    }
+
+    #[test]
+    fn overlapping_secrets_leave_no_part_in_a_message() {
+        let body = json!({"config": {"a": "north-gate", "b": "gate-keeper"}});
+        assert_eq!(
+            Secrets::all().scrub(&body, "bad north-gate-keeper!"),
+            "bad ****!"
+        );
     }
 }

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use kctl_kong_config::declarative;
-use kctl_kong_config::secret::{MASK, mask};
+use kctl_kong_config::secret::{MASK, mask, mask_all};
 use kctl_kong_config::variables::{MIN_DISTINCTIVE_LENGTH, occurs_in};
 use kctl_shared::proto::v1::{ConfigChange, ConfigComparison, ConfigsRequest, RehearsalView};
 use serde::{Deserialize, Serialize};
@@ -174,16 +174,10 @@ impl EnvValues {
 
     /// Masks each value in `text` that has at least `min_length` bytes.
     fn replace_values(&self, text: &str, min_length: usize) -> String {
-        let mut matches: Vec<_> = self
-            .0
-            .iter()
-            .filter(|value| value.len() >= min_length && text.contains(*value))
-            .collect();
-        // Replace the longest value first, because it may contain a shorter one.
-        matches.sort_by_key(|value| std::cmp::Reverse(value.len()));
-        matches
-            .into_iter()
-            .fold(text.to_owned(), |text, value| text.replace(value, MASK))
+        mask_all(
+            text,
+            self.0.iter().filter(|value| value.len() >= min_length),
+        )
     }
 }
 

@@ -5,6 +5,7 @@
 //! | `${my-auth.key}`, `${my-auth.key\|url}` | A secret, plain or encoded |
 //! | `${base64}…${end}`, `${base64url}…${end}` | The encoded text between them |
 //! | `${3000 times 0}` | A repeated character |
+//! | `${overlap 3}` | The secrets before and after it share three bytes |
 //! | `${dollar}{` | `${` |
 
 use std::cmp::Reverse;
@@ -13,7 +14,7 @@ use std::sync::LazyLock;
 
 use base64::engine::GeneralPurpose;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine as _};
-use kctl_kong_config::secret::MASK;
+use kctl_kong_config::secret::mask_ranges;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use regex::Regex;
 use serde_json::Value;
@@ -90,11 +91,8 @@ pub(super) fn remove_encoding(name: &str) -> &str {
 impl Secrets {
     /// Replaces each secret with `****`.
     pub fn mask(&self, text: &str) -> String {
-        let masks = self
-            .find_plain_and_encoded(text)
-            .into_iter()
-            .map(|(range, _)| (range, MASK.to_owned()));
-        replace(text, masks.collect(), str::to_owned)
+        let found = self.find_plain_and_encoded(text).into_iter();
+        mask_ranges(text, found.map(|(range, _)| range).collect())
     }
 
     pub(super) fn hide(&self, text: &str) -> String {
@@ -127,6 +125,13 @@ impl Secrets {
             {
                 let plain = filled.split_off(start);
                 filled += &engine.encode(plain);
+            } else if let Some(shared_bytes) = parse_overlap(name) {
+                // The secret may have another length by now.
+                let start = open_encoding.map_or(0, |(_, start)| start);
+                let end = filled.len().saturating_sub(shared_bytes).max(start);
+                while filled.len() > end {
+                    filled.pop();
+                }
             } else {
                 let room = MAX_PADDED_BYTES.saturating_sub(filled.len());
                 filled += &self
@@ -191,6 +196,10 @@ fn is_word(text: &str, range: &Range<usize>) -> bool {
     !before.ends_with(is_in_word) && !after.starts_with(is_in_word)
 }
 
+fn parse_overlap(name: &str) -> Option<usize> {
+    name.strip_prefix("overlap ")?.parse().ok()
+}
+
 fn parse_padding(name: &str) -> Option<(usize, &str)> {
     let (count, character) = name.split_once(" times ")?;
     Some((count.parse().ok()?, character))
@@ -214,7 +223,16 @@ fn escape(text: &str) -> String {
     text.replace("${", "${dollar}{")
 }
 
-/// Of overlapping replacements, the first and longest wins.
+/// Whether one of the sorted `ranges` starts with `rest`. A secret such as `000000` overlaps itself
+/// at each byte of a padding.
+fn is_covered(ranges: &[Range<usize>], rest: Range<usize>) -> bool {
+    let next = ranges.partition_point(|range| range.start < rest.start);
+    ranges
+        .get(next)
+        .is_some_and(|range| range.start == rest.start && range.end >= rest.end)
+}
+
+/// Skips a replacement if others cover its text.
 fn replace(
     text: &str,
     mut replacements: Vec<Replacement>,
@@ -223,12 +241,18 @@ fn replace(
     replacements.sort_by_key(|(range, _)| (range.start, Reverse(range.end)));
     let mut result = String::new();
     let mut done = 0;
+    let ranges = Vec::from_iter(replacements.iter().map(|(range, _)| range.clone()));
     for (range, replacement) in replacements {
-        if range.start >= done {
-            result += &convert_rest(&text[done..range.start]);
-            result += &replacement;
-            done = range.end;
+        if range.end <= done || (range.start < done && is_covered(&ranges, done..range.end)) {
+            continue;
         }
+        if range.start < done {
+            result += &format!("${{overlap {}}}", done - range.start);
+        } else {
+            result += &convert_rest(&text[done..range.start]);
+        }
+        result += &replacement;
+        done = range.end;
     }
     result + &convert_rest(&text[done..])
 }

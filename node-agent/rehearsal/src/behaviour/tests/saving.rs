@@ -191,3 +191,18 @@ fn a_file_with_huge_padding_is_damaged() {
         Err(FileError::Damaged(_))
     ));
 }
+
+#[test]
+fn overlapping_secrets_stay_out_and_are_restored() {
+    let mut gateway = Gateway::with_config(json!({"key": "north-gate", "token": "gate-keeper"}));
+    let body = "north-gate-keeper";
+    gateway.plan.requests[1].body = body.into();
+    let file = gateway.save(&send(body));
+    assert!(!file.contains("keeper"), "{file}");
+
+    let secrets = gateway.collect_secrets();
+    let behaviour = Behaviour::parse(&file).unwrap();
+    let restored = restore_plan(&behaviour, &gateway.plan, &secrets).unwrap();
+    assert_eq!(restored.plan.requests[1].body, body);
+    assert_eq!(secrets.mask(body), "****");
+}

@@ -27,6 +27,7 @@ mod plugins;
 mod rehearsal;
 pub mod rehearsal_result;
 mod releases;
+pub mod secret_fields;
 mod traffic;
 mod warnings;
 

@@ -2,6 +2,7 @@
 //!
 //! Only the writer of a revision knows these values, so the revision records the fields for later
 //! readers. It names outermost fields: deeper parts of a path can be keys of a map, which are values.
+//! If such a key comes from a variable, the field is recorded as `config.FIELD{}`.
 
 use kctl_shared::configs::SecretFields;
 use serde_json::Value;
@@ -12,8 +13,26 @@ use crate::compare::Change;
 /// Shorter texts, such as `5` or `off`, occur everywhere by chance.
 pub const MIN_DISTINCTIVE_LENGTH: usize = 5;
 
+/// Ends the path of a field whose keys are secret too.
+pub const KEYS_SUFFIX: &str = "{}";
+
 /// Whether a part of `value` may come from a variable with this `text`.
 pub fn occurs_in(text: &str, value: &Value) -> bool {
+    occurs_in_scalar(text, value) || occurs_in_key(text, value)
+}
+
+/// Only a whole key counts, because most keys are the names of fields.
+fn occurs_in_key(text: &str, value: &Value) -> bool {
+    match value {
+        Value::Array(list) => list.iter().any(|inner| occurs_in_key(text, inner)),
+        Value::Object(map) if text.len() >= MIN_DISTINCTIVE_LENGTH => {
+            map.contains_key(text) || map.values().any(|inner| occurs_in_key(text, inner))
+        }
+        _ => false,
+    }
+}
+
+fn occurs_in_scalar(text: &str, value: &Value) -> bool {
     let has_text = |scalar: &str| {
         scalar == text || (text.len() >= MIN_DISTINCTIVE_LENGTH && scalar.contains(text))
     };
@@ -21,8 +40,8 @@ pub fn occurs_in(text: &str, value: &Value) -> bool {
         Value::Null | Value::Bool(_) => false,
         Value::Number(number) => has_text(&number.to_string()),
         Value::String(string) => has_text(string),
-        Value::Array(list) => list.iter().any(|inner| occurs_in(text, inner)),
-        Value::Object(map) => map.values().any(|inner| occurs_in(text, inner)),
+        Value::Array(list) => list.iter().any(|inner| occurs_in_scalar(text, inner)),
+        Value::Object(map) => map.values().any(|inner| occurs_in_scalar(text, inner)),
     }
 }
 
@@ -37,8 +56,9 @@ pub fn record_fields(
     if texts.is_empty() {
         return;
     }
+    record_fields_with_keys(fields, texts, entries);
     let mut record = |plugin: &str, path: &str, value: &Value| {
-        if texts.iter().any(|text| occurs_in(text, value)) {
+        if texts.iter().any(|text| occurs_in_scalar(text, value)) {
             let outermost: Vec<_> = path.split('.').take(2).collect();
             fields
                 .entry(plugin.to_owned())
@@ -58,6 +78,17 @@ pub fn record_fields(
     }
 }
 
+fn record_fields_with_keys(fields: &mut SecretFields, texts: &[String], entries: &[Entry]) {
+    for entry in entries {
+        for (name, value) in entry.config.unpack() {
+            if texts.iter().any(|text| occurs_in_key(text, &value)) {
+                let paths = fields.entry(entry.name.clone()).or_default();
+                paths.insert(format!("config.{name}{KEYS_SUFFIX}"));
+            }
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -70,5 +101,12 @@ mod tests {
         assert!(occurs_in("6380", &json!(6380)));
         assert!(!occurs_in("eu", &json!("queue")));
         assert!(!occurs_in("false", &json!(false)));
+    }
+
+    #[test]
+    fn a_whole_key_of_a_map_counts() {
+        let config = json!([{"consumers": {"t0ken": "ann"}}]);
+        assert!(occurs_in("t0ken", &config));
+        assert!(!occurs_in("consumer", &config));
     }
 }

@@ -10,7 +10,6 @@ use kctl_core::state::operation::{Operation, OperationKind, decode_place};
 use kctl_kong_config::Scope;
 use kctl_kong_config::compare::{Action, Change};
 use kctl_kong_config::exchange::ConfigSet;
-use kctl_kong_config::secret::{self, Secrets, split_path};
 use kctl_kong_config::{revert, variables};
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
@@ -21,8 +20,8 @@ use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;
 use kctl_shared::routes::RouteScope;
 use kctl_views::configs::{change_view, field_view};
+use kctl_views::secret_fields::mask_fields;
 use prost::Message as _;
-use serde_json::Value;
 
 use super::ConfigUpdate;
 use crate::api::Api;
@@ -307,22 +306,4 @@ fn edit_view(edit: &revert::Edit<'_>) -> v1::ConfigChange {
         instance_name: edit.entry.instance_name.clone().unwrap_or_default(),
         fields: edit.list_fields().iter().map(field_view).collect(),
     }
-}
-
-fn mask_fields(change: &mut v1::ConfigChange, fields: &SecretFields) {
-    let Some(secrets) = fields.get(&change.plugin).map(Secrets::at) else {
-        return;
-    };
-    for field in &mut change.fields {
-        if secrets.overlaps_secret(&split_path(&field.path)) {
-            field.old = mask_json(&field.old);
-            field.new = mask_json(&field.new);
-        }
-    }
-}
-
-fn mask_json(json: &str) -> String {
-    let mut value: Value = serde_json::from_str(json).unwrap_or_default();
-    secret::mask(&mut value);
-    value.to_string()
 }

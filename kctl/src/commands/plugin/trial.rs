@@ -154,8 +154,9 @@ impl Trial<'_> {
     /// Runs one trial and prints its report. The error is its first problem.
     async fn run(&self, packed: &Packed) -> Outcome {
         let secrets = match &packed.files {
-            Some(files) if !self.args.show_env_values => EnvValues::new(files.env_values.clone()),
-            _ => EnvValues::default(),
+            _ if self.args.show_env_values => EnvValues::default(),
+            Some(files) => EnvValues::new(files.env_values.clone()),
+            None => EnvValues::without_files(),
         };
         let mask = |error| output::mask_error(error, &secrets);
         let mut report = Box::pin(self.examine(packed)).await.map_err(mask)?;

@@ -71,6 +71,16 @@ fn probes_use_the_routes_and_consumers_of_a_deck_file() {
 }
 
 #[test]
+fn a_variable_in_the_body_of_a_probe_is_masked_without_a_deck_file() {
+    let temp = tempfile::tempdir().unwrap();
+    let source = plugins::working(temp.path(), "hello", "1.0.0");
+    let body = format!("--probe-body=login {KEY}");
+    let mut command = build_command(&source, &["--probe=POST /", &body]);
+    let output = command.env("DECK_KEY", KEY).output().unwrap();
+    assert_contains(&KctlOutput::from(output).ok(), "login ****");
+}
+
+#[test]
 fn releases_are_compared_on_the_routes_of_a_deck_file() {
     let temp = tempfile::tempdir().unwrap();
     let former = plugins::working(temp.path(), "greeter", "1.0.0");

@@ -27,6 +27,7 @@ fn is_version_or_revision(version: &str, other: &str) -> bool {
 }
 
 /// `files` are the plugin's own. `modules` and `extras` both mean the modules packed with it.
+/// A release does not record which modules came from libraries, so a deleted one goes unnoticed.
 fn has_same_files_except_libraries(package: &Package, current: &PluginView) -> bool {
     let installed: BTreeSet<_> = current
         .files

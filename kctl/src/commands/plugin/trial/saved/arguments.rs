@@ -37,7 +37,7 @@ fn name_file(path: &Path) -> String {
     }
 }
 
-/// Adds the arguments that `file` has saved, unless `args` has their like. Returns the arguments
+/// Adds the arguments that `file` has saved, unless `args` replaces them. Returns the arguments
 /// that only the user can add.
 #[must_use]
 pub fn restore(saved: &Arguments, file: &Path, args: &mut TryArgs) -> Vec<String> {

@@ -19,6 +19,7 @@ pub(crate) mod memory_only;
 mod rebuild;
 mod rehearsal_plan;
 pub(crate) mod rewrites;
+mod slow_root;
 pub(crate) mod state;
 mod stored;
 

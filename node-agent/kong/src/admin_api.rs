@@ -202,6 +202,14 @@ impl AdminApi {
         })
     }
 
+    /// Checks with one small request that Kong and its database answer.
+    ///
+    /// # Errors
+    /// `ADMIN_API_UNREACHABLE`, `DATABASE_UNREACHABLE`.
+    pub async fn check_reachable(&self) -> Result<(), Failure> {
+        self.request(Method::GET, "/plugins?size=1").await.map(drop)
+    }
+
     /// All entities of `plugin`, from every page of every workspace.
     ///
     /// # Errors

@@ -18,8 +18,10 @@ use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{ConfigHome, Failure};
+use tokio::time::Instant;
 
 use super::file_drift::hash_like_kong;
+use super::slow_root::Answer;
 use super::state::{Listing, LoadedVersion};
 use crate::Kong;
 
@@ -66,8 +68,9 @@ impl Kong {
             Ok(Some(version)) => version,
             // `GET /` would only wait for the same silent API again.
             Err(failure) if failure.code == Code::ADMIN_API_UNREACHABLE => return Err(failure),
+            Ok(None) => return self.read_unversioned_root(api).await,
             // The version only serves the cache, so ask Kong and cache nothing.
-            Ok(None) | Err(_) => return api.root().await,
+            Err(_) => return api.root().await,
         };
 
         if let Some((last_version, root)) = &*self.entities.last_root()
@@ -79,6 +82,29 @@ impl Kong {
         if self.read_loaded_version(api).await?.as_ref() == Some(&version) {
             *self.entities.last_root() = Some((version, root.clone()));
         }
+        Ok(root)
+    }
+
+    /// See [`super::slow_root`].
+    async fn read_unversioned_root(&self, api: &AdminApi) -> Result<Root, Failure> {
+        let Some(tree) = ProcessTree::of(self.prefix()).filter(ProcessTree::is_settled) else {
+            return api.root().await;
+        };
+        let workers = Vec::from_iter(tree.serving());
+        let asked_at = Instant::now();
+        let recent_root = self.entities.slow_root().recall(&workers, asked_at);
+        if let Some(root) = recent_root {
+            api.check_reachable().await?;
+            return Ok(root);
+        }
+
+        let root = api.root().await?;
+        let answer = Answer {
+            root: root.clone(),
+            workers,
+            asked_at,
+        };
+        self.entities.slow_root().record(answer, Instant::now());
         Ok(root)
     }
 

@@ -17,6 +17,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::detach_watches::DetachWatches;
+use super::slow_root::SlowRoot;
 
 #[derive(Debug, Default)]
 pub(crate) struct EntityState {
@@ -37,6 +38,8 @@ pub(crate) struct EntityState {
     last_listing: tokio::sync::Mutex<Option<Listing>>,
     /// The last answer to `GET /`, which names the plugins in use.
     last_root: Mutex<Option<(LoadedVersion, Root)>>,
+    /// The same, where the configuration has no version.
+    slow_root: Mutex<SlowRoot>,
 }
 
 /// The names of the plugins in the declarative file, or why it could not be read.
@@ -140,5 +143,9 @@ impl EntityState {
 
     pub(super) fn last_root(&self) -> MutexGuard<'_, Option<(LoadedVersion, Root)>> {
         self.last_root.lock()
+    }
+
+    pub(super) fn slow_root(&self) -> MutexGuard<'_, SlowRoot> {
+        self.slow_root.lock()
     }
 }

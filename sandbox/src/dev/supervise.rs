@@ -392,11 +392,14 @@ async fn supervise_kong(board: Arc<PidBoard>, index: usize, shutdown: Cancellati
             && stays_down(&node).await
         {
             failures.add(&board.plan, || describe_kong_failure(&node, result));
+            // Pause from now on, so that a command which gives up need not wait for another start.
+            last_start = Some(Instant::now());
         }
         let may_start = is_first_start || board.plan.restart;
         if pid == NOT_RUNNING && may_start {
             if let Some(last_start) = last_start {
                 tokio::select! {
+                    biased;
                     () = shutdown.cancelled() => return,
                     () = tokio::time::sleep_until(last_start + RESTART_INTERVAL) => {}
                 }

@@ -11,7 +11,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::BUNDLED;
 use kctl_shared::proto::v1::{
-    ListGroupsRequest, ListOperationsRequest, ListTokensRequest, ReleasesRequest,
+    ListGroupsRequest, ListOperationsRequest, ListTokensRequest, OperationView, ReleasesRequest,
 };
 use kctl_shared::spelling::did_you_mean;
 
@@ -33,6 +33,8 @@ pub enum NameKind {
     /// A plugin that was installed without kctl.
     FoundPlugin,
     Member,
+    /// The id of an operation, or the name of its plugin.
+    Operation,
     Token,
 }
 
@@ -50,7 +52,7 @@ impl TakesName for Arg {
             NameKind::Group => arg.add(complete::groups()),
             NameKind::Node => arg.add(complete::nodes()),
             NameKind::Plugin => arg.add(complete::plugins()),
-            NameKind::FoundPlugin | NameKind::Member | NameKind::Token => arg,
+            NameKind::FoundPlugin | NameKind::Member | NameKind::Operation | NameKind::Token => arg,
         }
     }
 }
@@ -92,6 +94,8 @@ fn list_suspects(code: &Code) -> &'static [NameKind] {
         | Code::REVISION_NOT_FOUND
         | Code::NOTHING_TO_UNDO => &[NameKind::Group, NameKind::Plugin],
         Code::NOTHING_TO_ADOPT => &[NameKind::FoundPlugin],
+        Code::NOTHING_TO_APPROVE => &[NameKind::Node],
+        Code::OPERATION_NOT_FOUND => &[NameKind::Operation],
         Code::MEMBER_NOT_FOUND => &[NameKind::Member],
         Code::TOKEN_NOT_FOUND => &[NameKind::Token],
         _ => &[],
@@ -132,9 +136,14 @@ async fn find_suggestion(
             }
             _ => did_you_mean(word, &names),
         };
-        if !suggestion.is_empty() {
-            return Ok(Some(suggestion));
+        if suggestion.is_empty() {
+            continue;
         }
+        // Among several names, the error may be about another one.
+        return Ok(Some(match words {
+            [_] => suggestion,
+            _ => format!("; {word:?} is unknown{suggestion}"),
+        }));
     }
     Ok(None)
 }
@@ -186,6 +195,13 @@ async fn fetch_names(ctx: &CommandContext, kind: NameKind) -> Result<Vec<String>
             let members = get_cluster(client).await?.members;
             members.iter().map(|member| member.id.to_string()).collect()
         }
+        NameKind::Operation => {
+            let recent = fetch_recent_operations(ctx).await?;
+            recent
+                .into_iter()
+                .flat_map(|view| view.plugins.into_iter().chain([view.id]))
+                .collect()
+        }
         NameKind::Token => {
             let list = client
                 .unary(AuthApi::list_tokens, ListTokensRequest {})
@@ -198,14 +214,22 @@ async fn fetch_names(ctx: &CommandContext, kind: NameKind) -> Result<Vec<String>
 /// The installed plugins, recently removed ones, and Kong's own.
 async fn fetch_plugin_names(ctx: &CommandContext) -> Result<Vec<String>, Fault> {
     let installed = all_plugins(&ctx.client).await?;
+    let recent = fetch_recent_operations(ctx).await?;
+
+    let mut names: Vec<_> = installed.into_iter().map(|plugin| plugin.name).collect();
+    names.extend(recent.into_iter().flat_map(|view| view.plugins));
+    names.extend(BUNDLED.iter().map(|(name, _)| (*name).to_owned()));
+    Ok(names)
+}
+
+async fn fetch_recent_operations(ctx: &CommandContext) -> Result<Vec<OperationView>, Fault> {
     let request = ListOperationsRequest {
         limit: RECENT_OPERATIONS,
         ..ListOperationsRequest::default()
     };
-    let recent = ctx.client.unary(OperationApi::list, request).await?;
-
-    let mut names: Vec<_> = installed.into_iter().map(|plugin| plugin.name).collect();
-    names.extend(recent.operations.into_iter().flat_map(|view| view.plugins));
-    names.extend(BUNDLED.iter().map(|(name, _)| (*name).to_owned()));
-    Ok(names)
+    Ok(ctx
+        .client
+        .unary(OperationApi::list, request)
+        .await?
+        .operations)
 }

@@ -25,7 +25,7 @@ pub enum OperationCommand {
         ///
         /// A name means the plugin's running operation, else its newest. A batch is the operations
         /// that one command started together.
-        #[arg(add = complete::operations(complete::Operations::Recent))]
+        #[arg(takes_name = NameKind::Operation, add = complete::operations(complete::Operations::Recent))]
         id: String,
         /// Watch until it ends.
         #[arg(short, long)]
@@ -37,7 +37,7 @@ pub enum OperationCommand {
     /// List the events of an operation, with Kong's own error messages.
     Logs {
         /// Id of an operation or a batch, a unique prefix of it, or the name of a plugin.
-        #[arg(add = complete::operations(complete::Operations::Recent))]
+        #[arg(takes_name = NameKind::Operation, add = complete::operations(complete::Operations::Recent))]
         id: String,
         /// Only events of this node.
         #[arg(long, value_name = "NODE", takes_name = NameKind::Node)]
@@ -80,7 +80,7 @@ pub enum OperationCommand {
 pub struct InterventionArgs {
     /// Id of an operation or a batch, a unique prefix of it, or the name of a plugin with a running
     /// operation.
-    #[arg(add = complete::operations(complete::Operations::Running))]
+    #[arg(takes_name = NameKind::Operation, add = complete::operations(complete::Operations::Running))]
     pub id: String,
     #[command(flatten)]
     pub change: ImmediateArgs,

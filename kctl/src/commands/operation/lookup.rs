@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ListOperationsRequest, OperationView};
-use kctl_shared::spelling::did_you_mean;
 
 use super::fetch_operations;
 use crate::command_context::CommandContext;
@@ -76,12 +75,9 @@ fn resolve_among(all: &[OperationView], argument: &str, purpose: Purpose) -> Res
 
     let prefix = argument.to_ascii_lowercase();
     pick_unique(argument, find_by_prefix(all, &prefix))?.ok_or_else(|| {
-        let plugins = all.iter().flat_map(|view| &view.plugins);
-        let ids = all.iter().map(|view| &view.id);
-        let similar = did_you_mean(argument, plugins.chain(ids));
         Fault::new(
             Code::OPERATION_NOT_FOUND,
-            format!("there is no operation {argument:?}{similar}"),
+            format!("there is no operation {argument:?}"),
         )
         .hint(format!(
             "give a plugin's name, \

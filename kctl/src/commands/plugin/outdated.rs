@@ -17,6 +17,7 @@ use super::source::Terminal;
 use crate::cli::OutdatedArgs;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
+use crate::names::{NameKind, explain_empty_list};
 use crate::output::{Table, build_table};
 use crate::query::all_plugins;
 
@@ -36,6 +37,9 @@ pub(crate) async fn run(ctx: &CommandContext, args: &OutdatedArgs) -> Outcome {
     let mut plugins = all_plugins(&ctx.client).await?;
     if let Some(group) = &args.group {
         plugins.retain(|plugin| *group == plugin.group);
+        if plugins.is_empty() {
+            explain_empty_list(ctx, NameKind::Group, group).await;
+        }
     }
 
     let mut servers = Servers::open(&args.servers.rocks_servers, &Terminal)?;

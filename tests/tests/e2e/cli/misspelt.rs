@@ -27,6 +27,8 @@ fn a_misspelt_name_of_each_kind_gets_a_suggestion() {
         ("plugin undo stmap --all-nodes", "stamp"),
         ("plugin get stamp --group defualt", "default"),
         ("plugin pull stamp@1.0.1", "1.0.0"),
+        ("node approve kong1", "kong-1"),
+        ("plugin outdated --group defualt", "default"),
         ("node get kong1", "kong-1"),
         ("cluster transfer-leader 11", "1"),
         ("operation status stmap", "stamp"),

@@ -108,8 +108,22 @@ fn render_steps(view: &OperationView, limit: usize) -> String {
     };
     render_table(&build_table(
         &["STEP", "WAVE", "PHASE", "NODES"],
-        view.steps.iter().map(row),
+        list_due_steps(view).iter().map(row),
     ))
+}
+
+/// A plan, which has no id yet, leaves out the steps after the one at which it will stop.
+fn list_due_steps(view: &OperationView) -> &[StepView] {
+    if view.id.is_empty()
+        && let Some(policy) = &view.policy
+        && let Some(last) = view
+            .steps
+            .iter()
+            .rposition(|step| step.name == policy.stop_after)
+    {
+        return &view.steps[..=last];
+    }
+    &view.steps
 }
 
 /// The NODES cell of a step: each node with its result, or only counts above `limit`. A step

@@ -6,6 +6,7 @@ mod assignments;
 
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
+use kctl_shared::configs::ConfigState;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{
     ApplyConfigsRequest, ConfigScope, ConfigView, ConfigsRequest, ListConfigsRequest, PluginConfig,
@@ -270,6 +271,15 @@ pub(crate) async fn delete(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome
         return Err(Fault::new(Code::CONFIG_NOT_OURS, message)
             .hint(format!("first: kctl config adopt {id}"))
             .into());
+    }
+    if views
+        .iter()
+        .any(|view| view.state == ConfigState::Suspended)
+    {
+        let warning = "a removal keeps its own copy of a suspended configuration; an undo of the \
+                       removal restores that copy, and kctl then does not manage it"
+            .to_owned();
+        show_warnings(args.flow.progress, [&warning]);
     }
     let ids = views
         .into_iter()

@@ -340,10 +340,6 @@ fn a_plugin_that_is_installed_again_begins_without_its_old_configurations() {
     let cluster = start_cluster();
     let deck_file = write_deck_file(&cluster, "a.json", &[("r0", json!({"header": "x-zero"}))]);
     run_on_file(&cluster, "apply", &deck_file, &["-y"]).ok();
-    let plan = cluster
-        .kctl(&["plugin", "disable", "golden", "--all-nodes", "--dry-run"])
-        .ok();
-    assert!(!plan.contains("purge"), "{plan}");
     cluster.remove("golden").ok();
     let deletion = cluster.json(&["config", "delete", "golden", "--route", "r0", "--dry-run"]);
     assert_eq!(deletion["changes"][0]["action"], "delete");

@@ -82,7 +82,7 @@ fn several_removed_plugins_return_in_one_change() {
     run(cluster, "apply -f kong.json -y").ok();
     let plan = run(cluster, "plugin disable aa --all-nodes --dry-run").ok();
     assert_contains(&plan, "keeps the files");
-    assert!(!plan.contains("3 purge"), "{plan}");
+    assert!(!plan.contains("purge"), "{plan}");
 
     let undo = "kctl plugin undo aa bb --all-nodes";
     assert_contains(

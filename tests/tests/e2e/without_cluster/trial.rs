@@ -62,7 +62,10 @@ fn a_trial_fails_for_a_status_a_field_an_error_or_an_opened_route() {
     let temp = tempfile::tempdir().unwrap();
     let guard = plugins::with_code(temp.path(), "guard", "1.0.0", GUARD);
     try_plugin(&guard, &["--probe=/"]).fails_with("STATUS_UNEXPECTED");
-    try_plugin(&guard, &["haeder=x"]).fails_with("guard: in 'haeder': unknown field");
+    let misspelt = try_plugin(&guard, &["haeder=x"]);
+    assert_contains(&misspelt.stderr, "did you mean header?");
+    misspelt.fails_with("guard: in 'haeder': unknown field");
+    try_plugin(&guard, &["header=7"]).fails_with(r#"'header="123"'"#);
 
     let code = "function Handler:log() error('late') end";
     let throwing = plugins::with_code(temp.path(), "guard", "2.0.0", code);

@@ -1,10 +1,12 @@
 //! Fits the values of `FIELD=VALUE` to the schemas of the tried plugins. Pure.
 
 use kctl_lint::Schema;
+use kctl_shared::spelling::did_you_mean;
 use serde_json::{Map, Value};
 
 use super::staged::StagedPlugin;
 use crate::commands::config::edit::remove_field;
+use crate::commands::config::problem::explain_quoting;
 
 /// Returns the values for each of `plugins`. A field goes to the first plugin that has it, and
 /// `PLUGIN.FIELD` to that plugin. An unknown field goes to the first plugin, so that Kong reports it.
@@ -59,6 +61,30 @@ pub fn list_names(schema: &Schema) -> impl Iterator<Item = &str> {
         .keys()
         .filter_map(|path| path.strip_prefix("config."))
         .filter(|field| !field.contains(['.', '[', '{']))
+}
+
+/// Says how to correct the first misspelt field or unquoted value in `values`, the record at `path`.
+pub fn suggest_correction(schema: &Schema, path: &str, values: &Value) -> Option<String> {
+    let prefix = format!("{path}.");
+    values.as_object()?.iter().find_map(|(name, value)| {
+        let path = format!("{prefix}{name}");
+        let Some(attributes) = schema.fields.get(&path) else {
+            let names = schema
+                .fields
+                .keys()
+                .filter_map(|known| known.strip_prefix(&prefix));
+            let similar = did_you_mean(name, names.filter(|name| !name.contains(['[', '{'])));
+            return (!similar.is_empty()).then(|| format!("it has no field {name}{similar}"));
+        };
+        match (attributes.get("type")?.as_str()?, value) {
+            ("record", _) => suggest_correction(schema, &path, value),
+            ("string", Value::Number(_) | Value::Bool(_))
+            | ("array" | "set", Value::String(_) | Value::Number(_)) => {
+                Some(explain_quoting(&path))
+            }
+            _ => None,
+        }
+    })
 }
 
 /// Whether a required field has no default. Kong fills in a required record itself.

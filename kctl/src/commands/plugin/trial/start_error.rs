@@ -6,6 +6,7 @@ use kctl_kong::scratch::rehearsal::StartError;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::spec::Failure;
+use serde_json::Value;
 
 use super::prepared::Prepared;
 use super::staged::{Staged, StagedPlugin};
@@ -69,10 +70,10 @@ fn explain_rejected_config(entry: &str, prepared: &Prepared<'_>) -> Option<Fault
         .unwrap_or_default();
     let fields = fields.trim().trim_start_matches("in 'config': ");
     let message = format!("Kong rejects the configuration of {plugin}{place}: {fields}");
-    let hint = prepared
-        .staged
-        .find(plugin)
-        .map_or_else(|| FILES_HINT.to_owned(), suggest_fields);
+    let hint = prepared.staged.find(plugin).map_or_else(
+        || FILES_HINT.to_owned(),
+        |plugin| suggest_fields(plugin, &entity["config"]),
+    );
     Some(Fault::new(Code::CONFIG_REJECTED, message).hint(hint))
 }
 
@@ -90,10 +91,15 @@ fn strip_loader_prefixes(mut reason: &str) -> &str {
     reason.trim_end_matches(':')
 }
 
-/// A hint that lists the top-level fields of the plugin's `config`.
-fn suggest_fields(plugin: &StagedPlugin<'_>) -> String {
+/// A hint that corrects `config`, or else lists the plugin's top-level fields.
+fn suggest_fields(plugin: &StagedPlugin<'_>, config: &Value) -> String {
     const COMMAND: &str = "kctl plugin try … FIELD=VALUE";
 
+    if let Some(schema) = &plugin.schema
+        && let Some(correction) = fields::suggest_correction(schema, "config", config)
+    {
+        return escape(&correction);
+    }
     let fields = Vec::from_iter(plugin.schema.iter().flat_map(fields::list_names));
     if fields.is_empty() {
         return COMMAND.into();

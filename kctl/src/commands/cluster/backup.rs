@@ -61,7 +61,7 @@ pub(crate) async fn write(ctx: &CommandContext, path: &Path, force: bool) -> Out
     while let Some(chunk) = stream
         .message()
         .await
-        .map_err(|status| Fault::from_status(&status).0)?
+        .map_err(|status| explain_broken_download(&status))?
     {
         temporary
             .write_all(&chunk.data)
@@ -75,6 +75,18 @@ pub(crate) async fn write(ctx: &CommandContext, path: &Path, force: bool) -> Out
     };
     written.map_err(|e| write_error(path, e))?;
     print_backup(&ctx.printer, path, &backup.manifest)
+}
+
+fn explain_broken_download(status: &tonic::Status) -> Fault {
+    let (fault, _leader_url) = Fault::from_status(status);
+    if fault.code != Code::UNREACHABLE {
+        return fault;
+    }
+    let message = format!(
+        "the backup broke off, and no file was written: {}",
+        fault.message
+    );
+    Fault::new(fault.code, message).hint("repeat the command")
 }
 
 fn copy_to_stream(file: &Path, stream: &Path) -> io::Result<()> {

@@ -85,6 +85,25 @@ impl LogStore {
         Ok(())
     }
 
+    /// Detects that the store in `state_dir` has lost its newest snapshot. No other record has the
+    /// entries that the log purged behind it.
+    ///
+    /// # Errors
+    /// `STORE_CORRUPT`.
+    pub(super) fn check_snapshot_covers_purged(
+        &self,
+        state_dir: &Path,
+        snapshot: Option<LogId>,
+    ) -> Result<(), Fault> {
+        if snapshot < self.read().purged {
+            return Err(corrupt(
+                state_dir,
+                "the snapshot ends before the log begins",
+            ));
+        }
+        Ok(())
+    }
+
     /// Index of the last stored entry; 0 if there is none, even if earlier ones were purged.
     pub(super) fn last_index(&self) -> u64 {
         self.read()

@@ -155,6 +155,7 @@ impl RaftParts {
         let machine = StateMachine::open(&state_dir, state_disk.clone())?;
         let log = LogStore::open(&log_dir, log_disk)?;
         log.check_vote_covers(&log_dir, machine.last_applied())?;
+        log.check_snapshot_covers_purged(&state_dir, machine.last_applied())?;
 
         let raft_config = config.to_openraft()?;
         machine.ensure_not_removed()?;

@@ -97,7 +97,8 @@ fn a_prune_with_an_id_still_works_beside_older_members() {
 #[test]
 fn a_dry_run_rejects_a_compiled_library_for_an_old_agent_without_an_upload() {
     let mut world = World::new(1, 1);
-    world.run(4);
+    world.install("0.9.0");
+    world.finish();
     let library = v1::FileView {
         path: "zlib.so".into(),
         sha256: digest_of("zlib").to_string(),

@@ -474,7 +474,7 @@ fn a_data_plane_reports_a_rejection_from_before_its_agent_until_it_accepts_a_con
 
     let _agent = Daemon::agent(&agent_config(&nodes[1]));
     let status = wait_for_status(&cluster, "DATA_PLANE_REJECTS_CONFIG");
-    assert_contains(&status, "'limit'");
+    assert_contains(&status, "unknown field");
 
     create_entity(
         &cluster,

@@ -11,7 +11,7 @@ use super::text::{describe_origin, indent};
 use crate::commands::config::environment::EnvValues;
 use crate::commands::config::inline_json::inline_json;
 use crate::commands::config::report::{describe_change, join_lines};
-use crate::commands::konnect::hooks::drop_manual_steps;
+use crate::commands::konnect::hooks::adapt_answer;
 use crate::commands::plugin::change::plan_to_json;
 use crate::output::{adapt_suggestions, fold};
 
@@ -28,7 +28,7 @@ impl Plan {
     pub fn new(mut details: ChangeDetails) -> Self {
         mask_details(&mut details, &EnvValues::without_files());
         for step in &mut details.steps {
-            step.operations.iter_mut().for_each(drop_manual_steps);
+            step.operations.iter_mut().for_each(adapt_answer);
         }
         let operations = details.steps.iter().flat_map(|step| &step.operations);
         let warnings = operations

@@ -120,13 +120,21 @@ pub(crate) async fn plan_apply<'a>(
     KonnectPlan::make(session, goals, read_checks(&changes.options)).await
 }
 
-/// Drops the leader's advice to upload a schema by hand. The leader does not know the settings.
-pub fn drop_manual_steps(answer: &mut OperationAccepted) {
-    if let Some(view) = &answer.operation
-        && view.kind != OperationKind::Remove
-        && applies_to(&view.group)
-    {
+/// Corrects what the leader says about the control plane, because it does not know the settings.
+pub fn adapt_answer(answer: &mut OperationAccepted) {
+    let Some(view) = &answer.operation else {
+        return;
+    };
+    if !applies_to(&view.group) {
+        return;
+    }
+    if view.kind == OperationKind::Install {
+        answer.note = "Configure it once Konnect has its schema.".to_owned();
+    } else if view.kind == OperationKind::Upgrade {
         answer.note.clear();
+    } else if let Some(preview) = &mut answer.preview {
+        // The command would have stopped if the plugin had configurations.
+        preview.unknown = None;
     }
 }
 

@@ -16,7 +16,7 @@ use super::summary::describe_install;
 use crate::cli::{EnableArgs, FlowArgs};
 use crate::client::{OperationApi, PluginApi};
 use crate::command_context::CommandContext;
-use crate::commands::konnect::hooks::{around_installed, drop_manual_steps};
+use crate::commands::konnect::hooks::{adapt_answer, around_installed};
 use crate::commands::operation::{describe, fetch_operation};
 use crate::fail::Outcome;
 use crate::progress;
@@ -123,7 +123,7 @@ async fn install_on_more_nodes(
     };
 
     let mut accepted = ctx.client.unary(PluginApi::install, request).await?;
-    drop_manual_steps(&mut accepted);
+    adapt_answer(&mut accepted);
     let release = format!("{} {}", plugin.name, plugin.version);
     let note = accepted.note.clone();
     finish(

@@ -41,7 +41,7 @@ use super::summary::{describe_install, describe_installs};
 use crate::cli::{FlowArgs, InstallArgs};
 use crate::client::{Api as _, ArtifactApi, PluginApi};
 use crate::command_context::CommandContext;
-use crate::commands::konnect::hooks::{around_install, drop_manual_steps};
+use crate::commands::konnect::hooks::{adapt_answer, around_install};
 use crate::fail::{CliError, Outcome};
 use crate::output::{merge_facts, note};
 use crate::query::group_plugins;
@@ -439,7 +439,7 @@ pub(crate) async fn follow_started(
     mut answers: Vec<OperationAccepted>,
     flow: &FlowArgs,
 ) -> Outcome {
-    answers.iter_mut().for_each(drop_manual_steps);
+    answers.iter_mut().for_each(adapt_answer);
     let (accepted, names) = batch::collect_started(answers);
     if let ([answer], [name]) = (&accepted.operations[..], &names[..]) {
         return finish_one(ctx, answer.clone(), flow, name, name).await;
@@ -469,7 +469,7 @@ async fn finish_batch(
     flow: &FlowArgs,
     names: &[String],
 ) -> Outcome {
-    accepted.operations.iter_mut().for_each(drop_manual_steps);
+    accepted.operations.iter_mut().for_each(adapt_answer);
     let started = accepted.operations.clone();
     let outcome = batch::finish(
         ctx,
@@ -498,7 +498,7 @@ pub(crate) async fn follow(
     match accepted {
         Accepted::Batch(accepted) => finish_batch(ctx, accepted, flow, &names).await,
         Accepted::One(mut accepted) => {
-            drop_manual_steps(&mut accepted);
+            adapt_answer(&mut accepted);
             let name = &names[0];
             let package = &plugins[0].package;
             let is_already_installed = accepted.operation.is_none();

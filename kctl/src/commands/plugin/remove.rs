@@ -99,7 +99,11 @@ async fn remove_all(
         removals: requests,
         dry_run: args.flow.dry_run,
     };
-    let accepted = ctx.client.unary(PluginApi::remove_batch, batch).await?;
+    let mut accepted = ctx.client.unary(PluginApi::remove_batch, batch).await?;
+    accepted
+        .operations
+        .iter_mut()
+        .for_each(konnect::hooks::adapt_answer);
     if args.flow.dry_run {
         return print_batch_dry_run(ctx, args, &accepted).await;
     }
@@ -149,7 +153,8 @@ async fn follow_batch(
 }
 
 async fn remove_one(ctx: &CommandContext, args: &RemovalArgs, request: &RemoveRequest) -> Outcome {
-    let accepted = ctx.client.unary(PluginApi::remove, request.clone()).await?;
+    let mut accepted = ctx.client.unary(PluginApi::remove, request.clone()).await?;
+    konnect::hooks::adapt_answer(&mut accepted);
 
     if args.flow.dry_run
         && let Some(preview) = &accepted.preview
@@ -296,7 +301,8 @@ async fn fetch_preview(
         dry_run: true,
         ..request.clone()
     };
-    let response = ctx.client.unary(PluginApi::remove, dry_run).await?;
+    let mut response = ctx.client.unary(PluginApi::remove, dry_run).await?;
+    konnect::hooks::adapt_answer(&mut response);
     show_warnings(style, &response.warnings);
     if let Some(preview) = response.preview {
         return Ok(preview);

@@ -16,7 +16,7 @@ use crate::client::{ChangeApi, PluginApi};
 use crate::command_context::CommandContext;
 use crate::commands::change::explain_old_members;
 use crate::commands::change::undo::show_and_finish;
-use crate::commands::konnect::hooks::drop_manual_steps;
+use crate::commands::konnect::hooks::adapt_answer;
 use crate::commands::konnect::undo::{around_plugin_undo, list_planned};
 use crate::fail::Outcome;
 
@@ -72,7 +72,7 @@ async fn undo(ctx: &CommandContext, args: &UndoArgs, request: UndoRequest) -> Ou
         return undo_several(ctx, args, request).await;
     }
     let mut accepted = ctx.client.unary(PluginApi::undo, request).await?;
-    drop_manual_steps(&mut accepted);
+    adapt_answer(&mut accepted);
 
     if let Some(aborted) = find_aborted_operation(&accepted)
         && !args.flow.detach

@@ -137,6 +137,7 @@ fn a_removal_waits_for_all_workspaces_and_data_planes_and_its_undo_restores_the_
     let plan = setup.run(&format!("{REMOVE} --dry-run -o json")).ok();
     let plan: Value = serde_json::from_str(&plan).unwrap();
     assert_eq!(plan["konnect"][0]["steps"][0], "delete_schema");
+    assert_eq!(plan["preview"]["unknown"], Value::Null);
     konnect.state().config = Some(json!({}));
     setup.run(REMOVE).fails_with("c1 in workspace shop");
     setup.run("undo --yes").fails_with("KONNECT_IN_USE");
@@ -189,29 +190,23 @@ fn the_linter_checks_the_rules_of_konnect_only_when_asked() {
 }
 
 #[test]
-fn kong_does_not_inherit_the_token() {
+fn a_child_process_does_not_inherit_the_token() {
     let root = tempfile::tempdir().unwrap();
-    let kong = root.path().join("kong");
-    fs::write(&kong, "#!/bin/sh\nenv >> \"$0.env\"\nexit 1\n").unwrap();
-    fs::set_permissions(&kong, fs::Permissions::from_mode(0o755)).unwrap();
-    fs::write(root.path().join("kong.conf"), "").unwrap();
+    let git = root.path().join("git");
+    fs::write(&git, "#!/bin/sh\nexport -p > \"$0.env\"\nexit 1\n").unwrap();
+    fs::set_permissions(&git, fs::Permissions::from_mode(0o755)).unwrap();
+    let rockspec = root.path().join("p-1.0-1.rockspec");
+    let text = "package='p' version='1.0-1' source={url='git+file:///p'} build={type='builtin'}";
+    fs::write(&rockspec, text).unwrap();
     Command::new(kctl_binary())
-        .args([
-            "doctor",
-            "--local",
-            "--conf",
-            "kong.conf",
-            "--prefix",
-            ".",
-            "--kong",
-        ])
-        .arg(&kong)
-        .current_dir(root.path())
-        .env("KCTL_TEST_ETC", root.path())
+        .args(["plugin", "lint"])
+        .arg(rockspec)
+        .env("PATH", root.path())
+        .env("KCTL_KONNECT_GROUP", "edge")
         .env("KCTL_KONNECT_TOKEN", TOKEN)
         .output()
         .unwrap();
-    let inherited = fs::read_to_string(kong.with_extension("env")).unwrap();
-    assert!(inherited.contains("KCTL_TEST_ETC"));
+    let inherited = fs::read_to_string(git.with_extension("env")).unwrap();
+    assert!(inherited.contains("KCTL_KONNECT_GROUP"));
     assert!(!inherited.contains(TOKEN));
 }

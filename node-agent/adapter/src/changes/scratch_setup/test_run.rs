@@ -192,7 +192,7 @@ impl Kong {
     }
 
     /// The settings of Kong's next start that are not in kong.conf: those that only the prepared
-    /// configuration has, overridden by `start_variables`.
+    /// configuration has, overridden by `start_variables`. Adds the licence for a scratch Kong.
     pub(crate) async fn next_start_environment(
         &self,
         cli: &Cli,
@@ -219,7 +219,7 @@ impl Kong {
         differing_keys.retain(|key| conf.conf.get(key).is_none() && prepared.get(key).is_some());
         let mut environment = prepared.as_environment(&differing_keys);
         environment.extend(start_variables.clone());
-        Ok(environment)
+        Ok(self.add_licence(environment).await)
     }
 
     /// A preflight of the plugins alone, with this node's limits. Callers add the configurations.

@@ -202,12 +202,13 @@ impl AdminApi {
         })
     }
 
-    /// Checks with one small request that Kong and its database answer.
+    /// Whether Kong lists a single entity, which takes its database and the agent's credentials.
     ///
     /// # Errors
     /// `ADMIN_API_UNREACHABLE`, `DATABASE_UNREACHABLE`.
-    pub async fn check_reachable(&self) -> Result<(), Failure> {
-        self.request(Method::GET, "/plugins?size=1").await.map(drop)
+    pub async fn can_list_entities(&self) -> Result<bool, Failure> {
+        let (status, _) = self.request(Method::GET, "/plugins?size=1").await?;
+        Ok(status == StatusCode::OK)
     }
 
     /// All entities of `plugin`, from every page of every workspace.

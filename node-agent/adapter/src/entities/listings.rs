@@ -93,8 +93,9 @@ impl Kong {
         let workers = Vec::from_iter(tree.serving());
         let asked_at = Instant::now();
         let recent_root = self.entities.slow_root().recall(&workers, asked_at);
-        if let Some(root) = recent_root {
-            api.check_reachable().await?;
+        if let Some(root) = recent_root
+            && api.can_list_entities().await?
+        {
             return Ok(root);
         }
 

@@ -1,4 +1,4 @@
--- Shortens Kong's start, which is most of the time of a rehearsal. Plugins notice none of it.
+-- Shortens Kong's start, which is most of the time of a rehearsal.
 local startup = {}
 
 -- Kong prepares half a million entries for each of its two caches. A rehearsal uses a few hundred.
@@ -21,7 +21,7 @@ function startup.shrink_caches()
   end
   local create = mlcache.new
   mlcache.new = function(name, dictionary, options)
-    if name == "kong_db_cache" or name == "kong_core_db_cache" then
+    if options and (name == "kong_db_cache" or name == "kong_core_db_cache") then
       options.lru_size = MAX_CACHE_ENTRIES
     end
     return create(name, dictionary, options)

@@ -51,7 +51,8 @@ enum Version {
     Files(u64),
 }
 
-/// The routes of one selector. All recent releases of a plugin have the same one.
+/// The routes of one selector. Several watches can share a selector, as after two upgrades of a
+/// plugin.
 #[derive(Debug)]
 struct Lookup {
     /// The names of the watches that existed when the routes were read. A new watch needs a new

@@ -28,7 +28,7 @@ use later::LaterWatches;
 
 /// Old and new workers both take requests for about this long.
 const RELOAD_GAP_MS: u64 = 300;
-/// A node without a request for this long has no past that later answers could be compared with.
+/// A node without a request for this long is idle: its routes have no baseline.
 const IDLE_MS: u64 = 10 * 60_000;
 /// Delayed answers are seldom older than this many reloads and outages.
 const MAX_GAPS: usize = 16;

@@ -76,9 +76,16 @@ pub(crate) async fn add_suggestion(
 
 /// Prints a suggestion for `word`, a filter that has matched nothing.
 pub(crate) async fn explain_empty_list(ctx: &CommandContext, kind: NameKind, word: &str) {
-    if !word.is_empty()
-        && let Ok(Some(suggestion)) = find_suggestion(ctx, kind, &[word.to_owned()]).await
-    {
+    if word.is_empty() {
+        return;
+    }
+    let mut names = fetch_names(ctx, kind).await.unwrap_or_default();
+    // Configurations and their history cover Kong's own plugins too.
+    if kind == NameKind::Plugin {
+        names.extend(BUNDLED.iter().map(|(name, _)| (*name).to_owned()));
+    }
+    let suggestion = did_you_mean(word, names);
+    if !suggestion.is_empty() {
         note!("▲ nothing matches {word:?}{suggestion}");
     }
 }
@@ -211,14 +218,13 @@ async fn fetch_names(ctx: &CommandContext, kind: NameKind) -> Result<Vec<String>
     })
 }
 
-/// The installed plugins, recently removed ones, and Kong's own.
+/// The installed plugins and recently removed ones.
 async fn fetch_plugin_names(ctx: &CommandContext) -> Result<Vec<String>, Fault> {
     let installed = all_plugins(&ctx.client).await?;
     let recent = fetch_recent_operations(ctx).await?;
 
     let mut names: Vec<_> = installed.into_iter().map(|plugin| plugin.name).collect();
     names.extend(recent.into_iter().flat_map(|view| view.plugins));
-    names.extend(BUNDLED.iter().map(|(name, _)| (*name).to_owned()));
     Ok(names)
 }
 

@@ -274,7 +274,7 @@ impl Question {
             .iter()
             .chain(&self.request.entries)
             .collect();
-        // A viewer must not learn the names of consumers by guessing.
+        // A viewer gets no suggestion of a consumer that no configuration refers to.
         needs.wants_suggestions = !self.request.entries.is_empty() && !self.blind;
         needs.plugins.extend(self.secrets.keys().cloned());
         needs

@@ -1,4 +1,6 @@
-//! Suggests the name that an unknown one may mean. Errors about all kinds of names use it.
+//! Suggests the name that an unknown one may mean.
+//!
+//! The linter and the doctor have stricter rules: there, similarity decides whether a name is wrong.
 
 use std::collections::BTreeSet;
 
@@ -60,7 +62,8 @@ fn compare(written: &str, name: &str) -> Option<Difference> {
     let limit = (name.len() / CHARS_PER_TYPO).clamp(1, MAX_TYPOS);
     if written.chars().count().abs_diff(name.chars().count()) <= limit {
         let typos = strsim::osa_distance(written, name);
-        if typos <= limit {
+        // Names without anything in common, such as the member ids 1 and 7, are not similar.
+        if typos <= limit && typos < written.len().max(name.len()) {
             return Some(Difference::Typos(typos));
         }
     }
@@ -110,6 +113,7 @@ mod tests {
 
     #[test]
     fn a_known_or_unrelated_name_gets_no_suggestion() {
+        assert_eq!(did_you_mean("7", ["1", "2"]), "");
         for written in ["edge-1", "oracle", "x", "", "bell"] {
             assert_eq!(did_you_mean(written, NAMES), "", "{written}");
         }

@@ -73,10 +73,10 @@ fn parse_exactly(args: &[OsString]) -> Result<(Cli, ArgMatches), clap::Error> {
 /// Lets the commands that never ask take `--yes` too. In an emergency, a habitual `-y` must not
 /// fail.
 fn accept_yes(command: Command) -> Command {
-    if command.has_subcommands() {
-        return command.mut_subcommands(accept_yes);
-    }
-    if command.get_arguments().any(|arg| arg.get_id() == "yes") {
+    let command = command.mut_subcommands(accept_yes);
+    if command.is_subcommand_required_set()
+        || command.get_arguments().any(|arg| arg.get_id() == "yes")
+    {
         return command;
     }
     let yes = Arg::new("yes").short('y').long("yes");

@@ -57,6 +57,7 @@ fn every_long_help_has_all_options() {
 fn a_command_that_never_asks_takes_yes() {
     for line in [
         "kctl operation abort a -y",
+        "kctl dev -y",
         "kctl node hold a -ym why",
         "kctl auth token revoke a --yes",
     ] {

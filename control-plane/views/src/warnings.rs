@@ -145,9 +145,15 @@ impl ViewSources<'_> {
             .arg(plugin)
             .all_nodes()
             .group(&operation.group);
+        let way_out = if self.state.operations.contains_key(&operation.id) {
+            let abort = SuggestedCommand::new("operation abort").arg(&operation.id);
+            format!("abort it before it ends, and undo the removal: {abort}; {undo}")
+        } else {
+            format!("undo the removal instead: {undo}")
+        };
         Some(format!(
             "a new install drops the suspended configurations that {plugin} had before its \
-             removal. To keep them, undo the removal in place of this install: {undo}"
+             removal. To keep them, {way_out}"
         ))
     }
 

@@ -276,9 +276,8 @@ pub(crate) async fn delete(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome
         .iter()
         .any(|view| view.state == ConfigState::Suspended)
     {
-        let warning = "a removal keeps its own copy of a suspended configuration; an undo of the \
-                       removal restores that copy, and kctl then does not manage it"
-            .to_owned();
+        let warning =
+            "if you undo the plugin's removal, this configuration returns, unmanaged".to_owned();
         show_warnings(args.flow.progress, [&warning]);
     }
     let ids = views

@@ -81,6 +81,11 @@ impl Source {
         }
     }
 
+    /// Whether other sources add modules or executables to its release.
+    pub fn has_additions(&self) -> bool {
+        !self.dependencies.is_empty() || !self.other_builds.is_empty()
+    }
+
     pub(crate) fn has_choices(&self) -> bool {
         !self.choices.is_empty()
     }

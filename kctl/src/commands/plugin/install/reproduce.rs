@@ -9,7 +9,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::{GetOperationRequest, OperationAccepted, OperationView};
 use kctl_shared::spec::Runtime;
 use kctl_shared::suggestion::SuggestedCommand;
-use kctl_source::Source;
+use kctl_source::{Options, Source};
 
 use crate::client::OperationApi;
 use crate::command_context::CommandContext;
@@ -26,25 +26,52 @@ struct Trial {
 }
 
 pub(super) fn record_source(source: &Source, package: &Package) {
-    let reference = match &package.origin {
-        Some(origin) => format!("{}@{}", origin.rock, origin.version),
-        // The file is temporary, and its URL may have credentials.
-        None if source.is_download => return,
-        None => source.path.display().to_string(),
-    };
-    let Ok(reference) = shlex::try_quote(&reference) else {
+    let Some(command) = build_command(source, package) else {
         return;
     };
-    let mut command = SuggestedCommand::new("plugin try").arg(reference);
-    if package.has_native_library() {
-        command = command.arg("--allow-native");
-    }
     let trial = Trial {
         command,
         runtime: package.runtime(),
     };
     let mut trials = TRIALS.lock().unwrap_or_else(PoisonError::into_inner);
     trials.insert(package.plugin.to_string(), trial);
+}
+
+/// `None` unless a local path and a few options give the same release. Downloaded files are
+/// temporary, and their URLs may have credentials.
+fn build_command(source: &Source, package: &Package) -> Option<SuggestedCommand> {
+    let Options {
+        choice,
+        load,
+        allow_build,
+        nginx,
+        ..
+    } = &source.options;
+    if source.is_download
+        || source.has_additions()
+        || !nginx.is_empty()
+        || load.server_args.is_some()
+    {
+        return None;
+    }
+    let path = shlex::try_quote(source.path.to_str()?).ok()?;
+    let mut command = SuggestedCommand::new("plugin try").arg(path);
+    for (option, value) in [("--name", &choice.name), ("--as", &choice.instance)] {
+        if let Some(value) = value {
+            command = command.arg(option).arg(value);
+        }
+    }
+    for (flag, is_set) in [
+        ("--allow-native", package.has_native_library()),
+        ("--allow-shadow", load.allow_shadow),
+        ("--allow-build", *allow_build),
+        ("--ignore-rockspec", load.ignore_rockspec),
+    ] {
+        if is_set {
+            command = command.arg(flag);
+        }
+    }
+    Some(command)
 }
 
 fn find_trial(view: &OperationView) -> Option<Trial> {

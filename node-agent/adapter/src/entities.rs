@@ -29,6 +29,7 @@ use kctl_host::durable;
 use kctl_kong::admin_api::AdminApi;
 use kctl_kong::entities::declarative_plugins;
 use kctl_kong_config::fit::fit;
+use kctl_kong_config::ordering::Dependent;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{ConfigHome, Entity, Failure, LatePlane};
@@ -53,7 +54,7 @@ impl Entities for Kong {
         }
     }
 
-    async fn find_orderings(&self, plugin: &PluginName) -> Result<Vec<String>, Failure> {
+    async fn find_orderings(&self, plugin: &PluginName) -> Result<Vec<Dependent>, Failure> {
         let dialect = self.detect_version().await?;
         if let Some((text, place)) = self.read_declared_text(&self.read_prepared()?)? {
             return declarative_plugins::find_orderings(&text, &place, plugin.as_str());
@@ -94,7 +95,6 @@ impl Entities for Kong {
         plugin: &PluginName,
         entities: &[Entity],
     ) -> Result<Vec<LatePlane>, Failure> {
-        self.check_no_ordering_names(plugin).await?;
         let prepared = self.read_prepared()?;
         match prepared.home() {
             ConfigHome::Database => {

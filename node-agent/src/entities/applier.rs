@@ -25,6 +25,7 @@ use kctl_agent_core::entity_task::{
 };
 use kctl_agent_core::gateway::Entities;
 use kctl_kong::entities::ingress;
+use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::spec::{Entity, EntityReport, EntityTask, Failure, NodeSpec};
@@ -127,7 +128,7 @@ impl Applier {
 
         let mut rounds = Vec::new();
         for ((worker, task), entities_in_kong) in self.workers.iter_mut().zip(tasks).zip(scans) {
-            rounds.push(worker.run_round(task, entities_in_kong));
+            rounds.push(worker.run_round(task, tasks, entities_in_kong));
         }
         while !rounds.is_empty() {
             let later_rounds = rounds.split_off(rounds.len().min(MAX_CONCURRENT_TASKS));
@@ -179,9 +180,15 @@ struct EntityWorker {
 
 impl EntityWorker {
     /// Deletes or re-creates what is due after a scan, and updates the report.
-    async fn run_round(&mut self, task: &EntityTask, entities_in_kong: Vec<Entity>) {
+    async fn run_round(
+        &mut self,
+        task: &EntityTask,
+        all_tasks: &[EntityTask],
+        entities_in_kong: Vec<Entity>,
+    ) {
         let outcome = if task.attach.is_empty() {
-            self.save_and_delete(task, entities_in_kong).await
+            self.save_and_delete(task, all_tasks, entities_in_kong)
+                .await
         } else {
             self.restore(task, entities_in_kong).await
         };
@@ -205,8 +212,13 @@ impl EntityWorker {
     async fn save_and_delete(
         &mut self,
         task: &EntityTask,
+        all_tasks: &[EntityTask],
         entities_in_kong: Vec<Entity>,
     ) -> Result<(), Failure> {
+        if !task.scan_only {
+            self.check_orderings(task, all_tasks).await?;
+        }
+
         // Check that the entities can be deleted. In Kong's hybrid mode, this also returns the data
         // planes that lack the current configuration.
         self.report.late = self
@@ -247,6 +259,33 @@ impl EntityWorker {
         }
         record_scan(&mut self.report, entities_in_kong, saved);
         Ok(())
+    }
+
+    /// Kong may reject a whole configuration in which an `ordering` names a plugin that it lacks.
+    async fn check_orderings(
+        &self,
+        task: &EntityTask,
+        all_tasks: &[EntityTask],
+    ) -> Result<(), Failure> {
+        let mut dependents = self.gateway.find_orderings(&task.plugin).await?;
+        // Plugins that are removed together must not wait for each other.
+        for removal in all_tasks
+            .iter()
+            .filter(|other| other.attach.is_empty() && !other.scan_only)
+        {
+            dependents.retain(|dependent| dependent.plugin != removal.plugin.as_str());
+        }
+        if dependents.is_empty() {
+            return Ok(());
+        }
+        let descriptions =
+            Vec::from_iter(dependents.iter().map(|dependent| &dependent.description));
+        let message = format!(
+            "the `ordering` of {} still names {}: remove it there; kctl then continues",
+            join_names(&descriptions),
+            task.plugin
+        );
+        Err(Failure::new(Code::NAMED_IN_ORDERING, message))
     }
 
     /// Sends the entities to the control plane. Returns the digest under which it stores them.

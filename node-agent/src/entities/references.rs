@@ -11,6 +11,7 @@ use std::time::Duration;
 use kctl_agent_core::gateway::{Gateway, POSTED_CONFIG_NAME};
 use kctl_kong::entities::ingress;
 use kctl_kong_config::compare::TAG;
+use kctl_kong_config::ordering::Dependent;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::proto::agent as pb;
@@ -79,7 +80,11 @@ impl References {
                 .map(|e| to_reference(e, &names, is_in_file))
                 .collect(),
             failure: None,
-            orderings: orderings.into_iter().take(MAX_ENTITIES).collect(),
+            orderings: orderings
+                .into_iter()
+                .take(MAX_ENTITIES)
+                .map(|dependent| dependent.description)
+                .collect(),
             declared_in: declared_in.unwrap_or_default(),
         }
     }
@@ -96,7 +101,7 @@ impl References {
     }
 
     /// Returns the plugin's entities, and the orderings that name it.
-    async fn scan(&self, plugin: &str) -> Result<(Vec<Entity>, Vec<String>), Failure> {
+    async fn scan(&self, plugin: &str) -> Result<(Vec<Entity>, Vec<Dependent>), Failure> {
         let plugin = PluginName::parse(plugin)?;
         let _permit = self.permits.acquire().await;
         tokio::try_join!(

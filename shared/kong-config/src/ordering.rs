@@ -3,6 +3,15 @@
 
 use serde_json::Value;
 
+/// A configuration whose `ordering` names another plugin.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Dependent {
+    /// Its own plugin.
+    pub plugin: String,
+    /// Tells people where to find it.
+    pub description: String,
+}
+
 /// The plugins that an `ordering` names, in any direction and phase.
 pub fn list_plugins(ordering: &Value) -> Vec<&str> {
     match ordering {

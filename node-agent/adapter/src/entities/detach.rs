@@ -16,7 +16,7 @@ use kctl_kong::admin_api::DataPlane;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::entities::declarative_plugins::{DeclarativePlugins, read_text};
 use kctl_kong::entities::ingress;
-use kctl_shared::attention::{MAX_NAMED, join_names};
+use kctl_shared::attention::MAX_NAMED;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::plural;
@@ -69,19 +69,6 @@ impl Kong {
     pub(super) fn declared_string(&self, prepared: &KongEnv) -> Result<Option<String>, Failure> {
         let text = self.read_conf()?.conf.get(DECLARED_STRING);
         Ok(text.or_else(|| prepared.get(DECLARED_STRING).map(str::to_owned)))
-    }
-
-    /// Kong may reject a whole configuration in which an `ordering` names a plugin that it lacks.
-    pub(super) async fn check_no_ordering_names(&self, plugin: &PluginName) -> Result<(), Failure> {
-        let orderings = self.find_orderings(plugin).await?;
-        if orderings.is_empty() {
-            return Ok(());
-        }
-        let message = format!(
-            "the `ordering` of {} still names {plugin}: remove it there; kctl then continues",
-            join_names(&orderings)
-        );
-        Err(Failure::new(Code::NAMED_IN_ORDERING, message))
     }
 
     /// The error that tells the user where `plugin` is still declared, and what to do about it.

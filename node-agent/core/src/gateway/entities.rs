@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
+use kctl_kong_config::ordering::Dependent;
 use kctl_kong_config::schema::Schema;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
@@ -30,7 +31,7 @@ pub trait Entities: Send + Sync {
     }
 
     /// Describes the entities of other plugins whose `ordering` names `plugin`.
-    async fn find_orderings(&self, _plugin: &PluginName) -> Result<Vec<String>, Failure> {
+    async fn find_orderings(&self, _plugin: &PluginName) -> Result<Vec<Dependent>, Failure> {
         Ok(Vec::new())
     }
 
@@ -51,7 +52,7 @@ pub trait Entities: Send + Sync {
     /// configuration with the plugin.
     ///
     /// # Errors
-    /// `DECLARED_IN_FILE`, `NAMED_IN_ORDERING`, `DATA_PLANE_BEHIND`; all may be temporary, so retry.
+    /// `DECLARED_IN_FILE`, `DATA_PLANE_BEHIND`; both may be temporary, so retry.
     async fn check_can_detach(
         &self,
         plugin: &PluginName,

@@ -1,6 +1,6 @@
 //! Finds the configurations whose `ordering` names a plugin.
 
-use kctl_kong_config::ordering::depends_on;
+use kctl_kong_config::ordering::{Dependent, depends_on};
 use kctl_shared::spec::Failure;
 
 use super::{AdminApi, workspace_path};
@@ -10,15 +10,15 @@ impl AdminApi {
     ///
     /// # Errors
     /// As [`Self::entities`].
-    pub async fn find_orderings(&self, plugin: &str) -> Result<Vec<String>, Failure> {
+    pub async fn find_orderings(&self, plugin: &str) -> Result<Vec<Dependent>, Failure> {
         let mut found = Vec::new();
         self.for_each_entity(|workspace, id, row| {
             if depends_on(row, plugin) {
                 let name = row["name"].as_str().unwrap_or_default();
-                found.push(format!(
-                    "{name} ({}/plugins/{id})",
-                    workspace_path(workspace)
-                ));
+                found.push(Dependent {
+                    plugin: name.to_owned(),
+                    description: format!("{name} ({}/plugins/{id})", workspace_path(workspace)),
+                });
             }
         })
         .await?;

@@ -10,7 +10,7 @@ use std::path::Path;
 use kctl_host::regular_file;
 use kctl_host::rights::Rights;
 use kctl_kong_config::declarative::{self, Entities};
-use kctl_kong_config::ordering::depends_on;
+use kctl_kong_config::ordering::{Dependent, depends_on};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Entity, Failure};
 
@@ -61,7 +61,7 @@ impl DeclarativePlugins {
 ///
 /// # Errors
 /// `DECLARATIVE_CONFIG_INVALID`.
-pub fn find_orderings(text: &str, place: &str, plugin: &str) -> Result<Vec<String>, Failure> {
+pub fn find_orderings(text: &str, place: &str, plugin: &str) -> Result<Vec<Dependent>, Failure> {
     // Parsing a large file takes long.
     if !text.contains("ordering") {
         return Ok(Vec::new());
@@ -71,8 +71,11 @@ pub fn find_orderings(text: &str, place: &str, plugin: &str) -> Result<Vec<Strin
     let mut found = Vec::new();
     for row in entities.plugins() {
         if depends_on(&row.own_fields().into(), plugin) {
-            let subject = entities.scope(row).subject(row.name().unwrap_or_default());
-            found.push(format!("{subject} ({place})"));
+            let name = row.name().unwrap_or_default();
+            found.push(Dependent {
+                plugin: name.to_owned(),
+                description: format!("{} ({place})", entities.scope(row).subject(name)),
+            });
         }
     }
     Ok(found)
@@ -170,7 +173,8 @@ plugins:
 - {name: hello, ordering: {before: {access: [hello]}}}
 ";
         let found = find_orderings(text, "kong.yml", "hello").unwrap();
-        assert_eq!(found, ["cors for route r (kong.yml)"]);
+        assert_eq!(found.len(), 1);
+        assert_eq!(found[0].description, "cors for route r (kong.yml)");
     }
 
     #[test]

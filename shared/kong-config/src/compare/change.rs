@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use kctl_shared::codes::Code;
 use serde_json::{Map, Value};
 
-use super::diff::diff;
+use super::diff::{FieldChange, diff};
 use super::entity::{build_body, comparable_form, default_form, is_written_alike};
 use super::live::Row;
 use super::matching::Match;
@@ -19,6 +19,7 @@ use crate::canonical::build_writable;
 use crate::problem::EntryProblem;
 use crate::scope::Index;
 use crate::secret::Secrets;
+use crate::unknown_fields;
 
 pub(super) struct ChangeBuilder<'a, 'b> {
     input: &'b Input<'a>,
@@ -63,7 +64,10 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
             _ => (Action::Create, default_form(schema)),
         };
         let new = comparable_form(&body, schema);
-        let fields = diff(&old, &new, self.secrets(&entry.name));
+        let mut fields = diff(&old, &new, self.secrets(&entry.name));
+        if action == Action::Create {
+            fields.extend(list_unknown_fields(&body));
+        }
         if action == Action::Update && fields.is_empty() {
             return Ok(None);
         }
@@ -110,6 +114,19 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
     fn secrets(&self, plugin: &str) -> &Secrets {
         self.secrets.get(plugin).unwrap_or(&self.all_secret)
     }
+}
+
+/// Shows what a re-created entity gets besides its entry. No schema says which values are secret.
+fn list_unknown_fields(body: &Map<String, Value>) -> Vec<FieldChange> {
+    unknown_fields::select(body)
+        .into_iter()
+        .map(|(path, new)| FieldChange {
+            path,
+            old: Value::Null,
+            new,
+            secret: true,
+        })
+        .collect()
 }
 
 /// The entry's `config`, with its masked and generated values taken from the live entity.

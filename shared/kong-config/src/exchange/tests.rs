@@ -218,6 +218,10 @@ fn the_undo_of_a_deletion_restores_unknown_fields() {
     }
     .answer(&kong());
     assert_eq!(json!(undo.comparison.changes[0].body)["lane"]["weight"], 3);
+    assert_eq!(
+        undo.comparison.changes[0].fields.last().unwrap().path,
+        "lane"
+    );
 
     let stored: ConfigSet = serde_json::from_value(json!(undo.set)).unwrap();
     let edit = stored

@@ -17,6 +17,9 @@ use crate::scope::Index;
 use crate::secret::contains_mask;
 use crate::{PackedJson, unknown_fields};
 
+/// Beyond this many deleted entities with unknown fields, the next deletion forgets the earlier ones.
+const MAX_DELETED_WITH_UNKNOWN_FIELDS: usize = 1_000;
+
 impl Question {
     /// Replaces the entries of the `stored` set by `entries`. Each gets the id that the comparison
     /// chose for it, and Kong's values in place of masks.
@@ -39,6 +42,13 @@ impl Question {
             entries: Vec::with_capacity(entries.len()),
             ..self.stored.clone()
         };
+        if comparison
+            .changes
+            .iter()
+            .any(|change| change.action == Action::Delete)
+        {
+            set.trim_unknown_fields();
+        }
         set.record_changes(&comparison.changes, &live_rows);
 
         for (position, entry) in entries.iter().enumerate() {
@@ -64,6 +74,10 @@ impl Question {
                 unmask_config(&mut entry, body);
             } else if let Some(row) = live_row {
                 unmask_config(&mut entry, &row.fields);
+                // Another tool may have edited them since kctl's last write.
+                if set.unknown_fields.contains_key(id) {
+                    set.record_unknown_fields(id, &row.fields);
+                }
             }
             set.entries.push(entry);
         }
@@ -89,6 +103,16 @@ impl ConfigSet {
             } else if !live_rows.contains_key(id.as_str()) {
                 self.created.insert(id.clone());
             }
+        }
+    }
+
+    fn trim_unknown_fields(&mut self) {
+        let deleted = self
+            .unknown_fields
+            .keys()
+            .filter(|id| !self.owned.contains(*id));
+        if deleted.count() > MAX_DELETED_WITH_UNKNOWN_FIELDS {
+            self.unknown_fields.retain(|id, _| self.owned.contains(id));
         }
     }
 

@@ -167,6 +167,11 @@ async fn plan_workspace(
             probe_requests.extend(requests);
         }
         coverage.gaps = gaps.describe(lookup, plugin).await?;
+        coverage.gaps.extend(blind_spots::list_missing_partials(
+            lookup.catalog,
+            plugin.as_str(),
+            &samples,
+        ));
     }
 
     let logins = Logins::new(lookup);

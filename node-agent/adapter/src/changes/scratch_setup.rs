@@ -126,8 +126,7 @@ impl Kong {
         let check = self.test_in_scratch(wanted, mode, &all_configs).await?;
         // After mere parsing, a warning about the skipped start matters more.
         if lacks_partials && check != PreflightCheck::Parsed {
-            let message =
-                "kctl cannot read or place some partials, so their values were not checked";
+            let message = "kctl cannot resolve some partials, so their values were not checked";
             self.notices
                 .set_skipped_checks(Some(Failure::new(Code::NO_PREFLIGHT, message)));
         }

@@ -14,6 +14,8 @@ use serde_json::{Value, json};
 use super::row;
 use super::source::{Kind, Query, Source, Visitor};
 
+const NESTED_IN_ROUTE: [&str; 2] = ["plugins", "filter_chains"];
+
 #[derive(Debug, Default)]
 pub struct Store {
     /// By kind and id.
@@ -102,11 +104,17 @@ fn choose_id(entity: &Entity, position: usize) -> String {
 
 /// Writes the entity with its id, and with a foreign key for each entity that it belongs to.
 fn to_row(entity: &Entity, id: &str, ids_by_position: &[String]) -> Value {
-    let mut row = Value::Object(if entity.kind == Kind::Plugins.table() {
-        // An unknown field with a list of records would look like nested entities.
-        entity.fields.clone()
-    } else {
-        entity.own_fields()
+    let mut row = Value::Object(match Kind::from_table(entity.kind) {
+        // `own_fields` would take an unknown list of records for nested entities.
+        Some(Kind::Plugins | Kind::Routes) => {
+            let own = entity
+                .fields
+                .iter()
+                .filter(|(name, _)| !NESTED_IN_ROUTE.contains(&name.as_str()));
+            own.map(|(name, value)| (name.clone(), value.clone()))
+                .collect()
+        }
+        _ => entity.own_fields(),
     });
     row["id"] = json!(id);
     for field in ScopeKind::ALL.map(ScopeKind::as_str) {

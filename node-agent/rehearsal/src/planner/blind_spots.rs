@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use kctl_kong_config::Scope;
 use kctl_shared::rehearsal::Gap;
 
 use super::catalog::{Catalog, Config};
@@ -13,12 +12,8 @@ pub fn list(catalog: &Catalog, plugin: &str, samples: &[Choice]) -> Vec<Gap> {
     let mut is_rehearsed = false;
     let mut hidden_fields = BTreeSet::new();
     for sample in samples {
-        let request = Scope {
-            consumer: sample.consumer_id.clone(),
-            ..sample.route.scope()
-        };
         let [former, new] = catalog
-            .find_effective(plugin, &request)
+            .find_effective(plugin, &sample.scope())
             .map(|config| config.map(Config::parse_fields));
         is_rehearsed |= former != new;
         if let Some(new) = new {
@@ -27,7 +22,7 @@ pub fn list(catalog: &Catalog, plugin: &str, samples: &[Choice]) -> Vec<Gap> {
         }
     }
 
-    let mut gaps = Vec::new();
+    let mut gaps = list_missing_partials(catalog, plugin, samples);
     if !hidden_fields.is_empty() {
         gaps.push(Gap {
             place: format!("{} of {plugin}", Vec::from_iter(hidden_fields).join(", ")),
@@ -38,6 +33,24 @@ pub fn list(catalog: &Catalog, plugin: &str, samples: &[Choice]) -> Vec<Gap> {
         gaps.extend(find_inherent(plugin));
     }
     gaps
+}
+
+/// Names the other plugins on the sampled routes that run without the values of a partial.
+pub fn list_missing_partials(catalog: &Catalog, plugin: &str, samples: &[Choice]) -> Vec<Gap> {
+    let neighbours: BTreeSet<_> = samples
+        .iter()
+        .filter(|sample| sample.plugin.as_str() == plugin)
+        .flat_map(|sample| catalog.matching(&sample.scope()))
+        .filter(|config| config.plugin != plugin && config.lacks_partial())
+        .map(|config| &config.plugin)
+        .collect();
+    neighbours
+        .into_iter()
+        .map(|neighbour| Gap {
+            place: format!("the partials of {neighbour}"),
+            reason: "kctl cannot resolve them".into(),
+        })
+        .collect()
 }
 
 /// The gap that every change of this plugin has.

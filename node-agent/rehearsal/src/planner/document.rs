@@ -205,6 +205,8 @@ impl Contents {
 /// Writes the row of a configuration that applies to `route`.
 fn write_plugin(config: &Config, route: &Route) -> Value {
     let mut row = config.parse_settings();
+    // Kong would reject a link that the catalog could not merge. The report names it.
+    row::remove_fields(&mut row, &["partials"]);
     row["id"] = json!(config.id);
     row["name"] = json!(config.plugin);
     for (kind, id) in config.scope.parts() {

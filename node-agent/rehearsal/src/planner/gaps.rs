@@ -51,7 +51,7 @@ impl Reason {
             Self::NotHttp => "a rehearsal sends no gRPC or stream traffic".into(),
             Self::ConsumerGroup => "a rehearsal has no consumer groups".into(),
             Self::RemoteVault => "the configuration needs a vault other than env".into(),
-            Self::MissingPartial => "kctl cannot read or place the values of its partials".into(),
+            Self::MissingPartial => "kctl cannot resolve its partials".into(),
             Self::NoRoute => "no HTTP route uses the configuration".into(),
             Self::NoEffect => format!("this change of {plugin} affects no HTTP route"),
             Self::MissingParent => "its route, service or consumer does not exist yet".into(),

@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use kctl_kong_config::Scope;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 
@@ -35,6 +36,16 @@ pub struct Choice {
     /// group's, and further samples for 0, so that each configuration counts once.
     pub configurations: u32,
     pub methods: Methods,
+}
+
+impl Choice {
+    /// The route, service and consumer of its requests.
+    pub fn scope(&self) -> Scope {
+        Scope {
+            consumer: self.consumer_id.clone(),
+            ..self.route.scope()
+        }
+    }
 }
 
 /// Which of its route's requests a sample gets.

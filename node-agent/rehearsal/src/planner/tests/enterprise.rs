@@ -7,9 +7,11 @@ fn unknown_fields_reach_the_document_and_tell_configurations_apart() {
     let conditional = json!({"name": "mine", "condition": "a == 1", "lanes": [{"weight": 3}]});
     let mut first = route("a", &[conditional]);
     first["zone"] = json!("north");
+    first["tiers"] = json!([{"rank": 1}]);
     let plan = plan_file(json!({"routes": [first, route("b", &[json!({"name": "mine"})])]}));
     assert_eq!(column(&plan, "plugins", "condition"), ["a == 1"]);
     assert_eq!(column(&plan, "routes", "zone"), ["north"]);
+    assert!(plan.document["routes"].to_string().contains("rank"));
     assert!(plan.document["plugins"].to_string().contains("weight"));
     assert!(samples(&plan).iter().all(|sample| sample.ends_with("×1")));
 }
@@ -43,9 +45,17 @@ fn a_link_that_cannot_be_followed_is_a_gap() {
         let plan = plan_file(
             json!({"routes": [route("a", &[plugin])], "partials": [{"id": "q", "config": {}}]}),
         );
-        assert_eq!(
-            gaps(&plan),
-            ["route a: kctl cannot read or place the values of its partials"]
-        );
+        assert_eq!(gaps(&plan), ["route a: kctl cannot resolve its partials"]);
     }
+}
+
+#[test]
+fn a_neighbour_runs_without_its_missing_partial() {
+    let neighbour = json!({"name": "other", "partials": [{"id": "gone"}]});
+    let plan = plan_file(json!({"routes": [route("a", &[mine(json!({})), neighbour])]}));
+    assert!(!plan.document.to_string().contains("gone"));
+    assert_eq!(
+        gaps(&plan),
+        ["the partials of other: kctl cannot resolve them"]
+    );
 }

@@ -13,6 +13,9 @@ use crate::compare::Change;
 /// Shorter texts, such as `5` or `off`, occur everywhere by chance.
 pub const MIN_DISTINCTIVE_LENGTH: usize = 5;
 
+/// A text of this length is hardly a part of the name of a field by chance.
+const MIN_LENGTH_WITHIN_KEY: usize = 12;
+
 /// Ends the path of a field whose keys are secret too.
 pub const KEYS_SUFFIX: &str = "{}";
 
@@ -21,12 +24,16 @@ pub fn occurs_in(text: &str, value: &Value) -> bool {
     occurs_in_scalar(text, value) || occurs_in_key(text, value)
 }
 
-/// Only a whole key counts, because most keys are the names of fields.
+/// A short text counts only as a whole key, because most keys are the names of fields.
 fn occurs_in_key(text: &str, value: &Value) -> bool {
     match value {
         Value::Array(list) => list.iter().any(|inner| occurs_in_key(text, inner)),
         Value::Object(map) if text.len() >= MIN_DISTINCTIVE_LENGTH => {
-            map.contains_key(text) || map.values().any(|inner| occurs_in_key(text, inner))
+            let is_within_key =
+                text.len() >= MIN_LENGTH_WITHIN_KEY && map.keys().any(|key| key.contains(text));
+            is_within_key
+                || map.contains_key(text)
+                || map.values().any(|inner| occurs_in_key(text, inner))
         }
         _ => false,
     }
@@ -101,6 +108,14 @@ mod tests {
         assert!(occurs_in("6380", &json!(6380)));
         assert!(!occurs_in("eu", &json!("queue")));
         assert!(!occurs_in("false", &json!(false)));
+    }
+
+    #[test]
+    fn a_long_text_counts_within_a_key() {
+        assert!(occurs_in(
+            "a-long-t0ken",
+            &json!({"Bearer a-long-t0ken": "ann"})
+        ));
     }
 
     #[test]

@@ -12,6 +12,7 @@ use std::fmt;
 use kctl_conf_editor::dialect::KongVersion;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
+use kctl_shared::version::kong_numbers;
 use serde::Serialize;
 
 pub use self::local::Abilities;
@@ -155,10 +156,7 @@ fn list_findings(findings: &[Finding], node: Option<&str>) -> Vec<Cause> {
 
 impl Version {
     fn parse(text: &str) -> Self {
-        let numbers = text
-            .split(|c: char| c != '.' && !c.is_ascii_digit())
-            .next()
-            .unwrap_or_default();
+        let numbers = kong_numbers(text);
         Self(
             numbers
                 .split('.')

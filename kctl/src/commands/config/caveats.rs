@@ -28,7 +28,7 @@ pub fn warn_of_unknown_fields(views: &[ConfigView]) {
     if !fields.is_empty() {
         let fields = join_names(&Vec::from_iter(fields));
         warn([format!(
-            "not shown: {fields}; kctl keeps such fields in Kong, but a copy of this output lacks them"
+            "this output lacks {fields}; kctl leaves such fields unchanged in Kong"
         )]);
     }
 }

@@ -78,14 +78,11 @@ impl Kong {
     }
 }
 
-/// Whether only the `config` of a plugin in `rewrites` differs.
 fn is_rewrite(difference: &Difference, rewrites: &Rewrites) -> bool {
-    let DifferenceKind::Changed(fields) = &difference.kind else {
-        return false;
-    };
-    let plugin = difference.plugin.as_deref();
-    rewrites.keys().any(|name| Some(name.as_str()) == plugin)
-        && fields.iter().all(|field| field.starts_with("config."))
+    rewrites
+        .values()
+        .flatten()
+        .any(|rewrite| rewrite.explains(difference))
 }
 
 /// Whether loading the file would drop or change an entity that is not of a `removed` plugin.

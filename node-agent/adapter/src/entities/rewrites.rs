@@ -63,7 +63,7 @@ impl Kong {
             .collect()
     }
 
-    /// The rewrites of each plugin whose running release rejects at least one of them.
+    /// The rewrites that the running releases reject. Any other may hide a value that was posted.
     pub(crate) async fn find_rejected_rewrites(
         &self,
         prepared: &KongEnv,
@@ -71,8 +71,9 @@ impl Kong {
         api: &AdminApi,
     ) -> Result<Rewrites, Failure> {
         let mut rejected = Rewrites::new();
-        for (plugin, mut rewrites) in self.read_rewrites(prepared, wanted).await? {
-            if rejects_any(api, &plugin, &rewrites).await? {
+        for (plugin, rewrites) in self.read_rewrites(prepared, wanted).await? {
+            let mut rewrites = select_rejected(api, &plugin, rewrites).await?;
+            if !rewrites.is_empty() {
                 use_exact_values(api, &plugin, &mut rewrites).await?;
                 rejected.insert(plugin, rewrites);
             }
@@ -208,22 +209,26 @@ impl Kong {
     }
 }
 
-async fn rejects_any(
+async fn select_rejected(
     api: &AdminApi,
     plugin: &PluginName,
-    rewrites: &[Rewrite],
-) -> Result<bool, Failure> {
+    rewrites: Vec<Rewrite>,
+) -> Result<Vec<Rewrite>, Failure> {
+    let mut rejected = Vec::new();
     for rewrite in rewrites {
         let config = rewrite.config.as_object().cloned().unwrap_or_default();
         let errors = api
             .validate(&json!({"name": plugin.as_str(), "config": config}))
             .await?;
         // Kong rejects the name of a plugin that it does not run yet.
-        if errors.keys().any(|field| field != "name") {
-            return Ok(true);
+        if errors.contains_key("name") {
+            break;
+        }
+        if !errors.is_empty() {
+            rejected.push(rewrite);
         }
     }
-    Ok(false)
+    Ok(rejected)
 }
 
 /// Takes the loaded values from the list of plugins. Kong's export leaves some quotes out, and may

@@ -12,7 +12,7 @@ use super::document::Document;
 use super::edit::fit_and_order_row;
 use super::edit::plan::Plan;
 use super::entities::{Entities, Entity};
-use super::running::{Schemas, describe_subject, find_difference};
+use super::running::{Difference, DifferenceKind, Schemas, describe_subject, find_difference};
 use super::splice::RowChange;
 use crate::compare::has_tag;
 
@@ -21,10 +21,23 @@ use crate::compare::has_tag;
 pub struct Rewrite {
     /// Names its plugin and its parents.
     place: String,
+    /// As in a [`Difference`].
+    subject: String,
     /// Its `config` in the file.
     pub config: Value,
     /// The entity that it replaces in Kong; `None` if it is new.
     pub loaded: Option<LoadedConfig>,
+}
+
+impl Rewrite {
+    /// Whether `difference` is only about the `config` of this entity.
+    pub fn explains(&self, difference: &Difference) -> bool {
+        let DifferenceKind::Changed(fields) = &difference.kind else {
+            return false;
+        };
+        self.subject == difference.subject
+            && fields.iter().all(|field| field.starts_with("config."))
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -60,6 +73,7 @@ pub fn find_rewrites(
         if is_rewrite && !has_tag(written.fields) {
             rewrites.push(Rewrite {
                 place,
+                subject: describe_subject(file, written),
                 config: config_of(written),
                 loaded: loaded.map(|loaded| LoadedConfig {
                     id: loaded.id.clone().unwrap_or_default(),

@@ -14,6 +14,8 @@ pub(crate) struct Notices {
     start_obstacle: Mutex<Option<Failure>>,
     /// What the last preflight could not check.
     skipped_checks: Mutex<Option<Failure>>,
+    /// Says that the last change has reverted edits of the declarative file.
+    reverted_file: Mutex<Option<Failure>>,
     /// The configured values for which the latest releases have no field, to report to users.
     dropped_values: Mutex<Vec<DroppedValues>>,
     /// The last change was the first on this node, and Kong's start command was not visible. The
@@ -30,11 +32,19 @@ impl Notices {
         *self.skipped_checks.lock() = warning;
     }
 
-    /// The obstacle to Kong's start, and the skipped checks.
+    pub fn set_reverted_file(&self, warning: Option<Failure>) {
+        *self.reverted_file.lock() = warning;
+    }
+
+    /// The obstacle to Kong's start, the skipped checks, and a reverted file.
     pub fn warnings(&self) -> impl Iterator<Item = Failure> {
         let start_obstacle = self.start_obstacle.lock().clone();
         let skipped_checks = self.skipped_checks.lock().clone();
-        start_obstacle.into_iter().chain(skipped_checks)
+        let reverted_file = self.reverted_file.lock().clone();
+        start_obstacle
+            .into_iter()
+            .chain(skipped_checks)
+            .chain(reverted_file)
     }
 
     /// Replaces the reports about the plugins that `intent` changes.

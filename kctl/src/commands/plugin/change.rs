@@ -196,9 +196,7 @@ pub(crate) async fn finish(
             .print_report(&view, name, || describe_stopped_removal(&view));
     }
     let has_succeeded = view.phase == Phase::Succeeded;
-    if has_succeeded {
-        warn_of_node_conditions(ctx, std::slice::from_ref(&view)).await;
-    }
+    warn_of_node_conditions(ctx, std::slice::from_ref(&view)).await;
     // Scripts also get a failed operation. `-o json` prints `view`, and does not
     // call `describe_success`.
     let is_for_scripts = !ctx.printer.is_table();
@@ -267,6 +265,7 @@ fn is_fully_restored(view: &OperationView) -> bool {
 
 /// Warns about the nodes that successful operations changed: checks that kctl could not run there,
 /// growing memory, and problems that may keep Kong's next start from loading the plugins.
+/// After any operation, it names a declarative file that the way back has edited.
 pub(crate) async fn warn_of_node_conditions(ctx: &CommandContext, operations: &[OperationView]) {
     const CODES: [Code; 9] = [
         Code::PLUGIN_SERVER_MAY_END,
@@ -279,20 +278,25 @@ pub(crate) async fn warn_of_node_conditions(ctx: &CommandContext, operations: &[
         Code::NODE_ALREADY_BROKEN,
         Code::MIGRATIONS_NOT_OURS,
     ];
-    let changed_nodes = list_changed_nodes(operations);
-    if changed_nodes.is_empty() {
+    let successful = operations
+        .iter()
+        .filter(|view| view.phase == Phase::Succeeded);
+    let changed_nodes = list_enabling_nodes(successful);
+    let target_nodes = list_enabling_nodes(operations.iter());
+    if target_nodes.is_empty() {
         return;
     }
 
     // An error here must not hide that the install succeeded.
     let nodes = all_nodes(ctx).await.unwrap_or_default();
     let mut nodes_by_warning: BTreeMap<&String, Vec<&String>> = BTreeMap::new();
-    for node in nodes.iter().filter(|node| changed_nodes.contains(&node.id)) {
-        for condition in node
-            .conditions
-            .iter()
-            .filter(|c| CODES.contains(&Code::parse(&c.code)))
-        {
+    for node in nodes.iter().filter(|node| target_nodes.contains(&node.id)) {
+        for condition in &node.conditions {
+            let code = Code::parse(&condition.code);
+            let is_about_success = CODES.contains(&code) && changed_nodes.contains(&node.id);
+            if !is_about_success && code != Code::DECLARATIVE_CONFIG_REVERTED {
+                continue;
+            }
             nodes_by_warning
                 .entry(&condition.message)
                 .or_default()
@@ -304,11 +308,11 @@ pub(crate) async fn warn_of_node_conditions(ctx: &CommandContext, operations: &[
     }
 }
 
-/// The nodes in the `Enable` steps of the successful operations, where Kong has loaded a release.
-fn list_changed_nodes(operations: &[OperationView]) -> BTreeSet<&String> {
+/// The nodes in the `Enable` steps, where Kong loads a release.
+fn list_enabling_nodes<'a>(
+    operations: impl Iterator<Item = &'a OperationView>,
+) -> BTreeSet<&'a String> {
     operations
-        .iter()
-        .filter(|view| view.phase == Phase::Succeeded)
         .flat_map(|view| &view.steps)
         .filter(|step| step.name == StepKind::Enable)
         .flat_map(|step| &step.nodes)

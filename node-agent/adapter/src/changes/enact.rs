@@ -106,6 +106,7 @@ impl Kong {
 
     /// Edits kong.conf, and renders the prefix from it. Restores both if Kong rejects the file.
     async fn write_and_prepare(&self, plan: &ChangePlan<'_>) -> Result<(), Failure> {
+        self.notices.set_reverted_file(None);
         self.save_ways_back(&plan.rewrites, plan.before, plan.wanted)?;
         self.write_conf_and_declarative_file(&plan.change, plan.wanted)?;
 

@@ -216,12 +216,12 @@ impl Kong {
         wanted: &WantedPlugins,
     ) -> Result<(), Failure> {
         match self.fit_declarative_file(wanted)? {
-            Some((file, text)) => {
-                if self.revert_for(wanted, &file.text).is_some() {
-                    file.back_up_reverted()?;
-                }
+            Some((file, text)) if self.revert_for(wanted, &file.text).is_some() => {
+                file.back_up_reverted()?;
                 self.write_both_files(change, &file, &text)?;
+                self.notices.set_reverted_file(Some(describe_revert(&file)));
             }
+            Some((file, text)) => self.write_both_files(change, &file, &text)?,
             None => self.write_conf(change)?,
         }
         self.forget_ways_back_to(wanted)
@@ -246,6 +246,15 @@ impl Kong {
             self.write_conf(change)
         }
     }
+}
+
+fn describe_revert(file: &DeclarativeFile) -> Failure {
+    let message = format!(
+        "kctl has reverted the configurations in {} that the returning release rejects; \
+         your text is beside it, with the ending .rolled-back",
+        file.place()
+    );
+    Failure::new(Code::DECLARATIVE_CONFIG_REVERTED, message)
 }
 
 /// Whether an edit of the declarative file puts kept values back. Such an entry loses its marker.

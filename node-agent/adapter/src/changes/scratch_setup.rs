@@ -41,6 +41,7 @@ impl Kong {
         mode: Preflight,
         checks: &ConfigChecks,
     ) -> Result<PreflightCheck, Failure> {
+        self.notices.set_reverted_file(None);
         self.detect_version().await?;
         self.learn_running_schemas().await;
 

@@ -263,7 +263,8 @@ fn a_release_and_the_file_change_together_and_go_back_together() {
     assert_eq!(served_unit(), "minute");
     let owners_text = read_file(node);
 
-    kctl_ok(&cluster, "plugin undo quota --all-nodes --timeout 60s");
+    let output = kctl_ok(&cluster, "plugin undo quota --all-nodes --timeout 60s");
+    assert!(output.stderr.contains(".rolled-back"), "{output:?}");
     assert_eq!(served_unit(), "min");
     let backup = declarative_file(node).with_extension("yml.rolled-back");
     assert_eq!(fs::read_to_string(backup).unwrap(), owners_text);

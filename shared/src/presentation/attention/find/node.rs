@@ -137,6 +137,7 @@ fn is_informational(code: &Code) -> bool {
             | Code::LEAVING
             | Code::NO_DRAIN_HOOK
             | Code::START_UNSEEN
+            | Code::DECLARATIVE_CONFIG_REVERTED
             | Code::FALLBACK_USED
             | Code::SCRATCH_UNLICENSED
     )

@@ -9,6 +9,7 @@ use crate::lua::Scan;
 use crate::path;
 use crate::rockspec::Rockspec;
 use crate::skipped::{SkippedEntries, SkippedEntry};
+use crate::tree::is_code_or_metadata;
 
 /// Fails if packing would have taken a skipped entry because of its place.
 pub(super) fn check_places(
@@ -27,7 +28,13 @@ pub(super) fn check_places(
 
 /// All of `kong/plugins/NAME` is packed, but only the code of any other folder.
 fn is_own_file(path: &str, entry: &SkippedEntry, chosen: &Candidate) -> bool {
-    is_at_or_above(&chosen.folder, path) && (entry.has_code || chosen.layout == Layout::KongPlugins)
+    let would_be_packed = match chosen.layout {
+        Layout::KongPlugins => true,
+        Layout::Bare => entry.has_code,
+        // A directory counts only if the rockspec or a `require` leads into it.
+        Layout::Listed => is_code_or_metadata(path),
+    };
+    would_be_packed && is_at_or_above(&chosen.folder, path)
 }
 
 /// Whether the entry may be the plugin's rockspec, or a further plugin that the user wants too.

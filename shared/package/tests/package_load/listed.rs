@@ -443,3 +443,14 @@ fn a_raised_revision_is_part_of_the_version() {
         assert_eq!(load_summary(&rock), expected);
     }
 }
+
+#[test]
+fn a_link_to_lua_that_the_rockspec_does_not_need_is_ignored() {
+    let outside = tempfile::tempdir().unwrap();
+    write(outside.path(), plugin("other", "1.0.0"));
+    let dir = tempfile::tempdir().unwrap();
+    write(dir.path(), plugin("src", "1.0.0"));
+    write(dir.path(), [rockspec_listing("mark-1.0.0", "mark", "src")]);
+    symlink(outside.path(), dir.path().join("src/for-the-editor")).unwrap();
+    assert_eq!(load_summary(dir.path()), "mark 1.0.0");
+}

@@ -48,7 +48,8 @@ pub fn ensure_same_content(
         )
         .hint(
             "a version never changes its content: raise VERSION in handler.lua or the version of \
-             the rockspec (its revision counts from -2 on), or name another with --as-version",
+             the rockspec, or name another with --as-version. A rockspec's revision counts from -2 \
+             on, unless VERSION is newer",
         )),
     }
 }

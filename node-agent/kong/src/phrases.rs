@@ -50,6 +50,27 @@ pub const IN_ENTRY: &str = "in entry ";
 pub const OF_PLUGINS: &str = " of 'plugins':";
 /// The error is inside a plugin's `config`.
 pub const IN_CONFIG: &str = "in 'config'";
+/// How the complaints about a field begin that quote only its schema.
+pub const COMPLAINTS_WITHOUT_VALUE: [&str; 11] = [
+    "unknown field",
+    "required field missing",
+    "expected a",
+    "expected one of: ",
+    "value must ",
+    "value should be between ",
+    "length must be ",
+    "should start with: ",
+    "at least one of these fields ",
+    "exactly one of these fields ",
+    "failed conditional validation ",
+];
+/// These go on with the field's value.
+pub const COMPLAINTS_WITH_VALUE: [&str; 4] = [
+    "invalid value: ",
+    "invalid reference ",
+    "not a valid regex: ",
+    "uniqueness violation: ",
+];
 
 // The reasons of `/status/ready`.
 

@@ -87,7 +87,7 @@ fn find_newest(bytes: &[u8], is_current: impl Fn(i32) -> bool) -> Option<(i32, D
         if let Some(reason) = parse_reason(entry)
             && is_current(entry.pid)
         {
-            return Some((entry.pid, entry.time()?, reason.to_owned()));
+            return Some((entry.pid, entry.time()?, reason));
         }
     }
     None
@@ -100,7 +100,7 @@ fn find_last_time(bytes: &[u8]) -> Option<DateTime> {
         .find_map(|line| Entry::parse(line)?.time())
 }
 
-fn parse_reason<'a>(entry: &Entry<'a>) -> Option<&'a str> {
+fn parse_reason(entry: &Entry<'_>) -> Option<String> {
     let message = entry.parse_ngx_log()?;
     // A long list of errors is cut off before its context, and so looks like a request's entry.
     let has_client = entry.is_about_request() && !entry.context.is_empty();
@@ -108,7 +108,35 @@ fn parse_reason<'a>(entry: &Entry<'a>) -> Option<&'a str> {
         return None;
     }
     let reason = message.text.strip_prefix(phrases::CONFIG_NOT_UPDATED)?;
-    Some(reason.strip_prefix(phrases::BAD_CONFIG).unwrap_or(reason))
+    let Some(error_tree) = reason.strip_prefix(phrases::BAD_CONFIG) else {
+        return Some(reason.to_owned());
+    };
+    let lines: Vec<String> = error_tree.lines().filter_map(mask_value).collect();
+    Some(lines.join("\n"))
+}
+
+/// Masks what may be a secret in `in 'FIELD': COMPLAINT`, because every viewer can read the status.
+/// The agent never sees the rejected values, so it keeps only the words that it knows.
+fn mask_value(line: &str) -> Option<String> {
+    let (place, complaint) = line.trim().split_once("':")?;
+    // Any other line continues a value.
+    if !place.trim_start_matches("- ").starts_with("in ") {
+        return None;
+    }
+    let complaint = complaint.trim_start();
+    let begins_complaint = |words: &&str| complaint.starts_with(*words);
+    if complaint.is_empty()
+        || parse_missing_plugin(complaint).is_some()
+        || phrases::COMPLAINTS_WITHOUT_VALUE
+            .iter()
+            .any(begins_complaint)
+    {
+        return Some(line.to_owned());
+    }
+    let known_words = phrases::COMPLAINTS_WITH_VALUE
+        .into_iter()
+        .find(begins_complaint);
+    Some(format!("{place}': {}****", known_words.unwrap_or_default()))
 }
 
 /// The name in `plugin 'NAME' not enabled; add it to …`.
@@ -152,5 +180,16 @@ mod tests {
             search(&REJECTION.replace("context: ngx.timer", "client: ::1")),
             None
         );
+    }
+
+    #[test]
+    fn quoted_values_are_masked() {
+        let errors = "in 'key': invalid value: s3cret\nmore s3cret\n\
+                      in 'token': s3cret is too short\nin 'limit': unknown field\nin 'name'";
+        let reason = search(&REJECTION.replace("in 'name'", errors))
+            .unwrap()
+            .reason;
+        let masked = "in 'key': invalid value: **** in 'token': **** in 'limit': unknown field";
+        assert!(reason.contains(masked), "{reason}");
     }
 }

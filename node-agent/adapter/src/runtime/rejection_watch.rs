@@ -112,12 +112,9 @@ impl Deliveries {
         if reading.peer_address != last.peer_address {
             return;
         }
-        let known_bytes = if reading.inode == last.inode {
-            last.received_bytes
-        } else {
-            0
-        };
-        if reading.received_bytes >= known_bytes + MIN_CONFIG_BYTES {
+        // On a new connection, a configuration cannot be told from the handshake.
+        let new_bytes = reading.received_bytes.saturating_sub(last.received_bytes);
+        if reading.inode == last.inode && new_bytes >= MIN_CONFIG_BYTES {
             self.config_arrived_at = Some(now);
         }
         self.last_reading = Some(reading);
@@ -157,5 +154,22 @@ mod tests {
         assert!(!ends_rejection(
             (0..100).map(|pings| Some(3_000 + 24 * pings))
         ));
+    }
+
+    #[test]
+    fn a_new_connection_ends_no_rejection() {
+        let mut deliveries = Deliveries::default();
+        let now = Instant::now();
+        for (inode, received_bytes) in [(1, 3_000), (2, 4_000)] {
+            deliveries.record(
+                Some(Connection {
+                    inode,
+                    peer_address: [0; 16],
+                    received_bytes,
+                }),
+                now,
+            );
+        }
+        assert!(!deliveries.has_one_passed(now + PARSE_TIME));
     }
 }

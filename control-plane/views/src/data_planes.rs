@@ -115,8 +115,8 @@ fn compare_with_peers<'a>(sources: &ViewSources<'a>) -> BTreeMap<&'a NodeId, Vec
                 continue;
             }
             let message = format!(
-                "this data plane lacks {}, which other data planes use, so it gets no new \
-                 configuration",
+                "this data plane lacks {}, which other data planes use, so it probably gets no \
+                 new configuration",
                 join_names(&missing)
             );
             let failure = Failure::new(Code::DATA_PLANE_INCOMPATIBLE, message);

@@ -19,6 +19,8 @@ const MIN_RISE_DIVISOR: u64 = 8;
 const BYTES_PER_ENTITY: u64 = 128 << 10;
 /// Workers may still grow this long after an entity was created.
 const REBUILD_MS: u64 = 30_000;
+/// Older entities explain nothing, or those of a quiet month would excuse a new leak.
+const MAX_AGE_MS: u64 = 600_000;
 
 #[derive(Debug, Default)]
 pub(super) struct MemoryWatch {
@@ -49,7 +51,7 @@ impl MemoryWatch {
         self.peak = Some((now, bytes));
         Some(Explanation {
             entities: rise.div_ceil(BYTES_PER_ENTITY),
-            since: peak_at.minus_ms(REBUILD_MS),
+            since: peak_at.minus_ms(REBUILD_MS).max(now.minus_ms(MAX_AGE_MS)),
         })
     }
 }

@@ -73,7 +73,7 @@ async fn fetch_config(node: &Node, client: &reqwest::Client, url: &str) -> Optio
 }
 
 fn apply_config(node: &Node, text: &str) -> Result<(), String> {
-    let parsed = parse_config(node.engine.lua(), text).map_err(|error| error.message())?;
+    let parsed = parse_config(node.engine.lua(), text).map_err(|error| error.text)?;
     // The parser gives a configuration without entities a hash of zeros. The control plane compares
     // with the hash of the text, and would send that configuration again and again.
     let new = Data {

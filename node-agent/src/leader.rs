@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use kctl_net::network::{Dialer, MAX_MESSAGE, Timeouts};
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::NodeId;
 use kctl_shared::proto::agent::agent_service_client::AgentServiceClient;
@@ -15,6 +16,10 @@ pub(crate) const TIMEOUTS: Timeouts = Timeouts {
     connect: Duration::from_secs(2),
     keepalive: Duration::from_secs(5),
 };
+
+/// How long a download may stall. It is long because the member may serve thousands of agents at
+/// once.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The member of the present session, or the first one to try.
 #[derive(Clone, Debug, Default)]
@@ -72,4 +77,15 @@ fn build_client(channel: Channel) -> AgentServiceClient<Channel> {
 /// The error of a call, without the leader that it may point to.
 pub(crate) fn fault(status: Status) -> Fault {
     Fault::from_status(&status).0
+}
+
+/// Waits for the next part of a download. The whole has no limit, because a link may be slow.
+pub(crate) async fn with_stall_timeout<T>(
+    url: &str,
+    answer: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Fault> {
+    let answer = tokio::time::timeout(STALL_TIMEOUT, answer).await;
+    let answer = answer
+        .map_err(|_| Fault::new(Code::UNREACHABLE, format!("{url}: the download stalled")))?;
+    answer.map_err(fault)
 }

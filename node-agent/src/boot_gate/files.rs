@@ -20,8 +20,8 @@ use crate::artifact_source::ArtifactSource;
 use crate::config::Config;
 use crate::packages::Packages;
 
-/// Longest time for one artifact from one member; with `run --best-effort`, for all artifacts
-/// together.
+/// Longest time for all artifacts together with `run --best-effort`. Otherwise a download goes on
+/// until it stalls.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 const NO_ANSWER: &str = "no member answers";
 
@@ -109,10 +109,13 @@ impl Files<'_> {
     ) -> Result<Blob, String> {
         let mut last_error = NO_ANSWER.to_owned();
         for source in self.sources {
-            let deadline = shared_deadline.unwrap_or_else(|| Instant::now() + FETCH_TIMEOUT);
             let staging_dir = self.packages.staging_dir();
             let fetch = source.fetch(&release.digest, &staging_dir);
-            match tokio::time::timeout_at(deadline, fetch).await {
+            let fetched = match shared_deadline {
+                Some(deadline) => tokio::time::timeout_at(deadline, fetch).await,
+                None => Ok(fetch.await),
+            };
+            match fetched {
                 Ok(Ok(artifact)) => return Ok(artifact),
                 Ok(Err(fault)) => last_error = fault.to_string(),
                 Err(_elapsed) => last_error = format!("no answer within {FETCH_TIMEOUT:?}"),

@@ -26,7 +26,7 @@ use tokio::time::Instant;
 use crate::artifact_source::ArtifactSource;
 use crate::certificates::{self, Certificates};
 use crate::config::Config;
-use crate::leader::{self, connect};
+use crate::leader::{self, connect, with_stall_timeout};
 use crate::ledger::Ledger;
 use crate::packages::Packages;
 use crate::session::Identity;
@@ -259,14 +259,12 @@ impl ArtifactSource for BootSource {
             ..self.request.clone()
         };
         let mut client = connect(&self.dialer, &self.url).await?;
-        let mut chunks = client
-            .boot_artifact(request)
-            .await
-            .map_err(leader::fault)?
+        let mut chunks = with_stall_timeout(&self.url, client.boot_artifact(request))
+            .await?
             .into_inner();
 
         let mut spool = Spool::new(temporary, MAX_ARTIFACT);
-        while let Some(chunk) = chunks.message().await.map_err(leader::fault)? {
+        while let Some(chunk) = with_stall_timeout(&self.url, chunks.message()).await? {
             spool.push(&chunk.data).await?;
         }
         spool.finish().await

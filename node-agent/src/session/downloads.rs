@@ -2,26 +2,19 @@
 //! a release for thousands of agents costs the member no TLS handshakes.
 
 use std::path::Path;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use kctl_net::blob::{Blob, Spool};
 use kctl_net::network::Dialer;
 use kctl_package::limits::MAX_ARTIFACT;
-use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::DownloadRequest;
 use kctl_shared::proto::v1::artifact_service_client::ArtifactServiceClient;
 use tokio::sync::watch;
-use tonic::Status;
 
 use crate::artifact_source::ArtifactSource;
-use crate::leader::{self, CurrentMember};
-
-/// How long a download may stall. It is long because the member may serve thousands of agents at
-/// once.
-const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+use crate::leader::{CurrentMember, with_stall_timeout};
 
 #[derive(Clone, Debug)]
 pub struct Downloads {
@@ -47,14 +40,4 @@ impl ArtifactSource for Downloads {
         }
         spool.finish().await
     }
-}
-
-async fn with_stall_timeout<T>(
-    url: &str,
-    answer: impl Future<Output = Result<T, Status>>,
-) -> Result<T, Fault> {
-    let answer = tokio::time::timeout(STALL_TIMEOUT, answer).await;
-    let answer = answer
-        .map_err(|_| Fault::new(Code::UNREACHABLE, format!("{url}: the download stalled")))?;
-    answer.map_err(leader::fault)
 }

@@ -13,7 +13,6 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use kctl_core::state::members::MemberState;
 use kctl_net::blob::{Blob, Spool};
-use kctl_net::liveness::max_transfer_time;
 use kctl_net::network::Dialer;
 use kctl_raft::PEER_TIMEOUTS;
 use kctl_shared::codes::Code;
@@ -22,6 +21,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::raft as pb;
 use kctl_shared::proto::raft::peer_service_client::PeerServiceClient;
 use kctl_shared::proto::raft::peer_service_server::PeerService;
+use tokio::sync::watch;
 use tokio_stream::StreamExt as _;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -30,6 +30,8 @@ use super::reports::CountMissing;
 
 /// How long a peer may take to answer, or to send the next piece.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A peer verifies and syncs an artifact at least at this rate.
+const STORED_BYTES_PER_SECOND: u64 = 1 << 20;
 
 async fn with_timeout<T>(
     limit: Duration,
@@ -50,9 +52,11 @@ pub(super) async fn send(
 ) -> Result<(), Fault> {
     let mut client = PeerServiceClient::new(dialer.channel(url, PEER_TIMEOUTS)?);
     let size = blob.size();
+    let (progress, mut sent_pieces) = watch::channel(());
     // A read error only ends the stream early. The peer then rejects the artifact, because its
     // digest does not match.
     let parts: BoxStream<'static, _> = Box::pin(blob.pieces().map_while(move |data| {
+        progress.send_replace(());
         Some(pb::ArtifactPart {
             digest: digest.to_string(),
             size,
@@ -60,8 +64,15 @@ pub(super) async fn send(
         })
     }));
 
-    let upload: BoxFuture<'_, _> = Box::pin(client.store_artifact(parts));
-    let answer = with_timeout(RESPONSE_TIMEOUT + max_transfer_time(size), upload).await?;
+    let mut upload: BoxFuture<'_, _> = Box::pin(client.store_artifact(parts));
+    let stall_limit = RESPONSE_TIMEOUT + Duration::from_secs(size / STORED_BYTES_PER_SECOND);
+    // Each piece restarts the limit, because a link may be slow.
+    let answer = loop {
+        tokio::select! {
+            answer = with_timeout(stall_limit, &mut upload) => break answer?,
+            Ok(()) = sent_pieces.changed() => {}
+        }
+    };
     if answer.into_inner().present {
         Ok(())
     } else {

@@ -41,7 +41,8 @@ pub fn plan(sources: ViewSources<'_>, request: &v1::PruneRequest) -> Result<Prun
     {
         return answer_retry(sources, request, first);
     }
-    plan_deletion(sources, request, key)
+    let recorded_key = if request.dry_run { None } else { key };
+    plan_deletion(sources, request, recorded_key)
 }
 
 /// The key by which a retry is recognized. `None` without an id, or if members cannot store it yet.
@@ -213,13 +214,13 @@ fn select_unneeded(
             }
         }
     }
-    if !unneeded.is_empty() {
-        pruning.commands = build_commands(unneeded, gives_up_undo, reason, key);
-    }
+    pruning.commands = build_commands(unneeded, gives_up_undo, reason, key);
     pruning
 }
 
 /// One command that records the request's key, or without a key one for each plugin.
+///
+/// The key is recorded even without releases: by the time of a retry, there may be some.
 fn build_commands(
     releases: Vec<PrunedRelease>,
     gives_up_undo: bool,

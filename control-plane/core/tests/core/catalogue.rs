@@ -86,6 +86,17 @@ fn a_repeated_prune_gets_the_first_answer_and_spares_later_uploads() {
 }
 
 #[test]
+fn the_retry_of_a_prune_that_found_nothing_deletes_nothing() {
+    let mut world = World::new(1, 1);
+    let first = prune::plan(world.sources(), &prune_all()).unwrap();
+    commit(&mut world, first.commands[0].clone());
+
+    upload(&mut world, build_release(PLUGIN, "1.0.0"));
+    let retry = prune::plan(world.sources(), &prune_all()).unwrap();
+    assert!(retry.commands.is_empty());
+}
+
+#[test]
 fn a_prune_with_an_id_still_works_beside_older_members() {
     let mut world = World::new(1, 1);
     world.state.feature_level = Level::FIVE;

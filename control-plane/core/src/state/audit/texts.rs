@@ -91,8 +91,15 @@ fn describe_pruning(
     .with_reason(reason)
 }
 
-/// Drafts one record for each plugin that loses releases.
+/// Drafts one record for each plugin that loses releases, or a single one if none does.
 pub(super) fn describe_prune_batch(record: &PruneRecord, reason: &str) -> Vec<AuditDraft> {
+    if record.releases.is_empty() {
+        let draft = AuditDraft::new("release.prune", Subject::default(), "no release".into());
+        return vec![AuditDraft {
+            request_id: record.request.id.clone(),
+            ..draft.with_reason(reason)
+        }];
+    }
     group_by_plugin(&record.releases)
         .iter()
         .map(|(plugin, releases)| AuditDraft {

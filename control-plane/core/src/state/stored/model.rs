@@ -89,7 +89,7 @@ pub struct ClusterState {
     /// Set once all members have the same key in a file. `sealing_key` is empty then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sealing: Option<Sealing>,
-    /// The newest requests that deleted releases, oldest first. From feature level 6.
+    /// The newest requests to delete releases, oldest first. From feature level 6.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub prunes: Vec<PruneRecord>,
 }

@@ -1,4 +1,4 @@
-//! A request that has deleted releases. The state remembers it, so that a retry gets its result.
+//! A request to delete releases. The state remembers it, so that a retry gets its result.
 
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;

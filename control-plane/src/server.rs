@@ -61,7 +61,7 @@ use crate::webhook::Webhook;
 use crate::{data_dir, http, orchestrator};
 
 /// Most bytes of one stream that another member may have under way. On a slow link, its heartbeats
-/// and pings wait behind them.
+/// and pings wait behind them. The price: at most 3 MB/s with a round trip of 80 ms.
 const PEER_WINDOW_BYTES: u32 = 256 << 10;
 /// Most streams on one connection, which carries all watches and calls of a client.
 const MAX_STREAMS: u32 = 1_024;

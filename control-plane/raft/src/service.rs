@@ -172,7 +172,7 @@ fn validate_snapshot(body: &[u8]) -> Result<(), Fault> {
     ClusterState::check_level(body)?;
     if let Err(error) = ClusterState::decoded(body) {
         let message = format!(
-            "the snapshot is incomplete after {} bytes: {error}",
+            "the snapshot of {} bytes is cut off or damaged: {error}",
             body.len()
         );
         tracing::warn!("{message}; waiting for the leader to send it again");

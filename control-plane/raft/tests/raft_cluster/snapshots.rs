@@ -1,6 +1,6 @@
 //! A snapshot reaches a member over a link that cuts it or is slow.
 //!
-//! `KCTL_TEST_SNAPSHOT_MB` sets its size, and `KCTL_TEST_CUTS` how often it is cut.
+//! `KCTL_TEST_SNAPSHOT_MB` sets its size, and `KCTL_TEST_SNAPSHOT_CUTS` how often it is cut.
 //! `KCTL_TEST_SEED` repeats the places of the cuts.
 
 use std::net::SocketAddr;
@@ -132,7 +132,7 @@ async fn a_member_survives_cut_snapshots_and_changes_of_the_leader() {
     };
     let cluster = start_behind(&link).await;
 
-    for _ in 0..read_number("KCTL_TEST_CUTS", 4) {
+    for _ in 0..read_number("KCTL_TEST_SNAPSHOT_CUTS", 4) {
         let after_bytes = rng.random_range(FIRST_CUT..snapshot_bytes());
         link.state().condition = Condition::Cutting { after_bytes };
         let cuts = link.state().cut_streams;
@@ -157,7 +157,7 @@ async fn a_member_survives_cut_snapshots_and_changes_of_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_crosses_a_slow_link_that_buffers_once() {
+async fn a_snapshot_is_sent_only_once_over_a_slow_link() {
     let link = Link::default();
     link.state().condition = Condition::Slow {
         bytes_per_second: 3_000_000 / 8,

@@ -79,6 +79,11 @@ fn operations_end_after_chaos_with_random_interventions() {
             world.operation().policy.max_failures,
             world.policy.max_failures
         );
+        // Chaos alone seldom breaks more nodes than `max_failures` tolerates.
+        if seed.is_multiple_of(4) {
+            world.break_node(0);
+            world.break_node(1);
+        }
         world.run_chaos_with_interventions(400, nodes, &mut accepted);
         world.finish();
         assert!(

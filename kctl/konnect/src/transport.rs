@@ -95,9 +95,17 @@ impl Transport {
         url: &Url,
         body: Option<&Value>,
     ) -> Result<Option<Value>, Fault> {
-        let mut retries = 0;
+        let mut rate_limits = 0;
+        let mut outages = 0;
         loop {
-            match self.send_once(&method, url, body).await {
+            let result = self.send_once(&method, url, body).await;
+            let counter = match &result {
+                Ok(answer) if answer.status == StatusCode::TOO_MANY_REQUESTS => &mut rate_limits,
+                _ => &mut outages,
+            };
+            let retries = *counter;
+            *counter += 1;
+            match result {
                 Ok(answer) if answer.status.is_success() => return Ok(Some(answer.body)),
                 Ok(answer) if answer.status == StatusCode::NOT_FOUND => return Ok(None),
                 Ok(answer) => {
@@ -111,7 +119,6 @@ impl Transport {
                 Err(_) if retries < OUTAGE_RETRIES => tokio::time::sleep(MIN_PAUSE).await,
                 Err(error) => return Err(unreachable(&error)),
             }
-            retries += 1;
         }
     }
 

@@ -40,7 +40,7 @@ async fn show_differences(ctx: &CommandContext, args: DiffArgs) -> Outcome {
         dry_run: true,
         ..FlowArgs::default()
     };
-    konnect::hooks::plan_apply(ctx, &changes.listed, &changes, &dry_run).await?;
+    let konnect = konnect::hooks::plan_apply(ctx, &changes.listed, &changes, &dry_run).await?;
     let time_of_apply = Timing::Later;
     let mut plan = plan::make(ctx, &files, &mut changes, time_of_apply).await?;
     if ctx.printer.is_table() {
@@ -62,7 +62,7 @@ async fn show_differences(ctx: &CommandContext, args: DiffArgs) -> Outcome {
     }
 
     plan.report.print(ctx)?;
-    if args.exit_code && plan.report.has_differences() {
+    if args.exit_code && (plan.report.has_differences() || konnect.uploads_schema()) {
         // This gives exit code 2, and prints nothing more.
         Err(CliError::ProblemsFound { errors: false })
     } else {

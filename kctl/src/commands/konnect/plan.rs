@@ -88,6 +88,13 @@ impl<'a> KonnectPlan<'a> {
         })
     }
 
+    /// Only the plan of a dry run knows this for every plugin.
+    pub fn uploads_schema(&self) -> bool {
+        self.plugins
+            .iter()
+            .any(|plugin| plugin.steps.contains(&Step::PutSchema))
+    }
+
     /// If so, the leader should accept the command's request in a dry run first.
     pub(super) fn begins_in_konnect(&self) -> bool {
         self.plugins.iter().any(PluginSteps::begins_in_konnect)

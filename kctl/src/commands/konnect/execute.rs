@@ -23,12 +23,16 @@ impl KonnectPlan<'_> {
             Some(session) if !session.flow.dry_run => session,
             _ => return work.await,
         };
+        let mut begun = Vec::new();
         for plugin in self
             .plugins
             .iter()
             .filter(|plugin| plugin.begins_in_konnect())
         {
-            until_ctrl_c(session.ctx, Box::pin(prepare(session, plugin))).await?;
+            begun.push(plugin.plugin.as_str());
+            until_ctrl_c(session.ctx, Box::pin(prepare(session, plugin)))
+                .await
+                .inspect_err(|_| name_way_back(session, &begun))?;
         }
 
         let outcome = work.await;
@@ -54,6 +58,15 @@ impl KonnectPlan<'_> {
             completion = completion.and(result);
         }
         outcome.and(completion)
+    }
+}
+
+fn name_way_back(session: &Session<'_>, plugins: &[&str]) {
+    for plugin in plugins {
+        session.warn(format!(
+            "Konnect's schema of {plugin} may have changed already; to give up and restore it: {}",
+            session.suggest_upload(plugin)
+        ));
     }
 }
 
@@ -129,6 +142,10 @@ async fn upload_if_everywhere(
         return Ok(());
     }
     if view.nodes_enabled < view.nodes_total {
+        session.warn(format!(
+            "{} runs on {} of {} nodes; repair or decommission the others: kctl node list",
+            view.name, view.nodes_enabled, view.nodes_total
+        ));
         warn_of_pending_upload(session, &view.name);
         return Err(CliError::OperationFailed);
     }
@@ -176,10 +193,7 @@ async fn ensure_fit(session: &Session<'_>, package: &Package) -> Outcome {
     }
     let objection = describe_misfits(session, package, misfits);
     let message = format!("Konnect has the schema, but the nodes are unchanged: {objection}");
-    let hint = format!(
-        "write them again without these fields, and repeat the command; to give up: {}",
-        session.suggest_upload(plugin)
-    );
+    let hint = "write them again without these fields, and repeat the command";
     Err(Fault::new(Code::KONNECT_CONFIGS_OUTDATED, message)
         .hint(hint)
         .into())

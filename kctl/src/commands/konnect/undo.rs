@@ -11,6 +11,7 @@ use kctl_shared::operation::OperationKind;
 use kctl_shared::proto::v1::{
     ChangeDetails, ChangeView, ListChangesRequest, OperationAccepted, UndoChangeRequest,
 };
+use kctl_shared::suggestion::SuggestedCommand;
 
 use super::execute::Work;
 use super::hooks::list_installed;
@@ -180,9 +181,10 @@ async fn plan_operations<'a>(
 /// Newest first.
 async fn list_changes(session: &Session<'_>) -> Outcome<Vec<ChangeView>> {
     let client = &session.ctx.client;
-    client
-        .require_level(Level::SIX, "an undo with KCTL_KONNECT_URL")
-        .await?;
+    // Older members record no changes.
+    if client.level().await? < Level::SIX {
+        return Ok(Vec::new());
+    }
     let request = ListChangesRequest {
         group: session.group.clone(),
         ..ListChangesRequest::default()
@@ -216,19 +218,31 @@ async fn is_unfinished_undo(session: &Session<'_>, change: &ChangeView) -> Outco
         return Ok(change.is_running());
     }
     let started_at = change.created_at.unwrap_or_default().seconds;
-    for plugin in list_plugins(change) {
-        let Some(view) = session.find_plugin(&plugin).await? else {
+    for release in change.steps.iter().flat_map(|step| &step.releases) {
+        let Some(view) = session.find_plugin(&release.plugin).await? else {
             continue;
         };
         if !session.targets_all_nodes(&view).await? {
             continue;
         }
-        let Some(stored) = session.konnect().await?.find_schema(&plugin).await? else {
+        let running = session.download(&view).await?;
+        if !release.from_digest.is_empty()
+            && let Ok(former) = download(
+                &session.ctx.client,
+                &release.from_digest,
+                &release.from_version,
+            )
+            .await
+            && schema_text(&former) == schema_text(&running)
+        {
+            continue;
+        }
+        let Some(stored) = session.konnect().await?.find_schema(&view.name).await? else {
             return Ok(true);
         };
         // A schema from after the undo is the first step of the next change.
         let is_older = stored.updated_at.is_none_or(|time| time <= started_at);
-        if is_older && !stored.equals(schema_text(&session.download(&view).await?)) {
+        if is_older && !stored.equals(schema_text(&running)) {
             return Ok(true);
         }
     }
@@ -237,8 +251,11 @@ async fn is_unfinished_undo(session: &Session<'_>, change: &ChangeView) -> Outco
 
 async fn finish(session: Session<'_>, undo: &ChangeView) -> Outcome {
     session.warn(format!(
-        "change {} is an unfinished undo; this command only finishes it",
-        undo.id
+        "change {} is an unfinished undo; this command only finishes it. To take it back: {}",
+        undo.id,
+        SuggestedCommand::new("undo")
+            .arg(undo.id)
+            .group(&session.group)
     ));
     let details = ChangeDetails {
         change: Some(undo.clone()),

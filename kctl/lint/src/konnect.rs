@@ -38,7 +38,7 @@ impl LintReport {
                 finding.file.clone_from(users_path);
             }
         }
-        let mut all = std::mem::take(&mut self.findings);
+        let mut all = self.take_findings();
         all.extend(apply_policies(found, &[], policies));
         Ok(self.with_findings(all))
     }

@@ -47,8 +47,8 @@ fn unmanaged_control_plane_note(operation: &Operation) -> String {
         .arg(format!("{}@{}", operation.plugin, operation.version));
     format!(
         "The control plane of these data planes has no agent: {consequence}. \
-         For Konnect, set KCTL_KONNECT_URL, or upload schema.lua of the release, which differs \
-         from the source's after --as: {pull}"
+         For Konnect, set KCTL_KONNECT_URL, or upload schema.lua by hand. Take it from the \
+         release, because --as changes it: {pull}"
     )
 }
 

@@ -145,21 +145,28 @@ impl ControlPlane {
 
     /// The plugin's configurations in all workspaces, including disabled ones.
     pub async fn list_configurations(&self, plugin: &str) -> Result<Vec<Configuration>, Fault> {
+        let mut configurations = self.scan(&[("filter[name][eq]", plugin)]).await?;
+        // No document promises the filter for workspaces.
+        configurations.retain(|configuration| configuration.entity["name"] == plugin);
+        Ok(configurations)
+    }
+
+    pub async fn list_all_configurations(&self) -> Result<Vec<Configuration>, Fault> {
+        self.scan(&[]).await
+    }
+
+    async fn scan(&self, filter: &[(&str, &str)]) -> Result<Vec<Configuration>, Fault> {
         let mut configurations = Vec::new();
         for workspace in self.list_workspaces().await? {
             let mut url = match workspace.as_str() {
                 DEFAULT_WORKSPACE => self.0.address.join(&[ENTITIES, "plugins"]),
                 name => self.0.address.join(&[ENTITIES, name, "plugins"]),
             };
-            url.query_pairs_mut()
-                .append_pair("filter[name][eq]", plugin);
+            url.query_pairs_mut().extend_pairs(filter);
             let entities = self.list::<Value>(&url, &ENTITY_PAGING).await?;
             for entity in entities.ok_or_else(|| not_found(&url))? {
-                // No document promises the filter for workspaces.
-                if entity["name"] == plugin {
-                    let workspace = workspace.clone();
-                    configurations.push(Configuration { workspace, entity });
-                }
+                let workspace = workspace.clone();
+                configurations.push(Configuration { workspace, entity });
             }
         }
         Ok(configurations)

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use kctl_konnect::ControlPlane;
+use kctl_kong_config::ordering::depends_on;
 use kctl_konnect::order::SchemaState;
+use kctl_konnect::{Configuration, ControlPlane};
 use kctl_lint::{LintReport, Severity, format_location};
 use kctl_package::Package;
 use kctl_shared::attention::join_names;
@@ -176,9 +177,12 @@ impl<'a> Session<'a> {
     }
 
     pub async fn ensure_unconfigured(&self, plugin: &str) -> Outcome {
-        let configurations = self.konnect().await?.list_configurations(plugin).await?;
+        let all = self.konnect().await?.list_all_configurations().await?;
+        let (configurations, others): (Vec<_>, Vec<_>) = all
+            .into_iter()
+            .partition(|configuration| configuration.entity["name"] == plugin);
         if configurations.is_empty() {
-            return Ok(());
+            return self.ensure_not_in_orderings(plugin, &others);
         }
         let lines = configurations.iter().map(ToString::to_string).collect();
         let message = format!(
@@ -187,6 +191,24 @@ impl<'a> Session<'a> {
         );
         Err(Fault::new(Code::KONNECT_IN_USE, message)
             .hint("delete them in Konnect, and repeat the command")
+            .into())
+    }
+
+    fn ensure_not_in_orderings(&self, plugin: &str, others: &[Configuration]) -> Outcome {
+        let lines: Vec<_> = others
+            .iter()
+            .filter(|other| depends_on(&other.entity, plugin))
+            .map(ToString::to_string)
+            .collect();
+        if lines.is_empty() {
+            return Ok(());
+        }
+        let message = format!(
+            "{plugin} is named in the `ordering` of {}",
+            self.list_configurations(lines)
+        );
+        Err(Fault::new(Code::NAMED_IN_ORDERING, message)
+            .hint("take it out of them in Konnect, and repeat the command")
             .into())
     }
 
@@ -247,8 +269,10 @@ impl<'a> Session<'a> {
     async fn pause(&self, poller: &Poller, reason: String) -> Result<(), Fault> {
         self.warn(format!("waiting: {reason}"));
         poller.pause().await.map_err(|_| {
-            Fault::new(Code::DATA_PLANE_BEHIND, reason)
-                .hint("read Kong's error log there, and repeat the command")
+            Fault::new(Code::DATA_PLANE_BEHIND, reason).hint(
+                "read Kong's error log there, install a missing plugin on its own, and repeat the \
+                 command; to go on by hand, unset KCTL_KONNECT_URL",
+            )
         })
     }
 

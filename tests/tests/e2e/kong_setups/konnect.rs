@@ -144,6 +144,9 @@ fn a_removal_waits_for_all_workspaces_and_data_planes_and_its_undo_restores_the_
     setup.assert_state(Some("1.0.0"), Some(HEADER));
 
     konnect.state().config = None;
+    konnect.state().ordering = json!({"before": {"access": ["golden"]}});
+    setup.run(REMOVE).fails_with("NAMED_IN_ORDERING");
+    konnect.state().ordering = Value::Null;
     konnect.state().is_data_plane_behind = true;
     setup
         .run(&format!("{REMOVE} --timeout 1s"))

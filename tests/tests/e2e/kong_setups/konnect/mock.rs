@@ -14,6 +14,8 @@ pub struct State {
     pub schema: Option<String>,
     /// The values of a configuration in the workspace `shop`.
     pub config: Option<Value>,
+    /// That of a bundled plugin in the default workspace.
+    pub ordering: Value,
     pub is_group_member: bool,
     pub is_data_plane_behind: bool,
     /// The next request with this method gets this status.
@@ -93,7 +95,8 @@ impl State {
             (_, "/shop/plugins") if self.config.is_some() => {
                 json!({"data": [{"id": "c1", "name": "golden", "config": self.config}]})
             }
-            (_, "/plugins" | "/shop/plugins") => json!({"data": []}),
+            (_, "/plugins") => json!({"data": [{"name": "cors", "ordering": self.ordering}]}),
+            (_, "/shop/plugins") => json!({"data": []}),
             (_, "/plugin-schemas/golden") if self.schema.is_some() => {
                 json!({"item": {"lua_schema": self.schema}})
             }

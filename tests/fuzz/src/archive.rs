@@ -26,7 +26,11 @@ fn read_listing(listing: &str) {
         let (path, content) = file.split_once('\n').unwrap_or((file, ""));
         (path.to_owned(), content.as_bytes())
     });
-    if let Ok(archive) = rock::tar(files, Vec::new()) {
+    let as_tar = rock::tar(files.clone(), Vec::new());
+    let as_zip = rock::write_source_rock(&Vec::from_iter(
+        files.map(|(path, content)| (path, content.to_vec())),
+    ));
+    for archive in [as_tar, as_zip].into_iter().flatten() {
         read(&archive);
     }
 }

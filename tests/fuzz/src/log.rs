@@ -2,9 +2,12 @@
 
 use std::fs;
 use std::hint::black_box;
+use std::path::Path;
 use std::time::Duration;
 
 use kctl_conf_editor::dialect::KongVersion;
+use kctl_kong::conf::nginx_conf::{self, includes};
+use kctl_kong::logs::rejections::RejectionLog;
 use kctl_kong::logs::{access_log, entry, error_log, kong_messages, subject, uncaught};
 use kctl_log_format::{Format, TimeParser};
 
@@ -16,22 +19,36 @@ pub fn run(input: &[u8]) {
     let (conf, log) = text.split_once("\n===\n").unwrap_or(("", &text));
 
     let raw_log = &input[input.len() - log.len()..];
-    for format in find_formats(conf) {
+    let prefix = tempfile::tempdir().unwrap();
+    let log_path = prefix.path().join("error.log");
+    fs::write(&log_path, raw_log).unwrap();
+    black_box(RejectionLog::open(&log_path).poll(|_| true));
+
+    for format in find_formats(prefix.path(), conf) {
         read_access_log(&format, raw_log);
     }
     read_error_log(log);
 }
 
-fn find_formats(conf: &str) -> Vec<Format> {
-    // An `include` would make the result depend on the machine's files.
+/// Matches the pattern of each `include` against the names in `prefix` only.
+fn match_includes(prefix: &Path, conf: &str) {
+    for directive in nginx_conf::parse(conf) {
+        if directive.name == "include" && !directive.first().contains('/') {
+            black_box(includes::expand_glob(&prefix.join(directive.first())));
+        }
+    }
+}
+
+fn find_formats(prefix: &Path, conf: &str) -> Vec<Format> {
+    // To follow an `include` would make the result depend on the machine's files.
     if conf.is_empty() || conf.contains("include") {
+        match_includes(prefix, conf);
         return Vec::from_iter(Format::combined());
     }
-    let prefix = tempfile::tempdir().unwrap();
-    fs::write(prefix.path().join("nginx.conf"), conf).unwrap();
+    fs::write(prefix.join("nginx.conf"), conf).unwrap();
     let logs = [
-        access_log::choose_readable(prefix.path(), |_| None, |_| true),
-        access_log::choose_stream_log(prefix.path(), |_| None, |_| true),
+        access_log::choose_readable(prefix, |_| None, |_| true),
+        access_log::choose_stream_log(prefix, |_| None, |_| true),
     ];
     logs.into_iter().flatten().map(|log| log.format).collect()
 }

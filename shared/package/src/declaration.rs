@@ -20,7 +20,7 @@ use super::package::Package;
 use super::packing_error;
 use super::path::DECLARATION_FILE;
 
-/// The most settings take less than a tenth of this. Parsing takes many times the size in memory.
+/// All allowed settings fit in a tenth of this. Parsing takes many times the size in memory.
 const MAX_BYTES: usize = 256 << 10;
 
 #[derive(Deserialize)]

@@ -53,10 +53,15 @@ pub struct KonnectPlan<'a> {
 impl<'a> KonnectPlan<'a> {
     /// In a dry run, this also shows the plan.
     pub(super) async fn make(
-        session: Session<'a>,
+        mut session: Session<'a>,
         goals: Goals,
         checks: Checks<'_>,
     ) -> Outcome<Self> {
+        for (plugin, goal) in &goals {
+            if matches!(goal, Goal::Release(_)) && session.find_plugin(plugin).await?.is_none() {
+                session.new_plugins.push(plugin.clone());
+            }
+        }
         let mut plugins = Vec::new();
         for (plugin, goal) in goals {
             let steps = match &goal {

@@ -37,6 +37,8 @@ pub(super) struct Session<'a> {
     pub ctx: &'a CommandContext,
     pub flow: &'a FlowArgs,
     pub group: String,
+    /// The plugins that the command installs for the first time, after its waits.
+    pub new_plugins: Vec<String>,
     connection: OnceCell<ControlPlane>,
 }
 
@@ -72,6 +74,7 @@ impl<'a> Session<'a> {
             ctx,
             flow,
             group,
+            new_plugins: Vec::new(),
             connection: OnceCell::new(),
         }))
     }
@@ -268,6 +271,17 @@ impl<'a> Session<'a> {
 
     async fn pause(&self, poller: &Poller, reason: String) -> Result<(), Fault> {
         self.warn(format!("waiting: {reason}"));
+        if !self.new_plugins.is_empty() {
+            let install = SuggestedCommand::new("plugin install")
+                .arg("SOURCE")
+                .all_nodes()
+                .group(&self.group);
+            self.warn(format!(
+                "this wait cannot end if Konnect already configures {}. In that case, press \
+                 Ctrl-C, and first run: {install}",
+                join_names(&self.new_plugins)
+            ));
+        }
         poller.pause().await.map_err(|_| {
             Fault::new(Code::DATA_PLANE_BEHIND, reason).hint(
                 "read Kong's error log there, install a missing plugin on its own, and repeat the \

@@ -117,6 +117,17 @@ fn schemas_follow_installs_and_undos_and_a_stopped_command_continues() {
         .fails_with("c1 in workspace shop: config.ttl");
     setup.assert_state(Some("1.1.0"), Some(HEADER));
     konnect.state().config = Some(json!({"header": "x", "ttl": null}));
+
+    // The data planes may lag because they lack a plugin of the same command.
+    konnect.state().is_data_plane_behind = true;
+    let golden = write_release(setup.cluster.temp(), "1.2.0", HEADER);
+    let absent = plugins::working(setup.cluster.temp(), "absent", "1.0.0");
+    let install = format!("plugin install {golden} {} --all-nodes", absent.display());
+    setup
+        .run(&format!("{install} --timeout 1s"))
+        .fails_with("already configures absent");
+    konnect.state().is_data_plane_behind = false;
+
     setup.run("undo --yes").ok();
     setup.assert_state(Some("1.0.0"), Some(HEADER));
 }

@@ -101,10 +101,8 @@ impl Kong {
     ) -> Result<Plan, Failure> {
         let prepared = self.read_prepared()?;
         let mut plan = self.plan_rehearsal(&prepared, rehearsal.tasks).await?;
-        rewrite_configs(
-            &mut plan,
-            &self.find_coming_configs(&prepared, wanted).await,
-        );
+        let coming = Box::pin(self.merge_coming_configs(&prepared, wanted)).await?;
+        rewrite_configs(&mut plan, &coming);
         Ok(self.add_node_settings(plan, &prepared))
     }
 

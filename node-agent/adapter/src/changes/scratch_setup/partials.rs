@@ -1,6 +1,9 @@
 //! Gives the preflight's copies of configurations the values of their [`Partials`]. Kong's validator
 //! looks a link up, and would not find it in a scratch Kong.
 
+use std::collections::BTreeMap;
+
+use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::entities::config_cache;
 use kctl_kong::scratch::preflight::ExistingConfigs;
@@ -13,6 +16,36 @@ use crate::Kong;
 const LINKS: &str = "partials";
 
 impl Kong {
+    /// The values of [`Self::find_coming_configs`], with the partials that Kong has for them now.
+    pub(crate) async fn merge_coming_configs(
+        &self,
+        prepared: &KongEnv,
+        wanted: &WantedPlugins,
+    ) -> Result<BTreeMap<String, Value>, Failure> {
+        let mut coming = self.find_coming_configs(prepared, wanted).await;
+        if coming.is_empty() {
+            return Ok(coming);
+        }
+        let Some(api) = self.admin_api(prepared) else {
+            return Ok(coming);
+        };
+        let names: Vec<_> = wanted.listed.keys().collect();
+        let loaded = api.entities_of(&names).await?;
+        let mut rewritten = Vec::new();
+        for mut entity in loaded.into_iter().flatten() {
+            if let Some(config) = coming.get(&entity.id) {
+                entity.body = replace_config(&entity.body, config);
+                rewritten.push(entity);
+            }
+        }
+        self.merge_partials(prepared, &mut rewritten).await?;
+        for entity in rewritten {
+            let row: Value = serde_json::from_str(&entity.body).unwrap_or_default();
+            coming.insert(entity.id, row["config"].clone());
+        }
+        Ok(coming)
+    }
+
     pub(super) async fn merge_partials(
         &self,
         prepared: &KongEnv,
@@ -72,4 +105,32 @@ pub(super) fn skip_unmerged(configs: &mut ExistingConfigs) -> bool {
 
 fn may_have_links(entity: &Entity) -> bool {
     entity.body.contains(LINKS)
+}
+
+fn replace_config(body: &str, config: &Value) -> String {
+    let mut row: Value = serde_json::from_str(body).unwrap_or_default();
+    row["config"] = config.clone();
+    row.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use kctl_rehearsal::entities::Store;
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_rewritten_configuration_keeps_its_partials() {
+        let file = json!({"partials": [{"id": "q", "config": {"port": 1}}]});
+        let mut partials = Partials::default();
+        partials.read(&Store::from_declarative(&file)).await;
+        let link = json!({"id": "q", "path": "config.redis"});
+        let loaded = json!({"id": "p", "config": {"old": 1}, "partials": [link]});
+
+        let body = replace_config(&loaded.to_string(), &json!({"new": 2}));
+        let mut row: Value = serde_json::from_str(&body).unwrap();
+        partials.merge_into(&mut row);
+        assert_eq!(row["config"], json!({"new": 2, "redis": {"port": 1}}));
+    }
 }

@@ -485,6 +485,7 @@ fn a_data_plane_reports_a_rejection_from_before_its_agent_until_it_accepts_a_con
     request(reqwest::Method::DELETE, &route, None).unwrap();
     until("the problem to end", || {
         let status = cluster.kctl(&["status"]).stdout;
-        (!status.contains("DATA_PLANE_REJECTS_CONFIG")).then_some(())
+        let has_answered = !status.is_empty();
+        (has_answered && !status.contains("DATA_PLANE_REJECTS_CONFIG")).then_some(())
     });
 }

@@ -148,6 +148,7 @@ fn a_removal_waits_for_all_workspaces_and_data_planes_and_its_undo_restores_the_
     let plan = setup.run(&format!("{REMOVE} --dry-run -o json")).ok();
     let plan: Value = serde_json::from_str(&plan).unwrap();
     assert_eq!(plan["konnect"][0]["steps"][0], "delete_schema");
+    assert!(plan["preview"].is_object(), "{plan}");
     assert_eq!(plan["preview"]["unknown"], Value::Null);
     konnect.state().config = Some(json!({}));
     setup.run(REMOVE).fails_with("c1 in workspace shop");

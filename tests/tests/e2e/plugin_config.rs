@@ -497,3 +497,15 @@ fn the_first_export_of_a_running_gateway_names_the_options_that_it_needs() {
         "needs --adopt",
     );
 }
+
+#[test]
+fn deleting_only_a_suspended_configuration_names_no_undo() {
+    let cluster = start_cluster();
+    cluster
+        .kctl(&["config", "set", "golden", "header=x-one", "-y"])
+        .ok();
+    cluster.remove("golden").ok();
+    let result = cluster.kctl(&["config", "delete", "golden", "-y"]).ok();
+    assert_contains(&result, "Kong has revision");
+    assert!(!result.contains("undo:"), "{result}");
+}

@@ -122,4 +122,6 @@ pub const STALE_ITERATOR: &str = "could not rebuild plugins iterator";
 pub const CONFIG_NOT_UPDATED: &str = "[clustering] unable to update running config: ";
 /// It follows [`CONFIG_NOT_UPDATED`] if the configuration does not fit the data plane's schemas.
 pub const BAD_CONFIG: &str = "bad config received from control plane ";
+/// Each worker logs this notice when it takes a new configuration.
+pub const CACHE_PURGED: &str = "[DB cache] purging (local) cache";
 pub const DNS_FAILED: &str = "DNS resolution failed";

@@ -50,7 +50,7 @@ impl RejectionWatch {
         let now = Instant::now();
         deliveries.record(find_connection(rejection.pid, prepared), now);
         let has_stored_another = config_cache::read_write_time(prefix, prepared)
-            .is_some_and(|written_at| written_at > rejection.logged_by);
+            .is_some_and(|written_at| rejection.is_older_than(written_at));
         // In a restarted container, the new processes have the pids of the former ones.
         let is_of_former_kong = process::ticks_of(rejection.logged_by) < tree.master.started;
         let is_replaced = is_of_former_kong || !is_current(rejection.pid, tree);

@@ -28,6 +28,18 @@ pub struct Rejection {
     pub missing_plugins: BTreeSet<String>,
     /// Kong had logged it by this time.
     pub logged_by: SystemTime,
+    precedes_purge: bool,
+}
+
+impl Rejection {
+    /// Whether Kong logged this before it stored a configuration at `stored_at`.
+    ///
+    /// `logged_by` comes from the times of two entries, so it can be two seconds late. Within that
+    /// span, the order of the entries decides: workers purge their caches for a new configuration.
+    pub fn is_older_than(&self, stored_at: SystemTime) -> bool {
+        let may_be_older = self.logged_by < stored_at + 2 * SECOND;
+        self.logged_by < stored_at || (may_be_older && self.precedes_purge)
+    }
 }
 
 /// Follows one log, starting with its past.
@@ -48,6 +60,7 @@ impl RejectionLog {
         self.0.skip(CHUNK_BYTES * MAX_CHUNKS);
         let mut newest = None;
         let mut end_of_log = None;
+        let mut precedes_purge = false;
         for _ in 0..=MAX_CHUNKS {
             let bytes = self.0.read(CHUNK_BYTES);
             if bytes.is_empty() {
@@ -56,6 +69,7 @@ impl RejectionLog {
             newest = find_newest(&bytes, &is_current).or(newest);
             if newest.is_some() {
                 end_of_log = find_last_time(&bytes).or(end_of_log);
+                precedes_purge = is_purge_last(&bytes).unwrap_or(precedes_purge);
             }
         }
         let (pid, time, text) = newest?;
@@ -64,6 +78,7 @@ impl RejectionLog {
             reason: kong_messages::extract_message(&text),
             missing_plugins: text.lines().filter_map(parse_missing_plugin).collect(),
             logged_by: self.convert_time(time, end_of_log?),
+            precedes_purge,
         })
     }
 
@@ -91,6 +106,13 @@ fn find_newest(bytes: &[u8], is_current: impl Fn(i32) -> bool) -> Option<(i32, D
         }
     }
     None
+}
+
+/// Whether the last purge follows the last rejection; `None` if `bytes` has neither.
+fn is_purge_last(bytes: &[u8]) -> Option<bool> {
+    let purge = memchr::memmem::rfind(bytes, phrases::CACHE_PURGED.as_bytes());
+    let rejection = memchr::memmem::rfind(bytes, phrases::CONFIG_NOT_UPDATED.as_bytes());
+    (purge.is_some() || rejection.is_some()).then_some(purge > rejection)
 }
 
 fn find_last_time(bytes: &[u8]) -> Option<DateTime> {
@@ -180,6 +202,18 @@ mod tests {
             search(&REJECTION.replace("context: ngx.timer", "client: ::1")),
             None
         );
+    }
+
+    #[test]
+    fn the_log_orders_a_rejection_and_an_acceptance_of_the_same_second() {
+        let purge = "2027/01/02 10:00:00 [notice] 78#0: *9 [lua] init.lua:266: purge(): \
+            [DB cache] purging (local) cache, context: ngx.timer\n";
+        let ended = search(&format!("{REJECTION}{purge}")).unwrap();
+        assert!(ended.is_older_than(ended.logged_by - SECOND / 2));
+        assert!(!ended.is_older_than(ended.logged_by - 60 * SECOND));
+
+        let standing = search(&format!("{purge}{REJECTION}")).unwrap();
+        assert!(!standing.is_older_than(standing.logged_by - SECOND / 2));
     }
 
     #[test]

@@ -26,7 +26,7 @@ pub enum CliError {
 
 pub type Outcome<T = ()> = Result<T, CliError>;
 
-/// Every exit code with its meaning, for `docs/cli.md`.
+/// Every exit code with its meaning, for `docs/reference/cli.md`.
 pub const EXIT_CODES: [(u8, &str); 12] = [
     (0, "Done. From `kctl doctor`: nothing found."),
     (

@@ -67,7 +67,7 @@ install_for_tests() {
     need mkfs.ext4 e2fsprogs "power cuts are tested on a disk image"
     need minisign minisign "signatures are compared with it"
     need openssl openssl "company authorities are made with it"
-    need curl curl "the commands of docs/getting-started.md use it"
+    need curl curl "the commands of docs/start/getting-started.md use it"
     need git git "rockspecs name repositories"
     need chromedriver chromium-driver "the dashboard is tested in Chromium"
     need faketime faketime "clocks are moved with it"

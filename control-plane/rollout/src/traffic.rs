@@ -1,7 +1,7 @@
 //! Judges a change by what Kong's clients get, and stops a change that harms them.
 //!
 //! Agents only count. The leader judges, because only it can compare nodes. It keeps no history of
-//! its own, so a new leader reaches the same verdict. `docs/traffic.md` has the user's view.
+//! its own, so a new leader reaches the same verdict. `docs/reference/traffic.md` has the user's view.
 //!
 //! From measurements to findings:
 //!

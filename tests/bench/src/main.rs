@@ -2,7 +2,7 @@
 //! target is missed.
 //!
 //! [`parts`] has the benchmarks, and [`harness`] the code that they share. They measure the shipped
-//! executable, or say where they cannot. docs/benchmarks.md explains the figures.
+//! executable, or say where they cannot. docs/maintainers/benchmarks.md explains the figures.
 //!
 //! May use: `kctl-control-plane`, `kctl-views`, `kctl-admission`, `kctl-raft`, `kctl-core`,
 //! `kctl-rollout`, `kctl-inside-tests`, `kctl-net`, `kctl-node-agent`, `kctl-package`,
@@ -79,7 +79,7 @@ enum Part {
     Dashboard,
 }
 
-/// Measure the shipped kctl. docs/benchmarks.md explains the figures.
+/// Measure the shipped kctl. docs/maintainers/benchmarks.md explains the figures.
 #[derive(Debug, Parser)]
 #[command(name = "bench")]
 struct Args {

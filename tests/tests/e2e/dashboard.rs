@@ -1,4 +1,4 @@
-//! The dashboard (docs/dashboard.md). This file tests the server-sent events that keep its pages
+//! The dashboard (docs/reference/dashboard.md). This file tests the server-sent events that keep its pages
 //! current; the modules test the pages, the local proxy and the API.
 
 mod browser;

@@ -1,4 +1,4 @@
-//! `kctl history` and `kctl undo` (docs/history.md).
+//! `kctl history` and `kctl undo` (docs/reference/history.md).
 
 mod applies;
 mod configs;

@@ -1,5 +1,5 @@
-//! The control plane: membership, backups and the audit log (docs/members-and-backup.md), and its
-//! gRPC endpoint (docs/api-and-metrics.md).
+//! The control plane: membership, backups and the audit log (docs/reference/members-and-backup.md), and its
+//! gRPC endpoint (docs/reference/api.md).
 
 mod audit;
 mod grpc;

@@ -1,5 +1,5 @@
 //! Plugin configurations that kctl manages: `kctl apply`, `diff` and `config`
-//! (docs/plugin-configuration.md).
+//! (docs/reference/plugin-configuration.md).
 //!
 //! One agent writes them to Kong, where they are *entities*. They must show no false differences,
 //! be restored when others change them, and follow installs and removals of their plugin.

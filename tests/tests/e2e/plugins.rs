@@ -1,4 +1,4 @@
-//! Checking, packing and installing plugins (docs/plugins.md, docs/go-plugins.md, docs/rocks.md).
+//! Checking, packing and installing plugins (docs/reference/plugins.md, docs/reference/go-plugins.md, docs/reference/rocks.md).
 
 mod adopt;
 mod batch;

@@ -1,4 +1,4 @@
-//! Removing plugins, and undoing operations (docs/removal-and-undo.md).
+//! Removing plugins, and undoing operations (docs/reference/removal-and-undo.md).
 
 mod joining_nodes;
 mod remove;

@@ -1,4 +1,4 @@
-//! Rollouts in waves, and the commands that users can give while they run (docs/rollouts.md).
+//! Rollouts in waves, and the commands that users can give while they run (docs/reference/rollouts.md).
 //!
 //! The first wave is the *canary*. After a wave, the rollout *bakes*: it waits and watches.
 //! `promote` starts the next wave at once. `excuse` lets the rollout end without a node, which

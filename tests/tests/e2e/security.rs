@@ -1,4 +1,4 @@
-//! Signed plugins, and the rights of a node's users (docs/security.md).
+//! Signed plugins, and the rights of a node's users (docs/reference/security.md).
 
 mod signatures;
 mod trust;

@@ -1,5 +1,5 @@
-//! Setting kctl up, on machines and in containers (docs/getting-started.md, docs/machines.md,
-//! docs/containers.md).
+//! Setting kctl up, on machines and in containers (docs/start/getting-started.md, docs/reference/machines.md,
+//! docs/reference/containers.md).
 
 mod containers;
 mod ephemeral;

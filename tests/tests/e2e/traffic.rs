@@ -1,4 +1,4 @@
-//! The checks on traffic: kctl rolls a change back if it harms clients (I22, docs/traffic.md).
+//! The checks on traffic: kctl rolls a change back if it harms clients (I22, docs/reference/traffic.md).
 //!
 //! The tests put the plugin `moody` on the route `/r`, send requests to it, and install releases
 //! whose handlers misbehave.

@@ -1,4 +1,4 @@
-//! Compatibility with other releases of kctl (docs/upgrading.md).
+//! Compatibility with other releases of kctl (docs/reference/upgrading.md).
 
 mod mixed_apply;
 mod mixed_members;

@@ -1,4 +1,4 @@
-//! kctl without a cluster: `--local`, `plugin try` and `plugin export` (docs/without-a-cluster.md).
+//! kctl without a cluster: `--local`, `plugin try` and `plugin export` (docs/reference/without-a-cluster.md).
 
 mod export;
 mod local;

@@ -1,4 +1,4 @@
-//! Generates `docs/cli.md`: commands, options and defaults from the clap tree; exit codes from
+//! Generates `docs/reference/cli.md`: commands, options and defaults from the clap tree; exit codes from
 //! [`fail`](crate::fail).
 
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use crate::usage;
 const HEAD: &str = "\
 # Command line
 
-<!-- Generated; regenerate it: cargo run --bin kctl -- manual --markdown docs -->
+<!-- Generated; regenerate it: cargo run --bin kctl -- manual --markdown docs/reference -->
 
 One executable holds `kctl` and the two daemons. `kctl-control-plane` and `kctl-node-agent` are links to it;
 `kctl control-plane` and `kctl node-agent` do the same.

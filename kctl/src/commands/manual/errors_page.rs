@@ -1,4 +1,4 @@
-//! Generates `docs/errors.md`: every stable code, with the texts of `kctl explain`.
+//! Generates `docs/reference/errors.md`: every stable code, with the texts of `kctl explain`.
 
 use kctl_shared::codes::{self, Entry};
 use kctl_shared::plural;
@@ -8,7 +8,7 @@ use super::{anchor, escape_cell};
 const HEAD: &str = "\
 # Codes
 
-<!-- Generated; regenerate it: cargo run --bin kctl -- manual --markdown docs -->
+<!-- Generated; regenerate it: cargo run --bin kctl -- manual --markdown docs/reference -->
 
 Every error, warning and reason to wait has a stable code. `kctl explain CODE` prints its entry, `kctl explain` lists
 all, and `-o json` gives both to scripts. [Exit codes](cli.md#exit-codes) are listed with the command line.

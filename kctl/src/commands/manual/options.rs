@@ -1,4 +1,4 @@
-//! Formats the options of a command as Markdown tables for `docs/cli.md`. Options that several
+//! Formats the options of a command as Markdown tables for `docs/reference/cli.md`. Options that several
 //! commands share have one common table.
 
 use std::sync::LazyLock;

@@ -72,12 +72,12 @@ fn anchors(page: &str) -> BTreeSet<String> {
 #[test]
 fn generated_pages_are_up_to_date() {
     for (name, text) in render_pages() {
-        let committed =
-            fs::read_to_string(repository_root().join("docs").join(name)).unwrap_or_default();
+        let committed = fs::read_to_string(repository_root().join("docs/reference").join(name))
+            .unwrap_or_default();
         assert!(
             committed == text,
-            "docs/{name} is out of date; regenerate it: \
-             cargo run --bin kctl -- manual --markdown docs"
+            "docs/reference/{name} is out of date; regenerate it: \
+             cargo run --bin kctl -- manual --markdown docs/reference"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! Collects the figures of a run, judges them, and prints them as the table of docs/benchmarks.md.
+//! Collects the figures of a run, judges them, and prints them as the table of docs/maintainers/benchmarks.md.
 
 use std::fmt::{self, Display};
 

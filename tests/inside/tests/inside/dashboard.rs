@@ -1,3 +1,3 @@
-//! The dashboard, with many simulated agents (docs/dashboard.md).
+//! The dashboard, with many simulated agents (docs/reference/dashboard.md).
 
 mod fleet;

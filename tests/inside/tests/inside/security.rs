@@ -1,3 +1,3 @@
-//! Authentication and roles (docs/security.md).
+//! Authentication and roles (docs/reference/security.md).
 
 mod access;

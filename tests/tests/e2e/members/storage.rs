@@ -1,4 +1,4 @@
-//! Deleting releases, lost files and full disks (docs/plugins.md, docs/monitoring.md).
+//! Deleting releases, lost files and full disks (docs/reference/plugins.md, docs/reference/monitoring.md).
 
 use std::fs;
 use std::io::Write;

@@ -1,4 +1,4 @@
-//! An `apply` is one change, which the leader runs (docs/pipeline.md).
+//! An `apply` is one change, which the leader runs (docs/reference/pipeline.md).
 
 use std::fs;
 use std::path::Path;

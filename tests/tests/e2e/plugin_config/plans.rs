@@ -1,4 +1,4 @@
-//! `kctl diff` and `kctl apply` with files that also list plugins (docs/pipeline.md).
+//! `kctl diff` and `kctl apply` with files that also list plugins (docs/reference/pipeline.md).
 
 use std::fs;
 

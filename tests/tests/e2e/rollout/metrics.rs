@@ -215,18 +215,18 @@ fn assert_metrics_match_docs_and_rules(page: &str) {
             .collect()
     };
 
-    let manual = fs::read_to_string(repository_path("docs/monitoring.md")).unwrap();
+    let manual = fs::read_to_string(repository_path("docs/reference/monitoring.md")).unwrap();
     for line in page.lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
         let metric = line.split(' ').next().unwrap();
         assert!(
             manual.contains(&format!("| `{metric}` |")),
-            "docs/monitoring.md lacks {metric}"
+            "docs/reference/monitoring.md lacks {metric}"
         );
     }
 
     let exported = metric_names(page);
     for file in [
-        "docs/monitoring.md",
+        "docs/reference/monitoring.md",
         "deploy/monitoring/alerts.yml",
         "deploy/monitoring/grafana-dashboard.json",
     ] {

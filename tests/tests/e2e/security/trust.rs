@@ -1,4 +1,4 @@
-//! kctl gives no user of a node more rights than Kong does (I26). docs/security.md names these
+//! kctl gives no user of a node more rights than Kong does (I26). docs/reference/security.md names these
 //! tests.
 //!
 //! The node is set up as by Kong's package: the agent runs as root, Kong's own user owns Kong's

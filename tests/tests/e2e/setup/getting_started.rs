@@ -1,4 +1,4 @@
-//! Runs the commands of `docs/getting-started.md`, `docs/pipeline.md` and the README's example, and
+//! Runs the commands of `docs/start/getting-started.md`, `docs/reference/pipeline.md` and the README's example, and
 //! compares what they print with what the pages show.
 //!
 //! An `sh` block holds commands, and a `text` block after it holds their output. In a `console`
@@ -13,8 +13,8 @@ use std::process::{Command, Stdio};
 use kctl_tests::cluster::{KctlOutput, kctl_binary};
 use tempfile::TempDir;
 
-const PAGE: &str = include_str!("../../../../docs/getting-started.md");
-const PIPELINE: &str = include_str!("../../../../docs/pipeline.md");
+const PAGE: &str = include_str!("../../../../docs/start/getting-started.md");
+const PIPELINE: &str = include_str!("../../../../docs/reference/pipeline.md");
 const README: &str = include_str!("../../../../README.md");
 
 /// The command that starts the cluster. For a real Kong, the test adds options to it.

@@ -1,4 +1,4 @@
-//! An upgrade is rehearsed on its own routes, without clients (I27, docs/rehearsal.md).
+//! An upgrade is rehearsed on its own routes, without clients (I27, docs/reference/rehearsal.md).
 
 mod configs;
 mod exploration;

@@ -1,4 +1,4 @@
-//! `kctl plugin try --save` and `--against FILE` (docs/saved-behaviour.md).
+//! `kctl plugin try --save` and `--against FILE` (docs/reference/saved-behaviour.md).
 
 use std::fs;
 

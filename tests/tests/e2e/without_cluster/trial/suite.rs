@@ -1,4 +1,4 @@
-//! `kctl plugin try` as a plugin's test suite (docs/plugin-tests.md).
+//! `kctl plugin try` as a plugin's test suite (docs/reference/plugin-tests.md).
 
 use std::fs;
 use std::path::Path;

@@ -192,7 +192,7 @@ pub fn read_deployment_files() -> Vec<Text> {
 pub fn read_markdown(directory: &str, suffix: &str) -> Vec<Text> {
     let mut pages = read_files(directory, suffix);
     for (name, _) in render_pages() {
-        pages.retain(|page| page.origin != format!("docs/{name}"));
+        pages.retain(|page| page.origin != format!("docs/reference/{name}"));
     }
 
     let mut texts = Vec::new();

@@ -41,7 +41,14 @@ pub mod small_filesystem;
 pub mod wait;
 pub mod web;
 
+use std::path::{Path, PathBuf};
+
 pub use cluster::Cluster;
 pub use dev_node::DevNode;
 pub use skip::skip;
 pub use wait::until;
+
+/// The absolute path of a file in this repository.
+pub fn repository_path(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
+}

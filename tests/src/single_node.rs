@@ -61,7 +61,8 @@ pub struct Node {
     next_link_dir: std::sync::atomic::AtomicU64,
 }
 
-fn kong_binary() -> PathBuf {
+/// The real Kong that `KCTL_TEST_KONG` names, or else the stand-in.
+pub fn kong_binary() -> PathBuf {
     if let Some(path) = std::env::var_os("KCTL_TEST_KONG") {
         return path.into();
     }

@@ -10,6 +10,7 @@ mod dashboard;
 mod faults;
 mod history;
 mod kong_setups;
+mod manual;
 mod members;
 mod nodes;
 mod plugin_config;

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kctl_tests::clients::Clients;
@@ -11,7 +10,7 @@ use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::daemon::Daemon;
 use kctl_tests::kong_nodes::{str_field, use_on_route};
 use kctl_tests::process::stop;
-use kctl_tests::{exit_code, plugins, skip, until};
+use kctl_tests::{exit_code, plugins, repository_path, skip, until};
 use serde_json::{Value, json};
 
 use super::start_install;
@@ -40,10 +39,6 @@ pub fn wait_for_metrics(cluster: &Cluster, member: &Value, expected: &[(&str, u6
             .all(|(prefix, value)| sum_samples(&page, prefix) == Some(*value))
             .then_some(())
     });
-}
-
-fn repository_path(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
 }
 
 #[test]

@@ -41,7 +41,7 @@ const SNAPSHOT_PIECE_BYTES: usize = 256 * 1024;
 /// Largest message with entries. Entries are small, see `max_payload_entries`.
 pub(super) const MAX_MESSAGE: usize = 64 * 1024 * 1024;
 /// Timeouts between members: after a partition heals, a dead connection is detected and replaced
-/// within two seconds.
+/// after about two seconds.
 pub const PEER_TIMEOUTS: Timeouts = Timeouts {
     connect: Duration::from_secs(1),
     keepalive: Duration::from_secs(1),

@@ -31,11 +31,11 @@ pub use entity::{TAG, has_tag};
 pub use id::{derived_id, named_id};
 pub use live::{Row, live_scope};
 
+use crate::PackedJson;
 use crate::entry::Entry;
 use crate::problem::EntryProblem;
 use crate::schema::Schema;
 use crate::scope::{Index, Objects, Scope};
-use crate::{PackedJson, unknown_fields};
 
 /// Everything that a comparison depends on.
 #[derive(Clone, Debug)]
@@ -91,6 +91,9 @@ pub struct Change {
     /// The instance name that the entity has in Kong now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub old_instance_name: Option<String>,
+    /// Kong runs the entity only for the requests that meet its `condition`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_conditional: bool,
     /// What changes. For a creation or deletion: what differs from the plugin's defaults.
     pub fields: Vec<FieldChange>,
     /// The complete entity for `PUT /plugins/ID`, secrets included; `None` for a deletion. It can
@@ -159,6 +162,7 @@ impl Change {
             names: entry.scope.clone(),
             instance_name: entry.instance_name.clone(),
             old_instance_name: entry.instance_name.clone(),
+            is_conditional: false,
             fields: Vec::new(),
             body: None,
         }
@@ -178,13 +182,6 @@ impl Change {
         const LABELS: [&str; 2] = ["tags", "instance_name"];
         let mut paths = self.fields.iter().map(|field| field.path.as_str());
         self.action != Action::Update || paths.any(|path| !LABELS.contains(&path))
-    }
-
-    /// Whether Kong runs the written configuration only for some requests of its scope.
-    pub fn is_conditional(&self) -> bool {
-        self.body
-            .as_ref()
-            .is_some_and(|body| unknown_fields::is_conditional(&body.to_value()))
     }
 
     /// Whether `entity`, which Kong has under this change's id, is the result of this creation or

@@ -242,7 +242,7 @@ pub fn mask_ranges(text: &str, mut ranges: Vec<Range<usize>>) -> String {
     masked + &text[done..]
 }
 
-/// Masks a short `secret` only as a word of its own, because it may be part of any other.
+/// Masks a short `secret` only as a word of its own, because other words may contain it by chance.
 fn mask_word(text: &str, secret: &str) -> String {
     let mut out = String::new();
     let mut copied_until = 0;

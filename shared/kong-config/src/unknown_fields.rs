@@ -47,9 +47,10 @@ pub fn is_unknown(name: &str) -> bool {
 }
 
 /// Whether Kong skips the plugin for some of the requests in the entity's scope.
-pub fn is_conditional(entity: &Value) -> bool {
-    entity["condition"]
-        .as_str()
+pub fn has_condition(entity: &Map<String, Value>) -> bool {
+    entity
+        .get("condition")
+        .and_then(Value::as_str)
         .is_some_and(|text| !text.is_empty())
 }
 

@@ -13,7 +13,7 @@ use crate::compare::Change;
 /// Shorter texts, such as `5` or `off`, occur everywhere by chance.
 pub const MIN_DISTINCTIVE_LENGTH: usize = 5;
 
-/// A text of this length is hardly a part of the name of a field by chance.
+/// A text this long is unlikely to occur in a field's name by chance.
 const MIN_LENGTH_WITHIN_KEY: usize = 12;
 
 /// Ends the path of a field whose keys are secret too.

@@ -24,19 +24,24 @@ pub fn max_transfer_time(bytes: u64) -> Duration {
     Duration::from_secs(bytes / MIN_BYTES_PER_SECOND)
 }
 
-/// Makes the connection fail after two ping intervals in which it has received nothing.
+/// Makes the connection fail after two ping intervals in which it has received nothing. A late ping
+/// adds at most a third.
 pub fn close_when_silent(io: Io, ping_interval: Duration) -> Io {
     Box::new(WatchedConnection {
         io,
         ping_interval,
-        waiting_for: WaitingFor::Ping,
+        waiting_for: WaitingFor::Traffic,
         timer: Box::pin(tokio::time::sleep(ping_interval)),
     })
 }
 
-/// The two intervals are timed separately. So a process that was suspended still sends its ping,
-/// and gives the peer time to answer.
+/// Each stage is timed separately, and lasts at most one interval. So a process that was suspended
+/// still sends its ping, and gives the peer time to answer.
+#[derive(PartialEq)]
 enum WaitingFor {
+    Traffic,
+    /// hyper times its ping from when the application took the last bytes, which is late under
+    /// load. Any write counts as the ping. Without a write, it has probably gone out earlier.
     Ping,
     Answer,
 }
@@ -56,6 +61,17 @@ impl WatchedConnection {
             .reset(Instant::now() + self.ping_interval);
     }
 
+    fn watch_write(
+        &mut self,
+        cx: &mut Context<'_>,
+        result: Poll<io::Result<usize>>,
+    ) -> Poll<io::Result<usize>> {
+        if result.is_ready() && self.waiting_for == WaitingFor::Ping {
+            self.start_interval(WaitingFor::Answer);
+        }
+        self.fail_if_silent(cx, result)
+    }
+
     /// Passes on the result of a read or write, or fails it if it waits for a silent peer.
     fn fail_if_silent<T>(
         &mut self,
@@ -68,8 +84,8 @@ impl WatchedConnection {
         loop {
             ready!(self.timer.as_mut().poll(cx));
             match self.waiting_for {
-                WaitingFor::Ping => self.start_interval(WaitingFor::Answer),
-                WaitingFor::Answer => {
+                WaitingFor::Traffic => self.start_interval(WaitingFor::Ping),
+                WaitingFor::Ping | WaitingFor::Answer => {
                     let error = io::Error::new(io::ErrorKind::TimedOut, "the peer is silent");
                     return Poll::Ready(Err(error));
                 }
@@ -86,7 +102,7 @@ impl AsyncRead for WatchedConnection {
     ) -> Poll<io::Result<()>> {
         let result = Pin::new(&mut self.io).poll_read(cx, buffer);
         if result.is_ready() {
-            self.start_interval(WaitingFor::Ping);
+            self.start_interval(WaitingFor::Traffic);
         }
         self.fail_if_silent(cx, result)
     }
@@ -100,7 +116,7 @@ impl AsyncWrite for WatchedConnection {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let result = Pin::new(&mut self.io).poll_write(cx, bytes);
-        self.fail_if_silent(cx, result)
+        self.watch_write(cx, result)
     }
 
     fn poll_write_vectored(
@@ -109,7 +125,7 @@ impl AsyncWrite for WatchedConnection {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let result = Pin::new(&mut self.io).poll_write_vectored(cx, slices);
-        self.fail_if_silent(cx, result)
+        self.watch_write(cx, result)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -158,5 +174,21 @@ mod tests {
         let mut watched = close_when_silent(Box::new(near), INTERVAL);
         let error = watched.write_all(b"too much").await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_late_ping_gets_a_whole_interval_for_its_answer_and_later_writes_get_none() {
+        let (near, _far) = duplex(2);
+        let mut watched = close_when_silent(Box::new(near), INTERVAL);
+        let silent_since = Instant::now();
+        for seconds in [19, 5] {
+            let pause = Duration::from_secs(seconds);
+            let early_read = tokio::time::timeout(pause, watched.read_u8()).await;
+            assert!(early_read.is_err(), "{early_read:?}");
+            watched.write_u8(7).await.unwrap();
+        }
+
+        watched.read_u8().await.unwrap_err();
+        assert_eq!(silent_since.elapsed().as_secs(), 19 + INTERVAL.as_secs());
     }
 }

@@ -115,8 +115,8 @@ impl Listener for TcpListener {
 pub struct Timeouts {
     /// How long connecting may take, without the TLS handshake.
     pub connect: Duration,
-    /// Keepalive interval. A dead peer is detected within two of them. The handshake may take one:
-    /// it waits in the member's queue when thousands of agents connect.
+    /// Keepalive interval. A dead peer is detected after two or three of them. The handshake may
+    /// take one: it waits in the member's queue when thousands of agents connect.
     pub keepalive: Duration,
 }
 

@@ -52,7 +52,7 @@ pub(super) struct Tree {
     /// Directories that are links to others, whose files may also be in the tree under their real
     /// names.
     pub linked_dirs: BTreeSet<String>,
-    /// Empty for an archive, whose readers reject such entries at once.
+    /// Only a directory has any. In an archive, an unusable entry is an error at once.
     pub skipped: SkippedEntries,
     /// How many entries the reader has reported. Unlike `nodes`, this counts repeated directories.
     entry_count: usize,

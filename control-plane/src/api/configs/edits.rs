@@ -271,7 +271,7 @@ pub(super) fn routes_of(change: &Change) -> RouteScope {
         service: names.service.clone(),
         is_partial: names.consumer.is_some()
             || names.consumer_group.is_some()
-            || change.is_conditional(),
+            || change.is_conditional,
     }
 }
 

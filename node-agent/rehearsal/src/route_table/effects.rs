@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use kctl_kong_config::unknown_fields::is_conditional;
+use kctl_kong_config::unknown_fields::has_condition;
 use kctl_shared::routes::{RouteScope, RouteSelector, RouteWatches};
 use kctl_shared::spec::Failure;
 use serde_json::Value;
@@ -64,7 +64,7 @@ impl PluginScopes {
                     service: parent("service"),
                     is_partial: parent("consumer").is_some()
                         || parent("consumer_group").is_some()
-                        || is_conditional(row),
+                        || row.as_object().is_some_and(has_condition),
                 },
                 workspace,
                 is_http: row::has_protocol(row, &row::HTTP_PROTOCOLS),

@@ -85,6 +85,7 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
             scope: wanted.scope.clone(),
             instance_name: entry.instance_name.clone(),
             old_instance_name,
+            is_conditional: unknown_fields::has_condition(&body),
             fields,
             body: Some(body.into()),
         }))
@@ -92,6 +93,7 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
 
     pub fn build_deletion(&self, live: &Row) -> Change {
         let schema = self.input.schemas.get(&live.plugin);
+        let entity = live.fields.unpack();
         Change {
             action: Action::Delete,
             entry: None,
@@ -101,9 +103,10 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
             scope: live.scope.clone(),
             instance_name: live.instance_name.clone(),
             old_instance_name: live.instance_name.clone(),
+            is_conditional: unknown_fields::has_condition(&entity),
             // A deletion shows the values that differ from the defaults.
             fields: diff(
-                &comparable_form(&live.fields.unpack(), schema),
+                &comparable_form(&entity, schema),
                 &default_form(schema),
                 self.secrets(&live.plugin),
             ),

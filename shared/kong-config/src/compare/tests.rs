@@ -356,4 +356,24 @@ fn fields_that_an_entry_cannot_describe_are_kept() {
         json!(comparison.changes[0].body)["condition"],
         rows[0]["condition"]
     );
+    assert!(comparison.changes[0].is_conditional);
+}
+
+#[test]
+fn a_deletion_tells_whether_its_entity_has_a_condition() {
+    let fixture = Fixture::new([(1, json!({"name": "shapes"}))]);
+    for condition in [None, Some("http.method == \"GET\"")] {
+        let mut row = fixture.kong.rows().remove(0);
+        row["condition"] = json!(condition);
+        let comparison = compare(&Input {
+            wanted: Vec::new(),
+            live: &[Row::new(row).unwrap()],
+            schemas: &BTreeMap::new(),
+            objects: &objects(),
+            owned: &fixture.owned,
+            adopt: false,
+            delete: true,
+        });
+        assert_eq!(comparison.changes[0].is_conditional, condition.is_some());
+    }
 }

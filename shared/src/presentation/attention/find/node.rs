@@ -94,7 +94,7 @@ fn find_conditions(node: &NodeView, plugins: &[PluginView]) -> Vec<AttentionItem
         if is_informational(&code) || is_covered_by_errors(node, &code) {
             continue;
         }
-        // A disk that lacks only inodes or quota has no item of its own.
+        // Do not repeat the disk's own item. It has none if only inodes or quota have run out.
         if disks::find_for_node(node).any(|disk| disk.code == code) {
             continue;
         }

@@ -1,5 +1,5 @@
 //! Measures how often the verdict on traffic is wrong, in seeded rollouts on three nodes.
-//! `docs/reference/traffic.md` quotes these figures.
+//! `docs/maintainers/verdicts.md` quotes these figures.
 //!
 //! A [`Scenario`] describes the traffic. A [`Rollout`] draws the nodes' timelines from it, and
 //! reloads node 0 as the first wave, then nodes 1 and 2 as the second. The leader's own rules

@@ -24,7 +24,7 @@
 //! absent on the peers, and lasting. So a cold cache or a single hiccup fails no node.
 //!
 //! The thresholds trade false alarms against missed harm. `tests/core/verdict.rs` measures both in
-//! seeded rollouts, and `docs/reference/traffic.md` quotes its results: check them when you change a
+//! seeded rollouts, and `docs/maintainers/verdicts.md` quotes its results: check them when you change a
 //! threshold.
 
 pub mod change;

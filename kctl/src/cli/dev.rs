@@ -20,7 +20,7 @@ pub struct DevArgs {
     /// Directory for all files. Default: a temporary one.
     #[arg(long)]
     pub dir: Option<PathBuf>,
-    /// Install a sample plugin, use it on a route, remove it, and exit.
+    /// Run a demo under traffic and exit: install a plugin, stop a bad upgrade, remove the plugin.
     #[arg(long, conflicts_with = "detach")]
     pub once: bool,
     /// Run in the background; `kctl dev down --dir DIR` stops the cluster.

@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cli::{DevArgs, DevCommand};
 use crate::fail::{CliError, Outcome};
-use demo::run_demo;
+use demo::{extend_access_logs, run_demo};
 
 /// How long the start of all processes may take.
 const START_TIMEOUT: Duration = Duration::from_secs(90);
@@ -165,6 +165,9 @@ async fn run_in_foreground(args: &DevArgs) -> Outcome {
         }
     };
     let plan = make_plan(args, dir).await?;
+    if args.once {
+        extend_access_logs(&plan)?;
+    }
 
     eprintln!(
         "starting {}, {} and {} in {}",
@@ -189,7 +192,10 @@ async fn run_in_foreground(args: &DevArgs) -> Outcome {
         _ = tokio::signal::ctrl_c() => if once { Err(CliError::Interrupted) } else { Ok(()) },
     };
 
-    eprintln!("stopping");
+    // The demo's result stays the last line.
+    if !once || demo_outcome.is_err() {
+        eprintln!("stopping");
+    }
     shutdown.cancel();
     let supervisor_result = supervisor
         .await
@@ -210,7 +216,10 @@ async fn run_in_foreground(args: &DevArgs) -> Outcome {
 
 /// Whether the outcome is an error that tells the user to read the logs in the directory.
 fn refers_to_logs(outcome: &Outcome) -> bool {
-    matches!(outcome, Err(CliError::Fault(fault)) if fault.code == Code::DEV_UNHEALTHY)
+    let Err(CliError::Fault(fault)) = outcome else {
+        return false;
+    };
+    fault.code == Code::DEV_UNHEALTHY || fault.code == Code::NOT_PROVEN
 }
 
 fn print_hints(plan: &Plan) {

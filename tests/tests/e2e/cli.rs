@@ -3,6 +3,7 @@
 mod brevity;
 mod conf;
 mod conveniences;
+mod demo;
 mod explain;
 mod misspelt;
 mod usage;

@@ -1,171 +1,81 @@
 //! The demo of `kctl dev`: installs a sample plugin through kctl, as a user would. With `--once`,
-//! it also enables the plugin on a route and removes it again. It checks each step on Kong itself.
+//! it does so under traffic, and continues with a configuration, a faulty upgrade that kctl must
+//! stop, and the removal. It checks each step on Kong itself.
 
-use std::env::current_exe;
-use std::process::Stdio;
-use std::time::Duration;
+mod clients;
+mod gateway;
+mod sample;
+mod transcript;
 
 use kctl_sandbox::dev::{Plan, health};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::plural;
-use serde_json::{Value, json};
-use tokio::process::Command;
 
-use super::{POLL_INTERVAL, START_TIMEOUT, print_hints, print_size};
+use super::{START_TIMEOUT, print_hints, print_size};
 use crate::fail::{CliError, Outcome};
-
-const SAMPLE: &str = "hello-kctl";
-
-const SAMPLE_FILES: [(&str, &str); 2] = [
-    (
-        "handler.lua",
-        include_str!("../../../../sandbox/sample/kong/plugins/hello-kctl/handler.lua"),
-    ),
-    (
-        "schema.lua",
-        include_str!("../../../../sandbox/sample/kong/plugins/hello-kctl/schema.lua"),
-    ),
-];
-
-/// How long a new plugin configuration may take to have an effect: Kong's own limit and a margin.
-const CONFIG_TIMEOUT: Duration = Duration::from_secs(30);
+use clients::Clients;
+pub(super) use gateway::extend_access_logs;
+use gateway::{Gateway, ROUTE};
+use sample::{FAULTY, GOOD, PLUGIN};
+use transcript::{narrate, run_kctl, try_kctl};
 
 /// Without `once`, this never returns after the install, so that the user can take over.
 pub(crate) async fn run_demo(plan: &Plan, once: bool) -> Outcome {
     health::wait_until_ready(plan, START_TIMEOUT).await?;
     print_size(plan);
 
-    install_sample(plan).await?;
-    let http = health::http_client()?;
-    check_sample_runs(plan, &http).await?;
-    run_kctl(plan, &["status"]).await?;
-
-    if !once {
-        eprintln!("\nready; Ctrl-C stops it.");
-        print_hints(plan);
-        std::future::pending::<()>().await;
+    let gateway = Gateway::new(plan)?;
+    if once {
+        return run_all_steps(plan, &gateway).await;
     }
 
-    enable_on_route(plan, &http).await?;
-    run_kctl(plan, &["plugin", "remove", SAMPLE, "--all-nodes", "--yes"]).await?;
-    check_sample_is_gone(plan, &http).await
+    narrate("Install a sample plugin.")?;
+    install(plan, &gateway).await?;
+    narrate("See what the cluster runs.")?;
+    run_kctl(plan, "status").await?;
+    eprintln!("\nready; Ctrl-C stops it.");
+    print_hints(plan);
+    std::future::pending().await
 }
 
-async fn install_sample(plan: &Plan) -> Outcome {
-    let sample = plan.dir.join("sample");
-    let lua = sample.join("kong/plugins").join(SAMPLE);
-    std::fs::create_dir_all(&lua)?;
-    for (name, text) in SAMPLE_FILES {
-        std::fs::write(lua.join(name), text)?;
+async fn run_all_steps(plan: &Plan, gateway: &Gateway<'_>) -> Outcome {
+    gateway.create_route().await?;
+    let clients = Clients::start(gateway.list_route_urls())?;
+
+    narrate(&format!(
+        "1. Install a plugin, while clients call the route /{ROUTE} on every node."
+    ))?;
+    install(plan, gateway).await?;
+
+    narrate("2. Turn it on for that route.")?;
+    run_kctl(plan, &format!("config set {PLUGIN} --route {ROUTE} --yes")).await?;
+    gateway.wait_for_greeting().await?;
+
+    narrate("3. Try a bad upgrade: it loads, but throws if a request lacks a header.")?;
+    try_faulty_upgrade(plan, gateway).await?;
+
+    narrate("4. Remove the plugin, in the order that is safe for Kong.")?;
+    run_kctl(plan, &format!("plugin remove {PLUGIN} --all-nodes --yes")).await?;
+    gateway.check_plugin_is_gone().await?;
+
+    let answers = clients.stop().await;
+    narrate(&format!("kctl stopped the bad upgrade. {answers}"))
+}
+
+async fn install(plan: &Plan, gateway: &Gateway<'_>) -> Outcome {
+    let source = GOOD.write_into(&plan.dir)?;
+    run_kctl(plan, &format!("plugin install {source} --all-nodes")).await?;
+    gateway.check_good_release_runs().await
+}
+
+/// The rehearsal stops the release. Where none can run, as before Kong 3.0, the first node's
+/// traffic shows the error, and kctl rolls back.
+async fn try_faulty_upgrade(plan: &Plan, gateway: &Gateway<'_>) -> Outcome {
+    let source = FAULTY.write_into(&plan.dir)?;
+    let status = try_kctl(plan, &format!("plugin install {source} --all-nodes")).await?;
+    let failed_operation = i32::from(CliError::OperationFailed.exit_code());
+    if status.code() != Some(failed_operation) {
+        let message = format!("kctl's checks did not stop the bad upgrade ({status})");
+        return Err(gateway.not_proven_error(message));
     }
-    let path = sample.display().to_string();
-    run_kctl(plan, &["plugin", "install", &path, "--all-nodes"]).await
-}
-
-async fn check_sample_runs(plan: &Plan, http: &reqwest::Client) -> Outcome {
-    for node in &plan.nodes {
-        match health::loaded_version(http, &node.admin, SAMPLE).await? {
-            Some(version) => eprintln!("✔ {} reports that it runs {SAMPLE} {version}", node.id),
-            None => {
-                return Err(not_proven_error(format!(
-                    "{} does not run {SAMPLE}",
-                    node.id
-                )));
-            }
-        }
-    }
-    Ok(())
-}
-
-async fn check_sample_is_gone(plan: &Plan, http: &reqwest::Client) -> Outcome {
-    for node in &plan.nodes {
-        if health::loaded_version(http, &node.admin, SAMPLE)
-            .await?
-            .is_some()
-        {
-            return Err(not_proven_error(format!("{} still runs {SAMPLE}", node.id)));
-        }
-    }
-    eprintln!(
-        "✔ {SAMPLE} is gone from {}",
-        plural::count(plan.nodes.len(), "node")
-    );
-    Ok(())
-}
-
-/// Enables the sample on a route and waits until every node's proxy answers with its header.
-async fn enable_on_route(plan: &Plan, http: &reqwest::Client) -> Outcome {
-    let Some(first) = plan.nodes.first() else {
-        return Ok(());
-    };
-    let post = async |path: &str, body: Value| -> Outcome {
-        let url = format!("{}{path}", first.admin);
-        let response = http
-            .post(&url)
-            .json(&body)
-            .send()
-            .await
-            .map_err(|e| not_proven_error(format!("{url}: {e}")))?;
-        if response.status() == reqwest::StatusCode::CREATED {
-            return Ok(());
-        }
-        Err(not_proven_error(format!(
-            "{url}: {}",
-            response.text().await.unwrap_or_default()
-        )))
-    };
-
-    // Kong's own Status API is the upstream, so the demo needs no other server.
-    let upstream = format!("{}/status", first.status);
-    post("/services", json!({"name": "sample", "url": upstream})).await?;
-    post(
-        "/services/sample/routes",
-        json!({"name": "sample", "paths": ["/sample"]}),
-    )
-    .await?;
-    post("/routes/sample/plugins", json!({"name": SAMPLE})).await?;
-
-    for node in &plan.nodes {
-        let url = format!("{}/sample", node.proxy);
-        let wait = tokio::time::timeout(CONFIG_TIMEOUT, wait_for_sample_header(http, &url));
-        if wait.await.is_err() {
-            return Err(not_proven_error(format!(
-                "{} does not show the plugin's header on {url}",
-                node.id
-            )));
-        }
-        eprintln!("✔ {} answers with the plugin's header", node.id);
-    }
-    Ok(())
-}
-
-async fn wait_for_sample_header(http: &reqwest::Client, url: &str) {
-    loop {
-        let response = http.get(url).send().await;
-        if response.is_ok_and(|response| response.headers().contains_key("x-hello")) {
-            return;
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
-async fn run_kctl(plan: &Plan, args: &[&str]) -> Outcome {
-    eprintln!("\n$ kctl {}", args.join(" "));
-    let mut command = Command::new(current_exe()?);
-    command
-        .args(args)
-        .env("KCTL_CONFIG", plan.dir.join("kctl.toml"))
-        .stdin(Stdio::null());
-    if command.kill_on_drop(true).status().await?.success() {
-        Ok(())
-    } else {
-        Err(CliError::OperationFailed)
-    }
-}
-
-fn not_proven_error(what: String) -> CliError {
-    Fault::new(Code::NOT_PROVEN, what)
-        .hint("see the log directory")
-        .into()
+    gateway.check_good_release_runs().await?;
+    gateway.wait_for_greeting().await
 }

@@ -1,5 +1,6 @@
-//! Runs the benchmarks. It prints each figure, then all of them as a table, and exits with 1 if a
-//! target is missed.
+//! Runs the benchmarks and prints their figures. Exits with 1 if a part fails or misses a target.
+//! With `--write`, [`tables`] formats the figures, [`pages`] puts them into the manual, and
+//! [`saved`] keeps them for a continued run.
 //!
 //! [`parts`] has the benchmarks, and [`harness`] the code that they share. They measure the shipped
 //! executable, or say where they cannot. docs/maintainers/benchmarks.md explains the figures.
@@ -14,7 +15,10 @@
 )]
 
 mod harness;
+mod pages;
 mod parts;
+mod saved;
+mod tables;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -22,62 +26,20 @@ use std::time::Duration;
 
 use clap::builder::RangedU64ValueParser;
 use clap::{Parser, ValueEnum};
-use kctl_tests::cluster::use_kctl_binary;
+use kctl_tests::cluster::{kctl_binary, use_kctl_binary};
 
 use crate::harness::report::Report;
 use crate::harness::{RealKong, commands, machine};
 use crate::parts::{
-    agent, configs, dashboard, declarative, everyday, fanout, local, memory, plan, rehearsal,
+    Part, agent, configs, dashboard, declarative, everyday, fanout, local, memory, plan, rehearsal,
     resolve, rollout, start, throws, traffic, unpack, writes,
 };
+use crate::saved::SavedRun;
+use crate::tables::Run;
 
 /// The allocator of kctl, for the parts that call its libraries in this process.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-/// In the order in which they run. `plan` reads the memory of this process, so it comes before the
-/// simulated agents.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Part {
-    /// Resident memory of an idle agent and member.
-    Memory,
-    /// The time that the agent adds to Kong's own commands.
-    Agent,
-    /// Changes of one and of ten plugins on three nodes, compared with a shell loop and with bare
-    /// signals.
-    Rollout,
-    /// The time that a rehearsal adds to an upgrade, and that of `plugin try`.
-    Rehearsal,
-    /// The time that the checks on traffic add to changes, with 30 routes and light traffic.
-    Everyday,
-    /// The time that --local adds to an install.
-    Local,
-    /// How long clients get errors from an upgrade that throws.
-    Throws,
-    /// The processor time and memory that the agent needs to measure 10,000 requests a second.
-    Traffic,
-    /// The time that `run` adds to the start of a Kong with five plugins.
-    Start,
-    /// Comparison of thousands of plugin configurations with Kong's. Needs a real Kong.
-    Configs,
-    /// Changes on a Kong without a database, with 500 and 5,000 routes, compared with Kong's own
-    /// loading of the file. Needs a real Kong.
-    Declarative,
-    /// Resolving a plugin from a rocks server as large as the public one, compared with
-    /// `luarocks install`.
-    Resolve,
-    /// Placing a rock, compared with `luarocks install`. Calls kctl's libraries in this process.
-    Unpack,
-    /// The leader's decisions and a snapshot, with thousands of nodes and 50 plugins. Calls kctl's
-    /// libraries in this process.
-    Plan,
-    /// Committed writes and linearizable reads of three members, compared with etcd.
-    Writes,
-    /// Thousands of simulated agents connected to one leader.
-    Fanout,
-    /// The first page of the dashboard with thousands of simulated agents, three of them failing.
-    Dashboard,
-}
 
 /// Measure the shipped kctl. docs/maintainers/benchmarks.md explains the figures.
 #[derive(Debug, Parser)]
@@ -85,6 +47,15 @@ enum Part {
 struct Args {
     /// The parts to run; all by default.
     parts: Vec<Part>,
+    /// Run all parts, and write their figures to docs/maintainers/benchmarks.md and README.md below
+    /// the working directory. Parts that have finished with the same kctl on this machine are not
+    /// repeated; delete target/bench-figures to start again.
+    #[arg(
+        long,
+        requires = "pg",
+        conflicts_with_all = ["parts", "seconds", "clients", "agents", "nodes", "keep"]
+    )]
+    write: bool,
     /// The kctl to measure, such as that of an unpacked package; by default the one beside this
     /// program.
     #[arg(long, value_name = "PATH")]
@@ -98,7 +69,7 @@ struct Args {
     #[arg(long, requires = "kong", value_name = "URL")]
     pg: Option<String>,
     /// Number of rounds; by default 20 for unpack and plan, 10 for agent, start, resolve and
-    /// dashboard, and 3 for the others.
+    /// dashboard, and 3 for the others. memory and traffic always run once.
     #[arg(long, value_parser = at_least(1))]
     rounds: Option<usize>,
     /// Duration of each round of writes, in seconds.
@@ -145,27 +116,98 @@ fn main() -> ExitCode {
         eprintln!("this is a debug build, so the figures mean nothing; build with --profile dist");
     }
 
-    let machine = machine::describe(args.kong.as_deref());
-    print!("{machine}");
-    let mut report = Report::default();
-    for part in Part::value_variants()
-        .iter()
-        .filter(|part| args.parts.is_empty() || args.parts.contains(part))
-    {
-        report.begin(
-            part.to_possible_value()
-                .map(|name| name.get_name().to_owned())
-                .unwrap_or_default(),
-        );
-        measure(*part, &args, &mut report);
+    match check_programs(&args).and_then(|()| run_parts(&args)) {
+        Ok(run) => {
+            println!();
+            for (part, report) in &run.reports {
+                println!("{part:<12} {}", report.describe_outcome());
+            }
+            if run.reports.values().all(Report::is_success) {
+                ExitCode::SUCCESS
+            } else {
+                ExitCode::FAILURE
+            }
+        }
+        Err(why) => {
+            eprintln!("bench: {why}");
+            ExitCode::from(2)
+        }
     }
+}
 
-    print!("\n{machine}\n{report}");
-    if report.meets_all_targets() {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
+/// Finds now what would spoil a part much later.
+fn check_programs(args: &Args) -> Result<(), String> {
+    // The fixtures would use that Kong even where the figures name the stand-in.
+    if std::env::var_os("KCTL_TEST_KONG").is_some() {
+        return Err("KCTL_TEST_KONG is set; unset it and give --kong PATH".into());
     }
+    if let Some(kong) = &args.kong
+        && machine::first_line(kong, "version").is_none()
+    {
+        return Err(format!("`{} version` failed; check --kong", kong.display()));
+    }
+    for program in ["etcd", "luarocks"] {
+        if args.write && machine::first_line(Path::new(program), "--version").is_none() {
+            return Err(format!(
+                "--write compares kctl with {program}; put it on the PATH"
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn run_parts(args: &Args) -> Result<Run, String> {
+    let mut run = Run {
+        machine: machine::describe(args.kong.as_deref()),
+        rounds: args.rounds,
+        ..Run::default()
+    };
+    print!("{}", run.machine.details);
+    if args.write {
+        complete_and_write(&mut run, args)?;
+    } else {
+        for &part in Part::value_variants() {
+            if args.parts.is_empty() || args.parts.contains(&part) {
+                run.reports.insert(part, run_part(part, args));
+            }
+        }
+    }
+    Ok(run)
+}
+
+/// Runs the parts that have no saved figures. Writes the pages after each, in case the next hangs.
+fn complete_and_write(run: &mut Run, args: &Args) -> Result<(), String> {
+    let repository = Path::new(".");
+    pages::check_markers(repository)?;
+    let saved = SavedRun::open(repository, &kctl_binary(), &run.machine.details)?;
+
+    let mut remaining = Vec::new();
+    for &part in Part::value_variants() {
+        if let Some(report) = saved.load_finished(part, part.choose_rounds(args.rounds)) {
+            println!("{part}: reusing {}", saved.path(part).display());
+            run.reports.insert(part, report);
+        } else {
+            remaining.push(part);
+        }
+    }
+    for part in remaining {
+        let report = run_part(part, args);
+        saved.save(part, &report)?;
+        run.reports.insert(part, report);
+        if let Err(why) = pages::write(repository, run) {
+            eprintln!("bench: {why}; the run continues");
+        }
+    }
+    pages::write(repository, run)
+}
+
+fn run_part(part: Part, args: &Args) -> Report {
+    println!("\n== {part}");
+    let report = Report::collect(part.choose_rounds(args.rounds), |report| {
+        measure(part, args, report);
+    });
+    println!("== {part} {}", report.describe_outcome());
+    report
 }
 
 /// Makes the fixtures use the given kctl, or the one beside this program.
@@ -188,7 +230,7 @@ fn choose_kctl(given: Option<&Path>) -> Result<(), String> {
 }
 
 fn measure(part: Part, args: &Args, report: &mut Report) {
-    let rounds_or = |default| args.rounds.unwrap_or(default);
+    let rounds = report.rounds;
     let kong = args.kong.as_deref();
     let real_kong = match (kong, args.pg.as_deref()) {
         (Some(executable), Some(postgres_url)) => Some(RealKong {
@@ -211,28 +253,28 @@ fn measure(part: Part, args: &Args, report: &mut Report) {
             report.skip("All figures", "a real Kong needs --pg");
         }
         Part::Memory => memory::run(report),
-        Part::Agent => agent::run(report, kong, rounds_or(10)),
-        Part::Rollout => rollout::run(report, real_kong, rounds_or(3)),
-        Part::Rehearsal => rehearsal::run(report, real_kong, rounds_or(3)),
-        Part::Everyday => everyday::run(report, real_kong, rounds_or(3)),
-        Part::Local => local::run(report, real_kong, rounds_or(3)),
-        Part::Throws => throws::run(report, real_kong, rounds_or(3)),
+        Part::Agent => agent::run(report, kong, rounds),
+        Part::Rollout => rollout::run(report, real_kong, rounds),
+        Part::Rehearsal => rehearsal::run(report, real_kong, rounds),
+        Part::Everyday => everyday::run(report, real_kong, rounds),
+        Part::Local => local::run(report, real_kong, rounds),
+        Part::Throws => throws::run(report, real_kong, rounds),
         Part::Traffic => traffic::run(report, real_kong),
-        Part::Start => start::run(report, kong, rounds_or(10)),
-        Part::Configs => configs::run(report, real_kong, rounds_or(3)),
-        Part::Declarative => declarative::run(report, real_kong, rounds_or(3)),
-        Part::Resolve => resolve::run(report, rounds_or(10)),
-        Part::Unpack => unpack::run(report, rounds_or(20)),
-        Part::Plan => plan::run(report, rounds_or(20), args.nodes),
-        Part::Writes => writes::run(report, rounds_or(3), args.seconds, &args.clients),
+        Part::Start => start::run(report, kong, rounds),
+        Part::Configs => configs::run(report, real_kong, rounds),
+        Part::Declarative => declarative::run(report, real_kong, rounds),
+        Part::Resolve => resolve::run(report, rounds),
+        Part::Unpack => unpack::run(report, rounds),
+        Part::Plan => plan::run(report, rounds, args.nodes),
+        Part::Writes => writes::run(report, rounds, args.seconds, &args.clients),
         Part::Fanout => {
             for count in &args.agents {
-                fanout::run(report, rounds_or(3), *count);
+                fanout::run(report, rounds, *count);
             }
         }
         Part::Dashboard => {
             let count = args.agents.iter().copied().max().unwrap_or_default();
-            dashboard::run(report, rounds_or(10), count, Duration::from_secs(args.keep));
+            dashboard::run(report, rounds, count, Duration::from_secs(args.keep));
         }
     }
 }

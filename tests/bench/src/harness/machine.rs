@@ -6,8 +6,16 @@ use std::process::Command;
 use kctl_tests::cluster::kctl_binary;
 use procfs::{CpuInfo, Current as _, Meminfo};
 
-/// Describes the machine and the programs in Markdown. `kong` is the real Kong, if there is one.
-pub fn describe(kong: Option<&Path>) -> String {
+#[derive(Debug, Default)]
+pub struct Machine {
+    /// The hardware and the programs, as a Markdown list.
+    pub details: String,
+    /// A few words for the README.
+    pub summary: String,
+}
+
+/// `kong` is the real Kong, if there is one.
+pub fn describe(kong: Option<&Path>) -> Machine {
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     let cpu = CpuInfo::current().unwrap();
     let model = cpu.model_name(0).unwrap_or("an unknown processor");
@@ -25,14 +33,27 @@ pub fn describe(kong: Option<&Path>) -> String {
         Some(kong) => first_line(kong, "version").unwrap_or_default(),
         None => "the stand-in".into(),
     };
-    let etcd = first_line("etcd".as_ref(), "--version").unwrap_or_else(|| "no etcd".into());
+    let etcd = find_version("etcd");
+    let luarocks = find_version("luarocks");
 
-    format!(
+    let details = format!(
         "- Machine: {cores} cores of {model}, {gib:.0} GiB, Linux {}, transparent huge pages: \
          {huge_pages}\n\
-         - Programs: {version} ({mib:.1} MiB); Kong: {kong}; {etcd}\n",
+         - Programs: {version} ({mib:.1} MiB); Kong: {kong}; etcd: {etcd}; LuaRocks: {luarocks}\n",
         kernel.trim()
-    )
+    );
+    Machine {
+        details,
+        summary: format!("{version}, Kong {kong}, {cores} cores"),
+    }
+}
+
+fn find_version(program: &str) -> String {
+    let line = first_line(Path::new(program), "--version").unwrap_or_default();
+    line.split_whitespace()
+        .next_back()
+        .unwrap_or("none")
+        .to_owned()
 }
 
 /// The first line that a program prints; `None` if it does not run or fails.

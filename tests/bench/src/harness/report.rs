@@ -1,6 +1,10 @@
-//! Collects the figures of a run, judges them, and prints them as the table of docs/maintainers/benchmarks.md.
+//! Collects the figures of one part, judges them, and formats them as a Markdown table.
 
 use std::fmt::{self, Display};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Instant;
+
+use serde::{Deserialize, Serialize};
 
 /// The limit that a figure must keep for the run to succeed.
 #[derive(Clone, Copy, Debug)]
@@ -27,19 +31,39 @@ impl Display for Target {
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Report {
-    /// The name of the benchmark that is running.
-    part: String,
-    rows: Vec<String>,
-    missed_targets: usize,
+    pub rounds: usize,
+    /// The duration of the part, with its set-up.
+    pub seconds: u64,
+    /// Whether `bench` itself was a debug build.
+    pub is_debug_build: bool,
+    /// Whether the part panicked. Its rows up to then remain.
+    pub has_failed: bool,
+    pub missed_targets: usize,
+    rows: Vec<Row>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Row {
+    label: String,
+    value: String,
+    verdict: String,
 }
 
 impl Report {
-    /// Starts a section: the following figures belong to `part`.
-    pub fn begin(&mut self, part: String) {
-        println!("\n== {part}");
-        self.part = part;
+    /// Runs a part. A panic ends only that part, and stops its processes while it unwinds.
+    pub fn collect(rounds: usize, measure: impl FnOnce(&mut Self)) -> Self {
+        let mut report = Self {
+            rounds,
+            is_debug_build: cfg!(debug_assertions),
+            ..Self::default()
+        };
+        let started_at = Instant::now();
+        let outcome = catch_unwind(AssertUnwindSafe(|| measure(&mut report)));
+        report.has_failed = outcome.is_err();
+        report.seconds = started_at.elapsed().as_secs();
+        report
     }
 
     /// Records a figure that has no target.
@@ -78,19 +102,46 @@ impl Report {
 
     fn add_row(&mut self, label: &str, value: &str, verdict: &str) {
         println!("  {label:<76} {value:>14}  {}", verdict.replace('*', ""));
-        self.rows
-            .push(format!("| {} | {label} | {value} | {verdict} |", self.part));
+        self.rows.push(Row {
+            label: label.to_owned(),
+            value: value.to_owned(),
+            verdict: verdict.to_owned(),
+        });
     }
 
-    pub fn meets_all_targets(&self) -> bool {
-        self.missed_targets == 0
+    /// Finds a figure, with its unit.
+    pub fn find(&self, label: &str) -> Option<&str> {
+        let row = self.rows.iter().find(|row| row.label == label)?;
+        Some(&row.value)
+    }
+
+    pub fn is_success(&self) -> bool {
+        !self.has_failed && self.missed_targets == 0
+    }
+
+    pub fn describe_outcome(&self) -> String {
+        let seconds = self.seconds;
+        match self.missed_targets {
+            _ if self.has_failed => format!("FAILED after {seconds} s"),
+            0 => format!("finished in {seconds} s"),
+            count => format!("finished in {seconds} s; missed targets: {count}"),
+        }
     }
 }
 
 impl Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "| Part | What | Measured | Target |\n|---|---|---|---|")?;
-        self.rows.iter().try_for_each(|row| writeln!(f, "{row}"))
+        writeln!(f, "| What | Measured | Target |\n|---|---|---|")?;
+        for row in &self.rows {
+            writeln!(f, "| {} | {} | {} |", row.label, row.value, row.verdict)?;
+        }
+        if self.has_failed {
+            writeln!(
+                f,
+                "| Remaining figures | not measured: **the part failed** |  |"
+            )?;
+        }
+        Ok(())
     }
 }
 
@@ -113,17 +164,27 @@ mod tests {
     #[test]
     fn a_figure_is_judged_before_it_is_rounded() {
         let mut report = Report::default();
-        report.begin("memory".into());
         report.check("Reads", 1.5, "×", Target::AtLeast(1.5));
         report.skip("Writes", "there is no etcd");
-        assert!(report.meets_all_targets());
+        assert!(report.is_success());
 
         report.check("Agent", 15.01, "MiB", Target::AtMost(15.0));
-        assert!(!report.meets_all_targets());
+        assert!(!report.is_success());
         assert!(
             report
                 .to_string()
-                .ends_with("| memory | Agent | 15.0 MiB | ≤ 15 **missed** |\n")
+                .ends_with("| Agent | 15.0 MiB | ≤ 15 **missed** |\n")
         );
+    }
+
+    #[test]
+    fn a_part_that_panics_keeps_its_figures_and_says_that_it_failed() {
+        let report = Report::collect(1, |report| {
+            report.figure("Install", 2.0, "s");
+            panic!("Kong did not start");
+        });
+        assert!(!report.is_success());
+        assert_eq!(report.find("Install"), Some("2 s"));
+        assert!(report.to_string().contains("the part failed"));
     }
 }

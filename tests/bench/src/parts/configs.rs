@@ -6,12 +6,13 @@
 use std::ops::Range;
 use std::time::Instant;
 
-use kctl_tests::cluster::{Cluster, get, request};
+use kctl_tests::cluster::{Cluster, get};
 use kctl_tests::resources::status_kib;
 use kctl_tests::{DevNode, plugins};
-use reqwest::Method;
 use serde_json::{Value, json};
 
+use super::rehearsal::routes;
+use super::rollout::by_hand::reload_by_signal;
 use crate::harness::figures::{median, millis};
 use crate::harness::report::{Report, Target};
 use crate::harness::{self, RealKong};
@@ -34,20 +35,13 @@ pub fn run(report: &mut Report, real_kong: Option<RealKong<'_>>, rounds: usize) 
 
     let cluster = harness::start_cluster(1, 1, real_kong);
     let node = cluster.nodes().remove(0);
-    let admin = node.admin.clone();
     cluster
         .install(&plugins::working(cluster.temp(), NAME, "1.0.0"))
         .ok();
-    request(
-        Method::PUT,
-        &format!("{admin}/services/s"),
-        Some(json!({"url": "http://127.0.0.1:9"})),
-    )
-    .unwrap();
 
-    create_routes(&admin, 0..FEW);
+    create_routes(&cluster, &node, 0..FEW);
     let few = measure(&cluster, &node, FEW, rounds);
-    create_routes(&admin, FEW..MANY);
+    create_routes(&cluster, &node, FEW..MANY);
     let many = measure(&cluster, &node, MANY, rounds);
 
     report.check(
@@ -104,13 +98,10 @@ fn measure(cluster: &Cluster, node: &DevNode, count: usize, rounds: usize) -> Me
     }
 }
 
-fn create_routes(admin: &str, numbers: Range<usize>) {
-    for n in numbers {
-        let url = format!("{admin}/services/s/routes/r{n}");
-        let body = json!({"paths": [format!("/r{n}")]});
-        let (code, _) = request(Method::PUT, &url, Some(body)).unwrap();
-        assert!(code < 300, "{code}");
-    }
+fn create_routes(cluster: &Cluster, node: &DevNode, numbers: Range<usize>) {
+    routes::import(cluster, numbers, routes::build_route);
+    // An import does not notify the node.
+    reload_by_signal(cluster, node, NAME, "1.0.0");
 }
 
 /// Builds a decK file that configures the plugin on the first `count` routes.

@@ -1,5 +1,7 @@
-//! Measures the time that the checks on traffic add to ordinary changes, on two nodes with many
-//! routes and light traffic.
+//! Times ordinary changes on two nodes with many routes and light traffic: with the checks on
+//! traffic, without them, and by hand.
+
+mod baseline;
 
 use std::time::Instant;
 
@@ -11,6 +13,16 @@ use serde_json::json;
 use crate::harness::figures::median_by;
 use crate::harness::report::{Report, Target};
 use crate::harness::{self, RealKong};
+
+const CONFIG: &str = "Change of a value";
+const UPGRADE: &str = "Upgrade";
+const REMOVAL: &str = "Removal of one plugin";
+/// The changes that the README shows: their titles there, and their names in the report.
+pub const HEADLINE: [(&str, &str); 3] = [
+    ("Set a value", CONFIG),
+    ("Upgrade a plugin", UPGRADE),
+    ("Remove a plugin", REMOVAL),
+];
 
 const CONFIG_TARGET: Target = Target::AtMost(8.0);
 const UPGRADE_TARGET: Target = Target::AtMost(10.0);
@@ -71,17 +83,17 @@ pub fn run(report: &mut Report, real_kong: Option<RealKong<'_>>, rounds: usize) 
     let has_targets = real_kong.is_some();
     add_rows(
         report,
-        "`config set`",
+        CONFIG,
         &configs,
         has_targets.then_some(CONFIG_TARGET),
     );
     add_rows(
         report,
-        "Upgrade",
+        UPGRADE,
         &upgrades,
         has_targets.then_some(UPGRADE_TARGET),
     );
-    add_rows(report, "Removal of one plugin", &removals, None);
+    add_rows(report, REMOVAL, &removals, None);
     add_rows(report, "Removal of four plugins", &batches, None);
     report.check(
         "Removal of four plugins ÷ that of one, with the checks",
@@ -91,15 +103,34 @@ pub fn run(report: &mut Report, real_kong: Option<RealKong<'_>>, rounds: usize) 
     );
     let wrong_answers = gateway.traffic.take_wrong_answers();
     report.figure(
-        "Answers with a wrong status",
+        "Answers with a wrong status during these changes",
         wrong_answers.len() as f64,
         "",
     );
+
+    let by_hand = baseline::measure(gateway, rounds);
+    for (change, seconds) in [
+        (CONFIG, median_by(&by_hand, |round| round.config)),
+        (UPGRADE, median_by(&by_hand, |round| round.upgrade)),
+        (REMOVAL, median_by(&by_hand, |round| round.removal)),
+    ] {
+        report.figure(&label_by_hand(change), seconds, "s");
+    }
+}
+
+pub fn label_by_hand(change: &str) -> String {
+    format!("{change} by hand")
+}
+
+pub fn label_checked(change: &str) -> String {
+    format!("{change} with the checks")
 }
 
 fn add_rows(report: &mut Report, label: &str, rounds: &[Times], target: Option<Target>) {
+    let checked = median_by(rounds, |times| times.checked);
     let unchecked = median_by(rounds, |times| times.unchecked);
     let added = median_by(rounds, |times| times.checked - times.unchecked);
+    report.figure(&label_checked(label), checked, "s");
     report.figure(&format!("{label} without the checks"), unchecked, "s");
     report.check(
         &format!("{label}: time that the checks add"),

@@ -9,6 +9,7 @@ use crate::harness::figures::median;
 use crate::harness::report::Report;
 use crate::harness::{self, RealKong};
 
+pub const LABEL: &str = "From the first answer 500 to the last";
 const NAME: &str = "moody";
 const WORKING_VERSION: &str = "1.0.0";
 /// Loads without an error, but throws for each client, because `conf.limits` is nil.
@@ -42,9 +43,5 @@ pub fn run(report: &mut Report, real_kong: Option<RealKong<'_>>, rounds: usize) 
         seconds.push((*last - *first).as_secs_f64());
     }
 
-    report.figure(
-        "From the first answer 500 to the last",
-        median(&seconds),
-        "s",
-    );
+    report.figure(LABEL, median(&seconds), "s");
 }

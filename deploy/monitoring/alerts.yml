@@ -1,4 +1,4 @@
-# Alert rules for Prometheus; see docs/reference/monitoring.md. Scrape every member, in one job for each cluster, with a name that
+# Alert rules for Prometheus; see docs/tasks/monitor.md. Scrape every member, in one job for each cluster, with a name that
 # starts with "kctl".
 #
 # Every member reports the whole cluster. Gauges are read from the leader, because a member without one knows nothing

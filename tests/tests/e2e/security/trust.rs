@@ -1,5 +1,5 @@
-//! kctl gives no user of a node more rights than Kong does (I26). docs/reference/security.md names these
-//! tests.
+//! kctl gives no user of a node more rights than Kong does (I26). docs/maintainers/security-tests.md
+//! names these tests.
 //!
 //! The node is set up as by Kong's package: the agent runs as root, Kong's own user owns Kong's
 //! files, and the master runs as either. Each run of the `kong` executable appends `call by UID`

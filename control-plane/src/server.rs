@@ -278,9 +278,11 @@ impl Tasks {
     async fn run_until_stopped(&mut self) -> Result<(), Fault> {
         let outcome = tokio::select! {
             () = self.shutdown.cancelled() => Ok(()),
-            Some(joined) = self.running.join_next() => joined.unwrap_or_else(|e| {
-                Err(Fault::new(Code::INTERNAL, format!("a task failed: {e}")))
-            }),
+            Some(joined) = self.running.join_next() => match joined {
+                Ok(Ok(())) if !self.shutdown.is_cancelled() => Err(explain_unrequested_end()),
+                Ok(outcome) => outcome,
+                Err(e) => Err(Fault::new(Code::INTERNAL, format!("a task failed: {e}"))),
+            },
         };
         self.shutdown.cancel();
 
@@ -289,6 +291,14 @@ impl Tasks {
         let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, all_ended).await;
         outcome
     }
+}
+
+/// Tasks that watch Raft end without an error when it dies. The member must still fail, so that its
+/// supervisor restarts it.
+fn explain_unrequested_end() -> Fault {
+    let message = "Raft or another part of this member has stopped";
+    Fault::new(Code::INTERNAL, message)
+        .hint("look for the cause earlier in this log, and start the member again")
 }
 
 /// Spawns the tasks that finish their work before they stop.
@@ -518,4 +528,23 @@ async fn bind(network: &dyn Network, address: SocketAddr) -> Result<Box<dyn List
         )
         .hint("choose another port in [listen]")
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_task_that_ends_fails_the_member_unless_it_shuts_down() {
+        let mut tasks = Tasks {
+            running: JoinSet::new(),
+            shutdown: CancellationToken::new(),
+        };
+        tasks.spawn(async { Ok(()) });
+        assert!(tasks.run_until_stopped().await.is_err());
+
+        tasks.shutdown.cancel();
+        tasks.spawn(async { Ok(()) });
+        assert!(tasks.run_until_stopped().await.is_ok());
+    }
 }

@@ -36,7 +36,10 @@ pub fn run(input: &[u8]) {
     };
     replay(&behaviour);
     let text = behaviour.to_yaml().unwrap();
-    assert_eq!(Behaviour::parse(&text), Ok(behaviour));
+    // The text may be shorter than the input, and `--save` makes the same check.
+    if !behaviour.grows_too_much(text.len()) {
+        assert_eq!(Behaviour::parse(&text), Ok(behaviour));
+    }
 }
 
 fn replay(behaviour: &Behaviour) {

@@ -10,6 +10,7 @@
 //!
 //! Call this module with the rights of Kong's user, who could otherwise include a file of root.
 
+use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 
 use kctl_conf_editor::dialect::Dialect;
@@ -42,7 +43,11 @@ pub fn find_user_files(prefix: &Path) -> Vec<PathBuf> {
     let mut user_files = Vec::new();
     // Each file with its depth of includes, beginning with nginx.conf.
     let mut to_visit = vec![(prefix.join(MAIN), 0)];
+    let mut visited = BTreeSet::new();
     while let Some((file, depth)) = to_visit.pop() {
+        if !visited.insert(file.clone()) {
+            continue;
+        }
         for directive in nginx_conf::parse(&read(&file)) {
             let name = directive.name.as_str();
             let path = directive.first();
@@ -84,6 +89,7 @@ pub fn isolate(scratch: &Path, entrance: &Entrance, dialect: &Dialect) -> String
         scratch,
         entrance,
         allocated_paths: 0,
+        open_files: Vec::new(),
     };
     let text = isolation.rewrite_file(&scratch.join(MAIN), 0);
     add_dbless_directives(text, &read(&scratch.join("nginx-kong.conf")), dialect)
@@ -170,17 +176,19 @@ struct Isolation<'a> {
     entrance: &'a Entrance,
     /// Number of sockets and directories that were moved into the scratch prefix.
     allocated_paths: usize,
+    /// The current file and the files that include it.
+    open_files: Vec<PathBuf>,
 }
 
 impl Isolation<'_> {
     /// The file's text with its includes inlined and its directives rewritten.
     fn rewrite_file(&mut self, path: &Path, depth: usize) -> String {
-        // The limit ends a cycle of includes.
-        let mut text = if depth <= MAX_DEPTH {
-            read(path)
-        } else {
-            String::new()
-        };
+        let is_cycle = self.open_files.iter().any(|open| open == path);
+        if is_cycle || depth > MAX_DEPTH {
+            return String::new();
+        }
+        let mut text = read(path);
+        self.open_files.push(path.to_owned());
         // Go backwards, so that a replacement does not move the spans that are still to do.
         for directive in nginx_conf::parse(&text).into_iter().rev() {
             let is_block = text[directive.span.clone()].ends_with('{');
@@ -190,6 +198,7 @@ impl Isolation<'_> {
                 Rewrite::Replace(new_text) => text.replace_range(directive.span, &new_text),
             }
         }
+        self.open_files.pop();
         text + "\n"
     }
 

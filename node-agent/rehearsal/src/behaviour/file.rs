@@ -14,6 +14,9 @@ const HEADING: &str =
     "# Written by `kctl plugin try --save`. To compare: kctl plugin try SOURCE --against FILE\n";
 /// For all requests together, which a comparison holds in memory.
 const MAX_ADDED_BYTES: usize = 512 << 20;
+/// For each byte of the file. The largest body that kctl invents has 1.3 MB, and its request takes
+/// more than 100 bytes there.
+const MAX_ADDED_BYTES_PER_BYTE: usize = 16 << 10;
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// It is read apart from the rest, which may be damaged or have a later format.
@@ -49,7 +52,7 @@ impl Behaviour {
         yaml_limits::check(text).map_err(|error| FileError::Damaged(error.to_string()))?;
         let behaviour: Self =
             serde_norway::from_str(text).map_err(|error| FileError::Damaged(error.to_string()))?;
-        match behaviour.find_damage() {
+        match behaviour.find_damage(text.len()) {
             Some(reason) => Err(FileError::Damaged(reason.to_owned())),
             None => Ok(behaviour),
         }
@@ -59,7 +62,13 @@ impl Behaviour {
         self.groups.iter().flat_map(|group| &group.requests)
     }
 
-    fn find_damage(&self) -> Option<&'static str> {
+    /// Whether the restored requests would take too much memory for a file of this size.
+    pub fn grows_too_much(&self, file_bytes: usize) -> bool {
+        let limit = file_bytes.saturating_mul(MAX_ADDED_BYTES_PER_BYTE);
+        self.count_added_bytes() > limit.min(MAX_ADDED_BYTES)
+    }
+
+    fn find_damage(&self, file_bytes: usize) -> Option<&'static str> {
         let mut plugins = self.groups.iter().map(|group| &group.plugin);
         if !self.complete {
             Some("its end is missing")
@@ -69,7 +78,7 @@ impl Behaviour {
             Some("a group has no requests")
         } else if plugins.any(|plugin| !self.plugins.contains_key(plugin)) {
             Some("a group has an unknown plugin")
-        } else if self.count_added_bytes() > MAX_ADDED_BYTES {
+        } else if self.grows_too_much(file_bytes) {
             Some("its requests are too large")
         } else {
             None

@@ -9,9 +9,9 @@ use kctl_host::guarded;
 use super::{Directive, parse};
 use crate::conf::rendered::MAIN;
 
-/// Depth to which includes are followed. It also ends a cycle.
+/// Depth to which includes are followed.
 pub const MAX_DEPTH: usize = 8;
-/// Most files that are read. A pattern that matches its own file multiplies them at each depth.
+/// Most files that are read. Files that include each other multiply at each depth.
 const MAX_FILES: usize = 1_000;
 /// Most bytes of one file, and of all files. Only generated tables, as for `geo`, are larger.
 const MAX_FILE_BYTES: u64 = 1 << 20;
@@ -28,6 +28,7 @@ pub fn read_with(prefix: &Path, appendix: &str) -> Vec<Directive> {
     let mut reader = Reader {
         prefix,
         directives: Vec::new(),
+        open_files: Vec::new(),
         files_left: MAX_FILES,
         bytes_left: MAX_TOTAL_BYTES,
     };
@@ -41,14 +42,21 @@ pub fn read_with(prefix: &Path, appendix: &str) -> Vec<Directive> {
 struct Reader<'a> {
     prefix: &'a Path,
     directives: Vec<Directive>,
+    /// The current file and the files that include it. To include one again would be a cycle.
+    open_files: Vec<PathBuf>,
     files_left: usize,
     bytes_left: u64,
 }
 
 impl Reader<'_> {
     fn add_file(&mut self, path: &Path, enclosing_blocks: &[String], depth: usize) {
+        if self.open_files.iter().any(|open| open == path) {
+            return;
+        }
         let text = self.read(path).unwrap_or_default();
+        self.open_files.push(path.to_owned());
         self.add_text(&text, enclosing_blocks, depth);
+        self.open_files.pop();
     }
 
     fn add_text(&mut self, text: &str, enclosing_blocks: &[String], depth: usize) {
@@ -185,5 +193,13 @@ mod tests {
         assert!(expand("*a".repeat(30) + "c").is_empty());
         assert_eq!(expand("*a".repeat(30) + "b*").len(), 1);
         assert_eq!(expand(format!("[{}a-c]*", "x".repeat(1 << 20))), [file]);
+    }
+
+    #[test]
+    fn a_file_may_be_included_twice_but_not_within_itself() {
+        let prefix = tempfile::tempdir().unwrap();
+        fs::write(prefix.path().join(MAIN), "include a; include a;").unwrap();
+        fs::write(prefix.path().join("a"), "gzip on; include *;").unwrap();
+        assert_eq!(read_all(prefix.path()).len(), 2);
     }
 }

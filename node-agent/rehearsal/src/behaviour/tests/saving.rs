@@ -193,6 +193,13 @@ fn a_file_with_huge_padding_is_damaged() {
 }
 
 #[test]
+fn a_small_file_may_have_one_large_body_but_not_the_padding_of_a_hundred() {
+    let parse = |padding| Behaviour::parse(&FIXTURE.replace("3 times 0", padding));
+    assert!(parse("1400000 times 0").is_ok());
+    assert!(parse("140000000 times 0").is_err());
+}
+
+#[test]
 fn overlapping_secrets_stay_out_and_are_restored() {
     let mut gateway = Gateway::with_config(json!({"key": "north-gate", "token": "gate-keeper"}));
     let body = "north-gate-keeper";

@@ -255,7 +255,7 @@ fn decode_scope(place: &str) -> RouteScope {
         match kind {
             "route" => scope.route = Some(id.to_owned()),
             "service" => scope.service = Some(id.to_owned()),
-            // Another target, such as a consumer, selects only some requests of the routes.
+            // Another target, such as a consumer or a condition, selects only some requests.
             _ => scope.is_partial = true,
         }
     }

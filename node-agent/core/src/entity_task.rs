@@ -11,9 +11,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_kong_config::unknown_fields::has_condition;
 use kctl_shared::digest::Digest;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::spec::{Entity, EntityReport, EntityTask, Failure};
+use serde_json::{Map, Value};
+
+/// The leader takes any target besides a route and a service to select only some requests.
+const CONDITION_TARGET: &str = "condition=set";
 
 /// Whether the task permits deleting this entity. Only ids that the log recorded may be deleted.
 pub fn may_delete(task: &EntityTask, entity: &Entity) -> bool {
@@ -79,10 +84,37 @@ fn extend_or_reset(streak: u64, is_met: bool) -> u64 {
     if is_met { streak + 1 } else { 0 }
 }
 
-/// A report names the entities, but does not carry their content.
-fn strip_body(entity: Entity) -> Entity {
-    Entity {
-        body: String::new(),
-        ..entity
+/// A report names the entities, but does not carry their content. Of a `condition`, it tells only
+/// that there is one.
+fn strip_body(mut entity: Entity) -> Entity {
+    let body = std::mem::take(&mut entity.body);
+    let fields: Map<String, Value> = serde_json::from_str(&body).unwrap_or_default();
+    if has_condition(&fields) {
+        if !entity.target.is_empty() {
+            entity.target.push(',');
+        }
+        entity.target.push_str(CONDITION_TARGET);
+    }
+    entity
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_condition_is_reported_as_a_further_target() {
+        for (target, body, reported) in [
+            ("route=r", r#"{"condition":null}"#, "route=r"),
+            ("route=r", r#"{"condition":"a"}"#, "route=r,condition=set"),
+            ("", r#"{"condition":"a"}"#, "condition=set"),
+        ] {
+            let entity = Entity {
+                target: target.into(),
+                body: body.into(),
+                ..Entity::default()
+            };
+            assert_eq!(strip_body(entity).target, reported);
+        }
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use kctl_core::state::changes::effects::{self, Effect, Part};
 use kctl_core::state::changes::{self, Change, ChangeStep, progress};
+use kctl_core::state::configs::{is_outdated, is_suspended};
 use kctl_core::state::model::Group;
 use kctl_core::state::operation::{Operation, OperationKind, Phase, StepKind};
 use kctl_shared::attention::join_names;
@@ -145,15 +146,28 @@ impl ViewSources<'_> {
     fn is_undoable(&self, group: &Group, change: &Change, effects: &[&Effect<'_>]) -> bool {
         let mut lasting = effects
             .iter()
-            .filter(|effect| effect.undone_by.is_none() && !effect.only_adopts())
-            .peekable();
-        let has_anything_to_undo = lasting.peek().is_some() || change.next_step().is_some();
+            .filter(|effect| effect.undone_by.is_none() && !effect.only_adopts());
+        let has_anything_to_undo = lasting
+            .clone()
+            .any(|effect| !self.configures_removed_plugin(group, effect))
+            || change.next_step().is_some();
         self.state.feature_level >= Level::SIX
             && has_anything_to_undo
             && !change.is_rescue
             && !lasting.any(|effect| {
                 effect.has_ended_harm(self.state, group) || self.is_former_release_pruned(effect)
             })
+    }
+
+    /// An undo leaves such configurations out, unless it also brings their plugin back.
+    fn configures_removed_plugin(&self, group: &Group, effect: &Effect<'_>) -> bool {
+        match effect.part {
+            Part::Configs(revision) => {
+                is_suspended(self.state, group, effect.plugin)
+                    || is_outdated(group, effect.plugin, revision.at)
+            }
+            Part::Release(_) => false,
+        }
     }
 
     fn is_former_release_pruned(&self, effect: &Effect<'_>) -> bool {

@@ -12,7 +12,7 @@ use super::files::Files;
 use super::follow;
 use super::problem::outdated;
 use super::rehearsal::{NEEDS_OPERATOR, OLDER_MEMBER, announce_long_wait, report_not_rehearsed};
-use super::report::{DiffOutput, UndoHint};
+use super::report::DiffOutput;
 use crate::cli::FlowArgs;
 use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
@@ -27,12 +27,10 @@ pub(crate) async fn confirm_and_apply(
     ctx: &CommandContext,
     apply: ApplyConfigsRequest,
     flow: &FlowArgs,
-    undo_hint: UndoHint,
 ) -> Outcome {
     let group = apply.configs.as_ref().map(|request| request.group.clone());
     let no_files = None;
-    let mut report = confirm_and_start(ctx, apply, no_files, flow).await?;
-    report.undo_hint = undo_hint;
+    let report = confirm_and_start(ctx, apply, no_files, flow).await?;
     match report.revision {
         Some(revision) => {
             if flow.yes {

@@ -15,7 +15,7 @@ use kctl_shared::suggestion::SuggestedCommand;
 use serde_json::Value;
 
 use super::change::{compare, confirm_and_apply};
-use super::report::{DiffOutput, UndoHint};
+use super::report::DiffOutput;
 use super::show::{
     Secrets, build_empty_config, describe_scope, fetch_configs, has_name, matches_scope,
     not_found_error, parse_scope, scope_parts, warn_of_unknown_scope,
@@ -55,7 +55,7 @@ pub(crate) async fn set(ctx: &CommandContext, args: ConfigSetArgs) -> Outcome {
     if resets_a_field {
         check_field_names(ctx, request.clone(), &with_nulls).await?;
     }
-    apply_request(ctx, request, &args.flow, args.watch, UndoHint::Show).await
+    apply_request(ctx, request, &args.flow, args.watch).await
 }
 
 /// A new, disabled configuration turns nothing off, because Kong ignores it.
@@ -89,7 +89,6 @@ async fn apply_request(
     request: ConfigsRequest,
     flow: &FlowArgs,
     watch: ConfigWatchArgs,
-    undo_hint: UndoHint,
 ) -> Outcome {
     let apply = ApplyConfigsRequest {
         configs: Some(request),
@@ -98,7 +97,7 @@ async fn apply_request(
         accept: watch.accept,
         ..ApplyConfigsRequest::default()
     };
-    confirm_and_apply(ctx, apply, flow, undo_hint).await
+    confirm_and_apply(ctx, apply, flow).await
 }
 
 /// Finds the plugin's configuration with exactly this scope.
@@ -281,15 +280,6 @@ pub(crate) async fn delete(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome
             "if you undo the plugin's removal, this configuration returns, unmanaged".to_owned();
         show_warnings(args.flow.progress, [&warning]);
     }
-    // An undo leaves out the configurations of a removed plugin.
-    let undo_hint = if views
-        .iter()
-        .all(|view| view.state == ConfigState::Suspended)
-    {
-        UndoHint::Omit
-    } else {
-        UndoHint::Show
-    };
     let ids = views
         .into_iter()
         .filter_map(|view| view.config)
@@ -299,7 +289,7 @@ pub(crate) async fn delete(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome
         delete: ids.collect(),
         ..ConfigsRequest::default()
     };
-    apply_request(ctx, request, &args.flow, args.watch, undo_hint).await
+    apply_request(ctx, request, &args.flow, args.watch).await
 }
 
 /// Makes kctl manage configurations that were created without it.
@@ -312,5 +302,5 @@ pub(crate) async fn adopt(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome 
         adopt: true,
         ..ConfigsRequest::default()
     };
-    apply_request(ctx, request, &args.flow, args.watch, UndoHint::Show).await
+    apply_request(ctx, request, &args.flow, args.watch).await
 }

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use super::denials;
 use super::environment::EnvValues;
 use super::inline_json::inline_json;
-use super::report::{DiffOutput, UndoHint};
+use super::report::DiffOutput;
 use crate::cli::{FlowArgs, ProgressStyle};
 use crate::client::{ChangeApi, ConfigApi};
 use crate::command_context::CommandContext;
@@ -88,10 +88,7 @@ pub(crate) async fn wait_and_print(
 
     // The last line of a change with several steps names its undo, and so does a warning of denials.
     let is_step_of_change = report.is_one_step && own_revision.change != 0;
-    let undo = if is_step_of_change
-        || own_revision.denials.is_some()
-        || report.undo_hint == UndoHint::Omit
-    {
+    let undo = if is_step_of_change || own_revision.denials.is_some() {
         None
     } else {
         find_undo(ctx, group, &own_revision, &newest).await

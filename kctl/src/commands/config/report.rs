@@ -71,19 +71,9 @@ pub struct DiffOutput {
     /// Writing the configurations is one step of a command that also changes plugins.
     #[serde(skip)]
     pub is_one_step: bool,
-    #[serde(skip)]
-    pub undo_hint: UndoHint,
     /// The values of environment variables that the output must not show.
     #[serde(skip)]
     pub masked_values: EnvValues,
-}
-
-/// Whether the result of a change names its undo.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum UndoHint {
-    #[default]
-    Show,
-    Omit,
 }
 
 impl DiffOutput {

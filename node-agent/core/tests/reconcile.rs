@@ -796,6 +796,19 @@ fn missing_plugins_in_use_are_always_listed_together() {
     assert_eq!(node.next_action(), None);
 }
 
+#[test]
+fn a_missing_plugin_in_use_is_listed_before_another_is_retried_alone() {
+    let mut node = staged_node();
+    pass_preflight(&mut node, &MANAGED);
+    enable(&mut node, &["alpha", "beta"]);
+    let plugins = run_until_reload(&mut node, &[plugin("alpha"), plugin("beta")]);
+    node.attempts.give_up(&plugins, &injected_failure());
+
+    enable(&mut node, &["gamma"]);
+    node.observed.kong.enabled_in_cluster = Some(["gamma".to_owned()].into());
+    run_until_reload(&mut node, &[plugin("gamma")]);
+}
+
 /// Executes actions until a reload is due, which must be for exactly `names`. Returns their grants.
 fn run_until_reload(node: &mut Node, names: &[PluginName]) -> BTreeMap<PluginName, Grant> {
     loop {

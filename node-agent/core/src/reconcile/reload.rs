@@ -60,7 +60,7 @@ pub(super) fn may_reload_now(
 /// - Usually the batch has all plugins that wait for a reload.
 /// - Plugins whose shared change has failed are retried one at a time, to find the cause.
 /// - A *required* plugin has configurations in Kong but is not listed. Kong rejects any list that
-///   lacks one, so they join every usual batch, and are retried together after a failure.
+///   lacks one, so they join every usual batch. After a failure, they go first and together.
 pub(super) fn choose_reload_batch<'a>(
     awaiting_reload: &[&'a PluginPlanner<'a>],
     planners: &'a [PluginPlanner<'a>],
@@ -69,27 +69,20 @@ pub(super) fn choose_reload_batch<'a>(
     let required = planners
         .iter()
         .filter(|planner| planner.is_required_but_unlisted());
-    let failed_together: Vec<_> = awaiting_reload
-        .iter()
-        .filter(|planner| {
-            planner
-                .attempts
-                .must_go_alone(planner.plugin, planner.spec.grant)
-        })
-        .collect();
+    let first_failed = awaiting_reload.iter().find(|planner| {
+        planner
+            .attempts
+            .must_go_alone(planner.plugin, planner.spec.grant)
+    });
 
-    let has_required_plugin_failed = failed_together
+    let is_required_plugin_due = awaiting_reload
         .iter()
         .any(|planner| planner.is_required_but_unlisted());
-    let batch: Vec<&PluginPlanner<'_>> = if has_required_plugin_failed {
-        // These cannot be tried one at a time.
-        required.collect()
-    } else if let Some(first_failed) = failed_together.first() {
-        // Leave out even the required plugins, so that another failure is this plugin's own.
-        // They get a later reload, when no such retry is due.
-        vec![first_failed]
-    } else {
-        awaiting_reload.iter().copied().chain(required).collect()
+    let batch: Vec<&PluginPlanner<'_>> = match first_failed {
+        // Without them, the lone retry of a sound plugin would fail.
+        Some(_) if is_required_plugin_due => required.collect(),
+        Some(planner) => vec![*planner],
+        None => awaiting_reload.iter().copied().chain(required).collect(),
     };
 
     // The companions of a plugin include the plugin itself.

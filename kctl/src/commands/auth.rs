@@ -76,7 +76,8 @@ fn read_token(token: Option<String>) -> Outcome<String> {
 /// Logs in, and stores the token, the cluster's authorities and its members as a context.
 pub(crate) async fn login(global: &Global, args: LoginArgs) -> Outcome {
     let current_name = choose_name(global)?;
-    let stored_context = context::load_file()?.contexts.remove(&current_name);
+    let contexts = context::load_file()?.contexts;
+    let stored_context = contexts.get(&current_name).cloned();
     let has_explicit_url = args.url.is_some() || !global.server.is_empty();
     let endpoints = match args.url {
         Some(url) => vec![url],
@@ -101,7 +102,14 @@ pub(crate) async fn login(global: &Global, args: LoginArgs) -> Outcome {
     } else {
         current_name
     };
-    let ca = args.ca_file.map(std::fs::read_to_string).transpose()?;
+    let ca = match args.ca_file {
+        Some(path) => Some(std::fs::read_to_string(path)?),
+        // The token may not name the authority that an earlier login has stored.
+        None => contexts
+            .get(&name)
+            .filter(|stored| stored.is_cluster_of(&endpoints[0], &parsed_token))
+            .and_then(|stored| stored.ca.clone()),
+    };
     let mut context = Context {
         endpoints,
         insecure: global.insecure,

@@ -233,6 +233,10 @@ fn an_intermediate_is_replaced_only_by_one_that_its_clients_accept() {
             token.trim(),
         ])
         .ok();
+    // The token names the former root, so this login needs the stored authority.
+    workstation
+        .kctl(&["auth", "login", "--token", token.trim()])
+        .ok();
 }
 
 #[test]

@@ -195,9 +195,10 @@ fn find_start_in_processes(
     };
     let start = start.with_absolute_paths(working_dir);
     if options.conf.is_none()
+        && tree.rights.drops_root()
         && let Some(conf) = &start.conf
     {
-        check_conf_from_process(conf, tree)?;
+        check_conf_from_process(conf, tree.rights.user)?;
     }
     Ok(Some(start))
 }
@@ -240,19 +241,24 @@ fn ensure_files_exist(location: &KongLocation) -> Result<(), Fault> {
 
 /// Checks a kong.conf whose path comes only from the command line of a process. Kong's user can
 /// forge that command line, and must not be able to make root edit an arbitrary file.
-fn check_conf_from_process(conf: &Path, tree: &ProcessTree) -> Result<(), Fault> {
-    // The risk exists only if kctl runs as root and Kong does not.
-    if !tree.rights.drops_root() {
-        return Ok(());
-    }
-    let Ok(file) = ConfFile::read(conf, Dialect::default().grammar) else {
-        // kctl reads a kong.conf before each edit, so it cannot edit this one while reading fails.
-        // Whether the file may be missing is decided later, by `ensure_files_exist`.
-        return Ok(());
+fn check_conf_from_process(conf: &Path, kong_user: u32) -> Result<(), Fault> {
+    let file = match ConfFile::read(conf, Dialect::default().grammar) {
+        Ok(file) => file,
+        // `ensure_files_exist` decides whether the file may be missing.
+        Err(failure) if failure.code == Code::CONF_MISSING => return Ok(()),
+        // The agent would edit the file as soon as it becomes readable.
+        Err(failure) => {
+            let why = format!(
+                "Kong's command line names {}, which kctl cannot read as a kong.conf ({})",
+                conf.display(),
+                failure.code
+            );
+            return Err(not_located(why, "--conf"));
+        }
     };
     // The file is trusted if Kong's user owns it anyway, or if it is clearly a kong.conf.
     let (owner, _group) = file.owner;
-    if owner == tree.rights.user || file.is_clearly_kongs() {
+    if owner == kong_user || file.is_clearly_kongs() {
         return Ok(());
     }
     let why = format!(
@@ -397,5 +403,17 @@ mod tests {
         );
         assert_eq!(parse("nginx -p /usr/local/kong -c nginx.conf"), None);
         assert_eq!(parse("/bin/kong stop"), None);
+    }
+
+    #[test]
+    fn a_conf_that_only_a_process_names_must_be_readable() {
+        let directory = tempfile::tempdir().unwrap();
+        let conf = directory.path().join("other");
+        let kong_user = 12_345;
+        assert!(check_conf_from_process(&conf, kong_user).is_ok());
+
+        std::fs::write(&conf, "").unwrap();
+        let fault = check_conf_from_process(&conf, kong_user).unwrap_err();
+        assert_eq!(fault.code, Code::KONG_NOT_LOCATED);
     }
 }

@@ -14,7 +14,7 @@ pub(crate) struct Notices {
     start_obstacle: Mutex<Option<Failure>>,
     /// What the last preflight could not check.
     skipped_checks: Mutex<Option<Failure>>,
-    /// Says that the last change has reverted edits of the declarative file.
+    /// Says that the last change has reverted edits of the declarative file, or that its undo would.
     reverted_file: Mutex<Option<Failure>>,
     /// The configured values for which the latest releases have no field, to report to users.
     dropped_values: Mutex<Vec<DroppedValues>>,

@@ -265,7 +265,7 @@ fn is_fully_restored(view: &OperationView) -> bool {
 
 /// Warns about the nodes that successful operations changed: checks that kctl could not run there,
 /// growing memory, and problems that may keep Kong's next start from loading the plugins.
-/// After any operation, it names a declarative file that the way back has edited.
+/// After any operation, it names a declarative file that the way back has edited, or would edit.
 pub(crate) async fn warn_of_node_conditions(ctx: &CommandContext, operations: &[OperationView]) {
     const CODES: [Code; 9] = [
         Code::PLUGIN_SERVER_MAY_END,
@@ -281,8 +281,10 @@ pub(crate) async fn warn_of_node_conditions(ctx: &CommandContext, operations: &[
     let successful = operations
         .iter()
         .filter(|view| view.phase == Phase::Succeeded);
-    let changed_nodes = list_enabling_nodes(successful);
-    let target_nodes = list_enabling_nodes(operations.iter());
+    let changed_nodes = list_nodes_of_steps(successful, &[StepKind::Enable]);
+    // A dry run with `--rehearse` has no `Enable` step.
+    let target_nodes =
+        list_nodes_of_steps(operations.iter(), &[StepKind::Preflight, StepKind::Enable]);
     if target_nodes.is_empty() {
         return;
     }
@@ -308,13 +310,13 @@ pub(crate) async fn warn_of_node_conditions(ctx: &CommandContext, operations: &[
     }
 }
 
-/// The nodes in the `Enable` steps, where Kong loads a release.
-fn list_enabling_nodes<'a>(
+fn list_nodes_of_steps<'a>(
     operations: impl Iterator<Item = &'a OperationView>,
+    kinds: &[StepKind],
 ) -> BTreeSet<&'a String> {
     operations
         .flat_map(|view| &view.steps)
-        .filter(|step| step.name == StepKind::Enable)
+        .filter(|step| kinds.iter().any(|kind| step.name == *kind))
         .flat_map(|step| &step.nodes)
         .map(|result| &result.node)
         .collect()

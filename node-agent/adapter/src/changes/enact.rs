@@ -30,6 +30,7 @@ use self::plan::ChangePlan;
 use super::reload::ReloadFailure;
 use crate::Kong;
 use crate::entities::memory_only::IfBroken;
+use crate::entities::rewrites::warn_of_way_back;
 
 impl Kong {
     /// Takes Kong from `before` to `wanted`. The caller holds the change lock.
@@ -106,7 +107,8 @@ impl Kong {
 
     /// Edits kong.conf, and renders the prefix from it. Restores both if Kong rejects the file.
     async fn write_and_prepare(&self, plan: &ChangePlan<'_>) -> Result<(), Failure> {
-        self.notices.set_reverted_file(None);
+        self.notices
+            .set_reverted_file(warn_of_way_back(&plan.rewrites));
         self.save_ways_back(&plan.rewrites, plan.before, plan.wanted)?;
         self.write_conf_and_declarative_file(&plan.change, plan.wanted)?;
 

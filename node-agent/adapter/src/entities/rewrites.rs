@@ -14,6 +14,7 @@ use kctl_kong::admin_api::AdminApi;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::entities::declarative_plugins::invalid;
 use kctl_kong_config::declarative::{self, Entities, Rewrite, find_rewrites, revert_rewrites};
+use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
@@ -207,6 +208,20 @@ impl Kong {
             )
         })
     }
+}
+
+/// Tells before a change of release that its way back will edit the owner's file.
+pub(crate) fn warn_of_way_back(rejected: &Rewrites) -> Option<Failure> {
+    if rejected.is_empty() {
+        return None;
+    }
+    let plugins: Vec<_> = rejected.keys().map(PluginName::as_str).collect();
+    let message = format!(
+        "the former release of {} rejects the new values in the declarative file, so a rollback or \
+         an undo would revert them there, and keep your text with the ending .rolled-back",
+        join_names(&plugins)
+    );
+    Some(Failure::new(Code::DECLARATIVE_CONFIG_REVERTED, message))
 }
 
 async fn select_rejected(

@@ -246,7 +246,7 @@ fn a_removal_and_its_undo_leave_the_rest_of_the_file() {
 fn a_release_and_the_file_change_together_and_go_back_together() {
     let cluster = start_cluster(&[SHOP_YAML]);
     let node = &cluster.nodes()[0];
-    let install = |version: &str, unit: &str| {
+    let write_release = |version: &str, unit: &str| {
         let source = plugins::working(cluster.temp(), "quota", version);
         let field = format!("{{ per = {{ type = 'string', one_of = {{ '{unit}' }} }} }}");
         let config = format!("{{ config = {{ type = 'record', fields = {{ {field} }} }} }}");
@@ -254,17 +254,22 @@ fn a_release_and_the_file_change_together_and_go_back_together() {
         fs::write(source.join("kong/plugins/quota/schema.lua"), schema).unwrap();
         let text = format!("{SHOP_YAML}plugins:\n- {{name: quota, config: {{per: {unit}}}}}\n");
         fs::write(declarative_file(node), text).unwrap();
-        cluster.install(&source).ok();
+        source
     };
     let served_unit = || cluster.entities(node, "quota").unwrap()[0]["config"]["per"].clone();
-    install("1.0.0", "min");
+    cluster.install(&write_release("1.0.0", "min")).ok();
 
-    install("2.0.0", "minute");
+    let source = write_release("2.0.0", "minute");
+    for flags in [&["--dry-run", "--rehearse"][..], &[]] {
+        let output = cluster.install_with(&source, flags);
+        assert!(output.stderr.contains("undo would revert"), "{output:?}");
+        output.ok();
+    }
     assert_eq!(served_unit(), "minute");
     let owners_text = read_file(node);
 
     let output = kctl_ok(&cluster, "plugin undo quota --all-nodes --timeout 60s");
-    assert!(output.stderr.contains(".rolled-back"), "{output:?}");
+    assert!(output.stderr.contains("has reverted"), "{output:?}");
     assert_eq!(served_unit(), "min");
     let backup = declarative_file(node).with_extension("yml.rolled-back");
     assert_eq!(fs::read_to_string(backup).unwrap(), owners_text);

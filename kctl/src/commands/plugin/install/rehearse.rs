@@ -21,6 +21,7 @@ use super::check::CheckedPlugin;
 use super::reproduce::{suggest_comparison, suggest_trial};
 use super::{InstallOptions, request_dry_run, upload_provisionally};
 use crate::command_context::CommandContext;
+use crate::commands::plugin::change::warn_of_node_conditions;
 use crate::fail::{CliError, Outcome};
 use crate::output::{note, prefix_lines, warn};
 use crate::progress;
@@ -295,14 +296,16 @@ async fn rehearse(
         .map(|view| (view.plugins.join(" "), view.id))
         .collect();
     let flow = &options.flow;
-    progress::follow_all(
+    let views = progress::follow_all(
         &ctx.client,
         &labels_and_ids,
         flow.progress,
         flow.timeout,
         OperationView::has_ended,
     )
-    .await
+    .await?;
+    warn_of_node_conditions(ctx, &views).await;
+    Ok(views)
 }
 
 fn describe_result(view: &OperationView, findings: Vec<Finding>, verdict: Verdict) -> String {

@@ -22,6 +22,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, PreflightCheck};
 
 use crate::Kong;
+use crate::entities::rewrites::warn_of_way_back;
 
 impl Kong {
     /// Tests the plugins of `wanted` and their `existing_configs` in a scratch prefix.
@@ -150,7 +151,7 @@ impl Kong {
         let entities_check = self.check_reload_keeps_entities(prepared, wanted);
         // The check needs Kong's workers, so it is skipped if they do not answer.
         if let Some(result) = self.unless_unresponsive(prepared, entities_check).await {
-            result?;
+            self.notices.set_reverted_file(warn_of_way_back(&result?));
         }
         self.check_can_restart(prepared, tree)?;
         self.check_conf_is_in_effect(conf, prepared, wanted)

@@ -154,7 +154,8 @@ impl<'a> Flow<'a> {
             .is_some_and(|member| member.is_assigned)
     }
 
-    /// The values that the plugin gives this member, or else the one that the table inherits.
+    /// The values that the plugin assigns to `table.name`. If it assigns none, the values of `name`
+    /// in the table's class, which is the `__index` of its metatable.
     pub fn list_assigned(&self, table: Value<'a>, name: &'a str) -> Vec<Value<'a>> {
         if self.is_assigned(table, name) {
             return self.list_own(table, name);

@@ -70,7 +70,7 @@ pub(super) async fn connect(style: ProgressStyle) -> Result<ControlPlane, Fault>
     .await
 }
 
-/// Empty if there is none.
+/// Reads the token from its variable or file. Returns an empty text if neither is set.
 fn read_token() -> Result<String, Fault> {
     match TOKEN_SOURCE.get().and_then(Option::as_ref) {
         None => Ok(String::new()),

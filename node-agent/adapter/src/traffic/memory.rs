@@ -1,5 +1,5 @@
 //! Finds out whether new entities in Kong's database explain a rise of the workers' memory. The
-//! leader knows only of those that kctl has written.
+//! leader cannot tell, because it does not see the entities that other tools create.
 //!
 //! Listing them is costly, so it happens only at a new peak, halfway to a reported leak.
 

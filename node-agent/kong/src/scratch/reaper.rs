@@ -19,6 +19,7 @@ use crate::process;
 pub const PROGRAM: &str = "scratch-reaper";
 /// A Kong that is starting may fork or write during a sweep, so there are several.
 const SWEEPS: usize = 5;
+/// There is no condition to poll for: a Kong that is about to start shows no process yet.
 const SWEEP_PAUSE: Duration = Duration::from_millis(100);
 
 static IS_ENABLED: AtomicBool = AtomicBool::new(false);

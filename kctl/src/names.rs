@@ -21,7 +21,7 @@ use crate::complete;
 use crate::output::note;
 use crate::query::{all_nodes, all_plugins, get_cluster};
 
-/// The plugins of so many operations are known too, because `plugin undo` takes a removed one.
+/// How many operations are searched for names, because `plugin undo` also takes a removed plugin.
 const RECENT_OPERATIONS: u32 = 50;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

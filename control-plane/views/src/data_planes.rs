@@ -87,7 +87,7 @@ fn reported_kongs<'a>(
         .filter_map(|node| Some((node, &sources.fleet.status(node)?.kong)))
 }
 
-/// Finds the data planes that lack a plugin which others have got configurations of. Kong's control
+/// Finds the data planes that lack a plugin which other data planes use. Kong's control
 /// plane sends them nothing, and does not tell them.
 fn compare_with_peers<'a>(sources: &ViewSources<'a>) -> BTreeMap<&'a NodeId, Vec<Condition>> {
     let mut clusters_with_agent = BTreeSet::new();

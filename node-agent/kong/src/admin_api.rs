@@ -202,7 +202,7 @@ impl AdminApi {
         })
     }
 
-    /// Whether Kong lists a single entity, which takes its database and the agent's credentials.
+    /// Asks for one entity, as a cheap test of Kong's database and the agent's credentials.
     ///
     /// # Errors
     /// `ADMIN_API_UNREACHABLE`, `DATABASE_UNREACHABLE`.

@@ -75,6 +75,7 @@ impl Agent {
         observed: &NodeObservation,
     ) -> Result<(), EnactError> {
         let saved_state = self.ledger.record();
+        // `Self::publish` would borrow the whole agent, but `self.specs` is read meanwhile.
         let publisher = Publisher {
             ledger: &self.ledger,
             directories: &self.directories,

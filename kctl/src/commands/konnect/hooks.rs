@@ -161,7 +161,7 @@ pub(super) fn list_installed<'a>(plugins: impl IntoIterator<Item = &'a String>) 
         .collect()
 }
 
-/// The running operations, if they leave nothing of the goals to start.
+/// The running operations that lead to the goals. Empty if any goal needs a new operation.
 async fn find_started(session: &Session<'_>, goals: &Goals) -> Outcome<Vec<OperationAccepted>> {
     let mut running = Vec::new();
     for (plugin, goal) in goals {

@@ -93,14 +93,14 @@ impl<'a> KonnectPlan<'a> {
         })
     }
 
-    /// Only the plan of a dry run knows this for every plugin.
+    /// For [`Goal::Installed`], only a dry run plans the upload ahead.
     pub fn uploads_schema(&self) -> bool {
         self.plugins
             .iter()
             .any(|plugin| plugin.steps.contains(&Step::PutSchema))
     }
 
-    /// If so, the leader should accept the command's request in a dry run first.
+    /// Whether Konnect changes before the nodes. The leader should then accept a dry run first.
     pub(super) fn begins_in_konnect(&self) -> bool {
         self.plugins.iter().any(PluginSteps::begins_in_konnect)
     }
@@ -172,7 +172,7 @@ pub(super) fn describe_misfits(
     misfits: Vec<Misfit>,
 ) -> String {
     let lines = misfits.into_iter().map(|misfit| misfit.line).collect();
-    let list = session.list_configurations(lines);
+    let list = session.format_configurations(lines);
     format!(
         "{} {} rejects Konnect's values in {list}",
         release.plugin, release.version

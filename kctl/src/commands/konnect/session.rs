@@ -190,7 +190,7 @@ impl<'a> Session<'a> {
         let lines = configurations.iter().map(ToString::to_string).collect();
         let message = format!(
             "Konnect still uses {plugin} in {}",
-            self.list_configurations(lines)
+            self.format_configurations(lines)
         );
         Err(Fault::new(Code::KONNECT_IN_USE, message)
             .hint("delete them in Konnect, and repeat the command")
@@ -208,7 +208,7 @@ impl<'a> Session<'a> {
         }
         let message = format!(
             "{plugin} is named in the `ordering` of {}",
-            self.list_configurations(lines)
+            self.format_configurations(lines)
         );
         Err(Fault::new(Code::NAMED_IN_ORDERING, message)
             .hint("take it out of them in Konnect, and repeat the command")
@@ -291,7 +291,7 @@ impl<'a> Session<'a> {
     }
 
     /// "2 configurations:", and a line for each.
-    pub fn list_configurations(&self, mut lines: Vec<String>) -> String {
+    pub fn format_configurations(&self, mut lines: Vec<String>) -> String {
         let count = plural::count(lines.len(), "configuration");
         if lines.len() > self.ctx.printer.limit() {
             lines.truncate(self.ctx.printer.limit());

@@ -33,7 +33,7 @@ pub fn take_token() {
     for name in [TOKEN, TOKEN_FILE] {
         #[expect(
             unsafe_code,
-            reason = "this also covers child processes of future code"
+            reason = "removing the variables once covers every child process"
         )]
         // SAFETY: only concurrent access to the environment is unsound, and there is one thread.
         unsafe {

@@ -43,7 +43,7 @@ pub(crate) async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveSte
         confirmation::ensure_terminal("removing")?;
     }
 
-    // With Konnect, this command checks that itself.
+    // With Konnect, this command itself checks that the configurations are gone.
     let configs_gone = args.configs_gone || konnect::settings::applies_to(&group);
     // An older leader would ignore the option.
     if configs_gone {

@@ -64,7 +64,8 @@ impl Kong {
             .collect()
     }
 
-    /// The rewrites that the running releases reject. Any other may hide a value that was posted.
+    /// The rewrites that the running releases reject. Any other difference may come from
+    /// `POST /config`, and a reload must not overwrite it.
     pub(crate) async fn find_rejected_rewrites(
         &self,
         prepared: &KongEnv,

@@ -54,7 +54,7 @@ impl RejectionWatch {
         // In a restarted container, the new processes have the pids of the former ones.
         let is_of_former_kong = process::ticks_of(rejection.logged_by) < tree.master.started;
         let is_replaced = is_of_former_kong || !is_current(rejection.pid, tree);
-        if has_stored_another || is_replaced || deliveries.has_one_passed(now) {
+        if has_stored_another || is_replaced || deliveries.has_accepted_config(now) {
             self.standing = None;
             return None;
         }
@@ -120,7 +120,7 @@ impl Deliveries {
         self.last_reading = Some(reading);
     }
 
-    fn has_one_passed(&self, now: Instant) -> bool {
+    fn has_accepted_config(&self, now: Instant) -> bool {
         self.config_arrived_at
             .is_some_and(|at| now >= at + PARSE_TIME)
     }
@@ -143,7 +143,7 @@ mod tests {
             });
             deliveries.record(connection, now);
         }
-        deliveries.has_one_passed(now)
+        deliveries.has_accepted_config(now)
     }
 
     #[test]
@@ -170,6 +170,6 @@ mod tests {
                 now,
             );
         }
-        assert!(!deliveries.has_one_passed(now + PARSE_TIME));
+        assert!(!deliveries.has_accepted_config(now + PARSE_TIME));
     }
 }

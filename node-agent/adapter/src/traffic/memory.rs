@@ -19,7 +19,7 @@ const MIN_RISE_DIVISOR: u64 = 8;
 const BYTES_PER_ENTITY: u64 = 128 << 10;
 /// Workers may still grow this long after an entity was created.
 const REBUILD_MS: u64 = 30_000;
-/// Older entities explain nothing, or those of a quiet month would excuse a new leak.
+/// Older entities do not count. Otherwise a month's new entities would excuse today's leak.
 const MAX_AGE_MS: u64 = 600_000;
 
 #[derive(Debug, Default)]

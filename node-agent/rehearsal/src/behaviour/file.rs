@@ -14,8 +14,8 @@ const HEADING: &str =
     "# Written by `kctl plugin try --save`. To compare: kctl plugin try SOURCE --against FILE\n";
 /// For all requests together, which a comparison holds in memory.
 const MAX_ADDED_BYTES: usize = 512 << 20;
-/// For each byte of the file. The largest body that kctl invents has 1.3 MB, and its request takes
-/// more than 100 bytes there.
+/// For each byte of the file. A request takes over 100 bytes there, so every request may have a
+/// `--probe-body` with 1.5 MB of padding. Invented bodies are far smaller.
 const MAX_ADDED_BYTES_PER_BYTE: usize = 16 << 10;
 const BYTE_ORDER_MARK: char = '\u{feff}';
 

@@ -92,7 +92,7 @@ pub fn write(path: &Path, behaviour: &Behaviour) -> Outcome {
     if behaviour.grows_too_much(text.len()) {
         let message = format!("the requests for {} are too large", path.display());
         return Err(Fault::new(Code::NOT_WRITTEN, message)
-            .hint("use a smaller client_body_buffer_size, or fewer routes")
+            .hint("use a smaller --probe-body, or fewer routes")
             .into());
     }
     // With `--watch`, the first check may be hours old.

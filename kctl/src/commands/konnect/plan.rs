@@ -93,7 +93,7 @@ impl<'a> KonnectPlan<'a> {
         })
     }
 
-    /// For [`Goal::Installed`], only a dry run plans the upload ahead.
+    /// For `Goal::Installed`, only a dry run plans the upload ahead.
     pub fn uploads_schema(&self) -> bool {
         self.plugins
             .iter()

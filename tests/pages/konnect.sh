@@ -1,0 +1,3 @@
+# shellcheck shell=bash
+# A plugin for the linter. The page's other commands need Konnect.
+kctl plugin new rate-guard

@@ -1,6 +1,6 @@
 //! The demo of `kctl dev`: installs a sample plugin through kctl, as a user would. With `--once`,
-//! it does so under traffic, and continues with a configuration, a faulty upgrade that kctl must
-//! stop, and the removal. It checks each step on Kong itself.
+//! it continues under traffic: with a configuration, a faulty upgrade that kctl must stop, and the
+//! removal. It checks each step on Kong itself.
 
 mod clients;
 mod gateway;
@@ -38,14 +38,12 @@ pub(crate) async fn run_demo(plan: &Plan, once: bool) -> Outcome {
 
 async fn run_all_steps(plan: &Plan, gateway: &Gateway<'_>) -> Outcome {
     gateway.create_route().await?;
-    let clients = Clients::start(gateway.list_route_urls())?;
 
-    narrate(&format!(
-        "1. Install a plugin, while clients call the route /{ROUTE} on every node."
-    ))?;
+    narrate("1. Install a plugin. No route uses it yet.")?;
     install(plan, gateway).await?;
 
-    narrate("2. Turn it on for that route.")?;
+    narrate("2. Turn it on for a route. From now on, clients call that route on every node.")?;
+    let clients = Clients::start(gateway.list_route_urls())?;
     run_kctl(plan, &format!("config set {PLUGIN} --route {ROUTE} --yes")).await?;
     gateway.wait_for_greeting().await?;
 
@@ -57,12 +55,13 @@ async fn run_all_steps(plan: &Plan, gateway: &Gateway<'_>) -> Outcome {
     gateway.check_plugin_is_gone().await?;
 
     let answers = clients.stop().await;
-    narrate(&format!("kctl stopped the bad upgrade. {answers}"))
+    narrate(&format!("kctl stopped the bad upgrade.\n# {answers}"))
 }
 
 async fn install(plan: &Plan, gateway: &Gateway<'_>) -> Outcome {
     let source = GOOD.write_into(&plan.dir)?;
-    run_kctl(plan, &format!("plugin install {source} --all-nodes")).await?;
+    let command = format!("plugin install {source} --all-nodes --progress none");
+    run_kctl(plan, &command).await?;
     gateway.check_good_release_runs().await
 }
 

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
 # A plugin, and Kong in PATH.
 
-PATH=$PATH:$(dirname "$KONG")
+PATH=$(dirname "$KONG"):$PATH
 kctl plugin new hello

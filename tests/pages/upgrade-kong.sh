@@ -5,7 +5,7 @@
 DEV=$(kctl dev --kong-version 3.4.2 --members 1 --nodes 2 --detach)
 on_exit 'kctl dev down --dir "$DEV"'
 export KCTL_CONFIG=$DEV/kctl.toml
-PATH=$PATH:$(dirname "$KONG")
+PATH=$(dirname "$KONG"):$PATH
 
 kctl plugin new tracer
 sed -i '1i local propagation = require "kong.tracing.propagation"' tracer/kong/plugins/tracer/handler.lua

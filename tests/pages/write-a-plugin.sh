@@ -1,4 +1,4 @@
 # shellcheck shell=bash
 # A machine with Kong in PATH.
 
-PATH=$PATH:$(dirname "$KONG")
+PATH=$(dirname "$KONG"):$PATH

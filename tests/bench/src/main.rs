@@ -68,8 +68,8 @@ struct Args {
     /// declarative with a real Kong, such as postgres://kong:kong@127.0.0.1:5432.
     #[arg(long, requires = "kong", value_name = "URL")]
     pg: Option<String>,
-    /// Number of rounds; by default 20 for unpack and plan, 10 for agent, start, resolve and
-    /// dashboard, and 3 for the others. memory and traffic always run once.
+    /// Number of rounds; by default 20 for unpack and plan, 10 for start, resolve and dashboard,
+    /// 5 for agent, and 3 for the others. memory and traffic always run once.
     #[arg(long, value_parser = at_least(1))]
     rounds: Option<usize>,
     /// Duration of each round of writes, in seconds.

@@ -74,7 +74,8 @@ impl Part {
         match self {
             Self::Memory | Self::Traffic => 1,
             Self::Unpack | Self::Plan => requested.unwrap_or(20),
-            Self::Agent | Self::Start | Self::Resolve | Self::Dashboard => requested.unwrap_or(10),
+            Self::Start | Self::Resolve | Self::Dashboard => requested.unwrap_or(10),
+            Self::Agent => requested.unwrap_or(5),
             _ => requested.unwrap_or(3),
         }
     }

@@ -15,7 +15,18 @@ use super::commands::RecordingKong;
 use super::plugin;
 
 const WORKERS: usize = 2;
+/// It has an entity, because Kong with an empty configuration is never ready.
+const DECLARATIVE_FILE: &str =
+    "_format_version: '3.0'\nservices:\n- name: s\n  url: http://127.0.0.1:9\n";
 const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Where a Kong without a database gets its configuration from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConfigSource {
+    File,
+    /// After a reload of such a Kong, the agent also waits for Kong's event broker.
+    Posted,
+}
 
 /// A running Kong in a temporary directory. Dropping it stops Kong.
 #[derive(Debug)]
@@ -73,12 +84,12 @@ pub fn master_pid(prefix: &Path) -> Option<i32> {
 
 impl Node {
     /// Starts a node with the Kong at `bin`, and records its commands.
-    pub async fn start(bin: &Path) -> Self {
+    pub async fn start(bin: &Path, source: ConfigSource) -> Self {
         let temp = super::create_temp_dir("kctl-bench-");
         let kong = RecordingKong::new(bin, temp.path().join("bin"), temp.path().join("p"));
         let addresses = free_addresses(3);
         let [proxy, admin, status] = [0, 1, 2].map(|n: usize| &addresses[n]);
-        let text = format!(
+        let mut text = format!(
             "prefix = {}\n\
              database = off\n\
              proxy_listen = {proxy}\n\
@@ -90,6 +101,11 @@ impl Node {
              plugins = bundled\n",
             temp.path().join("p").display()
         );
+        if source == ConfigSource::File {
+            let file = temp.path().join("kong.yml");
+            fs::write(&file, DECLARATIVE_FILE).unwrap();
+            text += &format!("declarative_config = {}\n", file.display());
+        }
         fs::write(temp.path().join("kong.conf"), text).unwrap();
         let client = kctl_net::http::direct_client()
             .pool_max_idle_per_host(0)
@@ -105,7 +121,10 @@ impl Node {
         };
 
         node.run(&["start", "-c", &node.conf().to_string_lossy()], &[]);
-        let ready_status = node.ready_status().await;
+        let ready_status = match source {
+            ConfigSource::File => Some(200),
+            ConfigSource::Posted => node.ready_status().await,
+        };
         node.wait_for_new_workers(&BTreeSet::new(), None, ready_status)
             .await;
         node

@@ -31,7 +31,7 @@ use self::leader::{EPOCH, ScriptedLeader};
 use self::rounds::{Change, Measurement, Round, record};
 use crate::harness;
 use crate::harness::commands::now;
-use crate::harness::node::Node;
+use crate::harness::node::{ConfigSource, Node};
 use crate::harness::report::Report;
 use crate::harness::{certificates, plugin};
 
@@ -57,20 +57,27 @@ pub fn run(report: &mut Report, real_kong: Option<&Path>, rounds: usize) {
     let stand_in = sources.path().join("kong");
     std::os::unix::fs::symlink(kctl_binary(), &stand_in).unwrap();
 
-    let results = harness::runtime().block_on(compare(
-        real_kong.unwrap_or(&stand_in),
-        sources.path(),
-        rounds,
-    ));
-    for (change, rounds) in Change::ALL.into_iter().zip(results) {
-        record(report, change, &rounds);
+    let kong = real_kong.unwrap_or(&stand_in);
+    for (config, label) in [
+        (ConfigSource::File, "Kong with a file"),
+        (ConfigSource::Posted, "Kong for `POST /config`"),
+    ] {
+        let results = harness::runtime().block_on(compare(kong, config, sources.path(), rounds));
+        for (change, rounds) in Change::ALL.into_iter().zip(results) {
+            record(report, label, change, &rounds);
+        }
     }
 }
 
 /// Returns the rounds of each change, in the order of [`Change::ALL`].
-async fn compare(kong: &Path, sources: &Path, rounds: usize) -> [Vec<Round>; 3] {
-    let mut agent_node = AgentNode::new(Node::start(kong).await, sources).await;
-    let mut baseline_loop = BaselineLoop::new(Node::start(kong).await, sources.to_owned());
+async fn compare(
+    kong: &Path,
+    config: ConfigSource,
+    sources: &Path,
+    rounds: usize,
+) -> [Vec<Round>; 3] {
+    let mut agent_node = AgentNode::new(Node::start(kong, config).await, sources).await;
+    let mut baseline_loop = BaselineLoop::new(Node::start(kong, config).await, sources.to_owned());
     let mut results = Change::ALL.map(|_| Vec::new());
     // The first round does not count: in it the agent connects, detects Kong's version and creates
     // directories.

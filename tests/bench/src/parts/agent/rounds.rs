@@ -109,7 +109,7 @@ impl Measurement {
 }
 
 /// Prints the times of all rounds of one change. Records what the agent adds.
-pub fn record(report: &mut Report, change: Change, rounds: &[Round]) {
+pub fn record(report: &mut Report, label: &str, change: Change, rounds: &[Round]) {
     println!(
         "\n{change:?} ({} rounds), medians in ms            agent      bare      more",
         rounds.len()
@@ -146,7 +146,7 @@ pub fn record(report: &mut Report, change: Change, rounds: &[Round]) {
     }
 
     report.check(
-        &format!("{change:?}: time that the agent adds"),
+        &format!("{change:?}, {label}: time that the agent adds"),
         median_by(rounds, |round| round.agent.overhead_over(&round.baseline)),
         "ms",
         TARGET,

@@ -15,61 +15,68 @@ use clients::Clients;
 pub(super) use gateway::extend_access_logs;
 use gateway::{Gateway, ROUTE};
 use sample::{FAULTY, GOOD, PLUGIN};
-use transcript::{narrate, run_kctl, try_kctl};
+use transcript::{Shell, narrate};
 
 /// Without `once`, this never returns after the install, so that the user can take over.
 pub(crate) async fn run_demo(plan: &Plan, once: bool) -> Outcome {
+    let shell = Shell::new(&plan.dir)?;
     health::wait_until_ready(plan, START_TIMEOUT).await?;
     print_size(plan);
 
     let gateway = Gateway::new(plan)?;
     if once {
-        return run_all_steps(plan, &gateway).await;
+        return run_all_steps(&shell, &gateway).await;
     }
 
     narrate("Install a sample plugin.")?;
-    install(plan, &gateway).await?;
-    narrate("See what the cluster runs.")?;
-    run_kctl(plan, "status").await?;
+    install(&shell, &gateway).await?;
+    narrate("See what the nodes run.")?;
+    shell.run_kctl("node list").await?;
     eprintln!("\nready; Ctrl-C stops it.");
     print_hints(plan);
     std::future::pending().await
 }
 
-async fn run_all_steps(plan: &Plan, gateway: &Gateway<'_>) -> Outcome {
+async fn run_all_steps(shell: &Shell<'_>, gateway: &Gateway<'_>) -> Outcome {
     gateway.create_route().await?;
 
     narrate("1. Install a plugin. No route uses it yet.")?;
-    install(plan, gateway).await?;
+    install(shell, gateway).await?;
 
     narrate("2. Turn it on for a route. From now on, clients call that route on every node.")?;
     let clients = Clients::start(gateway.list_route_urls())?;
-    run_kctl(plan, &format!("config set {PLUGIN} --route {ROUTE} --yes")).await?;
+    shell
+        .run_kctl(&format!("config set {PLUGIN} --route {ROUTE} --yes"))
+        .await?;
     gateway.wait_for_greeting().await?;
 
     narrate("3. Try a bad upgrade: it loads, but throws if a request lacks a header.")?;
-    try_faulty_upgrade(plan, gateway).await?;
+    try_faulty_upgrade(shell, gateway).await?;
 
     narrate("4. Remove the plugin, in the order that is safe for Kong.")?;
-    run_kctl(plan, &format!("plugin remove {PLUGIN} --all-nodes --yes")).await?;
+    shell
+        .run_kctl(&format!("plugin remove {PLUGIN} --all-nodes --yes"))
+        .await?;
     gateway.check_plugin_is_gone().await?;
 
     let answers = clients.stop().await;
     narrate(&format!("kctl stopped the bad upgrade.\n# {answers}"))
 }
 
-async fn install(plan: &Plan, gateway: &Gateway<'_>) -> Outcome {
-    let source = GOOD.write_into(&plan.dir)?;
+async fn install(shell: &Shell<'_>, gateway: &Gateway<'_>) -> Outcome {
+    let source = GOOD.write_into(shell.dir)?;
     let command = format!("plugin install {source} --all-nodes --progress none");
-    run_kctl(plan, &command).await?;
+    shell.run_kctl(&command).await?;
     gateway.check_good_release_runs().await
 }
 
 /// The rehearsal stops the release. Where none can run, as before Kong 3.0, the first node's
 /// traffic shows the error, and kctl rolls back.
-async fn try_faulty_upgrade(plan: &Plan, gateway: &Gateway<'_>) -> Outcome {
-    let source = FAULTY.write_into(&plan.dir)?;
-    let status = try_kctl(plan, &format!("plugin install {source} --all-nodes")).await?;
+async fn try_faulty_upgrade(shell: &Shell<'_>, gateway: &Gateway<'_>) -> Outcome {
+    let source = FAULTY.write_into(shell.dir)?;
+    let status = shell
+        .try_kctl(&format!("plugin install {source} --all-nodes"))
+        .await?;
     let failed_operation = i32::from(CliError::OperationFailed.exit_code());
     if status.code() != Some(failed_operation) {
         let message = format!("kctl's checks did not stop the bad upgrade ({status})");

@@ -21,6 +21,7 @@ use kctl_views::ViewSources;
 
 use crate::hybrid::ConfigOwner;
 use crate::policy::parse_accepted;
+use crate::suggest_wait_or_abort;
 
 const USE_KONGPLUGIN: &str = "with the ingress controller, configure plugins in a KongPlugin or \
     KongClusterPlugin: kubectl explain kongplugin";
@@ -193,21 +194,15 @@ pub fn ensure_not_busy<'a>(
     group: &GroupName,
     plugins: impl Iterator<Item = &'a str>,
 ) -> Result<(), Fault> {
-    let Some(record) = sources.state.groups.get(group) else {
-        return Ok(());
-    };
     for name in plugins {
-        let installed = record
-            .plugins
-            .iter()
-            .find(|(installed_name, _)| installed_name.as_str() == name);
-        if let Some((_, plugin)) = installed
-            && let Some(operation) = &plugin.operation
+        if let Ok(plugin) = PluginName::parse(name)
+            && let Some(running) = sources.state.operation_on(group, &plugin)
         {
-            let message =
-                format!("operation {operation} changes {name}, so its configurations have to wait");
-            return Err(Fault::new(Code::PLUGIN_BUSY, message)
-                .hint(format!("kctl operation status {operation} -w")));
+            let message = format!(
+                "operation {} changes {name}, so its configurations have to wait",
+                running.id
+            );
+            return Err(Fault::new(Code::PLUGIN_BUSY, message).hint(suggest_wait_or_abort(running)));
         }
     }
     Ok(())

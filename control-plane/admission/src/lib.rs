@@ -177,14 +177,18 @@ impl OperationRequest {
                     self.plugin,
                     self.group
                 );
-                let mut hint = format!("kctl operation status {} -w", running.id);
-                if running.phase != Phase::RollingBack {
-                    hint += &format!("; to take it back: kctl operation abort {}", running.id);
-                }
-                Err(Fault::new(Code::PLUGIN_BUSY, message).hint(hint))
+                Err(Fault::new(Code::PLUGIN_BUSY, message).hint(suggest_wait_or_abort(running)))
             }
         }
     }
+}
+
+fn suggest_wait_or_abort(running: &Operation) -> String {
+    let mut hint = format!("kctl operation status {} -w", running.id);
+    if running.phase != Phase::RollingBack {
+        hint += &format!("; to take it back: kctl operation abort {}", running.id);
+    }
+    hint
 }
 
 /// Whether all members run a version that stores the traffic check of this kind of operation. An

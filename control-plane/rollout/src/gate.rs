@@ -248,7 +248,7 @@ pub(crate) fn describe_pause(operation: &Operation, pause: &OperationPause) -> W
         PauseCause::Step(kind) => (
             Code::STEP_DONE,
             format!(
-                "the removal stops after {kind}, as requested; to continue: \
+                "the removal stops after {kind}, as requested; to finish it and delete the files: \
                  kctl operation resume {id}; to undo it: kctl operation abort {id}"
             ),
         ),

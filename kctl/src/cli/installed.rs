@@ -10,8 +10,8 @@ pub struct InstalledArgs {
     /// Check the plugins that are installed in the cluster instead of a source, before Kong is
     /// upgraded to --kong.
     ///
-    /// What works with the running Kong but would break with that version is an error. So is a name
-    /// of a plugin or module that this version takes for its own. --name selects one plugin.
+    /// What works with the running Kong but would break with that version is an error. It is also an
+    /// error if that version has a plugin or module of the same name. --name selects one plugin.
     #[arg(
         long,
         conflicts_with_all = SOURCE_ONLY,

@@ -72,7 +72,7 @@ pub enum OperationCommand {
     /// Cancel an operation and restore the previous state.
     ///
     /// A removal can be aborted until it deletes files; kctl then restores the plugin and its
-    /// configurations. Exit code 3.
+    /// configurations. The command that started the operation exits with 3.
     Abort(FollowArgs),
 }
 

@@ -226,7 +226,7 @@ pub struct SourceArgs {
     /// plugins.
     ///
     /// Modules become part of the plugin's release. Several plugins are installed together; list
-    /// each plugin before those that it depends on.
+    /// each plugin before its dependencies.
     #[arg(value_name = "DEPENDENCY", help_heading = None::<&'static str>)]
     pub dependencies: Vec<PathBuf>,
     /// Allow modules that replace modules of Kong or OpenResty.
@@ -360,7 +360,7 @@ pub struct MethodArgs {
     pub make: bool,
     /// With path: directory of the files on every node. Default: where Lua finds them.
     ///
-    /// Either the plugin's own directory, or one that contains kong/plugins/NAME.
+    /// Either the plugin's own directory, or a directory that contains kong/plugins/NAME.
     #[arg(long, value_name = "DIR", value_hint = clap::ValueHint::DirPath)]
     pub path: Option<String>,
 }

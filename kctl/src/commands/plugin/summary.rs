@@ -163,8 +163,8 @@ pub fn find_last_step(view: &OperationView) -> &str {
 pub fn describe_stopped_removal(view: &OperationView) -> String {
     let step = find_last_step(view);
     format!(
-        "⏸ {step} is done and {} stays as it is (operation {id}).\n  \
-         continue: kctl operation resume {id}, or roll back: kctl operation abort {id}\n",
+        "⏸ {step} is done; the removal of {} is paused (operation {id}).\n  \
+         finish it: kctl operation resume {id}, or roll back: kctl operation abort {id}\n",
         view.plugins.join(" "),
         id = view.id
     ) + &describe_traffic_check(view)

@@ -17,7 +17,7 @@ pub enum Need {
     Requests,
     /// Each place is a route or a pool, such as "service shop".
     RequestsOn(Vec<String>),
-    /// Some answers were unusual.
+    /// Some answers were unusual, or slow.
     Proof,
 }
 

@@ -73,12 +73,8 @@ impl Packages {
 
         // Keep an intact slot, and replace a damaged one.
         let placement = release.placement();
-        let target = self.slot(plugin, &placement);
-        if target.exists() {
-            if self.verify(plugin, &placement) {
-                return Ok(());
-            }
-            self.delete_slot(&target)?;
+        if self.slot(plugin, &placement).exists() && self.verify(plugin, &placement) {
+            return Ok(());
         }
 
         self.build_slot(package, release, artifact, lua_path).await
@@ -102,6 +98,11 @@ impl Packages {
         let note = self
             .apply_method(&package, release, &draft, lua_path)
             .await?;
+        // A damaged slot stays until here. With the method `path`, it is intact again as soon as
+        // the user puts the files back.
+        if target.exists() {
+            self.delete_slot(&target)?;
+        }
 
         // Write the files, and then hash what is on the disk.
         let is_verified = run_blocking({

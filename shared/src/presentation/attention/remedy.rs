@@ -144,6 +144,9 @@ pub fn for_condition(
             format!("do not restart or reload Kong yet; check the plugins: {lint}").into()
         }
         Code::REPAIR_STOPPED => followed_by_nodes("fix the cause, then: kctl node reconcile"),
+        Code::PATH_NOT_FOUND | Code::PATH_DIFFERS => {
+            followed_by_nodes("put the release's files there, then: kctl node reconcile")
+        }
         // On a node that is not rejected, this code means that two copies of its agent run. There
         // is nothing to approve then, so show the code's general advice (`todo`).
         Code::NODE_ID_IN_USE if node.state != NodeState::Refused => code.todo().into(),

@@ -195,6 +195,34 @@ fn sync_repairs_files_and_works_without_the_control_plane() {
 }
 
 #[test]
+fn kong_may_start_again_once_the_users_own_files_are_back() {
+    let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
+    let sources = plugins::working(cluster.temp(), "own", "1.0.0");
+    let in_place = ["--method", "path", "--path", sources.to_str().unwrap()];
+    cluster.install_with(&sources, &in_place).ok();
+    let node = cluster.node("kong-1");
+    let config = agent_config(&node);
+    let elsewhere = cluster.temp().join("elsewhere");
+
+    take_down(&node);
+    fs::rename(&sources, &elsewhere).unwrap();
+    sync(&config, &[]).fails_with("PATH_NOT_FOUND");
+    let _agent = Daemon::agent(&config);
+    until("the agent misses the files", || {
+        let status = cluster.kctl(&["status"]).stdout;
+        status.contains("DRIFT_FILES").then_some(())
+    });
+
+    fs::rename(&elsewhere, &sources).unwrap();
+    sync(&config, &[]).ok();
+    start_kong(&cluster, &node);
+    until("the node has recovered", || {
+        let status = cluster.kctl(&["status"]).stdout;
+        status.contains("Nothing needs attention").then_some(())
+    });
+}
+
+#[test]
 fn a_rejected_agent_names_the_rejection() {
     let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
     let (_, config) = new_node(&cluster, "kong-9");

@@ -40,7 +40,7 @@ pub(crate) async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveSte
     // Fail before any request if the confirmation cannot be asked for.
     let needs_confirmation = !args.flow.yes && !args.flow.dry_run;
     if needs_confirmation {
-        confirmation::ensure_terminal("removing")?;
+        confirmation::ensure_terminal("removing or disabling a plugin")?;
     }
 
     // With Konnect, this command itself checks that the configurations are gone.

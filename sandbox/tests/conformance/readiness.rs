@@ -11,6 +11,7 @@ const INVALID_DECLARATIVE_CONFIG: u64 = 14;
 #[test]
 fn only_a_good_reload_brings_readiness_back() {
     let node = Node::dbless();
+    node.wait_until("every worker is ready", || node.readiness().status == 200);
     node.assert_readiness(200, "ready");
     node.reload_and_wait();
 

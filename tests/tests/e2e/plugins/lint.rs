@@ -6,8 +6,8 @@ use std::time::Instant;
 
 use kctl_package::{LoadOptions, NoEvaluator, load};
 use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
-use kctl_tests::exit_code;
 use kctl_tests::plugins::{self, BROKEN, SCHEMA};
+use kctl_tests::{exit_code, repository_path};
 use serde_json::Value;
 
 fn kctl(args: &[&str]) -> KctlOutput {
@@ -260,11 +260,7 @@ fn a_bundled_name_is_rejected_only_for_versions_that_have_the_plugin() {
 
 #[test]
 fn the_sample_of_kctl_dev_has_no_warnings() {
-    let out = lint(
-        &Path::new(env!("CARGO_MANIFEST_DIR")).join("../sandbox/sample"),
-        &[],
-    )
-    .ok();
+    let out = lint(&repository_path("sandbox/sample"), &[]).ok();
     assert!(out.contains("0 errors, 0 warnings"), "{out}");
 }
 

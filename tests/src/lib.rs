@@ -40,6 +40,7 @@ mod skip;
 pub mod small_filesystem;
 pub mod wait;
 pub mod web;
+pub mod workers;
 
 use std::path::{Path, PathBuf};
 

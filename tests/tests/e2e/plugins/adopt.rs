@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kctl_tests::cluster::Cluster;
+use kctl_tests::workers::replace_workers;
 use kctl_tests::{DevNode, plugins, until};
 use serde_json::Value;
 
@@ -33,13 +34,15 @@ fn install_by_hand(cluster: &Cluster, node: &DevNode, sources: &Path, name: &str
     let kong = &node.kong;
     let prefix = &node.prefix;
 
-    for args in [
-        vec!["prepare", "-c", conf, "-p", prefix],
-        vec!["reload", "-p", prefix],
-    ] {
-        let output = Command::new(kong).args(&args).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-    }
+    replace_workers(Path::new(&node.prefix), || {
+        for args in [
+            vec!["prepare", "-c", conf, "-p", prefix],
+            vec!["reload", "-p", prefix],
+        ] {
+            let output = Command::new(kong).args(&args).output().unwrap();
+            assert!(output.status.success(), "{output:?}");
+        }
+    });
     until("the plugin of this node", || {
         cluster.loaded_version(node, name)
     });

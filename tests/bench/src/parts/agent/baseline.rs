@@ -6,11 +6,12 @@
 use std::fs;
 use std::path::PathBuf;
 
+use kctl_tests::workers::master_pid;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::rounds::Change;
 use crate::harness;
-use crate::harness::node::{Node, master_pid};
+use crate::harness::node::Node;
 
 /// Environment for `kong config parse`: no database, no configuration, no reports to Kong.
 const ISOLATED_ENV: [(&str, &str); 3] = [

@@ -11,9 +11,8 @@ use kctl_tests::DevNode;
 use kctl_tests::cluster::{Cluster, request};
 use kctl_tests::kong_nodes::{run_kong, str_field};
 use kctl_tests::process::{signal, stop};
+use kctl_tests::workers::{Workers, master_pid};
 use reqwest::Method;
-
-use crate::harness::node::{Workers, master_pid};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);

@@ -7,6 +7,7 @@ use std::process::Command;
 
 use kctl_tests::output::assert_contains;
 use kctl_tests::single_node::{Node, SCHEMA, handler};
+use kctl_tests::workers::replace_workers;
 use kctl_tests::{exit_code, until};
 use serde_json::Value;
 
@@ -94,9 +95,9 @@ fn files_outside_the_lua_path_are_found_and_the_suggested_fix_works() {
             "{finding:#}"
         );
         assert_fix_changes_nothing(&node);
-        apply_suggested_fix(&node, &finding);
+        replace_workers(&node.prefix(), || apply_suggested_fix(&node, &finding));
 
-        // Workers from before the reload can still answer for a moment.
+        // The doctor reports old workers until they have ended.
         until(&format!("a healthy node after {entry} {folder}"), || {
             (doctor_exit_code(&node, &[]) == 0).then_some(())
         });

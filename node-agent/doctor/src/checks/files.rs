@@ -45,10 +45,7 @@ fn check_plugin(facts: &Facts, name: &str, files: &PluginFiles) -> Vec<Finding> 
             .detail(format!(
                 "Kong cannot load {name} through it after the next reload"
             ))
-            .fix(format!(
-                "restore the target, or remove the link and remove {name} from `{}`",
-                facts.plugins_key()
-            )),
+            .fix(facts.or_unlist("restore the target", Some(name))),
         );
     }
 
@@ -78,10 +75,10 @@ fn check_plugin(facts: &Facts, name: &str, files: &PluginFiles) -> Vec<Finding> 
                 format!("{name} is written for Kong before 3.0: {sign}"),
             )
             .about(name)
-            .fix(
-                "port it to Kong 3 (kctl plugin lint DIRECTORY lists what to change), or \
-                 remove it from `plugins`",
-            ),
+            .fix(facts.or_unlist(
+                "port it to Kong 3 (kctl plugin lint DIRECTORY lists what to change)",
+                Some(name),
+            )),
         );
     }
     findings

@@ -171,21 +171,15 @@ fn describe_files(files: &PluginFiles, code: &Code) -> Vec<String> {
 }
 
 fn suggest_fix(facts: &Facts, LoadFailure { plugin, failure }: &LoadFailure) -> String {
-    let name = plugin.as_deref().unwrap_or("a plugin");
-    let key = facts.plugins_key();
+    let name = plugin.as_deref();
     match failure.code {
-        Code::NO_HANDLER => format!("install {name}, or remove it from {}", facts.setting(key)),
-        Code::NO_SCHEMA => {
-            format!("add schema.lua beside its handler.lua, or remove {name} from `{key}`")
-        }
+        Code::NO_HANDLER => facts.or_unlist("install it", name),
+        Code::NO_SCHEMA => facts.or_unlist("add schema.lua beside its handler.lua", name),
         Code::MISSING_DEPENDENCY => {
             "install the module on this node (or correct lua_package_path), then reload".to_owned()
         }
-        _ if plugin.is_none() => "fix the error that Kong reports".to_owned(),
-        _ => format!(
-            "fix the error that Kong reports, or remove {name} from {}",
-            facts.setting(key)
-        ),
+        _ if name.is_none() => "fix the error that Kong reports".to_owned(),
+        _ => facts.or_unlist("fix the error that Kong reports", name),
     }
 }
 
@@ -276,10 +270,7 @@ fn check_files_exist(facts: &Facts, name: &str, files: &PluginFiles) -> Option<F
     let finding = Finding::error(code, message)
         .about(name)
         .detail("its files are neither on lua_package_path nor in the default places")
-        .fix(format!(
-            "install {name}, or remove it from {}",
-            facts.setting(facts.plugins_key())
-        ));
+        .fix(facts.or_unlist("install it", Some(name)));
     Some(
         misplaced::diagnose_listed_plugin(facts, name)
             .unwrap_or_else(|| offer_removal(facts, finding, name)),

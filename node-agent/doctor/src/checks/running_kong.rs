@@ -85,18 +85,19 @@ fn check_worker_init(facts: &Facts) -> Option<Finding> {
         return Some(report_worker_without_plugin(facts, logged_error));
     }
 
+    let plugin = find_plugin_name(logged_error);
     let finding = Finding::error(
         Code::INIT_WORKER_FAILED,
         "init_worker of a plugin failed, so all workers started with errors",
     )
     .says(logged_error)
-    .fix(format!(
-        "fix the plugin that Kong names and reload, or remove it from `{}`",
-        facts.plugins_key()
+    .fix(facts.or_unlist(
+        "fix the plugin that Kong names and reload",
+        plugin.as_deref(),
     ));
     let finding = offer_reload_if_plugins_load(facts, finding);
     Some(Finding {
-        subject: find_plugin_name(logged_error),
+        subject: plugin,
         ..finding
     })
 }
@@ -260,10 +261,8 @@ fn check_admin_api(facts: &Facts) -> Option<Finding> {
 /// Reports an Admin API that the `api.lua` of a plugin has broken.
 fn report_broken_admin_api(facts: &Facts, failure: &Failure) -> Finding {
     let message = "every request to the Admin API fails with an internal error";
-    let finding = Finding::error(failure.code.clone(), message).fix(format!(
-        "fix the api.lua that Kong names and reload, or remove the plugin from `{}`",
-        facts.plugins_key()
-    ));
+    let finding = Finding::error(failure.code.clone(), message)
+        .fix(facts.or_unlist("fix the api.lua that Kong names and reload", None));
     let mut finding = match &facts.log.runtime {
         Some(logged_error) => finding.says(logged_error),
         None => finding.because(failure),

@@ -39,6 +39,21 @@ impl Facts {
         self.then_load(&how)
     }
 
+    /// The advice to do `step` for a broken plugin, or else to stop loading it. Kong does not start
+    /// without a plugin that has configurations, so those go first.
+    pub fn or_unlist(&self, step: &str, plugin: Option<&str>) -> String {
+        let name = plugin.unwrap_or("the plugin");
+        let list = self.setting(self.plugins_key());
+        let is_unused = plugin
+            .zip(self.in_use())
+            .is_some_and(|(plugin, used_plugins)| !used_plugins.contains(plugin));
+        if is_unused {
+            format!("{step}, or remove {name} from {list}")
+        } else {
+            format!("{step}, or delete any configurations of {name} and then remove it from {list}")
+        }
+    }
+
     /// The advice to do `step`, and to load kong.conf.
     pub fn then_load(&self, step: &str) -> String {
         format!("{step}, then: {}", self.load_command())

@@ -21,6 +21,7 @@ use fixture::{
 use kctl_tests::cluster::{KctlOutput, kctl_binary};
 use kctl_tests::output::assert_contains;
 use kctl_tests::single_node::{Node, SCHEMA, handler};
+use kctl_tests::workers::replace_workers;
 use kctl_tests::{exit_code, skip, until};
 use serde_json::{Value, json};
 
@@ -106,6 +107,7 @@ fn an_unused_plugin_without_files_is_removed_from_the_list() {
         finding["kong_says"].as_str().unwrap(),
         "ghost plugin is enabled but not installed",
     );
+    assert_contains(finding["fix"].as_str().unwrap(), "or remove ghost from");
     assert_fix_heals(&node, &[]);
     assert_contains(&node.read_conf(), "plugins = bundled\n");
     assert_eq!(node.get("/").unwrap().0, 200);
@@ -490,10 +492,8 @@ fn dangling_links_and_shadowed_files_are_reported() {
     fs::create_dir_all(&second).unwrap();
     fs::write(second.join("handler.lua"), handler("9.0.0", "")).unwrap();
     fs::write(second.join("schema.lua"), SCHEMA.replace("NAME", "foo")).unwrap();
-    prepare_and_reload(&node);
-    until("the new copy", || {
-        (node.loaded("foo").as_deref() == Some("9.0.0")).then_some(())
-    });
+    replace_workers(&node.prefix(), || prepare_and_reload(&node));
+    assert_eq!(node.loaded("foo").as_deref(), Some("9.0.0"));
     let finding = expect_first_finding(&node, "FILES_SHADOWED");
     assert_contains(finding["message"].as_str().unwrap(), "second");
 }
@@ -560,13 +560,9 @@ fn a_plugin_with_an_entity_in_the_database_is_listed_again() {
     );
     node.write_conf(&text);
     write_plugin(&node, "foo", "");
-    prepare_and_reload(&node);
-    until("foo", || node.loaded("foo"));
+    replace_workers(&node.prefix(), || prepare_and_reload(&node));
+    node.create("/plugins", json!({ "name": "foo" }));
 
-    // Workers from before the reload can still answer for a moment.
-    until("the Admin API to accept the plugin", || {
-        (node.send("POST", "/plugins", json!({ "name": "foo" })).0 == 201).then_some(())
-    });
     edit_conf(&node, "plugins = bundled,foo", "plugins = bundled");
     let finding = expect_first_finding(&node, "IN_USE_NOT_ENABLED");
     assert!(

@@ -137,6 +137,10 @@ fn a_rejected_reload_is_repeated_once_its_cause_is_gone() {
     let finding = expect_first_finding(&node, "PLUGIN_SYNTAX_ERROR");
     assert_eq!(finding["subject"], "foo", "{finding:#}");
     assert_eq!(finding["can_fix"], false, "{finding:#}");
+    assert_contains(
+        finding["fix"].as_str().unwrap(),
+        "delete any configurations of foo and then remove it",
+    );
     let (exit_status, report) = doctor(&node, &["--fix", "--yes"]);
     assert_eq!(exit_status, exit_code::ERROR, "{report:#}");
 

@@ -184,11 +184,14 @@ impl OperationRequest {
 }
 
 fn suggest_wait_or_abort(running: &Operation) -> String {
-    let mut hint = format!("kctl operation status {} -w", running.id);
-    if running.phase != Phase::RollingBack {
-        hint += &format!("; to take it back: kctl operation abort {}", running.id);
+    let status = format!("kctl operation status {}", running.id);
+    let abort = format!("to take it back: kctl operation abort {}", running.id);
+    match running.phase {
+        Phase::RollingBack => format!("{status} -w"),
+        // It waits for a person, so watching it would not end it.
+        Phase::Paused => format!("it is paused; to see how to continue it: {status}; {abort}"),
+        _ => format!("{status} -w; {abort}"),
     }
-    hint
 }
 
 /// Whether all members run a version that stores the traffic check of this kind of operation. An

@@ -387,6 +387,10 @@ fn a_disabled_plugin_can_be_enabled_again() {
         .ok();
     assert_eq!(count_entities(&cluster, "golden"), 0);
 
+    cluster
+        .install(&plugins::working(root, "golden", "2.0.0"))
+        .fails_with("it is paused");
+
     // Enabling restores the entity under its former id.
     let output = cluster.kctl(&["plugin", "enable", "golden"]);
     assert_eq!(output.code, 0, "{output:?}");

@@ -36,14 +36,11 @@ pub fn is_harm_seen(sources: ViewSources<'_>, group: &GroupName, effect: &Effect
         .iter()
         .flat_map(|node| ongoing::list(state, fleet, node, now))
         .collect();
+    if errors.iter().any(|series| may_cause(effect, series)) {
+        return true;
+    }
     match errors.first() {
-        _ if errors
-            .iter()
-            .any(|series| series.error.plugin == effect.plugin) =>
-        {
-            true
-        }
-        // Another plugin throws, which may explain all other harm.
+        // These errors have another cause, which may explain all other harm.
         Some(series) => is_suspected(sources, series.node, group, effect.change.number),
         None => PluginName::parse(effect.plugin).is_ok_and(|plugin| {
             nodes
@@ -51,6 +48,11 @@ pub fn is_harm_seen(sources: ViewSources<'_>, group: &GroupName, effect: &Effect
                 .any(|node| traffic::is_harmed(state, fleet, node, &plugin, now))
         }),
     }
+}
+
+fn may_cause(effect: &Effect<'_>, series: &ongoing::Series<'_>) -> bool {
+    let came_first = matches!(effect.part, Part::Configs(revision) if series.precedes(revision));
+    series.error.plugin == effect.plugin && !came_first
 }
 
 fn list_reached_nodes<'a>(

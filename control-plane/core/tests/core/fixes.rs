@@ -320,6 +320,22 @@ fn the_error_of_a_bundled_plugin_outlasts_an_unrelated_undo_and_ends_with_its_re
 }
 
 #[test]
+fn the_undo_of_an_attempted_cure_is_a_rescue_only_if_errors_followed_it() {
+    let is_rescue = |world: &World| {
+        let plan = plan_undo(world.sources(), &request_undo(3)).unwrap();
+        plan.change.is_rescue
+    };
+    let mut world = upgrade();
+    throw(&mut world, 0, "golden");
+    configure(&mut world, "golden", "shop");
+    pass_seconds(&mut world, 2);
+    assert!(!is_rescue(&world));
+
+    throw(&mut world, 0, "golden");
+    assert!(is_rescue(&world));
+}
+
+#[test]
 fn errors_end_with_an_undo_that_kong_serves_late() {
     let mut world = upgrade();
     configure(&mut world, "golden", "shop");

@@ -120,6 +120,14 @@ impl<'a> Series<'a> {
         })
     }
 
+    /// Whether the errors began before the revision, and none has come since Kong serves it. The
+    /// revision may then be their cure, but is not their cause.
+    pub fn precedes(&self, revision: &ConfigRevision) -> bool {
+        let served_at = find_served_at(revision, self.config_delay_ms)
+            .unwrap_or_else(|| revision.at.plus_ms(self.config_delay_ms));
+        self.first_at < revision.at && self.latest_at <= served_at
+    }
+
     fn has_ended(&self, state: &ClusterState, fleet: &Fleet, now: Timestamp) -> bool {
         let groups = list_configuring_groups(state, fleet, self.node);
         let is_ended_by_revision = groups.iter().any(|(_, group)| {

@@ -90,10 +90,9 @@ fn files_outside_the_lua_path_are_found_and_the_suggested_fix_works() {
             message.contains(&node.path(folder).display().to_string()),
             "{finding:#}"
         );
-        assert!(
-            !finding.to_string().contains("remove it from"),
-            "{finding:#}"
-        );
+        for advice in ["remove it from", "remove foo from"] {
+            assert!(!finding.to_string().contains(advice), "{finding:#}");
+        }
         assert_fix_changes_nothing(&node);
         replace_workers(&node.prefix(), || apply_suggested_fix(&node, &finding));
 

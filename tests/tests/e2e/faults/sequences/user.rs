@@ -118,8 +118,8 @@ impl User {
         checks::assert_idle(&self.gateway, &self.model, !self.websockets.is_empty());
     }
 
-    /// A documented limit: in hybrid mode, an upgrade does not wait until data planes have the
-    /// default of a new field in a configuration that kctl does not manage.
+    /// A documented limit: in hybrid mode, an upgrade or undo does not wait until data planes have
+    /// the default of a new field in a configuration that kctl does not manage.
     fn wait_for_unmanaged_default(&self, before: &Model) {
         let gains_field =
             before.release().is_some() && !before.has_extra() && self.model.has_extra();
@@ -321,9 +321,10 @@ impl User {
             Command::TriggerAndFix => self.trigger_and_fix(),
             Command::DenyAndAccept => self.deny_and_accept(before),
             Command::History => self.check_history(before),
-            Command::UndoNewest => self.undo_change("--yes"),
+            Command::UndoNewest => self.undo_change("--yes", before),
             Command::UndoOlder => {
-                self.undo_change(&before.choose_older_change().unwrap().to_string())
+                let id = before.choose_older_change().unwrap().to_string();
+                self.undo_change(&id, before);
             }
             Command::UndoRejected => {
                 let (reason, id) = before.choose_rejected_change().unwrap();

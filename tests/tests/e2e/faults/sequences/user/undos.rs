@@ -15,8 +15,9 @@ impl User {
     }
 
     /// `argument` is the id of a change, or `--yes` for the newest.
-    pub(super) fn undo_change(&mut self, argument: &str) {
+    pub(super) fn undo_change(&mut self, argument: &str, before: &Model) {
         self.kctl(&["undo", argument], SUCCESS);
+        self.wait_for_unmanaged_default(before);
         checks::assert_answers(
             &self.gateway,
             &self.model,

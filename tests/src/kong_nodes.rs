@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use crate::cluster::{Cluster, proxy_header, request};
 use crate::dev_node::DevNode;
 use crate::process::wait_for_exit;
+use crate::workers::{master_pid, replace_workers};
 use crate::{plugins, until};
 
 /// The string under `key` in a JSON object. Panics if there is none.
@@ -33,13 +34,26 @@ pub fn run_kong(node: &DevNode, args: &[&str]) -> String {
     String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
 }
 
+/// Loads the node's kong.conf without kctl, and waits until no earlier worker takes requests.
+pub fn reload_by_hand(node: &DevNode) {
+    replace_workers(Path::new(&node.prefix), || {
+        for args in [
+            vec!["prepare", "-c", &node.conf, "-p", &node.prefix],
+            vec!["reload", "-p", &node.prefix],
+        ] {
+            let output = Command::new(&node.kong).args(&args).output().unwrap();
+            assert!(output.status.success(), "{output:?}");
+        }
+    });
+}
+
 /// Stops a node's Kong and waits for its master to exit. `kong stop` alone returns earlier, as soon
 /// as the pid file is gone.
 pub fn stop_kong(node: &DevNode) {
-    let master = fs::read_to_string(Path::new(&node.prefix).join("pids/nginx.pid")).unwrap();
+    let master = master_pid(Path::new(&node.prefix)).unwrap();
     let output = run_kong(node, &["stop", "-p", &node.prefix]);
     assert!(output.contains("Kong stopped"), "{output}");
-    wait_for_exit(&master.trim().parse().unwrap());
+    wait_for_exit(&master.into());
 }
 
 /// Sets these keys in a node's kong.conf, or deletes those with an empty value, and restarts its

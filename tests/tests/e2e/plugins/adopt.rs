@@ -3,10 +3,9 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use kctl_tests::cluster::Cluster;
-use kctl_tests::workers::replace_workers;
+use kctl_tests::kong_nodes::reload_by_hand;
 use kctl_tests::{DevNode, plugins, until};
 use serde_json::Value;
 
@@ -31,18 +30,8 @@ fn install_by_hand(cluster: &Cluster, node: &DevNode, sources: &Path, name: &str
         lua_root.display()
     );
     fs::write(conf, format!("{text}\nplugins = bundled,{name}\n{path}\n")).unwrap();
-    let kong = &node.kong;
-    let prefix = &node.prefix;
 
-    replace_workers(Path::new(&node.prefix), || {
-        for args in [
-            vec!["prepare", "-c", conf, "-p", prefix],
-            vec!["reload", "-p", prefix],
-        ] {
-            let output = Command::new(kong).args(&args).output().unwrap();
-            assert!(output.status.success(), "{output:?}");
-        }
-    });
+    reload_by_hand(node);
     until("the plugin of this node", || {
         cluster.loaded_version(node, name)
     });

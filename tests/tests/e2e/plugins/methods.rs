@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kctl_tests::cluster::{Cluster, KctlOutput};
+use kctl_tests::kong_nodes::reload_by_hand;
 use kctl_tests::output::assert_contains;
 use kctl_tests::process::kill;
-use kctl_tests::workers::replace_workers;
 use kctl_tests::{DevNode, exit_code, plugins, until};
 
 fn path_str(path: &Path) -> &str {
@@ -398,15 +398,7 @@ fn files_stay_while_another_plugin_requires_them() {
     )
     .unwrap();
 
-    replace_workers(Path::new(&node.prefix), || {
-        for args in [
-            vec!["prepare", "-c", &node.conf, "-p", &node.prefix],
-            vec!["reload", "-p", &node.prefix],
-        ] {
-            let output = Command::new(&node.kong).args(&args).output().unwrap();
-            assert!(output.status.success(), "{output:?}");
-        }
-    });
+    reload_by_hand(&node);
 
     // `beta` requires a module of `alpha`.
     cluster

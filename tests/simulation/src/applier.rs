@@ -59,8 +59,9 @@ impl Scan {
     }
 
     fn recreate(&mut self, id: String, task: &EntityTask, env: &mut Environment<'_>) {
-        // Kong rejects an entity whose service or route was deleted in the meantime.
-        if env.orphans.contains(&id) {
+        // Kong rejects an entity whose service or route was deleted in the meantime, or whose place
+        // another entity has taken.
+        if env.orphans.contains(&id) || !env.config_store.restore_row(&id) {
             self.refused
                 .insert(id, Failure::new(Code::ENTITY_REFUSED, "made up"));
             return;
@@ -76,6 +77,7 @@ impl Scan {
             self.next += 1;
             if may_delete(task, entity) {
                 if env.entities.remove(&entity.id).is_some() {
+                    env.config_store.delete_row(&entity.id, None);
                     env.events.push(AgentEvent::EntityDeleted {
                         id: entity.id.clone(),
                     });

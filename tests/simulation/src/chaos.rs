@@ -28,8 +28,7 @@ const MAX_CLOCK_JUMP_MS: u64 = 40_000;
 const BURST_LENGTH: std::ops::Range<i32> = 1..4;
 
 // What users do.
-const CONFIG_CHANGE_CHANCE: f64 = 0.03;
-const CHANGE_THROUGH_KCTL_CHANCE: f64 = 0.6;
+const CONFIG_CHANGE_CHANCE: f64 = 0.06;
 const ABORT_CHANCE: f64 = 0.3;
 const LATE_ABORT_CHANCE: f64 = 0.9;
 const ENTITY_OF_REMOVAL_CHANCE: f64 = 0.8;
@@ -110,7 +109,7 @@ const DISRUPTION_WEIGHTS: [(Disruption, i32); 14] = [
 
 /// Names of counters that the simulation's modules raise with [`World::count`]. Each must be raised
 /// in a large number of schedules; otherwise the test proves nothing.
-pub const REQUIRED_FAULTS: [&str; 53] = [
+pub const REQUIRED_FAULTS: [&str; 49] = [
     "stream cut",
     "spec duplicated",
     "spec reordered",
@@ -160,10 +159,6 @@ pub const REQUIRED_FAULTS: [&str; 53] = [
     "in place together",
     "removed together",
     "went back with another",
-    "configurations set",
-    "configurations applied",
-    "configuration changed by others",
-    "drift treated in another way",
 ];
 
 /// How a leader loses its role.
@@ -214,12 +209,7 @@ impl World {
             self.join();
         }
         if self.configures && self.config_rng.random_bool(CONFIG_CHANGE_CHANCE) {
-            let member = self.leader;
-            if self.config_rng.random_bool(CHANGE_THROUGH_KCTL_CHANCE) {
-                self.change_config(member)
-            } else {
-                self.change_config_by_hand()
-            }
+            self.change_configs()?;
         }
 
         match self.draw_by_weight(&EVENT_WEIGHTS) {
@@ -412,7 +402,7 @@ impl World {
         self.partitions.insert((id, member));
     }
 
-    fn kill_and_restart_agent(&mut self, id: &NodeId) {
+    pub fn kill_and_restart_agent(&mut self, id: &NodeId) {
         self.count("agent killed");
         let node = self.node_mut(id);
         node.agent.start();
@@ -510,16 +500,7 @@ impl World {
             _ => random_plugin,
         };
 
-        let is_accepted = self.nodes.iter().any(|(id, node)| {
-            let machine = &node.machine;
-            // Users configure nothing through a node that has left the cluster or is leaving it.
-            let stays = self.cluster.is_staying(id) && !machine.is_unaccepted;
-            stays
-                && machine.has_admin_api
-                && machine.kong.is_up
-                && machine.kong.loaded.contains_key(&name)
-        });
-        if is_accepted {
+        if self.accepts_entities_of(&name) {
             let serial = self.next_serial();
             self.count("entity created");
             self.add_trace(|| format!("entity e{serial} of {name}"));

@@ -1,245 +1,111 @@
-//! Simulates the plugin configurations that kctl manages.
+//! Simulates the plugin configurations that kctl manages, with the product's own planner.
 //!
-//! A user's change makes a new *revision*, which names a complete *set* of configurations. The
-//! leader gives one agent a *grant* to write it into Kong ([`agent`]). Meanwhile, other people
-//! change Kong directly ([`users`]). That is *drift*, which a group may choose to *heal*.
+//! A user's command ([`users`]) gets a *plan* from the leader ([`leader`]), and becomes a
+//! *revision*, which names a complete *set* of configurations. The leader gives one agent a *grant*
+//! to write it ([`agent`]) into Kong ([`kong`]). Meanwhile, [`other_writer`] changes Kong directly.
+//! That is *drift*, which a group may choose to *heal*.
 //!
-//! This file keeps the sets and Kong's values, and checks these invariants:
+//! [`laws`] checks C1 to C5, and [`fixes`] checks C6:
 //!
 //! - **C1** A node does not write for an older grant after another node has written for a newer
 //!   one.
 //! - **C2** What others change stays, unless the group heals it or a later revision changes it too.
-//! - **C3** A revision counts as applied only when Kong has it.
+//! - **C3** A revision counts as applied only when Kong has had each value that its plan showed.
+//! - **C4** No command changes a field that its plan did not show. The plan of a `config set` or an
+//!   undo has only the fields that the command is about.
+//! - **C5** Every acknowledged write stays, until a plan shows that it replaces that value, or the
+//!   group heals it as drift.
+//! - **C6** Every fix that kctl prints is accepted on the state that it was printed for.
 
 mod agent;
+mod fixes;
+mod kong;
+mod laws;
+mod leader;
+mod other_writer;
+mod schedule;
 mod users;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use kctl_agent_core::config_task::FinishedTask;
 use kctl_core::state::configs::{Configs, suspended_plugins};
-use kctl_core::state::{ClusterState, Command};
-use kctl_shared::configs::{ConfigReport, ConfigTask};
+use kctl_kong_config::exchange::ConfigSet;
 use kctl_shared::digest::Digest;
-use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::spec::{Failure, Grant};
-use kctl_shared::time::Timestamp;
 
 use super::control::group;
-use super::invariants::{CheckResult, require};
 use super::world::World;
+use kong::{Kong, Row};
+use laws::Laws;
+use leader::Plan;
 
-/// The sets of all revisions, the values in Kong, and the history that the invariants need.
+pub use agent::ConfigWork;
+pub use laws::Write;
+
+/// Counters that must be raised in a large number of schedules; otherwise the laws prove nothing.
+pub const REQUIRED_FAULTS: [&str; 20] = [
+    "configurations set",
+    "configurations applied",
+    "drift treated in another way",
+    "command: config set",
+    "command: config set --restore",
+    "command: config delete",
+    "command: apply",
+    "command: undo",
+    "command: undo --overwrite",
+    "command: config undo --to",
+    "plan made again after another user's",
+    "revision conflicted at its write",
+    "fix checked: restore",
+    "fix checked: undo",
+    "fix checked: overwrite",
+    "other writer: edited",
+    "other writer: deleted",
+    "other writer: created anew",
+    "other writer: deployed a file",
+    "other writer: lost in the gap",
+];
+
+/// Kong's rows, the files of all revisions, and the history that the invariants need.
 #[derive(Debug, Default)]
 pub struct ConfigStore {
-    sets: BTreeMap<Digest, ConfigSet>,
-    /// The configuration of each entity that kctl created.
-    values: BTreeMap<String, u64>,
-    /// The newest write: its grant and its node.
-    last_write: Option<(Grant, NodeId)>,
-    /// The entities that others changed since the newest revision was set.
-    drift_since_set: BTreeSet<String>,
-    /// The entities that others changed after a revision was applied, with that revision's number.
-    drift_since_applied: BTreeMap<String, u32>,
-}
-
-/// An agent's work on configurations.
-#[derive(Debug, Default)]
-pub struct ConfigWork {
-    pub report: Option<ConfigReport>,
-    round: Option<Round>,
-    compared_at: Timestamp,
-    refused_at: Timestamp,
-    /// The task for which the agent found that Kong has the revision.
-    done: Option<FinishedTask>,
-}
-
-/// The writes that follow from one comparison.
-#[derive(Debug)]
-struct Round {
-    task: ConfigTask,
-    /// The Kong that answered the comparison. A restart of Kong closes the round's connections.
-    pid: u32,
-    /// End of the lease at the last write.
-    lease_end: Timestamp,
-    /// The number of writes that the comparison found necessary.
-    write_count: u32,
-    pending_writes: Vec<Difference>,
-    /// The configurations that Kong rejected, by id.
-    refused: BTreeMap<String, Failure>,
-    /// Whether the leader has confirmed that the task's grant is current.
-    confirmed: bool,
-}
-
-/// One configuration. A unique number stands for its settings.
-#[derive(Clone, Debug)]
-struct Config {
-    plugin: PluginName,
-    value: u64,
-}
-
-/// An entity's id with the configuration that it should get, or `None` if it should be deleted.
-type Difference = (String, Option<Config>);
-
-/// The configurations of one revision, by the ids of their entities.
-#[derive(Clone, Debug, Default)]
-struct ConfigSet {
-    entries: BTreeMap<String, Config>,
-    /// The ids that kctl manages, including deleted ones.
-    owned: BTreeSet<String>,
-    /// The ids that changed since the last applied revision.
-    changed: BTreeSet<String>,
-}
-
-/// A write that an agent has made to Kong.
-#[derive(Debug)]
-pub struct Write {
-    id: String,
-    /// `None` if the agent deleted the entity.
-    new_config: Option<Config>,
-    task: ConfigTask,
+    kong: Kong,
+    /// The plan of each proposed revision, by the digest of its set.
+    plans: BTreeMap<Digest, Plan>,
+    /// The plans that users have made, and not proposed yet.
+    drafts: Vec<Plan>,
+    laws: Laws,
 }
 
 impl ConfigStore {
-    fn is_in_kong(
-        &self,
-        entities: &BTreeMap<String, PluginName>,
-        id: &str,
-        config: &Config,
-    ) -> bool {
-        entities.get(id) == Some(&config.plugin) && self.values.get(id) == Some(&config.value)
+    fn load_set(&self, digest: Digest) -> ConfigSet {
+        self.plans[&digest].set.clone()
     }
 
-    /// The writes that would make Kong match the set. Plugins in `except` are left alone.
-    fn differences(
-        &self,
-        entities: &BTreeMap<String, PluginName>,
-        set: &ConfigSet,
-        except: &BTreeSet<String>,
-    ) -> Vec<Difference> {
-        let mut differences = Vec::new();
-        for (id, config) in &set.entries {
-            if !self.is_in_kong(entities, id, config) && !except.contains(config.plugin.as_str()) {
-                differences.push((id.clone(), Some(config.clone())));
-            }
-        }
-        for id in &set.owned {
-            if !set.entries.contains_key(id)
-                && let Some(plugin) = entities.get(id)
-                && !except.contains(plugin.as_str())
-            {
-                differences.push((id.clone(), None));
-            }
-        }
-        differences
+    /// Writes or deletes a row for another tool, or for the removal of a plugin. With the group's
+    /// `configs`, C2 protects the write from the revision that is applied.
+    fn write_without_revision(&mut self, id: &str, row: Option<Row>, configs: Option<&Configs>) {
+        self.laws
+            .note_outside_write(&self.kong, id, row.as_ref(), configs);
+        self.kong.write(id, row);
     }
 
-    /// Records a write of an agent, after checking that its grant is not outdated (C1), and that it
-    /// overwrites no change of others that should stay (C2).
-    pub fn check_and_record_write(&mut self, node: &NodeId, write: &Write) -> CheckResult {
-        let Write {
-            id,
-            new_config,
-            task,
-        } = write;
-        if let Some((grant, other)) = &self.last_write {
-            require("C1", other == node || *grant <= task.grant, || {
-                format!(
-                    "{node} wrote {id} for {}, but {other} has written for {grant}",
-                    task.grant
-                )
-            })?;
+    /// Deletes the entity's row, if it has one.
+    pub fn delete_row(&mut self, id: &str, configs: Option<&Configs>) {
+        if self.kong.rows.contains_key(id) {
+            self.write_without_revision(id, None, configs);
         }
-
-        let overwrites_drift = self
-            .drift_since_applied
-            .get(id)
-            .is_some_and(|revision| task.revision <= *revision && !task.heal);
-        require("C2", !overwrites_drift, || {
-            format!(
-                "{node} changed {id} to {new_config:?} for revision {}, which was applied before",
-                task.revision
-            )
-        })?;
-
-        let set = &self.sets[&task.set];
-        require("C2", task.heal || set.changed.contains(id), || {
-            format!(
-                "{node} changed {id}, which revision {} does not change",
-                task.revision
-            )
-        })?;
-
-        self.drift_since_applied.remove(id);
-        self.last_write = Some((task.grant, node.clone()));
-        Ok(())
     }
 
-    /// Checks an accepted command: Kong must have a revision that is concluded as applied (C3).
-    pub fn check_command(
-        &mut self,
-        command: &Command,
-        cluster: &ClusterState,
-        entities: &BTreeMap<String, PluginName>,
-    ) -> CheckResult {
-        match command {
-            Command::SetConfigs { .. } => self.drift_since_set.clear(),
-            Command::ConcludeConfigs { refused, .. } => {
-                self.check_revision_is_in_kong(cluster, entities, refused)?
-            }
-            _ => {}
-        }
-        Ok(())
-    }
-
-    /// Checks that Kong has each configuration that the newest revision changes (C3).
-    fn check_revision_is_in_kong(
-        &self,
-        cluster: &ClusterState,
-        entities: &BTreeMap<String, PluginName>,
-        refused: &BTreeMap<String, Failure>,
-    ) -> CheckResult {
-        let record = &cluster.groups[&group()];
-        let Some(newest) = record.configs.newest() else {
-            return Ok(());
+    /// Gives a deleted entity its row again. Returns `false` if another row has taken its place.
+    pub fn restore_row(&mut self, id: &str) -> bool {
+        let Some(row) = self.kong.deleted.get(id).cloned() else {
+            return true;
         };
-        let set = &self.sets[&newest.set];
-        let suspended = suspended_plugins(cluster, record);
-
-        let mut lost = None;
-        for (id, config) in &set.entries {
-            // Kong may lack a configuration that it refused, that others changed since, or whose
-            // plugin is being installed or removed.
-            let may_be_missing = refused.contains_key(id)
-                || self.drift_since_set.contains(id)
-                || suspended.contains(config.plugin.as_str());
-            if set.changed.contains(id) && !may_be_missing && !self.is_in_kong(entities, id, config)
-            {
-                lost = Some((id, config));
-                break;
-            }
+        if let Some((holder, _)) = self.kong.find(row.place) {
+            return holder == id;
         }
-        require("C3", lost.is_none(), || {
-            format!(
-                "revision {} counts as applied, but Kong lacks {lost:?}",
-                newest.number
-            )
-        })
-    }
-
-    /// Notes that something other than a revision has changed or deleted the entity.
-    ///
-    /// C3 then no longer expects the entity in Kong. If the caller passes the group's `configs` and
-    /// their newest revision is applied, C2 also forbids overwriting the change for that revision.
-    pub fn note_drift(&mut self, id: &str, configs: Option<&Configs>) {
-        self.drift_since_set.insert(id.to_owned());
-        if let Some(newest) = configs
-            .and_then(Configs::newest)
-            .filter(|revision| revision.applied.is_some())
-        {
-            self.drift_since_applied
-                .insert(id.to_owned(), newest.number);
-        }
+        self.write_without_revision(id, Some(row), None);
+        true
     }
 }
 
@@ -252,32 +118,39 @@ impl World {
         if !self.nodes.values().any(|node| node.machine.has_admin_api) {
             return None;
         }
+        let node = record.configs.applier.as_ref().map(|(node, _)| node);
+        let process = node.and_then(|node| self.nodes.get(node)?.agent.process.as_ref());
+        let report = process.and_then(|process| process.configs.report.as_ref());
         // Once a revision is applied, `applied` holds the configurations that Kong has refused.
         let Some(refused) = &newest.applied else {
-            let node = record.configs.applier.as_ref().map(|(node, _)| node);
-            let process = node.and_then(|node| self.nodes.get(node)?.agent.process.as_ref());
-            let report = process.and_then(|process| process.configs.report.as_ref());
             return Some(format!(
                 "revision {} is not applied by {node:?}, which reports {report:?}",
                 newest.number
             ));
         };
         // After that, drift may stay unless the group heals it.
-        if !record.configs.heal {
+        if !record.configs.heal || process.is_none() {
             return None;
         }
 
         let except = suspended_plugins(&self.cluster, record);
-        let set = &self.config_store.sets[&newest.set];
-        let differences = self.config_store.differences(&self.entities, set, &except);
-        let (id, _) = differences
-            .into_iter()
-            .find(|(id, _)| !refused.contains_key(id))?;
-        let (node, _) = record.configs.applier.as_ref()?;
-        let process = self.nodes.get(node)?.agent.process.as_ref()?;
-        let report = &process.configs.report;
-        Some(format!(
-            "{id} is not healed by {node}, which reports {report:?}"
-        ))
+        let kong = &self.config_store.kong;
+        for entry in &self.config_store.plans[&newest.set].set.entries {
+            let id = entry.id.as_ref()?;
+            let wanted = Row::of_entry(entry);
+            let is_healed = match kong.find(wanted.place) {
+                // Healing leaves the entity of another tool alone.
+                Some((holder, row)) => holder != id || row.has_values_of(&wanted),
+                None => false,
+            };
+            let is_refused = refused.contains_key(id)
+                || report.is_some_and(|report| report.refused.contains_key(id));
+            if !is_healed && !is_refused && !except.contains(&entry.name) {
+                return Some(format!(
+                    "{wanted:?} is not healed by {node:?}, which reports {report:?}"
+                ));
+            }
+        }
+        None
     }
 }

@@ -9,7 +9,7 @@
 //! the number of seeds, and `KCTL_SIM_FROM=N` the first one.
 //!
 //! May use: `kctl-shared`, `kctl-core`, `kctl-rollout`, `kctl-views`, `kctl-admission`,
-//! `kctl-inventory`, `kctl-agent-core`, `kctl-kong-model`.
+//! `kctl-inventory`, `kctl-agent-core`, `kctl-kong-config`, `kctl-kong-model`.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
@@ -186,6 +186,9 @@ fn play_schedule(world: &mut World, seed: u64) -> Result<(), Violation> {
     }
     world.recover()?;
     world.check_still_works()?;
+    if world.configures {
+        world.compete_for_configs()?;
+    }
     if seed % TRAFFIC_SEED_INTERVAL == 1 {
         world.change_under_traffic()
     } else {
@@ -302,6 +305,7 @@ fn invariants_hold_under_faults_and_every_operation_ends() {
         let required = chaos::REQUIRED_FAULTS
             .iter()
             .chain(&pods::REQUIRED_FAULTS)
+            .chain(&configs::REQUIRED_FAULTS)
             .chain(&["changes under traffic"]);
         let missing: Vec<_> = required
             .filter(|label| !counts.contains_key(*label))

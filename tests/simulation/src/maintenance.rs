@@ -17,6 +17,7 @@
 use kctl_core::desired::node_spec;
 use kctl_core::state::Command;
 use kctl_core::state::maintenance::{GroupChange, NodeChange};
+use kctl_shared::codes::Code;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::NodeId;
 use rand::RngExt as _;
@@ -401,8 +402,11 @@ impl World {
 
     /// Updates the statistics and the simulated machines after a command was committed.
     pub fn react_to_commit(&mut self, command: &Command) {
-        if let Command::ConcludeConfigs { .. } = command {
+        if let Command::ConcludeConfigs { refused, .. } = command {
             self.count("configurations applied");
+            if refused.values().any(|why| why.code == Code::CONFIG_CHANGED) {
+                self.count("revision conflicted at its write");
+            }
         }
         if let Command::ChangeEphemeral { node, change } = command {
             self.react_to_pod_change(node, change);

@@ -220,6 +220,13 @@ impl World {
         }
 
         let agents_worked = self.run_agents()?;
+        let leader_worked = self.run_control_plane()?;
+        Ok(agents_worked || leader_worked)
+    }
+
+    /// Delivers the agents' messages, lets the leader work, and delivers its answers. Returns whether
+    /// it committed anything.
+    pub fn run_control_plane(&mut self) -> Result<bool, Violation> {
         self.deliver_all_to_members();
         let leader_worked = self.run_leader()?;
         self.send_specs(self.leader);
@@ -227,7 +234,7 @@ impl World {
             self.deliver_to_agent(OLDEST);
             self.events += 1;
         }
-        Ok(agents_worked || leader_worked)
+        Ok(leader_worked)
     }
 
     /// Starts stopped Kongs, connects the agents and lets them work. Returns whether any had work.

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use kctl_core::state::Command;
 use kctl_rollout::fleet::Fleet;
-use kctl_shared::name::PluginName;
+use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::v1;
 use kctl_shared::spec::Purpose;
@@ -156,13 +156,23 @@ impl World {
         true
     }
 
+    /// Whether users can reach the node's Admin API. They configure nothing through a node that has
+    /// left the cluster or is leaving it.
+    pub fn serves_admin_api(&self, id: &NodeId) -> bool {
+        let machine = &self.nodes[id].machine;
+        let stays = self.cluster.is_staying(id) && !machine.is_unaccepted;
+        stays && machine.has_admin_api && machine.kong.is_up
+    }
+
+    /// Whether any Admin API accepts an entity of the plugin.
+    pub fn accepts_entities_of(&self, plugin: &PluginName) -> bool {
+        self.nodes.iter().any(|(id, node)| {
+            self.serves_admin_api(id) && node.machine.kong.loaded.contains_key(plugin)
+        })
+    }
+
     /// Deletes entities directly in Kong. The predicate gets each entity's id and plugin.
     pub fn remove_by_hand(&mut self, should_delete: impl Fn(&String, &PluginName) -> bool) {
-        let configs = self
-            .cluster
-            .groups
-            .get(&group())
-            .map(|group| &group.configs);
         let ids: Vec<_> = self
             .entities
             .iter()
@@ -170,9 +180,16 @@ impl World {
             .map(|(id, _)| id.clone())
             .collect();
         for id in ids {
-            self.entities.remove(&id);
-            self.config_store.note_drift(&id, configs);
-            self.checker.deleted_by_hand.insert(id);
+            self.delete_entity_by_hand(id);
         }
+    }
+
+    pub fn delete_entity_by_hand(&mut self, id: String) {
+        self.add_trace(|| format!("another writer deletes {id}"));
+        let record = self.cluster.groups.get(&group());
+        self.entities.remove(&id);
+        self.config_store
+            .delete_row(&id, record.map(|record| &record.configs));
+        self.checker.deleted_by_hand.insert(id);
     }
 }

@@ -333,8 +333,7 @@ impl World {
         let Environment { events, writes, .. } = env;
 
         for write in writes {
-            self.add_trace(|| format!("{id} writes {write:?}"));
-            self.config_store.check_and_record_write(id, &write)?;
+            self.check_config_write(id, &write)?;
         }
         self.check_agent(id, events)?;
         self.send_messages(id);
@@ -351,10 +350,6 @@ impl World {
         self.checker.churn.check_single_writer(id, node, self.now)?;
 
         for event in events {
-            if let AgentEvent::EntityDeleted { id } = &event {
-                // Tell the checks of configurations that this entity may be missing.
-                self.config_store.note_drift(id, None);
-            }
             match &event {
                 AgentEvent::RolledBack => self.count("rolled back on a node"),
                 AgentEvent::SpecRefused => self.count("stale spec refused"),
@@ -478,8 +473,7 @@ impl World {
         self.add_trace(|| format!("applied {index}: {}", summarize(command)));
         let snapshot = Self::snapshot(&self.cluster, &self.nodes, &self.entities);
         self.checker.check_command(command, &snapshot)?;
-        self.config_store
-            .check_command(command, &self.cluster, &self.entities)?;
+        self.config_store.check_command(command, &self.cluster)?;
         self.react_to_commit(command);
         Ok(true)
     }
@@ -565,6 +559,7 @@ fn summarize(command: &Command) -> String {
         Command::RegisterRelease { release } => {
             format!("release {} {}", release.plugin, release.version)
         }
+        Command::SetConfigs { revision, .. } => format!("set revision {}", revision.number),
         Command::Reroute {
             operation,
             from,

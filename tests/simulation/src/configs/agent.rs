@@ -1,21 +1,28 @@
-//! A simulated agent's work on the plugin configurations that kctl manages.
+//! A simulated agent's work on the plugin configurations that kctl manages. It follows
+//! `node-agent/src/entities/configs/round.rs`, for a Kong with a database.
 //!
 //! The agent's spec has a *task*, which names a revision of the configurations and the *grant* that
-//! allows this node to write it. The agent works in *rounds*:
+//! allows this node to write it. The agent works in *rounds*, and other events can come between any
+//! two steps:
 //!
-//! 1. It compares Kong with the revision.
+//! 1. It reads Kong, and the planner decides on the writes.
 //! 2. It lets the leader confirm that its grant is still current.
-//! 3. It makes one write in each step, while its lease lasts.
+//! 3. For each write, it reads the row again if it had one, and then writes, while its lease lasts.
 //! 4. It reports the result.
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 
-use kctl_agent_core::config_task::{FinishedTask, may_write, must_confirm_task, remaining_task};
+use kctl_agent_core::config_task::{FinishedTask, choose_duty, must_confirm_task, remaining_task};
+use kctl_kong_config::exchange::KongSnapshot;
+use kctl_kong_config::order::{self, order};
+use kctl_kong_config::writes::{self, Writes};
 use kctl_shared::codes::Code;
 use kctl_shared::configs::{ConfigReport, ConfigTask};
 use kctl_shared::spec::Failure;
+use kctl_shared::time::Timestamp;
 
-use super::{Round, Write};
+use super::Write;
+use super::kong::{Kong, Row, has_loaded};
 use crate::agent::{Environment, Process};
 use crate::applier::SCAN_EVERY_MS;
 use crate::machine::Machine;
@@ -23,8 +30,106 @@ use crate::machine::Machine;
 /// The pause before the agent writes a configuration again that Kong has refused.
 const TRY_REFUSED_EVERY_MS: u64 = 60_000;
 
+/// An agent's work on configurations.
+#[derive(Debug, Default)]
+pub struct ConfigWork {
+    pub report: Option<ConfigReport>,
+    round: Option<Round>,
+    compared_at: Timestamp,
+    /// The end of the pause in which refused configurations are not written again.
+    retry_at: Timestamp,
+    /// The task for which the agent found that Kong has the revision.
+    done: Option<FinishedTask>,
+    /// What the last round has compared, if it had nothing to write.
+    idle: Option<Compared>,
+}
+
+impl ConfigWork {
+    /// Whether the agent's report describes Kong as it is now.
+    pub(super) fn has_compared(&self, kong: &Kong) -> bool {
+        let idle = self.idle.as_ref();
+        idle.is_some_and(|idle| idle.kong_version == kong.version)
+    }
+}
+
+/// The inputs of a comparison.
+#[derive(Debug, PartialEq)]
+struct Compared {
+    task: ConfigTask,
+    kong_version: u64,
+    /// Stands for the schemas that Kong has.
+    plugin_count: usize,
+}
+
+/// The writes that follow from one comparison.
+#[derive(Debug)]
+struct Round {
+    compared: Compared,
+    kong: KongSnapshot,
+    /// The Kong that answered the comparison. A restart of Kong closes the round's connections.
+    pid: u32,
+    /// End of the lease at the last write.
+    lease_end: Timestamp,
+    writes: Writes,
+    /// The number of requests that the comparison found necessary.
+    write_count: u32,
+    pending_writes: VecDeque<order::Write>,
+    /// The row of the next write, once the agent has read it again.
+    checked_row: Option<Row>,
+    /// Whether the leader has confirmed that the task's grant is current.
+    confirmed: bool,
+}
+
+impl Round {
+    /// Reads the row of the next write again, or makes that write. Fails if the row has changed
+    /// since the comparison.
+    fn send_request(&mut self, machine: &Machine, env: &mut Environment<'_>) -> Result<(), Code> {
+        let id = &self.pending_writes[0].id;
+        let compared_row = self.kong.rows.iter().find(|row| row.id == *id);
+        if let Some(compared_row) = compared_row
+            && self.checked_row.is_none()
+        {
+            let row = env.config_store.kong.rows.get(id);
+            let row = row.filter(|row| self.kong.has_row(compared_row, &row.to_entity(id)));
+            self.checked_row = Some(row.ok_or(Code::CONFIG_CHANGED)?.clone());
+        } else {
+            self.write_next(machine, env);
+        }
+        Ok(())
+    }
+
+    fn write_next(&mut self, machine: &Machine, env: &mut Environment<'_>) {
+        let order::Write { id, body, .. } = self.pending_writes.pop_front().unwrap();
+        let seen = self.checked_row.take();
+        let written = body.map(|body| Row::of_body(&body.to_value()));
+        let kong = &mut env.config_store.kong;
+        match &written {
+            Some(Row { place, .. }) => {
+                let is_taken = kong.find(*place).is_some_and(|(holder, _)| *holder != id);
+                if is_taken || !has_loaded(machine, place.plugin) {
+                    let failure = Failure::new(Code::ENTITY_REFUSED, "taken or not enabled");
+                    self.writes.refused.insert(id, failure);
+                    return;
+                }
+                let entity = place.custom_plugin().map(|plugin| (id.clone(), plugin));
+                env.entities.extend(entity);
+            }
+            None => drop(env.entities.remove(&id)),
+        }
+        let replaced = kong.rows.get(&id).cloned();
+        kong.write(&id, written.clone());
+        env.writes.push(Write {
+            id,
+            seen,
+            replaced,
+            written,
+            task: self.compared.task.clone(),
+        });
+    }
+}
+
 impl Process {
-    /// Compares, or makes one write. Returns whether it did anything.
+    /// Compares, or makes one request. Returns whether it did anything.
     pub fn config_step(&mut self, machine: &Machine, env: &mut Environment<'_>) -> bool {
         match self.configs.round.take() {
             Some(round) => self.continue_round(round, machine, env),
@@ -43,146 +148,137 @@ impl Process {
         // A lease that ran out since the last write does not count, even if it was renewed.
         let is_leased = env.now < round.lease_end && self.has_lease(env.now);
         if !is_leased || !machine.kong.is_up || machine.kong.pid != round.pid {
-            return self.report_waiting(&round.task, Code::LEASE_LOST);
+            return self.abandon_round(&round, Code::LEASE_LOST);
         }
         round.lease_end = self.lease_until;
 
         // While a user has the group on hold, the agent only reports the differences.
         let has_writes = !round.pending_writes.is_empty();
-        if round.task.held || !has_writes {
-            self.finish_round(round);
+        if round.compared.task.held || !has_writes {
+            self.finish_round(round, env.now);
             return true;
         }
         // Asking the leader takes a step of its own. `env.config_grant` is the leader's answer.
         if !round.confirmed && must_confirm_task(has_writes) {
-            if env.config_grant != Some(round.task.grant) {
-                return self.report_waiting(&round.task, Code::STALE_GRANT);
+            if env.config_grant != Some(round.compared.task.grant) {
+                return self.abandon_round(&round, Code::STALE_GRANT);
             }
             round.confirmed = true;
-        } else {
-            self.write_next(&mut round, machine, env);
+        } else if let Err(code) = round.send_request(machine, env) {
+            return self.abandon_round(&round, code);
         }
         self.configs.round = Some(round);
         true
     }
 
-    /// Makes the round's next write. Kong refuses a configuration of a plugin that it lacks.
-    fn write_next(&mut self, round: &mut Round, machine: &Machine, env: &mut Environment<'_>) {
-        let Some((id, new_config)) = round.pending_writes.pop() else {
-            return;
-        };
-        match &new_config {
-            Some(config) if !machine.kong.loaded.contains_key(&config.plugin) => {
-                round
-                    .refused
-                    .insert(id, Failure::new(Code::ENTITY_REFUSED, "not enabled"));
-                self.configs.refused_at = env.now;
-                return;
-            }
-            Some(config) => {
-                env.entities.insert(id.clone(), config.plugin.clone());
-                env.config_store.values.insert(id.clone(), config.value);
-            }
-            None => {
-                env.entities.remove(&id);
-            }
-        }
-        env.writes.push(Write {
-            id,
-            new_config,
-            task: round.task.clone(),
-        });
+    fn abandon_round(&mut self, round: &Round, code: Code) -> bool {
+        let mut report = self.report_on(&round.compared.task);
+        report.pending = round.write_count;
+        report.waiting = Some(Failure::new(code, "made up"));
+        self.publish(report)
     }
 
     /// Reports a round. The task is done only after a round that had nothing to write.
-    fn finish_round(&mut self, round: Round) {
-        let mut report = self.report_on(&round.task);
+    fn finish_round(&mut self, round: Round, now: Timestamp) {
+        let task = &round.compared.task;
+        let mut report = self.report_on(task);
+        let mut refused = round.writes.refused;
+        let has_new_refusal = refused.keys().any(|id| !report.refused.contains_key(id));
+        if now >= self.configs.retry_at || has_new_refusal {
+            self.configs.retry_at = now.plus_ms(TRY_REFUSED_EVERY_MS);
+        }
+        // A deletion with a conflict leaves no difference behind, but the leader must learn of it.
+        if task.write {
+            let earlier = remaining_task(task, self.configs.done.as_ref()).refused;
+            let earlier = earlier.into_iter();
+            refused.extend(earlier.filter(|(_, why)| why.code == Code::CONFIG_CHANGED));
+        }
+
         report.pending = round.write_count;
-        report.refused = round.refused;
+        report.refused = refused;
+        report.drift = round.writes.drift;
         report.waiting = None;
-        report.except.clone_from(&round.task.except);
+        report.except.clone_from(&task.except);
         report.scans += 1;
         if report.pending == 0 {
             self.configs.done = Some(FinishedTask {
-                task: round.task,
+                task: task.clone(),
                 refused: report.refused.clone(),
             });
+            self.configs.idle = Some(round.compared);
         }
-        self.configs.report = Some(report);
+        self.publish(report);
     }
 
     /// Compares Kong with the task's revision, which begins a round. Returns whether it did
     /// anything.
     fn begin_round_if_due(&mut self, machine: &Machine, env: &Environment<'_>) -> bool {
-        let Some(task) = self
-            .ledger
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.configs.clone())
-        else {
+        let spec = self.ledger.spec.as_ref();
+        let Some(task) = spec.and_then(|spec| spec.configs.clone()) else {
             // Without a task, the only work is to withdraw the report on the former one.
+            self.configs.idle = None;
             return self.configs.report.take().is_some();
         };
-        let report = self.report_on(&task);
+        let mut report = self.report_on(&task);
         let is_in_sync = report.scans > 0 && report.pending == 0;
         if is_in_sync && env.now.since(self.configs.compared_at) < SCAN_EVERY_MS {
             return false;
         }
         if !machine.kong.is_up || !machine.has_admin_api || !self.has_lease(env.now) {
-            return self.report_waiting(&task, Code::LEASE_LOST);
+            report.waiting = Some(Failure::new(Code::LEASE_LOST, "made up"));
+            return self.publish(report);
         }
 
         self.configs.compared_at = env.now;
-        self.configs.round = Some(self.plan_round(task, &report, machine, env));
+        let compared = Compared {
+            task,
+            kong_version: env.config_store.kong.version,
+            plugin_count: machine.kong.loaded.len(),
+        };
+        // The same inputs would give the same result.
+        let is_retry_due = !report.refused.is_empty() && env.now >= self.configs.retry_at;
+        if is_in_sync && !is_retry_due && self.configs.idle.as_ref() == Some(&compared) {
+            report.waiting = None;
+            return self.publish(report);
+        }
+        self.configs.idle = None;
+        self.configs.round = Some(self.plan_round(compared, report, machine, env));
         true
     }
 
-    /// Decides which differences the agent writes, and which it keeps reporting as refused.
     fn plan_round(
         &self,
-        task: ConfigTask,
-        report: &ConfigReport,
+        compared: Compared,
+        report: ConfigReport,
         machine: &Machine,
         env: &Environment<'_>,
     ) -> Round {
-        let set = &env.config_store.sets[&task.set];
-        // `except` names the plugins whose configurations the agent leaves alone.
-        let differences = env
-            .config_store
-            .differences(env.entities, set, &task.except);
         // Once the agent has seen the revision in Kong, its remaining task no longer writes it.
-        let remaining_task = remaining_task(&task, self.configs.done.as_ref());
-        let is_retry_due = env.now.since(self.configs.refused_at) >= TRY_REFUSED_EVERY_MS;
-
-        let mut pending_writes = Vec::new();
-        let mut refused = BTreeMap::new();
-        for (id, new_config) in differences {
-            // A refusal in the task is final. A refusal in the last report lasts until the retry.
-            let final_refusal = remaining_task.refused.get(&id);
-            let recent_refusal = if is_retry_due {
-                None
-            } else {
-                report.refused.get(&id)
-            };
-            let belongs_to_task =
-                may_write(&remaining_task, &set.changed, &id) || final_refusal.is_some();
-            if !belongs_to_task {
-                continue;
-            }
-            if let Some(failure) = recent_refusal.or(final_refusal) {
-                refused.insert(id, failure.clone());
-            } else {
-                pending_writes.push((id, new_config));
-            }
+        let task = remaining_task(&compared.task, self.configs.done.as_ref());
+        let mut set = env.config_store.load_set(task.set);
+        if !task.write {
+            set.mark_applied(|id| task.refused.contains_key(id) || report.refused.contains_key(id));
         }
+        let mut kong = env.config_store.kong.read(machine);
+        kong.rows.retain(|row| !task.except.contains(&row.plugin));
 
+        let file = None;
+        let is_passive = false;
+        let mut duty = choose_duty(&task, &set, file, is_passive);
+        if env.now < self.configs.retry_at {
+            duty.recently_refused = report.refused;
+        }
+        let writes = writes::plan(&set, &kong, &duty);
+        let pending_writes = VecDeque::from(order(&writes.due));
         Round {
-            task,
+            compared,
+            kong,
             pid: machine.kong.pid,
             lease_end: self.lease_until,
+            writes,
             write_count: u32::try_from(pending_writes.len()).unwrap(),
             pending_writes,
-            refused,
+            checked_row: None,
             confirmed: false,
         }
     }
@@ -197,12 +293,10 @@ impl Process {
         current_report.unwrap_or_else(|| ConfigReport::for_task(task))
     }
 
-    /// Reports why the work cannot continue. Returns whether that changed the report.
-    fn report_waiting(&mut self, task: &ConfigTask, code: Code) -> bool {
-        let mut report = self.report_on(task);
-        report.waiting = Some(Failure::new(code, "made up"));
-        let changed = self.configs.report.as_ref() != Some(&report);
+    /// Returns whether the report has changed.
+    fn publish(&mut self, report: ConfigReport) -> bool {
+        let has_changed = self.configs.report.as_ref() != Some(&report);
         self.configs.report = Some(report);
-        changed
+        has_changed
     }
 }

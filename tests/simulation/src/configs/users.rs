@@ -1,155 +1,275 @@
-//! How simulated users change plugin configurations: through kctl, which makes a new revision of
-//! the group's set of configurations, or directly in Kong, which causes drift.
+//! How simulated users change plugin configurations through kctl.
+//!
+//! A user first gets a plan, which stays a *draft* while kctl would rehearse it. A later event
+//! proposes it as a revision. So other users and other writers can come in between.
 
+use kctl_admission::configs::ensure_not_busy;
 use kctl_core::state::Command;
-use kctl_core::state::configs::{ConfigRevision, is_suspended};
+use kctl_core::state::configs::is_suspended;
 use kctl_core::state::maintenance::GroupChange;
-use kctl_core::state::operation::RequestKey;
-use kctl_shared::digest::Digest;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::Stage;
+use kctl_core::state::model::Group;
+use kctl_kong_config::compare::{Action, Change};
 use rand::RngExt as _;
+use rand::rngs::SmallRng;
+use rand::seq::IndexedRandom as _;
+use serde_json::{Value, json};
 
-use super::{Config, ConfigSet};
+use super::kong::{ENABLED, LIMIT, PLACES, Place, Row, TAGS, WINDOW};
+use super::leader::{ConfigCommand, Plan, Refusal};
 use crate::control::group;
-use crate::requests::{PLUGINS, plugin};
+use crate::invariants::{CheckResult, require};
 use crate::world::World;
 
-/// Different configurations of one plugin.
-const CONFIGS_PER_PLUGIN: u32 = 2;
-/// The chance that a user switches the healing of drift on or off, instead of making a revision.
-const TOGGLE_HEALING_CHANCE: f64 = 0.1;
-/// The chance that a revision sets its configuration; otherwise it deletes it.
-const SET_CHANCE: f64 = 0.7;
+/// So many users can have a draft at the same time.
+const USERS: usize = 2;
+/// Values come from a small range, so that writers sometimes agree, or restore a former value.
+const VALUES: std::ops::RangeInclusive<u64> = 1..=9;
+const DEFAULT_VALUE_CHANCE: f64 = 0.2;
+/// For each flag of a command, and each configuration that a file may have.
+const FLAG_CHANCE: f64 = 0.4;
+/// The chance that a user switches healing on. It is low because healing excuses most writes.
+const HEAL_CHANCE: f64 = 0.2;
+
+#[derive(Clone, Copy)]
+enum Verb {
+    Set,
+    Restore,
+    Adopt,
+    Delete,
+    Apply,
+    Undo,
+    UndoNewest,
+    ReturnTo,
+}
+
+const VERB_WEIGHTS: [(Verb, u32); 8] = [
+    (Verb::Set, 8),
+    (Verb::Restore, 1),
+    (Verb::Adopt, 1),
+    (Verb::Delete, 2),
+    (Verb::Apply, 3),
+    (Verb::Undo, 5),
+    (Verb::UndoNewest, 1),
+    (Verb::ReturnTo, 2),
+];
+
+/// A field with a new value, which is null for the default.
+pub fn draw_assignment(rng: &mut SmallRng) -> (&'static str, Value) {
+    match *[LIMIT, WINDOW, ENABLED].choose(rng).unwrap() {
+        ENABLED => (ENABLED, json!(rng.random::<bool>())),
+        field if rng.random_bool(DEFAULT_VALUE_CHANCE) => (field, Value::Null),
+        field => (field, json!(rng.random_range(VALUES))),
+    }
+}
+
+pub fn edit_at_random(row: &mut Row, rng: &mut SmallRng) {
+    let (field, mut value) = draw_assignment(rng);
+    if value.is_null() {
+        value = Row::with_defaults(row.place).values[field].clone();
+    }
+    row.values.insert(field, value);
+}
+
+pub fn draw_row(place: Place, rng: &mut SmallRng) -> Row {
+    let mut row = Row::with_defaults(place);
+    edit_at_random(&mut row, rng);
+    edit_at_random(&mut row, rng);
+    row
+}
+
+impl ConfigCommand {
+    fn label(&self) -> &'static str {
+        match self {
+            Self::Set(..) => "command: config set",
+            Self::Restore(_) => "command: config set --restore",
+            Self::Adopt(_) => "command: config adopt",
+            Self::Delete(_) => "command: config delete",
+            Self::Apply { .. } => "command: apply",
+            Self::Undo { overwrites, .. } | Self::UndoNewest { overwrites } if *overwrites => {
+                "command: undo --overwrite"
+            }
+            Self::Undo { .. } | Self::UndoNewest { .. } => "command: undo",
+            Self::ReturnTo(_) => "command: config undo --to",
+        }
+    }
+
+    /// A running operation on a plugin does not hold up an undo or a repair.
+    fn waits_for_operations(&self) -> bool {
+        matches!(
+            self,
+            Self::Set(..) | Self::Adopt(_) | Self::Delete(_) | Self::Apply { .. }
+        )
+    }
+}
 
 impl World {
-    /// A person changes or deletes one configuration, or how drift is treated.
-    /// The request goes to the control plane member with the index `member`.
-    pub fn change_config(&mut self, member: usize) {
-        let serial = self.next_serial();
-        let name = plugin(self.config_rng.random_range(0..PLUGINS.len()));
-        let state = &self.members[member].state;
-        let Some(record) = state.groups.get(&group()) else {
-            return;
-        };
-        if self.config_rng.random_bool(TOGGLE_HEALING_CHANCE) {
-            let change = GroupChange::HealConfigs(!record.configs.heal);
-            return self.change_group(member, "drift treated in another way", change);
-        }
-        // Like the API, accept a configuration only if every node runs its plugin. A plugin is
-        // suspended during its first install and its removal.
-        let is_configurable = self.is_enabled_everywhere(member, &name)
-            && record.plugins.contains_key(&name)
-            && !is_suspended(state, record, name.as_str());
-        if !is_configurable {
-            return;
-        }
-
-        let newest = record.configs.newest();
-        let mut set = newest
-            .map(|revision| self.config_store.sets[&revision.set].clone())
-            .unwrap_or_default();
-        // `changed` has the ids that changed since the last revision that reached Kong.
-        if newest.is_some_and(|revision| revision.applied.is_some()) {
-            set.changed.clear();
-        }
-        let id = format!(
-            "{name}-{}",
-            self.config_rng.random_range(0..CONFIGS_PER_PLUGIN)
-        );
-        if self.config_rng.random_bool(SET_CHANCE) {
-            set.entries.insert(
-                id.clone(),
-                Config {
-                    plugin: name,
-                    value: serial,
-                },
-            );
-        } else {
-            set.entries.remove(&id);
-        }
-        set.changed.insert(id.clone());
-        // kctl manages the id from now on, even if this revision deletes it.
-        set.owned.insert(id);
-
-        let number = newest.map_or(0, |revision| revision.number) + 1;
-        self.propose_revision(member, number, set, serial);
+    fn group_at_leader(&self) -> Option<&Group> {
+        self.members[self.leader].state.groups.get(&group())
     }
 
-    /// Stores the set, and proposes it as revision `number`. `serial` makes its digest unique.
-    fn propose_revision(&mut self, member: usize, number: u32, set: ConfigSet, serial: u64) {
-        let revision = ConfigRevision {
-            number,
-            set: Digest::of(&serial.to_be_bytes()),
-            count: u32::try_from(set.entries.len()).unwrap(),
-            plugins: set
-                .entries
-                .values()
-                .map(|config| config.plugin.to_string())
-                .collect(),
-            summary: String::new(),
-            undo_to: None,
-            edits: None,
-            reverts: None,
-            is_rescue: false,
-            intent: None,
-            request: RequestKey {
-                id: format!("configs-{serial}"),
-                // Any hash of the body will do, because the id is unique.
-                body: "b".into(),
-            },
-            reason: String::new(),
-            at: self.now,
-            applied: None,
-            watch: None,
-        };
-        self.config_store.sets.insert(revision.set, set);
-        self.count("configurations set");
-        self.propose(
-            member,
-            vec![Command::SetConfigs {
-                group: group(),
-                revision: Box::new(revision),
-            }],
-            None,
-        );
+    pub(super) fn choose_healing(&mut self) {
+        let heals = self.config_rng.random_bool(HEAL_CHANCE);
+        let record = self.group_at_leader();
+        if record.is_some_and(|record| record.configs.heal != heals) {
+            let change = GroupChange::HealConfigs(heals);
+            self.change_group(self.leader, "drift treated in another way", change);
+        }
     }
 
-    fn is_enabled_everywhere(&self, member: usize, plugin: &PluginName) -> bool {
-        let member = &self.members[member];
-        member.inventory.with_fleet(|fleet| {
-            member.state.staying_nodes_of(&group()).all(|(node, _)| {
-                let status = fleet
-                    .status(node)
-                    .and_then(|status| status.plugins.get(plugin));
-                status.is_some_and(|status| status.stage == Stage::Enabled)
-            })
+    pub(super) fn start_random_command(&mut self) -> CheckResult {
+        match self.draw_command() {
+            Some(command) => self.start_command(command),
+            None => Ok(()),
+        }
+    }
+
+    fn draw_command(&mut self) -> Option<ConfigCommand> {
+        let state = &self.members[self.leader].state;
+        let record = state.groups.get(&group())?;
+        let mut places = PLACES.to_vec();
+        places.retain(|place| {
+            let plugin = place.custom_plugin();
+            plugin.is_none_or(|plugin| record.plugins.contains_key(&plugin))
+                && !is_suspended(state, record, place.plugin)
+        });
+        let rng = &mut self.config_rng;
+        let place = *places.choose(rng)?;
+        let overwrites = rng.random_bool(FLAG_CHANCE);
+
+        let (verb, _) = VERB_WEIGHTS.choose_weighted(rng, |verb| verb.1).unwrap();
+        Some(match verb {
+            Verb::Set => {
+                let (field, value) = draw_assignment(rng);
+                ConfigCommand::Set(place, field, value)
+            }
+            Verb::Restore => ConfigCommand::Restore(place),
+            Verb::Adopt => {
+                self.config_store.kong.find(place)?;
+                ConfigCommand::Adopt(place)
+            }
+            Verb::Delete => {
+                let set = &self.config_store.plans[&record.configs.newest()?.set].set;
+                let mut entries = set.entries.iter();
+                let entry = entries.find(|entry| Row::of_entry(entry).place == place)?;
+                ConfigCommand::Delete(entry.id.clone()?)
+            }
+            Verb::Apply => {
+                places.retain(|other| *other == place || rng.random_bool(FLAG_CHANCE));
+                ConfigCommand::Apply {
+                    rows: places.iter().map(|place| draw_row(*place, rng)).collect(),
+                    prunes: rng.random_bool(FLAG_CHANCE),
+                    adopts: rng.random_bool(FLAG_CHANCE),
+                }
+            }
+            Verb::Undo => {
+                let revision = record.configs.revisions.choose(rng)?;
+                let change = record.change_of_revision(revision.number)?.number;
+                ConfigCommand::Undo { change, overwrites }
+            }
+            Verb::UndoNewest => ConfigCommand::UndoNewest { overwrites },
+            Verb::ReturnTo => ConfigCommand::ReturnTo(record.configs.revisions.choose(rng)?.number),
         })
     }
 
-    /// A person changes a managed configuration directly in Kong.
-    pub fn change_config_by_hand(&mut self) {
-        let ids: Vec<String> = self
-            .config_store
-            .values
-            .keys()
-            .filter(|id| self.entities.contains_key(*id))
-            .cloned()
-            .collect();
-        if ids.is_empty() {
-            return;
+    /// Plans the command, and keeps the plan as a draft.
+    fn start_command(&mut self, command: ConfigCommand) -> CheckResult {
+        self.count("plans asked for");
+        match self.plan_command(command.clone()) {
+            Ok(plan) => return self.keep_draft(plan),
+            Err(Refusal::Unavailable) => self.count("plan refused: no agent or no plugin"),
+            Err(Refusal::Rejected(why)) => {
+                self.add_trace(|| format!("{command:?} is rejected: {why}"));
+                self.count("plan refused: other reason");
+            }
+            Err(Refusal::Conflicts(conflicts)) => {
+                self.add_trace(|| format!("{command:?} stops at {conflicts:?}"));
+                self.count("plan refused: undo conflicts");
+                return self.run_overwrite(command);
+            }
         }
-        let id = ids[self.config_rng.random_range(0..ids.len())].clone();
-        let serial = self.next_serial();
-        self.count("configuration changed by others");
-        self.add_trace(|| format!("{id} changed by others"));
-        self.config_store.note_drift(
-            &id,
-            self.cluster
-                .groups
-                .get(&group())
-                .map(|record| &record.configs),
-        );
-        self.config_store.values.insert(id, serial);
+        Ok(())
     }
+
+    pub(super) fn keep_draft(&mut self, plan: Plan) -> CheckResult {
+        self.add_trace(|| {
+            let changes = Vec::from_iter(plan.changes.iter().map(describe_change));
+            format!(
+                "{:?} (fix: {}) on revision {} plans {changes:?}",
+                plan.command, plan.is_fix, plan.base
+            )
+        });
+        self.check_plan_keeps_to_command(&plan)?;
+        if plan.has_effect && self.config_store.drafts.len() < USERS {
+            self.config_store.drafts.push(plan);
+        }
+        Ok(())
+    }
+
+    /// Checks that a `config set` updates only the field that it names, and an undo only the fields
+    /// of its revision (C4).
+    fn check_plan_keeps_to_command(&self, plan: &Plan) -> CheckResult {
+        let configs = &self.group_at_leader().unwrap().configs;
+        let undone = plan.reverts.and_then(|number| configs.revision(number));
+        let named: Vec<_> = match (&plan.command, undone) {
+            (ConfigCommand::Set(place, field, _), _) => vec![(*place, *field)],
+            (_, Some(undone)) => {
+                let shown = self.config_store.plans[&undone.set].shown.iter();
+                shown.map(|line| (line.place, line.field)).collect()
+            }
+            _ => return Ok(()),
+        };
+        // An update without an entry repeats an earlier revision that Kong still lacks.
+        let updates = plan.changes.iter();
+        for change in updates.filter(|own| own.action == Action::Update && own.entry.is_some()) {
+            let place = Place::of_scope(&change.plugin, &change.names);
+            for path in change.fields.iter().map(|field| field.path.as_str()) {
+                require("C4", path == TAGS || named.contains(&(place, path)), || {
+                    format!("{:?} plans to change {path} of {place:?}", plan.command)
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Proposes one of the drafts. Like the leader, it plans again if another revision has come.
+    pub(super) fn propose_draft(&mut self) -> CheckResult {
+        let drafts = &mut self.config_store.drafts;
+        if drafts.is_empty() {
+            return Ok(());
+        }
+        let plan = drafts.remove(self.config_rng.random_range(0..drafts.len()));
+        let newest = self.group_at_leader().and_then(|own| own.configs.newest());
+        if newest.map_or(0, |revision| revision.number) != plan.base {
+            self.count("plan made again after another user's");
+            return self.start_command(plan.command);
+        }
+        let plugins = plan.changes.iter().map(|change| change.plugin.as_str());
+        let is_busy = self.members[self.leader].view(self.now, |sources| {
+            ensure_not_busy(sources, &group(), plugins).is_err()
+        });
+        if is_busy && plan.command.waits_for_operations() {
+            return Ok(());
+        }
+
+        let revision = Box::new(plan.build_revision(self.next_serial()));
+        self.add_trace(|| format!("revision {} is {:?}", revision.number, plan.command));
+        self.count("configurations set");
+        self.count(plan.command.label());
+        self.config_store.plans.insert(revision.set, plan);
+        let command = Command::SetConfigs {
+            group: group(),
+            revision,
+        };
+        self.propose(self.leader, vec![command], None);
+        Ok(())
+    }
+}
+
+fn describe_change(change: &Change) -> String {
+    let place = Place::of_scope(&change.plugin, &change.names);
+    let mut text = format!("{:?} {place:?} {}", change.action, change.id);
+    for field in &change.fields {
+        text += &format!(" {}:{}->{}", field.path, field.old, field.new);
+    }
+    text
 }

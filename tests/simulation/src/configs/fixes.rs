@@ -1,0 +1,165 @@
+//! Runs the fixes that kctl prints, and checks that it accepts them (C6).
+//!
+//! There are three: the restore of a drift, the undo that the status offers, and the overwrite that
+//! an undo names at a conflict. The status learns of other writers only from an agent's drift
+//! report. So its fixes must hold where that report is current and covers the configuration, and
+//! wherever no other writer has been.
+
+use std::collections::BTreeMap;
+
+use kctl_kong_config::edit::Conflict;
+use kctl_rollout::configs::{applier_report, list_drift};
+use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
+use kctl_views::ViewSources;
+use rand::RngExt as _;
+
+use super::ConfigStore;
+use super::kong::{Place, Row};
+use super::leader::{ConfigCommand, Plan, Refusal};
+use crate::control::group;
+use crate::invariants::{CheckResult, Violation, require};
+use crate::world::World;
+
+/// The chance that a user runs the overwrite for real, and not only as a dry run.
+const OVERWRITE_CHANCE: f64 = 0.5;
+
+impl World {
+    /// A user reads the status, tries each fix as a dry run, and runs one of them.
+    pub(super) fn follow_status(&mut self) -> CheckResult {
+        let is_current = self.is_drift_report_current();
+        let mut plans = Vec::new();
+        for command in self.members[self.leader].view(self.now, list_fixes) {
+            let is_restore = matches!(command, ConfigCommand::Restore(_));
+            match self.plan_command(command.clone()) {
+                Err(Refusal::Unavailable) => self.count("fix excused: no agent or no plugin"),
+                _ if is_restore && !is_current => self.count("fix excused: drift not reported yet"),
+                Err(Refusal::Conflicts(conflicts))
+                    if !conflicts.iter().any(|one| self.can_know(one, is_current)) =>
+                {
+                    self.count(if is_current {
+                        "fix excused: conflict with an unmanaged row"
+                    } else {
+                        "fix excused: drift not reported yet"
+                    });
+                }
+                Err(refusal) => return Err(build_violation(&command, &refusal)),
+                Ok(plan) if is_restore => {
+                    require("C6", !plan.changes.is_empty(), || {
+                        format!("the status offers {command:?}, which changes nothing")
+                    })?;
+                    self.count("fix checked: restore");
+                    plans.push(plan);
+                }
+                Ok(plan) => {
+                    self.count("fix checked: undo");
+                    plans.push(plan);
+                }
+            }
+        }
+        if plans.is_empty() {
+            return Ok(());
+        }
+        let plan = plans.swap_remove(self.config_rng.random_range(0..plans.len()));
+        self.run_fix(plan)
+    }
+
+    /// Repeats an undo that has just stopped at a conflict, with `--overwrite`.
+    pub(super) fn run_overwrite(&mut self, mut command: ConfigCommand) -> CheckResult {
+        if let ConfigCommand::Undo { overwrites, .. } | ConfigCommand::UndoNewest { overwrites } =
+            &mut command
+        {
+            *overwrites = true;
+        }
+        let plan = self
+            .plan_command(command.clone())
+            .map_err(|refusal| build_violation(&command, &refusal))?;
+        self.count("fix checked: overwrite");
+        if self.config_rng.random_bool(OVERWRITE_CHANCE) {
+            self.run_fix(plan)?;
+        }
+        Ok(())
+    }
+
+    fn run_fix(&mut self, mut plan: Plan) -> CheckResult {
+        plan.is_fix = true;
+        self.keep_draft(plan)
+    }
+
+    /// Whether the leader has the applier's report on Kong as it is now.
+    fn is_drift_report_current(&self) -> bool {
+        let is_current = self.members[self.leader].view(self.now, |sources| {
+            let configs = &sources.state.groups.get(&group())?.configs;
+            let report = applier_report(sources.state, sources.fleet, configs)?;
+            let (applier, _) = configs.applier.as_ref()?;
+            let work = &self.nodes.get(applier)?.agent.process.as_ref()?.configs;
+            Some(work.report.as_ref() == Some(report) && work.has_compared(&self.config_store.kong))
+        });
+        is_current.unwrap_or(false)
+    }
+
+    /// Whether the leader has what it needs to foresee the conflict.
+    fn can_know(&self, conflict: &Conflict, is_report_current: bool) -> bool {
+        let store = &self.config_store;
+        let place = Place::of_scope(&conflict.plugin, &conflict.scope);
+        let configs = &self.members[self.leader].state.groups[&group()].configs;
+        let entries = &store.plans[&configs.newest().unwrap().set].set.entries;
+        let is_managed = entries
+            .iter()
+            .any(|entry| Row::of_entry(entry).place == place);
+        (is_report_current && is_managed) || !store.laws.is_disturbed_since(place, 0)
+    }
+}
+
+/// The fixes of the status that are about configurations.
+fn list_fixes(sources: ViewSources<'_>) -> Vec<ConfigCommand> {
+    let name = group();
+    let Some(record) = sources.state.groups.get(&name) else {
+        return Vec::new();
+    };
+    let mut fixes = Vec::new();
+    for drift in list_drift(sources.state, sources.fleet, &name, &record.configs) {
+        // The arguments of `config set`, such as `key-auth --route pay`.
+        if let [plugin, _, route] = &drift.restore[..] {
+            fixes.push(ConfigCommand::Restore(Place::find(plugin, route)));
+        }
+    }
+    let history = sources.undo_planner(&name, record, &record.changes);
+    for change in &record.changes {
+        if change.revisions().next().is_some() && history.is_certain(change, &[]) {
+            fixes.push(ConfigCommand::Undo {
+                change: change.number,
+                overwrites: false,
+            });
+        }
+    }
+    fixes
+}
+
+fn build_violation(command: &ConfigCommand, refusal: &Refusal) -> Violation {
+    let detail = format!("kctl prints {command:?} as a fix, and refuses it: {refusal:?}");
+    Violation::new("C6", detail)
+}
+
+impl ConfigStore {
+    /// Checks that a fix does not fail at its write, unless another writer has come since its plan.
+    pub(super) fn check_fix_is_written(
+        &self,
+        plan: &Plan,
+        refused: &BTreeMap<String, Failure>,
+    ) -> CheckResult {
+        for line in plan.shown.iter().filter(|_| plan.is_fix) {
+            let conflict = refused
+                .get(&line.id)
+                .filter(|why| matches!(why.code, Code::CONFIG_CHANGED | Code::CONFIG_NOT_OURS));
+            let is_disturbed = self.laws.is_disturbed_since(line.place, plan.kong_version);
+            require("C6", conflict.is_none() || is_disturbed, || {
+                format!(
+                    "kctl prints {:?} as a fix, and its write fails: {conflict:?}",
+                    plan.command
+                )
+            })?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,363 @@
+//! Checks the invariants C1 to C5 of [`super`] on each write of an agent and each revision.
+//!
+//! The checks share no logic with the planner. They know only Kong's rows, and the fields that each
+//! plan has shown to its user. A revision is *open* until the leader concludes it or a later one.
+//!
+//! Kong cannot compare and write in one step. So a write is judged by the row that the agent has
+//! read last: an edit in the *gap* between that read and the write may be lost.
+
+use std::collections::BTreeMap;
+
+use kctl_core::state::configs::{Configs, is_outdated, is_suspended};
+use kctl_core::state::model::Group;
+use kctl_core::state::{ClusterState, Command};
+use kctl_kong_config::compare::{Action, Change};
+use kctl_shared::configs::ConfigTask;
+use kctl_shared::digest::Digest;
+use kctl_shared::name::NodeId;
+use kctl_shared::spec::{Failure, Grant};
+use serde_json::Value;
+
+use super::ConfigStore;
+use super::kong::{FIELDS, Kong, Place, Row, TAGS};
+use super::leader::Plan;
+use crate::control::group;
+use crate::invariants::{CheckResult, require};
+use crate::world::World;
+
+/// A write that an agent has made to Kong.
+#[derive(Debug)]
+pub struct Write {
+    pub(super) id: String,
+    /// The row when the agent read it last.
+    pub(super) seen: Option<Row>,
+    /// The row that the write has replaced. It differs from `seen` after an edit in the gap.
+    pub(super) replaced: Option<Row>,
+    /// `None` for a deletion.
+    pub(super) written: Option<Row>,
+    pub(super) task: ConfigTask,
+}
+
+/// One line of a plan. `None` means that the row does not exist.
+#[derive(Clone, Debug)]
+pub struct ShownField {
+    pub id: String,
+    pub place: Place,
+    pub field: &'static str,
+    old: Option<Value>,
+    new: Option<Value>,
+}
+
+/// Lists what `changes` tell a user. A creation or deletion covers all fields, and shows those that
+/// differ from their defaults.
+pub fn list_shown_fields(changes: &[Change]) -> Vec<ShownField> {
+    let mut changes = Vec::from_iter(changes);
+    // A row is deleted before its id is used again.
+    changes.sort_by_key(|change| change.action);
+    let mut shown = Vec::new();
+    for change in changes {
+        let place = Place::of_scope(&change.plugin, &change.names);
+        for (field, default) in Row::with_defaults(place).values {
+            let line = change.fields.iter().find(|line| line.path == field);
+            let (old, new) = match line {
+                Some(line) => (line.old.clone(), line.new.clone()),
+                None if change.action == Action::Update => continue,
+                None => (default.clone(), default),
+            };
+            shown.push(ShownField {
+                id: change.id.clone(),
+                place,
+                field,
+                old: (change.action != Action::Create).then_some(old),
+                new: (change.action != Action::Delete).then_some(new),
+            });
+        }
+    }
+    shown
+}
+
+/// The value that the open revisions give to a field.
+#[derive(Debug)]
+struct Promise {
+    shown: ShownField,
+    /// The revision that showed it last.
+    revision: u32,
+    /// Kong has had the value, and another writer has replaced it.
+    is_superseded: bool,
+}
+
+#[derive(Debug)]
+struct Revision {
+    set: Digest,
+    /// The oldest revision that was open when this one was set.
+    first_open: u32,
+}
+
+/// The history that the checks need.
+#[derive(Debug, Default)]
+pub struct Laws {
+    /// All revisions, by number.
+    revisions: BTreeMap<u32, Revision>,
+    /// The newest revision that the leader has concluded.
+    concluded: u32,
+    /// By id and field.
+    promises: BTreeMap<(String, &'static str), Promise>,
+    /// The newest write: its grant and its node.
+    last_write: Option<(Grant, NodeId)>,
+    /// The rows that others changed after a revision was applied, with that revision's number.
+    drift_since_applied: BTreeMap<String, u32>,
+    /// Kong's version after the last write that no plan has shown: another writer's, or a repair.
+    disturbed_at: BTreeMap<Place, u64>,
+}
+
+fn value_of<'a>(row: Option<&'a Row>, field: &str) -> Option<&'a Value> {
+    row.map(|row| &row.values[field])
+}
+
+impl Laws {
+    /// Notes a write without a revision, before `kong` gets it.
+    pub fn note_outside_write(
+        &mut self,
+        kong: &Kong,
+        id: &str,
+        new: Option<&Row>,
+        configs: Option<&Configs>,
+    ) {
+        let old = kong.rows.get(id);
+        let place = new.or(old).unwrap().place;
+        self.disturbed_at.insert(place, kong.version + 1);
+        for field in FIELDS {
+            if let Some(promise) = self.promises.get_mut(&(id.to_owned(), field)) {
+                let promised = promise.shown.new.as_ref();
+                promise.is_superseded |=
+                    value_of(old, field) == promised && value_of(new, field) != promised;
+            }
+        }
+        if let Some(newest) = configs.and_then(Configs::newest)
+            && newest.applied.is_some()
+        {
+            self.drift_since_applied
+                .insert(id.to_owned(), newest.number);
+        }
+    }
+
+    /// Whether the place has had a write that no plan has shown, since Kong had this `version`.
+    pub fn is_disturbed_since(&self, place: Place, version: u64) -> bool {
+        self.disturbed_at.get(&place) > Some(&version)
+    }
+}
+
+impl ConfigStore {
+    /// The plans of the revisions `first` to `last`, oldest first.
+    fn list_plans(&self, first: u32, last: u32) -> impl DoubleEndedIterator<Item = &Plan> {
+        let revisions = self.laws.revisions.range(first..=last);
+        revisions.map(|(_, revision)| &self.plans[&revision.set])
+    }
+
+    fn check_and_record_write(&mut self, node: &NodeId, write: &Write) -> CheckResult {
+        self.check_grant(node, write)?;
+        self.check_drift_stays(node, write)?;
+        for field in FIELDS {
+            let old = value_of(write.seen.as_ref(), field);
+            let new = value_of(write.written.as_ref(), field);
+            // kctl's tag is its own, and every update sets it.
+            let only_adds_tag = field == TAGS && old.is_some() && new.is_some();
+            if old != new && !only_adds_tag {
+                self.check_field(write, field, old, new)?;
+            }
+        }
+
+        self.laws.drift_since_applied.remove(&write.id);
+        self.laws.last_write = Some((write.task.grant, node.clone()));
+        Ok(())
+    }
+
+    /// C1.
+    fn check_grant(&self, node: &NodeId, write: &Write) -> CheckResult {
+        let Some((grant, other)) = &self.laws.last_write else {
+            return Ok(());
+        };
+        require("C1", other == node || *grant <= write.task.grant, || {
+            format!(
+                "{node} wrote {} for {}, but {other} has written for {grant}",
+                write.id, write.task.grant
+            )
+        })
+    }
+
+    /// C2.
+    fn check_drift_stays(&self, node: &NodeId, write: &Write) -> CheckResult {
+        let Write { id, task, .. } = write;
+        if task.heal {
+            return Ok(());
+        }
+        let applied = self.laws.drift_since_applied.get(id);
+        let overwrites_drift = applied.is_some_and(|revision| task.revision <= *revision);
+        let is_in_gap = write.seen != write.replaced;
+        require("C2", !overwrites_drift || is_in_gap, || {
+            format!(
+                "{node} changed {id} to {:?} for revision {}, which was applied before",
+                write.written, task.revision
+            )
+        })?;
+        require("C2", self.plans[&task.set].set.changed.contains(id), || {
+            format!(
+                "{node} changed {id}, which revision {} does not change",
+                task.revision
+            )
+        })
+    }
+
+    /// C4 and C5, for a write that changes `field` from `old` to `new`.
+    fn check_field(
+        &mut self,
+        write: &Write,
+        field: &'static str,
+        old: Option<&Value>,
+        new: Option<&Value>,
+    ) -> CheckResult {
+        let Write { id, task, .. } = write;
+        let first_open = self.laws.revisions[&task.revision].first_open;
+        let plans = self.list_plans(first_open, task.revision);
+        let lines: Vec<_> = plans
+            .flat_map(|plan| plan.list_lines_about(id, field))
+            .collect();
+        // One write can make the edits of several open revisions.
+        let mut reachable = vec![old];
+        for line in &lines {
+            if reachable.contains(&line.old.as_ref()) {
+                reachable.push(line.new.as_ref());
+            }
+        }
+        if reachable.contains(&new) {
+            return Ok(());
+        }
+
+        let place = write
+            .written
+            .iter()
+            .chain(&write.seen)
+            .next()
+            .unwrap()
+            .place;
+        let describe = || {
+            format!(
+                "revision {} changed {field} of {place:?} from {old:?} to {new:?}",
+                task.revision
+            )
+        };
+        if task.heal {
+            require("C5", !self.is_own_value(write, field, old), || {
+                format!("{} as drift, but kctl itself has written that", describe())
+            })?;
+            self.laws.disturbed_at.insert(place, self.kong.version);
+            return Ok(());
+        }
+        let is_shown = lines.iter().any(|line| line.new.as_ref() == new);
+        let law = if is_shown { "C5" } else { "C4" };
+        require(law, false, || {
+            format!("{}, but the open plans show {lines:?}", describe())
+        })
+    }
+
+    /// Whether the field has `value` from the last plan that showed it, and no other writer has come
+    /// since.
+    fn is_own_value(&self, write: &Write, field: &str, value: Option<&Value>) -> bool {
+        let mut newest_first = self.list_plans(1, write.task.revision).rev();
+        let last = newest_first.find_map(|plan| {
+            let line = plan.list_lines_about(&write.id, field).last()?;
+            Some((plan, line))
+        });
+        last.is_some_and(|(plan, line)| {
+            line.new.as_ref() == value
+                && !self.laws.is_disturbed_since(line.place, plan.kong_version)
+        })
+    }
+
+    /// Checks a command that the log has accepted.
+    pub fn check_command(&mut self, command: &Command, cluster: &ClusterState) -> CheckResult {
+        match command {
+            Command::SetConfigs { revision, .. } => {
+                self.record_revision(revision.number, revision.set);
+            }
+            Command::ConcludeConfigs { refused, .. } => {
+                let record = &cluster.groups[&group()];
+                let newest = record.configs.newest().unwrap().number;
+                self.check_promises(cluster, record, refused)?;
+                for plan in self.list_plans(self.laws.concluded + 1, newest) {
+                    self.check_fix_is_written(plan, refused)?;
+                }
+                self.laws.concluded = newest;
+                self.laws.promises.clear();
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn record_revision(&mut self, number: u32, set: Digest) {
+        let first_open = self.laws.concluded + 1;
+        self.laws
+            .revisions
+            .insert(number, Revision { set, first_open });
+        for shown in &self.plans[&set].shown {
+            let promise = Promise {
+                shown: shown.clone(),
+                revision: number,
+                is_superseded: false,
+            };
+            self.laws
+                .promises
+                .insert((shown.id.clone(), shown.field), promise);
+        }
+    }
+
+    /// C3.
+    fn check_promises(
+        &self,
+        cluster: &ClusterState,
+        record: &Group,
+        refused: &BTreeMap<String, Failure>,
+    ) -> CheckResult {
+        for promise in self.laws.promises.values() {
+            let ShownField {
+                id,
+                place,
+                field,
+                new,
+                ..
+            } = &promise.shown;
+            let row = self.kong.rows.get(id);
+            let is_kept = promise.is_superseded || value_of(row, field) == new.as_ref();
+            // kctl leaves a plugin alone while it is being installed or removed.
+            let revision = record.configs.revision(promise.revision);
+            let is_left_alone = is_suspended(cluster, record, place.plugin)
+                || revision.is_some_and(|revision| is_outdated(record, place.plugin, revision.at));
+            let may_be_missing = refused.contains_key(id) || is_left_alone || *field == TAGS;
+            require("C3", is_kept || may_be_missing, || {
+                format!(
+                    "revision {} counts as applied and showed {:?}, but Kong has {row:?}",
+                    promise.revision, promise.shown
+                )
+            })?;
+        }
+        Ok(())
+    }
+}
+
+impl World {
+    /// Checks a write that the agent of `node` has just made.
+    pub fn check_config_write(&mut self, node: &NodeId, write: &Write) -> CheckResult {
+        self.add_trace(|| {
+            format!(
+                "{node} writes {} for revision {} (heal: {}): {:?} -> {:?}",
+                write.id, write.task.revision, write.task.heal, write.replaced, write.written
+            )
+        });
+        self.count("configuration written by an agent");
+        if write.seen != write.replaced {
+            self.count("other writer: lost in the gap");
+        }
+        self.config_store.check_and_record_write(node, write)
+    }
+}

@@ -1,0 +1,374 @@
+//! Turns a user's command into a plan, and a plan into a revision.
+//!
+//! It follows `control-plane/src/api/configs/`: it loads the inputs, and the product's admission
+//! and planner decide. An undo of a change is committed as one revision, without the change's
+//! steps.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_admission::change::plan_undo;
+use kctl_admission::configs::ensure_loaded_everywhere;
+use kctl_core::state::changes::effects::Part;
+use kctl_core::state::configs::{
+    ConfigRevision, Edit, Edits, PluginEdits, is_outdated, is_suspended,
+};
+use kctl_core::state::model::Group;
+use kctl_core::state::operation::RequestKey;
+use kctl_kong_config::compare::{Action, Change};
+use kctl_kong_config::edit::Conflict;
+use kctl_kong_config::exchange::{Answer, ConfigSet, Json as _, Question, Request};
+use kctl_kong_config::patch::Patch;
+use kctl_kong_config::revert::{self, Undone};
+use kctl_shared::digest::Digest;
+use kctl_shared::proto::v1;
+use kctl_views::ViewSources;
+use kctl_views::configs::change_view;
+use serde_json::Value;
+
+use super::ConfigStore;
+use super::kong::{ENABLED, Place, Row, has_loaded, name_in_config};
+use super::laws::{ShownField, list_shown_fields};
+use crate::control::group;
+use crate::machine::Machine;
+use crate::world::World;
+
+/// No undo is stored under its request id, so one id will do for all.
+const UNDO_REQUEST_ID: &str = "20000000-0000-4000-8000-000000000001";
+
+#[derive(Clone, Debug)]
+pub enum ConfigCommand {
+    /// `config set`. Null restores the default.
+    Set(Place, &'static str, Value),
+    /// `config set --restore`.
+    Restore(Place),
+    /// `config adopt`.
+    Adopt(Place),
+    /// `config delete`, by id.
+    Delete(String),
+    Apply {
+        rows: Vec<Row>,
+        prunes: bool,
+        adopts: bool,
+    },
+    /// `undo`, by the number of a change.
+    Undo { change: u32, overwrites: bool },
+    /// `config undo`.
+    UndoNewest { overwrites: bool },
+    /// `config undo --to`, by the number of a revision.
+    ReturnTo(u32),
+}
+
+#[derive(Debug)]
+pub enum Refusal {
+    /// No agent can compare now, or a node lacks the plugin. That stops every command alike.
+    Unavailable,
+    /// An undo has met the values of another writer.
+    Conflicts(Vec<Conflict>),
+    Rejected(String),
+}
+
+/// What a command would do.
+#[derive(Debug)]
+pub struct Plan {
+    pub command: ConfigCommand,
+    /// The newest revision when the plan was made.
+    pub base: u32,
+    pub kong_version: u64,
+    pub changes: Vec<Change>,
+    pub shown: Vec<ShownField>,
+    pub set: ConfigSet,
+    /// Whether it changes the stored set or Kong.
+    pub has_effect: bool,
+    /// kctl has printed the command as a fix.
+    pub is_fix: bool,
+    pub reverts: Option<u32>,
+}
+
+impl Plan {
+    pub fn list_lines_about(&self, id: &str, field: &str) -> impl Iterator<Item = &ShownField> {
+        let lines = self.shown.iter();
+        lines.filter(move |line| line.id == id && line.field == field)
+    }
+
+    /// `serial` makes the revision's digests and request id unique.
+    pub fn build_revision(&self, serial: u64) -> ConfigRevision {
+        let digest = Digest::of(&serial.to_be_bytes());
+        let entries = &self.set.entries;
+        ConfigRevision {
+            number: self.base + 1,
+            set: digest,
+            count: u32::try_from(entries.len()).unwrap(),
+            plugins: entries.iter().map(|entry| entry.name.clone()).collect(),
+            summary: String::new(),
+            undo_to: match self.command {
+                ConfigCommand::ReturnTo(number) => Some(number),
+                ConfigCommand::UndoNewest { .. } => Some(self.base - 1),
+                _ => None,
+            },
+            edits: Some(Edits {
+                by_plugin: name_edits(&self.changes),
+                values: digest,
+                variable_fields: BTreeMap::new(),
+                only_adopts: !self.changes.is_empty()
+                    && self.changes.iter().all(Change::only_adds_tag),
+                is_repair: matches!(self.command, ConfigCommand::Restore(_)),
+                kept: Vec::new(),
+                completes: BTreeSet::new(),
+            }),
+            reverts: self.reverts,
+            is_rescue: false,
+            intent: None,
+            request: RequestKey {
+                id: format!("configs-{serial}"),
+                // Any hash of the body will do, because the id is unique.
+                body: "b".into(),
+            },
+            reason: String::new(),
+            // The log sets the time.
+            at: Default::default(),
+            applied: None,
+            watch: None,
+        }
+    }
+}
+
+/// What the log keeps of `changes`. The status decides by it whether it offers an undo.
+fn name_edits(changes: &[Change]) -> BTreeMap<String, PluginEdits> {
+    let mut by_plugin = BTreeMap::<_, PluginEdits>::new();
+    for change in changes {
+        let paths = change.fields.iter().map(|field| field.path.as_str());
+        let mut fields: BTreeSet<_> = paths
+            .map(|path| path.trim_start_matches("config.").to_owned())
+            .collect();
+        if change.action != Action::Update || fields.contains(ENABLED) {
+            fields.clear();
+        }
+        let edits = by_plugin.entry(change.plugin.clone()).or_default();
+        edits.first.push(Edit {
+            scope: change.names.describe(),
+            routes: Default::default(),
+            what: String::new(),
+            fields,
+        });
+    }
+    by_plugin
+}
+
+impl World {
+    /// Has the leader plan the command, as a dry run does.
+    pub(super) fn plan_command(&self, command: ConfigCommand) -> Result<Plan, Refusal> {
+        let (_, answering_node) = self
+            .nodes
+            .iter()
+            .find(|(id, node)| self.serves_admin_api(id) && node.session.is_some())
+            .ok_or(Refusal::Unavailable)?;
+        self.members[self.leader].view(self.now, |sources| {
+            let record = sources.state.groups.get(&group());
+            let planner = Planner {
+                sources,
+                record: record.ok_or(Refusal::Unavailable)?,
+                store: &self.config_store,
+                machine: &answering_node.machine,
+            };
+            planner.plan(command)
+        })
+    }
+}
+
+struct Planner<'a> {
+    sources: ViewSources<'a>,
+    record: &'a Group,
+    store: &'a ConfigStore,
+    /// The node whose agent compares with Kong.
+    machine: &'a Machine,
+}
+
+impl Planner<'_> {
+    fn plan(&self, command: ConfigCommand) -> Result<Plan, Refusal> {
+        let (request, reverts) = self.build_request(&command)?;
+        let plugins = request.list_configured_plugins();
+        let is_loaded = plugins.iter().all(|name| has_loaded(self.machine, name))
+            && ensure_loaded_everywhere(self.sources, &group(), &plugins).is_ok();
+        if !is_loaded {
+            return Err(Refusal::Unavailable);
+        }
+
+        let stops_at_conflict = request.revert.iter().any(|revert| !revert.overwrites);
+        let stored = self.load_current_set();
+        let answer = self.compare(stored.clone(), request);
+        if stops_at_conflict && !answer.conflicts.is_empty() {
+            return Err(Refusal::Conflicts(answer.conflicts));
+        }
+        if let Some(problem) = answer.comparison.problems.first() {
+            return Err(Refusal::Rejected(format!("{problem:?}")));
+        }
+        let changes = answer.comparison.changes;
+        Ok(Plan {
+            command,
+            base: self.record.configs.newest().map_or(0, |last| last.number),
+            kong_version: self.store.kong.version,
+            shown: list_shown_fields(&changes),
+            has_effect: !changes.is_empty() || !answer.set.has_entries_of(&stored),
+            changes,
+            // Only what the set's file keeps reaches an agent or a later plan.
+            set: ConfigSet::from_json(&answer.set.to_json().unwrap()).unwrap(),
+            is_fix: false,
+            reverts,
+        })
+    }
+
+    /// Also returns the revision that the request reverts.
+    fn build_request(&self, command: &ConfigCommand) -> Result<(Request, Option<u32>), Refusal> {
+        let mut request = Request::default();
+        match command {
+            ConfigCommand::Set(place, field, value) => {
+                let mut patch = build_patch(*place);
+                if *field == ENABLED {
+                    patch.enabled = value.as_bool();
+                } else {
+                    patch.values = vec![(name_in_config(field).to_owned(), value.clone())];
+                }
+                request.patches.push(patch);
+            }
+            ConfigCommand::Restore(place) => request.patches.push(Patch {
+                restores: true,
+                ..build_patch(*place)
+            }),
+            ConfigCommand::Adopt(place) => {
+                request.patches.push(build_patch(*place));
+                request.adopt = true;
+            }
+            ConfigCommand::Delete(id) => drop(request.delete.insert(id.clone())),
+            ConfigCommand::Apply {
+                rows,
+                prunes,
+                adopts,
+            } => {
+                request.entries = rows.iter().map(Row::to_entry).collect();
+                request.prune = prunes.then(BTreeSet::new);
+                request.adopt = *adopts;
+            }
+            ConfigCommand::Undo { change, overwrites } => {
+                let (number, plugins) = self.admit_undo(*change)?;
+                let request = self.request_revert(number, &plugins, *overwrites);
+                return Ok((request, Some(number)));
+            }
+            ConfigCommand::UndoNewest { overwrites } => {
+                let configs = &self.record.configs;
+                let newest = configs.newest().ok_or(Refusal::Unavailable)?;
+                let plugins = configs.list_edited_plugins(newest).into_iter();
+                let plugins = plugins
+                    .filter(|plugin| !self.is_suspended(plugin))
+                    .filter(|plugin| !is_outdated(self.record, plugin, newest.at))
+                    .map(str::to_owned);
+                let request = self.request_revert(newest.number, &plugins.collect(), *overwrites);
+                return Ok((request, Some(newest.number)));
+            }
+            ConfigCommand::ReturnTo(number) => request = self.request_return(*number)?,
+        }
+        Ok((request, None))
+    }
+
+    /// The revision and the plugins that the undo of `change` takes back.
+    fn admit_undo(&self, change: u32) -> Result<(u32, BTreeSet<String>), Refusal> {
+        let request = v1::UndoChangeRequest {
+            request_id: UNDO_REQUEST_ID.to_owned(),
+            group: group().to_string(),
+            id: change,
+            ..Default::default()
+        };
+        let plan = plan_undo(self.sources, &request)
+            .map_err(|fault| Refusal::Rejected(fault.to_string()))?;
+        let step = &plan.change.steps[0];
+        Ok((step.reverts.unwrap(), step.plugins.clone()))
+    }
+
+    fn request_revert(&self, number: u32, plugins: &BTreeSet<String>, overwrites: bool) -> Request {
+        let name = group();
+        let history = self
+            .sources
+            .undo_planner(&name, self.record, &self.record.changes);
+        let mut later_plans = BTreeMap::new();
+        for effect in history.list_later_revisions(number) {
+            if let Part::Configs(revision) = effect.part
+                && plugins.contains(effect.plugin)
+            {
+                later_plans.insert(revision.number, &self.store.plans[&revision.set]);
+            }
+        }
+        let later = later_plans.into_values().flat_map(|plan| &plan.changes);
+
+        let revision = self.record.configs.revision(number).unwrap();
+        let set = &self.store.plans[&revision.set].set;
+        let undone = Undone {
+            edits: set.edits.as_ref().unwrap(),
+            set,
+            later: &Vec::from_iter(later.map(change_view)),
+        };
+        revert::take_back(undone, plugins, overwrites)
+    }
+
+    fn request_return(&self, number: u32) -> Result<Request, Refusal> {
+        let target = self.record.configs.revision(number);
+        let target = target.ok_or_else(|| Refusal::Rejected("no longer kept".to_owned()))?;
+        let mut old_set = self.store.load_set(target.set);
+        let ids_at_target = old_set.ids();
+        old_set.forget(|entry| is_outdated(self.record, &entry.name, target.at));
+        let current_set = self.load_current_set();
+        let entries = old_set.entries.iter().chain(&current_set.entries);
+        let mut suspended: BTreeSet<_> = entries.map(|entry| entry.name.clone()).collect();
+        suspended.retain(|plugin| self.is_suspended(plugin));
+        Ok(revert::return_to(
+            old_set,
+            &ids_at_target,
+            current_set,
+            &suspended,
+        ))
+    }
+
+    fn load_current_set(&self) -> ConfigSet {
+        let Some(newest) = self.record.configs.newest() else {
+            return ConfigSet::default();
+        };
+        let mut set = self.store.load_set(newest.set);
+        if let Some(refused) = &newest.applied {
+            set.mark_applied(|id| refused.contains_key(id));
+            set.written_revision = newest.number;
+        }
+        set.forget(|entry| is_outdated(self.record, &entry.name, newest.at));
+        set
+    }
+
+    /// Asks the agent. The entries of suspended plugins stay in the set, but are not compared.
+    fn compare(&self, mut stored: ConfigSet, request: Request) -> Answer {
+        let suspended: Vec<_> = stored
+            .entries
+            .extract_if(.., |entry| self.is_suspended(&entry.name))
+            .collect();
+        let suspended_ids = suspended.iter().filter_map(|entry| entry.id.clone());
+        let suspended_ids: BTreeSet<_> = suspended_ids.collect();
+        stored.owned = &stored.owned - &suspended_ids;
+
+        let question = Question {
+            stored,
+            request,
+            ..Question::default()
+        };
+        let mut answer = question.answer(&self.store.kong.read(self.machine));
+        answer.set.entries.extend(suspended);
+        answer.set.owned.extend(suspended_ids);
+        answer
+    }
+
+    fn is_suspended(&self, plugin: &str) -> bool {
+        is_suspended(self.sources.state, self.record, plugin)
+    }
+}
+
+fn build_patch(place: Place) -> Patch {
+    Patch {
+        plugin: place.plugin.to_owned(),
+        scope: place.scope(),
+        ..Patch::default()
+    }
+}

@@ -26,12 +26,13 @@ use kctl_raft::{Consensus, ConsensusConfig, Sled};
 use kctl_shared::certificate::Subject;
 use kctl_shared::codes::Code;
 use kctl_shared::level::Level;
-use kctl_shared::proto::v1::{AuditRequest, ChangeView};
+use kctl_shared::proto::v1::{AuditRequest, ChangeView, ConfigComparison};
 use kctl_storage::artifacts::{Artifacts, MemberKeys};
 use kctl_storage::backup::read::inspect;
 use kctl_storage::vault::Vault;
 use kctl_tests::wait::until_async;
 use kctl_views::ViewSources;
+use prost::Message as _;
 use serde::Serialize;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -40,7 +41,16 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::transport::{Server, Uri};
 
 /// The commits that wrote the archives.
-const RELEASES: [&str; 5] = ["e9eeed9", "e15a81a", "4fc29cf", "32f999f", "4438af0"];
+const RELEASES: [&str; 6] = [
+    "e9eeed9", "e15a81a", "4fc29cf", "32f999f", "4438af0", "ca7d861",
+];
+
+/// Each backup, as its commit and its path in the archive.
+fn list_backups() -> impl Iterator<Item = (&'static str, &'static str)> {
+    let of_clusters = RELEASES.into_iter().map(|commit| (commit, "backup.tar"));
+    // Only this backup has changes of several steps, an undo, and reports of rehearsals.
+    of_clusters.chain([(local::V0_5, "local/backup.tar")])
+}
 
 /// The unpacked archive of a release.
 struct ReleaseArchive(TempDir);
@@ -227,9 +237,9 @@ fn decode_untyped(state: &[u8]) -> Value {
 
 #[test]
 fn a_backup_opens_and_loses_no_field() {
-    for commit in RELEASES {
+    for (commit, file) in list_backups() {
         let backup = ReleaseArchive::unpack(commit);
-        let mut archive = tar::Archive::new(File::open(backup.path("backup.tar")).unwrap());
+        let mut archive = tar::Archive::new(File::open(backup.path(file)).unwrap());
         let mut parts = archive.entries().unwrap().map(Result::unwrap);
         let mut stored = Vec::new();
         parts
@@ -238,7 +248,7 @@ fn a_backup_opens_and_loses_no_field() {
             .read_to_end(&mut stored)
             .unwrap();
 
-        let state = inspect(&backup.path("backup.tar")).unwrap().state;
+        let state = inspect(&backup.path(file)).unwrap().state;
         assert_no_field_lost(
             &decode_untyped(&stored),
             &decode_untyped(&state.encoded().unwrap()),
@@ -318,35 +328,43 @@ fn list_changes(state: &ClusterState) -> Vec<ChangeView> {
     sources.changes(&"default".parse().unwrap(), |_| true)
 }
 
+/// Raises the feature level, as the leader does once all members run this build.
+fn raise_to_supported_level(state: &mut ClusterState) {
+    let level = Level::SUPPORTED;
+    if state.feature_level == level {
+        return;
+    }
+    let at = LogStamp {
+        index: state.generation + 1,
+        offset: 0,
+        proposed_at: state.clock,
+    };
+    apply(state, at, Command::RaiseFeatureLevel { level }).unwrap();
+}
+
 #[test]
 fn the_data_of_every_release_shows_the_same_changes_before_and_after_the_upgrade() {
-    for commit in RELEASES {
+    for (commit, file) in list_backups() {
         let released = ReleaseArchive::unpack(commit);
-        let mut state = inspect(&released.path("backup.tar")).unwrap().state;
-        let derived = list_changes(&state);
-        let removal = derived
+        let mut state = inspect(&released.path(file)).unwrap().state;
+        let released_level = state.feature_level;
+        let before = list_changes(&state);
+        let removal = before
             .iter()
             .find(|change| change.kind == "remove" && change.touches("gamma"))
             .expect(commit);
         assert_ne!(removal.author, "", "{commit}");
 
-        let at = LogStamp {
-            index: state.generation + 1,
-            offset: 0,
-            proposed_at: state.clock,
-        };
-        apply(
-            &mut state,
-            at,
-            Command::RaiseFeatureLevel { level: Level::SIX },
-        )
-        .unwrap();
-        let mut stored = list_changes(&state);
-        assert!(stored.iter().any(|change| change.undoable), "{commit}");
-        for change in &mut stored {
-            change.undoable = false;
+        raise_to_supported_level(&mut state);
+        let mut after = list_changes(&state);
+        assert!(after.iter().any(|change| change.undoable), "{commit}");
+        // Below level 6, changes are derived from other records, and none can be undone.
+        if released_level < Level::SIX {
+            for change in &mut after {
+                change.undoable = false;
+            }
         }
-        assert_eq!(stored, derived, "{commit}");
+        assert_eq!(after, before, "{commit}");
 
         for group in state.groups.values() {
             for revision in group.history.values().flatten() {
@@ -395,6 +413,18 @@ async fn sealed_data_opens_and_tokens_keep_their_validity() {
                 &config_set,
                 "configurations",
             );
+
+            let has_level_six = state.feature_level >= Level::SIX;
+            assert_eq!(revision.edits.is_some(), has_level_six, "{commit}");
+            if let Some(edits) = &revision.edits {
+                let values = vault
+                    .load_and_unseal("default/edits", &edits.values)
+                    .await
+                    .unwrap();
+                let comparison = ConfigComparison::decode(&values[..]).unwrap();
+                // Decoding drops unknown fields, so equal bytes show that none is lost.
+                assert_eq!(comparison.encode_to_vec(), values, "{commit}");
+            }
         }
         assert!(
             vault

@@ -1,5 +1,7 @@
 //! Today's commands work on what a released kctl left behind: directories of `--local`, with
-//! plugins in Lua and in Go, saved plans, and exports.
+//! plugins in Lua and in Go, saved plans, saved behaviour, and exports.
+
+mod changes;
 
 use std::fs;
 use std::path::PathBuf;
@@ -26,6 +28,7 @@ use super::{ReleaseArchive, assert_no_field_lost};
 /// The commits whose archives have these parts. tests/released/README.md tells their history.
 const V0_3: &str = "32f999f";
 const V0_4: &str = "4438af0";
+pub(super) const V0_5: &str = "ca7d861";
 
 /// A recorded Kong with its directory of `--local`, as after a reboot.
 struct Machine {
@@ -83,6 +86,7 @@ impl Machine {
             conf: dir.join("kong.conf").display().to_string(),
             prefix: dir.join("prefix").display().to_string(),
             proxy: format!("http://{proxy}"),
+            admin: format!("http://{admin}"),
             ..DevNode::default()
         };
         restart_with_settings(&node, &[("proxy_listen", &proxy), ("admin_listen", &admin)]);
@@ -93,8 +97,13 @@ impl Machine {
         }
     }
 
+    /// Runs a command that must succeed, and returns what it printed.
     #[track_caller]
     fn kctl(&self, args: &[&str]) -> String {
+        self.try_kctl(args).ok()
+    }
+
+    fn try_kctl(&self, args: &[&str]) -> KctlOutput {
         let mut command = Command::new(kctl_binary());
         command
             .args(args)
@@ -103,7 +112,7 @@ impl Machine {
         command
             .env("PATH", path_with_kong(&self.node.kong))
             .env("KCTL_TEST_ETC", self.dir.join("etc"));
-        KctlOutput::from(command.output().unwrap()).ok()
+        command.output().unwrap().into()
     }
 
     /// Runs a command with `-o json`, and parses its output.
@@ -134,29 +143,41 @@ impl Drop for Machine {
     }
 }
 
-#[test]
-fn a_local_directory_keeps_its_history_and_each_change_can_be_undone() {
-    for commit in [V0_3, V0_4] {
-        let machine = Machine::start(commit, "local");
-        machine.until_served("x-second", "0.2.0");
-        machine.assert_prints_as_recorded("plugin history alpha", "history-alpha.json");
-        machine.assert_prints_as_recorded("plugin history gamma", "history-gamma.json");
-        machine.assert_prints_as_recorded("config history", "history-configs.json");
+/// Takes about 20 seconds, so each release has its own test.
+fn check_history_and_undo_each_change(commit: &str) {
+    let machine = Machine::start(commit, "local");
+    machine.until_served("x-second", "0.2.0");
+    machine.assert_prints_as_recorded("plugin history alpha", "history-alpha.json");
+    machine.assert_prints_as_recorded("plugin history gamma", "history-gamma.json");
+    machine.assert_prints_as_recorded("config history", "history-configs.json");
 
-        // Undo the recorded removal, change of configuration and upgrade.
-        machine.kctl(&["plugin", "undo", "gamma", "--yes"]);
-        machine.until_served("x-saved", "0.1.0");
-        machine.kctl(&["config", "undo", "--yes"]);
-        machine.until_served("x-first", "0.2.0");
-        machine.kctl(&["plugin", "undo", "alpha", "--yes"]);
-        machine.until_served("x-first", "0.1.0");
-    }
+    // Undo the recorded removal, change of configuration and upgrade.
+    machine.kctl(&["plugin", "undo", "gamma", "--yes"]);
+    machine.until_served("x-saved", "0.1.0");
+    machine.kctl(&["config", "undo", "--yes"]);
+    machine.until_served("x-first", "0.2.0");
+    machine.kctl(&["plugin", "undo", "alpha", "--yes"]);
+    machine.until_served("x-first", "0.1.0");
+}
+
+#[test]
+fn a_local_directory_of_0_3_keeps_its_history_and_each_change_can_be_undone() {
+    check_history_and_undo_each_change(V0_3);
+}
+
+#[test]
+fn a_local_directory_of_0_4_keeps_its_history_and_each_change_can_be_undone() {
+    check_history_and_undo_each_change(V0_4);
+}
+
+#[test]
+fn a_local_directory_of_0_5_keeps_its_history_and_each_change_can_be_undone() {
+    check_history_and_undo_each_change(V0_5);
 }
 
 #[test]
 fn the_reports_of_rehearsals_keep_their_differences() {
-    let machine = Machine::start(V0_4, "local");
-    for (file, difference) in [
+    let reports = [
         (
             "rehearsal-passed.json",
             "the client now gets the header x-added",
@@ -165,11 +186,15 @@ fn the_reports_of_rehearsals_keep_their_differences() {
             "rehearsal-failed.json",
             "uncaught error in alpha/handler.lua:4",
         ),
-    ] {
-        let recorded = machine.released.json(&format!("local/{file}"));
-        assert_contains(&recorded["rehearsal"].to_string(), difference);
-        let id = recorded["id"].as_str().unwrap();
-        machine.assert_prints_as_recorded(&format!("operation status {id}"), file);
+    ];
+    for commit in [V0_4, V0_5] {
+        let machine = Machine::start(commit, "local");
+        for (file, difference) in reports {
+            let recorded = machine.released.json(&format!("local/{file}"));
+            assert_contains(&recorded["rehearsal"].to_string(), difference);
+            let id = recorded["id"].as_str().unwrap();
+            machine.assert_prints_as_recorded(&format!("operation status {id}"), file);
+        }
     }
 }
 
@@ -183,15 +208,43 @@ fn a_pruned_release_stays_in_the_history_and_out_of_the_catalogue() {
 
 #[test]
 fn saved_plans_apply_without_their_sources() {
-    for (file, header, version) in [
-        ("plan-configs.json", "x-planned", "0.2.0"),
-        ("plan-release.json", "x-epsilon", "0.1.0"),
+    for (commit, file, header, version) in [
+        (V0_4, "plan-configs.json", "x-planned", "0.2.0"),
+        (V0_4, "plan-release.json", "x-epsilon", "0.1.0"),
+        (V0_5, "plan-configs.json", "x-planned", "0.2.0"),
+        (V0_5, "plan-release.json", "x-zeta", "0.1.0"),
     ] {
-        let machine = Machine::start(V0_4, "local");
+        let machine = Machine::start(commit, "local");
         let plan = machine.dir.join(file);
         machine.kctl(&["apply", "--plan", plan.to_str().unwrap(), "--yes"]);
         machine.until_served(header, version);
     }
+}
+
+#[test]
+fn saved_behaviour_passes_the_same_code_and_fails_changed_code() {
+    let released = ReleaseArchive::unpack(V0_5);
+    let guard = released.path("local/guard");
+    let file = released.path("local/behaviour.yaml");
+    // The file has the other field, but leaves out this secret.
+    let args = [
+        "plugin",
+        "try",
+        guard.to_str().unwrap(),
+        "key=open-sesame",
+        "--against",
+        file.to_str().unwrap(),
+    ];
+    let workstation = Workstation::default();
+
+    let text = workstation.kctl(&args).ok();
+    assert_contains(&text, "Compared 42 requests");
+    assert_contains(&text, "no differences");
+
+    let handler = guard.join("kong/plugins/guard/handler.lua");
+    let code = fs::read_to_string(&handler).unwrap();
+    fs::write(&handler, code.replace("401", "403")).unwrap();
+    workstation.kctl(&args).fails_with("401 → 403");
 }
 
 #[test]
@@ -234,7 +287,12 @@ fn a_release_in_go_runs_gets_a_new_server_and_returns_from_its_artifact() {
 
 #[test]
 fn the_state_of_local_agents_loses_no_field() {
-    for (commit, part) in [(V0_3, "local"), (V0_3, "go"), (V0_4, "local")] {
+    for (commit, part) in [
+        (V0_3, "local"),
+        (V0_3, "go"),
+        (V0_4, "local"),
+        (V0_5, "local"),
+    ] {
         let released = ReleaseArchive::unpack(commit);
         let dir = released.path(&format!("{part}/kctl/state/agent"));
         let ledger = fs::read_to_string(dir.join("ledger")).unwrap();
@@ -260,6 +318,7 @@ fn an_export_opens_as_a_fallback_and_a_new_export_replaces_it() {
         (V0_3, "export", "alpha"),
         (V0_3, "export-go", "teapot"),
         (V0_4, "export", "alpha"),
+        (V0_5, "export", "alpha"),
     ] {
         let released = ReleaseArchive::unpack(commit);
         let hello = plugins::working(released.0.path(), "hello", "1.0.0");

@@ -18,6 +18,7 @@ mod settle;
 use std::time::Duration;
 
 use kctl_shared::spec::{KongFacts, KongRole};
+use kctl_shared::time::Timestamp;
 
 use crate::cli::Cli;
 use crate::client::Client;
@@ -38,6 +39,7 @@ pub(crate) async fn run(
     command: impl AsyncFnOnce(Cli, Client) -> Outcome,
 ) -> Outcome {
     let directory = Directory::open()?;
+    let started_at = Timestamp::now();
     let config = kong::find(&directory, &request)
         .await
         .inspect_err(|_| directory.remove_if_empty())?;
@@ -65,6 +67,9 @@ pub(crate) async fn run(
 
         directory.end_command();
         settle::wait_until_idle(&client, request.effect).await?;
+        if request.effect == Effect::Changes {
+            settle::report_repairs(&client, started_at).await?;
+        }
         settle::wait_for_migrations(&gateway).await;
         settle::wait_for_old_servers(&gateway, request.effect).await;
         outcome

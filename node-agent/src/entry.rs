@@ -231,6 +231,7 @@ async fn run_agent(config: Config, ports: Ports, shutdown: CancellationToken) ->
         accepted_spec_rx.clone(),
         lease_rx.clone(),
         config_report_tx,
+        config.is_passive,
         shutdown.clone(),
     ));
     let entity_worker = tokio::spawn(applier::run(

@@ -556,6 +556,29 @@ pub struct Healed {
     /// A sentence about each configuration, without any value.
     #[prost(string, repeated, tag = "2")]
     pub what: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The plugins among them whose configurations others had changed. Other writes follow an operation or a revision.
+    #[prost(string, repeated, tag = "3")]
+    pub plugins: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// A configuration that was changed without kctl.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Drift {
+    #[prost(string, tag = "1")]
+    pub plugin: ::prost::alloc::string::String,
+    /// E.g. "route cart".
+    #[prost(string, tag = "2")]
+    pub scope: ::prost::alloc::string::String,
+    /// The outermost fields, e.g. "config.minute"; empty for the whole configuration.
+    #[prost(string, repeated, tag = "3")]
+    pub fields: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// A sentence without any value.
+    #[prost(string, tag = "4")]
+    pub text: ::prost::alloc::string::String,
+    /// As in FailureFacts.
+    #[prost(string, repeated, tag = "5")]
+    pub restore: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "6")]
+    pub opens_routes: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SecretFields {
@@ -590,6 +613,9 @@ pub struct ConfigTask {
     /// Configurations that Kong rejected when the revision was applied. The agent does not try them again.
     #[prost(message, repeated, tag = "8")]
     pub refused: ::prost::alloc::vec::Vec<RefusedEntity>,
+    /// Limits `heal` to the configurations that kctl has created and that the declarative file lacks.
+    #[prost(bool, tag = "9")]
+    pub keeps_edits: bool,
 }
 /// The result of the latest complete comparison for a ConfigTask.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -624,6 +650,9 @@ pub struct ConfigReport {
     /// Those of `refused` whose plugin is in the spec's `finishing`.
     #[prost(message, repeated, tag = "12")]
     pub lacking: ::prost::alloc::vec::Vec<LackingConfig>,
+    /// The first of the differences that the agent leaves alone.
+    #[prost(message, repeated, tag = "13")]
+    pub drift: ::prost::alloc::vec::Vec<Drift>,
 }
 /// A data plane of Kong's hybrid mode that has not shown its control plane that it runs the present configuration.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1243,6 +1272,12 @@ pub struct FailureFacts {
     /// The version of Kong that has replaced the running one on the disk.
     #[prost(string, tag = "2")]
     pub kong_on_disk: ::prost::alloc::string::String,
+    /// For drift: the arguments with which `kctl config set` names the configuration.
+    #[prost(string, repeated, tag = "3")]
+    pub restore: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// For drift: it has left routes without authentication.
+    #[prost(bool, tag = "4")]
+    pub opens_routes: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EntityReport {

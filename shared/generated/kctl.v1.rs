@@ -496,6 +496,12 @@ pub struct ProblemFacts {
     #[prost(message, optional, tag = "5")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undo: ::core::option::Option<SuggestedUndo>,
+    /// For drift: the arguments with which `kctl config set` names the configuration.
+    #[prost(string, repeated, tag = "6")]
+    pub restore: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// For drift: it has left routes without authentication.
+    #[prost(bool, tag = "7")]
+    pub opens_routes: bool,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1180,18 +1186,21 @@ pub struct ChangeView {
     /// It is an undo that began while clients were harmed.
     #[prost(bool, tag = "14")]
     pub rescue: bool,
-    /// It has a part to take back, and its undo needs neither a harmful state nor a pruned release. The undo may still meet a conflict.
+    /// It has a part to take back, and nothing that the leader knows stands in the way of its undo.
     #[prost(bool, tag = "15")]
     pub undoable: bool,
     /// Only from ChangeService.Get: why the leader cannot start the next step yet.
     #[prost(message, optional, tag = "16")]
     pub obstacle: ::core::option::Option<ErrorView>,
+    /// It stopped halfway, and no later change has done the rest.
+    #[prost(bool, tag = "17")]
+    pub incomplete: bool,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeStepView {
     /// "install", "configure", "remove"; in an undo also "abort" (running operations), "return" (to former releases) and "revert"
-    /// (a revision of configurations).
+    /// (a revision of configurations); "repair" if an agent restored configurations by itself.
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     /// "pending", "running", "succeeded", "partial", "failed" or "skipped".
@@ -1237,6 +1246,9 @@ pub struct SuggestedUndo {
     pub id: u32,
     #[prost(string, repeated, tag = "3")]
     pub plugins: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Others have changed the same fields since, so the undo needs --overwrite.
+    #[prost(bool, tag = "4")]
+    pub overwrite: bool,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6936,6 +6948,37 @@ pub struct ConfigsRequest {
     /// Manage configurations of the same plugin and scope that were created without kctl.
     #[prost(bool, tag = "6")]
     pub adopt: bool,
+    /// Changes of single values. Other fields keep what Kong has when they are written. Needs members and agents of feature level 7.
+    #[prost(message, repeated, tag = "7")]
+    pub patches: ::prost::alloc::vec::Vec<ConfigPatch>,
+}
+/// Changes the configuration of a plugin with exactly this scope, or creates it.
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConfigPatch {
+    #[prost(string, tag = "1")]
+    pub plugin: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub scope: ::core::option::Option<ConfigScope>,
+    #[prost(message, repeated, tag = "3")]
+    pub values: ::prost::alloc::vec::Vec<Assignment>,
+    #[prost(bool, optional, tag = "4")]
+    pub enabled: ::core::option::Option<bool>,
+    #[prost(string, optional, tag = "5")]
+    pub instance_name: ::core::option::Option<::prost::alloc::string::String>,
+    /// Overwrite what others have changed in this configuration, and create it again if they have deleted it.
+    #[prost(bool, tag = "6")]
+    pub restore: bool,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Assignment {
+    /// Within `config`, e.g. "redis.host".
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    /// JSON; null restores the default.
+    #[prost(string, tag = "2")]
+    pub value: ::prost::alloc::string::String,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6959,6 +7002,12 @@ pub struct ConfigComparison {
     /// From Rehearse and Apply; absent if nothing was to rehearse. A failure also adds a problem with the code REHEARSAL_FAILED.
     #[prost(message, optional, tag = "7")]
     pub rehearsal: ::core::option::Option<RehearsalView>,
+    /// What the history says about these changes, e.g. that a value was taken back for its harm.
+    #[prost(string, repeated, tag = "8")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Set if a rescue has taken one of the values back. An apply then needs "harm" in `accept`.
+    #[prost(message, optional, tag = "9")]
+    pub harm: ::core::option::Option<ErrorView>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7073,6 +7122,9 @@ pub struct ConfigChange {
     pub instance_name: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "6")]
     pub fields: ::prost::alloc::vec::Vec<ConfigFieldChange>,
+    /// The paths in `fields` whose present values were set without kctl. An empty path means the whole configuration.
+    #[prost(string, repeated, tag = "7")]
+    pub overwrites: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7126,7 +7178,7 @@ pub struct ApplyConfigsRequest {
     #[prost(string, tag = "7")]
     pub intent: ::prost::alloc::string::String,
     /// Intended effects: "4xx" (routes deny the requests that they served), "slower" (a request hangs in the rehearsal),
-    /// "rehearsal" (all findings of the rehearsal).
+    /// "rehearsal" (all findings of the rehearsal), "harm" (values that a rescue has taken back).
     #[prost(string, repeated, tag = "8")]
     pub accept: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The texts in `configs` that come from environment variables. The history masks the fields that have them.
@@ -7271,13 +7323,16 @@ pub struct ConfigRevisionView {
     /// Set while its denials are a problem.
     #[prost(message, optional, tag = "18")]
     pub denials: ::core::option::Option<DenialsView>,
+    /// For an automatic undo: the fields and configurations that it left, because others had changed them.
+    #[prost(string, repeated, tag = "19")]
+    pub kept: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UndoConfigsRequest {
     #[prost(string, tag = "1")]
     pub group: ::prost::alloc::string::String,
-    /// The revision to restore; 0: the one before the newest.
+    /// The revision to restore whole; 0: take back the edits of the newest.
     #[prost(uint32, tag = "2")]
     pub to: u32,
     #[prost(string, tag = "3")]
@@ -7289,6 +7344,9 @@ pub struct UndoConfigsRequest {
     /// As in RolloutPolicy.
     #[prost(uint64, optional, tag = "6")]
     pub max_watch_ms: ::core::option::Option<u64>,
+    /// As in UndoChangeRequest.
+    #[prost(bool, tag = "7")]
+    pub overwrite: bool,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8317,6 +8375,9 @@ pub struct ConfigStepRequest {
     /// As in RolloutPolicy.
     #[prost(uint64, optional, tag = "8")]
     pub max_watch_ms: ::core::option::Option<u64>,
+    /// Set by the leader in the steps of an undo; as in UndoChangeRequest.
+    #[prost(bool, tag = "9")]
+    pub overwrite: bool,
 }
 /// A field whose changes a plan cannot foresee, because an install changes it in the plugin's schema.
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -8356,6 +8417,12 @@ pub struct UndoChangeRequest {
     /// As in RolloutPolicy.
     #[prost(uint64, optional, tag = "10")]
     pub max_watch_ms: ::core::option::Option<u64>,
+    /// Take the change back even where later changes or other tools have set other values or releases. Needs feature level 7.
+    #[prost(bool, tag = "11")]
+    pub overwrite: bool,
+    /// Fail with CONSENT_REQUIRED rather than delete configurations that kctl has not created, unless the undo is a rescue.
+    #[prost(bool, tag = "12")]
+    pub spare_foreign_configs: bool,
 }
 /// Generated client implementations.
 pub mod change_service_client {

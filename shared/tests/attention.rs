@@ -3,8 +3,8 @@
 use kctl_shared::attention::{find_problems, list, unmanaged_lua_plugins};
 use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::{
-    ChangeStepView, ChangeView, ClusterView, Condition, FoundPluginView, HoldView, MemberView,
-    NodeView, OperationView, PluginView, ProblemFacts, StatusView, WaitingOn,
+    ChangeView, ClusterView, Condition, FoundPluginView, HoldView, MemberView, NodeView,
+    OperationView, PluginView, ProblemFacts, StatusView, WaitingOn,
 };
 use kctl_shared::spec::Failure;
 
@@ -227,25 +227,18 @@ fn a_fix_follows_from_the_facts_whatever_the_message_says() {
 }
 
 #[test]
-fn a_change_that_lacks_a_step_is_a_warning_until_the_next_change() {
-    let partial = |id, state: &str| ChangeView {
+fn an_incomplete_change_is_a_warning_even_after_later_changes() {
+    let change = |id, incomplete| ChangeView {
         id,
         group: "default".into(),
-        outcome: "partial".into(),
-        steps: vec![ChangeStepView {
-            state: state.into(),
-            ..ChangeStepView::default()
-        }],
+        incomplete,
         ..ChangeView::default()
     };
-    let mut view = StatusView {
-        changes: vec![partial(7, "skipped")],
+    let view = StatusView {
+        changes: vec![change(8, false), change(7, true)],
         ..StatusView::default()
     };
     let [warning] = list(&view).try_into().unwrap();
     assert_eq!(warning.code, "CHANGE_INCOMPLETE");
     assert_eq!(warning.fix, "kctl history 7");
-
-    view.changes.insert(0, partial(8, "partial"));
-    assert!(list(&view).is_empty());
 }

@@ -3,6 +3,7 @@
 //!
 //! A step's requests are admitted like any other, once it is the step's turn.
 
+mod consent;
 mod rescue;
 mod retry;
 mod undo;
@@ -20,9 +21,10 @@ use kctl_shared::name::GroupName;
 use kctl_shared::plural;
 use kctl_shared::proto::v1;
 
+pub use self::consent::ensure_spares_foreign_configs;
 pub use self::rescue::is_harm_seen;
 pub use self::retry::{ensure_no_second_effect, ensure_valid_retry};
-pub use self::undo::{conflict, plan_undo};
+pub use self::undo::{advise_revert_of_commit, conflict, plan_undo, repeat_undo};
 use crate::request;
 
 const MAX_STEPS: usize = 64;
@@ -34,12 +36,14 @@ const MAX_NAMES_BYTES: usize = 16 << 10;
 pub struct ChangePlan {
     pub group: GroupName,
     pub change: Change,
-    /// One for each step of `change`. `Abort` has an empty request, and `Revert` at most the limit
-    /// of its watch.
+    /// One for each step of `change`. `Abort` has an empty request, and `Revert` only its
+    /// options.
     pub requests: Vec<v1::ChangeStepRequest>,
     /// For an undo: how many operations and revisions the undone change has.
     pub undone_parts: usize,
     pub warnings: Vec<String>,
+    /// The undo removes a plugin, and nobody has agreed to delete what other tools have configured.
+    pub spares_foreign_configs: bool,
 }
 
 /// Checks the form of a client's steps.
@@ -97,6 +101,7 @@ impl ChangePlan {
             requests: Vec::new(),
             undone_parts: 0,
             warnings: Vec::new(),
+            spares_foreign_configs: false,
         }
     }
 

@@ -7,10 +7,12 @@
 use std::collections::BTreeSet;
 
 use kctl_core::state::configs::is_suspended;
+use kctl_core::state::model::Group;
 use kctl_core::state::model::{Node, Plugin};
 use kctl_core::state::operation::Accepted;
 use kctl_core::state::rejections::unknown_group;
 use kctl_shared::attention::join_names;
+use kctl_shared::change::ChangeStepKind;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
@@ -29,6 +31,41 @@ const USE_KONGPLUGIN: &str = "with the ingress controller, configure plugins in 
 /// Parses `--accept`.
 pub fn parse_intended(accept: &[String]) -> Result<IntendedEffects, Fault> {
     Ok(Accepted::collect_effects(&parse_accepted(accept)?))
+}
+
+pub fn accepts_harm(accept: &[String]) -> bool {
+    accept.iter().any(|effect| *effect == Accepted::Harm)
+}
+
+/// The error for a release or value that a rescue has taken back, as `text` says.
+pub fn refuse_harm(text: String) -> Fault {
+    Fault::new(Code::RETURNS_TO_HARM, text)
+        .hint("revert its commit; if it was not the cause, add --accept harm")
+}
+
+/// Warns of the running changes that have yet to write configurations of these plugins.
+pub fn warn_of_coming_writes(group: &Group, plugins: &BTreeSet<&str>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for change in group
+        .changes
+        .iter()
+        .filter(|change| change.next_step().is_some())
+    {
+        let coming = change.steps[change.started..].iter();
+        let shared: Vec<_> = coming
+            .filter(|step| step.kind == ChangeStepKind::Configure && !step.has_parts())
+            .flat_map(|step| &step.plugins)
+            .filter(|plugin| plugins.contains(plugin.as_str()))
+            .collect();
+        if !shared.is_empty() {
+            warnings.push(format!(
+                "change {} is about to write configurations of {}; it stops halfway if this changes one of them",
+                change.number,
+                join_names(&shared)
+            ));
+        }
+    }
+    warnings
 }
 
 /// Checks that every node of the group loads those of `plugins` that kctl has installed. Kong

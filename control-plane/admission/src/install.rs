@@ -29,7 +29,21 @@ use crate::{
 };
 
 pub fn install(sources: ViewSources<'_>, request: &v1::InstallRequest) -> Result<Decision, Fault> {
-    install_revision(sources, request, None)
+    let decision = install_revision(sources, request, None)?;
+    let accept = request
+        .policy
+        .as_ref()
+        .map_or(&[][..], |policy| &policy.accept);
+    // A rehearsal changes no node.
+    if let Decision::Start(operation) = &decision
+        && !request.rehearse
+        && !crate::configs::accepts_harm(accept)
+        && let Some((text, how)) = sources.describe_former_harm(operation)
+        && how.is_rescue()
+    {
+        return Err(crate::configs::refuse_harm(text));
+    }
+    Ok(decision)
 }
 
 /// Decides on an install. If it is an undo, `undo_to` is the revision that it brings back.

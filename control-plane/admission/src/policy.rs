@@ -49,7 +49,7 @@ pub(crate) fn parse_accepted(requested: &[String]) -> Result<BTreeSet<Accepted>,
     let unknown = |text| {
         invalid(
             format!("{text:?} is nothing that a rollout can accept"),
-            "--accept 4xx, slower, open or rehearsal",
+            "--accept 4xx, slower, open, rehearsal or harm",
         )
     };
     requested
@@ -115,7 +115,7 @@ pub(super) fn resolve(
             TrafficCheck::Enforce
         },
         probes: parse_probes(kind, &policy.probes)?,
-        accept: parse_accepted(&policy.accept)?,
+        accept: &parse_accepted(&policy.accept)? - &BTreeSet::from([Accepted::Harm]),
         max_watch_ms: max_watch::validate(policy.max_watch_ms)?,
         waves,
         // A `RolloutPolicy` has none of these. Admission sets them later where they apply.

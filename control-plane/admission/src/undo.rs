@@ -9,7 +9,7 @@
 
 mod obstacle;
 
-use kctl_core::state::changes::effects::was_rescued_from;
+use kctl_core::state::changes::harm::find_rescue;
 use kctl_core::state::history::{Revision, find_undo_target, last_removal_with_entities};
 use kctl_core::state::model::{ClusterState, Group};
 use kctl_core::state::operation::{Operation, Step, StepKind};
@@ -58,7 +58,8 @@ pub fn undo(sources: ViewSources<'_>, request: &v1::UndoRequest) -> Result<Decis
     )?;
 
     ensure_not_pruned(state, &group, &plugin, revision)?;
-    if request.to == UNSPECIFIED && was_rescued_from(state, &record, &plugin, revision.release) {
+    if request.to == UNSPECIFIED && find_rescue(state, &record, &plugin, revision.release).is_some()
+    {
         return Err(return_to_harm(request, &group, revision));
     }
     let install_request = to_install_request(request, revision);

@@ -291,14 +291,14 @@ fn run_handler(
             node,
             answer,
             healed,
-        } => configs::record_healed(state, &group, node, answer, healed.at),
+        } => configs::record_healed(state, at, &group, node, answer, &healed),
         Command::ChangeGroup {
             group,
             change,
             reason,
         } => maintenance::change_group(state, at, &group, change, reason),
         Command::ChangeAccess { change, reason: _ } => access::change(state, at, *change),
-        Command::RaiseFeatureLevel { level } => level::raise(state, level),
+        Command::RaiseFeatureLevel { level } => level::raise(state, at, level),
         Command::ChangeSealingKey {
             sealing,
             replaces,

@@ -23,7 +23,8 @@ use kctl_core::state::command::Command;
 use kctl_core::state::configs::{Configs, suspended_plugins};
 use kctl_core::state::model::{ClusterState, Node};
 use kctl_shared::codes::Code;
-use kctl_shared::configs::ConfigReport;
+use kctl_shared::configs::{ConfigReport, Drift};
+use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::time::Timestamp;
 
@@ -81,11 +82,15 @@ fn plan_heal_record(
     if configs.is_heal_recorded(node, healed.at) {
         return None;
     }
+    let mut healed = healed.clone();
+    if state.feature_level < Level::SEVEN {
+        healed.plugins.clear();
+    }
     Some(Command::RecordHealed {
         group: group.clone(),
         node: node.clone(),
         answer: report.grant,
-        healed: healed.clone(),
+        healed,
     })
 }
 
@@ -197,6 +202,18 @@ pub fn applier_report<'a>(
 ) -> Option<&'a ConfigReport> {
     let (applier, _grant) = configs.applier.as_ref()?;
     report_of(state, fleet, configs, applier)
+}
+
+/// The drift that the group's writers have found in their last comparisons.
+pub fn list_drift<'a>(
+    state: &'a ClusterState,
+    fleet: &'a Fleet,
+    group: &'a GroupName,
+    configs: &'a Configs,
+) -> impl Iterator<Item = &'a Drift> {
+    writers(state, group, configs)
+        .filter_map(|node| report_of(state, fleet, configs, node))
+        .flat_map(|report| &report.drift)
 }
 
 /// The node's report, if it answers the applier's present grant.

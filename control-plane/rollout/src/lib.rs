@@ -49,6 +49,7 @@ pub mod route_watches;
 pub mod runbook;
 mod served;
 pub mod traffic;
+pub mod undo;
 pub mod waiting;
 pub mod waves;
 

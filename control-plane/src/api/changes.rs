@@ -93,7 +93,13 @@ impl ChangeService for Api {
     ) -> Result<Response<v1::ChangeDetails>, Status> {
         let request = self.accept_as_leader(request).await?;
         parse_allowed_group(&request.group)?;
-        self.levels.require(Level::SIX).await?;
+        let level = if request.overwrite {
+            Level::SEVEN
+        } else {
+            Level::SIX
+        };
+        self.levels.require(level).await?;
+
         let mut attempts = 1;
         loop {
             let plan = self
@@ -153,6 +159,13 @@ impl Api {
         let mut steps = self.try_steps(&plan).await?;
         self.mask_steps(&group, &mut steps);
         ensure_undo_has_work(&plan, &steps)?;
+        if plan.spares_foreign_configs && !dry_run {
+            let newest = self.copy_configs(&group).newest().cloned();
+            let set = self.load_current_set(&group, newest.as_ref()).await?;
+            self.publisher.view(|sources| {
+                change::ensure_spares_foreign_configs(sources, &plan, &steps, &set)
+            })?;
+        }
         let mut details = self.publisher.view(|sources| v1::ChangeDetails {
             change: Some(sources.planned_change(&group, &plan.change)),
             steps,

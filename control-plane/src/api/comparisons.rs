@@ -145,17 +145,15 @@ pub(super) fn sealing_context(group: &GroupName) -> String {
 /// would ignore that part.
 fn find_required_level(question: &Question) -> Option<(Level, &'static str)> {
     // Assumptions are schemas and routes that Kong will have only by the time of the change.
-    if !question.assumptions.is_empty() {
+    if !question.request.patches.is_empty() || question.request.revert.is_some() {
+        Some((Level::SEVEN, "changing single fields"))
+    } else if !question.assumptions.is_empty() {
         Some((Level::FIVE, "comparing with coming releases and routes"))
     } else if question.blind {
         Some((Level::THREE, "comparing with the role viewer"))
     } else {
         None
     }
-}
-
-fn is_valid_change(answer: &Answer) -> bool {
-    answer.comparison.problems.is_empty() && !answer.comparison.changes.is_empty()
 }
 
 impl Api {
@@ -223,9 +221,11 @@ impl Api {
             match self.ask_node(node.clone(), &encoded, has_substitute).await {
                 Ok(mut answer) => {
                     let each_node_has_own_file = question.in_files;
-                    if each_node_has_own_file && is_valid_change(&answer) {
+                    let is_valid =
+                        !question.request.is_empty() && answer.comparison.problems.is_empty();
+                    if each_node_has_own_file && is_valid {
                         let other_nodes = unasked_nodes.collect();
-                        self.add_conflicts_of_other_files(other_nodes, question, &mut answer)
+                        self.add_other_files(other_nodes, question, &mut answer)
                             .await?;
                     }
                     return Ok((node, answer));
@@ -239,10 +239,11 @@ impl Api {
     }
 
     /// Asks the other nodes of a group without a database, where each has its own declarative file.
-    /// Adds a problem to `answer` wherever the change collides with an entry that the user wrote.
+    /// Adds their changes to `answer`, and a problem wherever one collides with an entry that the user
+    /// wrote.
     ///
     /// A node that does not answer is skipped: its agent repeats the check before it writes.
-    async fn add_conflicts_of_other_files(
+    async fn add_other_files(
         &self,
         nodes: Vec<NodeId>,
         question: &Question,
@@ -270,6 +271,10 @@ impl Api {
 
         while let Some((other, node)) = answers.next().await {
             let problems = match other {
+                Ok(other) if other.comparison.problems.is_empty() => {
+                    answer.add_other_node(other);
+                    continue;
+                }
                 Ok(other) => other.comparison.problems,
                 Err(fault) if is_declarative_file_error(&fault.code) => return Err(fault),
                 Err(_) => continue,

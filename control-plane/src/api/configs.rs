@@ -4,7 +4,8 @@
 //! encrypted, and commits a numbered *revision* that refers to it.
 //!
 //! [`compare`] has an agent compare a request with Kong, and [`apply`] turns the result into a
-//! revision. [`undo`] builds the request that restores an earlier revision. [`forecast`] compares
+//! revision. [`undo`] loads what an undo of configurations needs, and [`harm`] what was undone.
+//! [`forecast`] compares
 //! with Kong as it will be after planned installs. [`edits`] keeps what each revision changed.
 //! [`step`] and [`revert`] make the revisions of a change with several steps. [`rehearse`] tries
 //! a change on test requests before it is stored.
@@ -14,22 +15,22 @@ mod apply;
 mod compare;
 mod edits;
 mod forecast;
+mod harm;
 mod rehearse;
 mod revert;
 mod step;
 mod undo;
 mod undo_harm;
 
-use kctl_admission::change::parse_intent;
-use kctl_admission::configs::parse_intended;
+use kctl_admission::change::{advise_revert_of_commit, parse_intent};
+use kctl_admission::configs::{accepts_harm, parse_intended};
 use kctl_admission::max_watch;
 use kctl_core::state::access::Role;
 use kctl_core::state::configs::ConfigRevision;
 use kctl_core::state::operation::{RequestKey, TrafficCheck};
 use kctl_core::state::rejections::unknown_group;
-use kctl_kong_config::Scope;
 use kctl_kong_config::exchange::{self, Listing};
-use kctl_kong_config::message::parse_entry;
+use kctl_kong_config::message::{parse_entry, parse_patch, parse_scope};
 use kctl_rollout::configs::{applier_report, explain_wait};
 use kctl_shared::fault::Fault;
 use kctl_shared::name::GroupName;
@@ -93,7 +94,13 @@ impl ConfigService for Api {
             reason: request::parse_reason(&request.reason)?,
             dry_run: request.dry_run,
             approved_fingerprint: non_empty(request.fingerprint),
-            check: choose_check(request.no_traffic_check),
+            // Clients lose what the drift allowed them, so the watch of a repair only reports.
+            check: match choose_check(request.no_traffic_check) {
+                check if change.only_restores() => check.min(TrafficCheck::Report),
+                check => check,
+            },
+            is_from_files: !request.intent.is_empty(),
+            accepts_harm: accepts_harm(&request.accept),
             max_watch_ms: max_watch::validate(request.max_watch_ms)?,
             intended: parse_intended(&request.accept)?,
             intent: parse_intent(&request.intent)?,
@@ -112,12 +119,7 @@ impl ConfigService for Api {
             ensure_role(Role::Operator, "showing secret values")?;
         }
         // The caller may ask which configurations apply to a client's request with this scope.
-        let client_scope = request.request.map(|scope| Scope {
-            service: non_empty(scope.service),
-            route: non_empty(scope.route),
-            consumer: non_empty(scope.consumer),
-            consumer_group: non_empty(scope.consumer_group),
-        });
+        let client_scope = request.request.as_ref().map(parse_scope);
         let listing = Some(Listing {
             with_secrets: request.with_secrets,
             request: client_scope,
@@ -161,8 +163,19 @@ impl ConfigService for Api {
         let request = self.accept_as_leader(request).await?;
         let update = self.build_undo(&request).await?;
         let group = update.group.clone();
+        let undone = update.reverts.and_then(|number| {
+            self.consensus.with_state(|state| {
+                state
+                    .groups
+                    .get(&group)?
+                    .change_of_revision(number)
+                    .cloned()
+            })
+        });
         let mut accepted = self.apply_configs(update).await?;
         if let Some(comparison) = &mut accepted.comparison {
+            let advice = undone.as_ref().and_then(advise_revert_of_commit);
+            comparison.warnings.extend(advice);
             self.mask_variable_fields(&group, &mut comparison.changes);
         }
         Ok(Response::new(accepted))
@@ -262,7 +275,11 @@ fn parse_change(request: &v1::ConfigsRequest) -> Result<exchange::Request, Fault
             .prune
             .then(|| request.prune_tags.iter().cloned().collect()),
         adopt: request.adopt,
-        // Only entries from an earlier revision bring the ids of their services and routes.
-        parents: None,
+        patches: request
+            .patches
+            .iter()
+            .map(parse_patch)
+            .collect::<Result<_, _>>()?,
+        ..exchange::Request::default()
     })
 }

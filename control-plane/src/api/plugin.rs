@@ -3,6 +3,7 @@
 //! For a change, [`kctl_admission`] decides and this service starts the operation. The response
 //! does not wait for the rollout.
 
+use kctl_admission::change::advise_revert_of_commit;
 use kctl_admission::{Decision, hybrid};
 use kctl_core::state::command::{Command, Event};
 use kctl_core::state::ensure_signed;
@@ -205,7 +206,14 @@ impl PluginService for Api {
         request: Request<v1::UndoRequest>,
     ) -> Result<Response<v1::OperationAccepted>, Status> {
         let request = self.accept_as_leader(request).await?;
-        let (decision, warnings) = self.decide_undo(&request).await?;
+        let (decision, mut warnings) = self.decide_undo(&request).await?;
+        if let Decision::Start(undo) = &decision {
+            warnings.extend(self.consensus.with_state(|state| {
+                let group = state.groups.get(&undo.group)?;
+                let undone = group.history.get(&undo.plugin)?.last()?;
+                advise_revert_of_commit(group.change_of_operation(&undone.operation)?)
+            }));
+        }
         let mut accepted = self.execute_decision(decision, request.dry_run).await?;
         accepted.warnings.extend(warnings);
         Ok(Response::new(accepted))

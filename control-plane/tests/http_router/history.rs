@@ -37,6 +37,7 @@ fn view_with_throwing_plugin() -> StatusView {
             group: "default".into(),
             id: 7,
             plugins: Vec::new(),
+            overwrite: false,
         }),
         ..Default::default()
     }];

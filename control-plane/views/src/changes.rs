@@ -3,15 +3,17 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use kctl_core::state::changes::effects::{self, Effect, Part};
+use kctl_core::state::changes::effects::Effect;
+use kctl_core::state::changes::incomplete::is_incomplete;
 use kctl_core::state::changes::{self, Change, ChangeStep, progress};
-use kctl_core::state::configs::{is_outdated, is_suspended};
 use kctl_core::state::model::Group;
 use kctl_core::state::operation::{Operation, OperationKind, Phase, StepKind};
+use kctl_rollout::undo::UndoPlanner;
 use kctl_shared::attention::join_names;
 use kctl_shared::change::{ChangeOutcome, ChangeStepKind, ChangeStepState};
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
+use kctl_shared::method::Method;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::plural;
 use kctl_shared::proto::v1;
@@ -28,16 +30,24 @@ impl ViewSources<'_> {
         name: &GroupName,
         is_wanted: impl Fn(&Change) -> bool,
     ) -> Vec<v1::ChangeView> {
+        self.select_changes(name, |_, change| is_wanted(change))
+    }
+
+    fn select_changes(
+        &self,
+        name: &GroupName,
+        is_wanted: impl Fn(&UndoPlanner<'_>, &Change) -> bool,
+    ) -> Vec<v1::ChangeView> {
         let Some(group) = self.state.groups.get(name) else {
             return Vec::new();
         };
         let changes = changes::list(self.state, name);
-        let effects = effects::list(self.state, group, &changes);
+        let history = self.undo_planner(name, group, &changes);
         changes
             .iter()
             .rev()
-            .filter(|change| is_wanted(change))
-            .map(|change| self.build_change_view(name, group, change, &effects))
+            .filter(|change| is_wanted(&history, change))
+            .map(|change| self.build_change_view(&history, change))
             .collect()
     }
 
@@ -54,19 +64,20 @@ impl ViewSources<'_> {
         v1::ChangeView {
             created_at: None,
             outcome: String::new(),
-            ..self.build_change_view(name, &Group::default(), change, &[])
+            ..self.build_change_view(&self.undo_planner(name, &Group::default(), &[]), change)
         }
     }
 
-    /// The running changes and the newest of all groups, newest first. Below feature level 6 there
+    /// The running, the incomplete and the newest changes of all groups, newest first. Below feature level 6 there
     /// are none: deriving them for every status would take too long.
     pub(super) fn latest_changes(&self) -> Vec<v1::ChangeView> {
         let mut views = Vec::new();
         for (name, group) in &self.state.groups {
             if let Some(newest) = group.changes.last() {
-                let latest = self.changes(name, |change| {
+                let latest = self.select_changes(name, |history, change| {
                     change.number + CHANGES_IN_STATUS > newest.number
                         || progress::is_running(self.state, group, change)
+                        || is_incomplete(self.state, group, change, &history.effects)
                 });
                 views.extend(latest.into_iter().map(|view| hide_refusal(group, view)));
             }
@@ -75,14 +86,10 @@ impl ViewSources<'_> {
         views
     }
 
-    fn build_change_view(
-        &self,
-        name: &GroupName,
-        group: &Group,
-        change: &Change,
-        all_effects: &[Effect<'_>],
-    ) -> v1::ChangeView {
-        let effects: Vec<_> = all_effects
+    fn build_change_view(&self, history: &UndoPlanner<'_>, change: &Change) -> v1::ChangeView {
+        let UndoPlanner { name, group, .. } = *history;
+        let effects: Vec<_> = history
+            .effects
             .iter()
             .filter(|effect| effect.change.number == change.number)
             .collect();
@@ -139,43 +146,8 @@ impl ViewSources<'_> {
             undone_by: undone_by.into_iter().collect(),
             rescue: change.is_rescue,
             obstacle: None,
-            undoable: self.is_undoable(group, change, &effects),
-        }
-    }
-
-    fn is_undoable(&self, group: &Group, change: &Change, effects: &[&Effect<'_>]) -> bool {
-        let mut lasting = effects
-            .iter()
-            .filter(|effect| effect.undone_by.is_none() && !effect.only_adopts());
-        let has_anything_to_undo = lasting
-            .clone()
-            .any(|effect| !self.configures_removed_plugin(group, effect))
-            || change.next_step().is_some();
-        self.state.feature_level >= Level::SIX
-            && has_anything_to_undo
-            && !change.is_rescue
-            && !lasting.any(|effect| {
-                effect.has_ended_harm(self.state, group) || self.is_former_release_pruned(effect)
-            })
-    }
-
-    /// An undo leaves such configurations out, unless it also brings their plugin back.
-    fn configures_removed_plugin(&self, group: &Group, effect: &Effect<'_>) -> bool {
-        match effect.part {
-            Part::Configs(revision) => {
-                is_suspended(self.state, group, effect.plugin)
-                    || is_outdated(group, effect.plugin, revision.at)
-            }
-            Part::Release(_) => false,
-        }
-    }
-
-    fn is_former_release_pruned(&self, effect: &Effect<'_>) -> bool {
-        match effect.part {
-            Part::Release(operation) => operation
-                .former_release()
-                .is_some_and(|former| !self.state.releases.contains_key(&former.release)),
-            Part::Configs(_) => false,
+            undoable: self.state.feature_level >= Level::SIX && history.is_certain(change, &[]),
+            incomplete: is_incomplete(self.state, group, change, &history.effects),
         }
     }
 
@@ -193,8 +165,20 @@ impl ViewSources<'_> {
         {
             what.extend(revision.describe());
         }
-        let had_nothing_to_do =
-            state == ChangeStepState::Succeeded && step.kind != ChangeStepKind::Abort;
+        let rollback = step
+            .rollback
+            .and_then(|number| group.configs.revision(number));
+        for kept in rollback
+            .iter()
+            .flat_map(|undo| &undo.edits)
+            .flat_map(|edits| &edits.kept)
+        {
+            what.push(format!(
+                "not undone, because it was changed without kctl: {kept}"
+            ));
+        }
+        let had_nothing_to_do = state == ChangeStepState::Succeeded
+            && !matches!(step.kind, ChangeStepKind::Abort | ChangeStepKind::Repair);
         if what.is_empty() && !had_nothing_to_do {
             what.push(step.task.clone());
         }
@@ -309,6 +293,12 @@ fn describe_operation(operation: &Operation) -> String {
         ..
     } = operation;
     let line = match operation.kind {
+        // The method `path` leaves a plugin's files where its owner has put them.
+        OperationKind::Install
+            if operation.adopt && matches!(operation.method, Method::Path { .. }) =>
+        {
+            format!("{plugin} {version} adopted")
+        }
         OperationKind::Install => format!("{plugin} {version} installed"),
         OperationKind::Upgrade => format!("{plugin} {previous_version} → {version}"),
         OperationKind::Remove => format!("{plugin} {version} {}", name_goal_of_removal(operation)),

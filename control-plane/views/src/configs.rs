@@ -61,6 +61,7 @@ pub fn change_view(change: &Change) -> v1::ConfigChange {
         scope: change.names.describe(),
         instance_name: change.instance_name.clone().unwrap_or_default(),
         fields: change.fields.iter().map(field_view).collect(),
+        overwrites: change.overwrites.clone(),
     }
 }
 
@@ -137,6 +138,11 @@ pub fn revision_view(group: &Group, revision: &ConfigRevision) -> v1::ConfigRevi
         change: change.map_or(0, |change| change.number),
         author: author.to_owned(),
         what: revision.describe(),
+        kept: revision
+            .edits
+            .iter()
+            .flat_map(|edits| edits.kept.clone())
+            .collect(),
     }
 }
 

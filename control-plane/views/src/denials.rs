@@ -2,7 +2,9 @@
 
 use kctl_core::state::configs::denials::{self, OpenDenials};
 use kctl_rollout::traffic::later::routes::find_denials;
+use kctl_rollout::undo::UndoPlanner;
 use kctl_shared::attention::MAX_NAMED;
+use kctl_shared::level::Level;
 use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;
 
@@ -15,27 +17,30 @@ impl ViewSources<'_> {
             return Vec::new();
         };
         let present = find_denials(self.state, self.fleet, name, self.now);
-        denials::list_open(self.state, group, &present)
-            .iter()
-            .map(|open| build_view(name, open))
+        let open = denials::list_open(self.state, group, &present);
+        open.iter()
+            .map(|open| build_view(&self.undo_planner(name, group, &group.changes), open))
             .collect()
     }
 }
 
-fn build_view(group: &GroupName, open: &OpenDenials<'_>) -> v1::DenialsView {
+fn build_view(history: &UndoPlanner<'_>, open: &OpenDenials<'_>) -> v1::DenialsView {
     let plugins: Vec<_> = open
         .suspects
         .keys()
         .map(|plugin| (*plugin).to_owned())
         .collect();
+    let change = history.group.change(open.change);
+    let is_certain = |plugins| change.is_some_and(|change| history.is_certain(change, plugins));
     let undo = v1::SuggestedUndo {
-        group: group.to_string(),
+        group: history.name.to_string(),
         id: open.change,
-        plugins: if open.others_may_conflict {
-            plugins.clone()
-        } else {
+        plugins: if is_certain(&[]) {
             Vec::new()
+        } else {
+            plugins.clone()
         },
+        overwrite: !is_certain(&plugins) && history.state.feature_level >= Level::SEVEN,
     };
     v1::DenialsView {
         revision: open.revision,

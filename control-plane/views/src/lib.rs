@@ -31,10 +31,14 @@ pub mod secret_fields;
 mod traffic;
 mod warnings;
 
+use kctl_core::state::changes::Change;
 use kctl_core::state::model::ClusterState;
+use kctl_core::state::model::Group;
 use kctl_rollout::fleet::Fleet;
+use kctl_rollout::undo::UndoPlanner;
 use kctl_rollout::waiting::{WaitingOn, WaitingReport};
 use kctl_shared::attention;
+use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;
 use kctl_shared::spec::Failure;
 use kctl_shared::time::Timestamp;
@@ -52,7 +56,17 @@ pub struct ViewSources<'a> {
     pub now: Timestamp,
 }
 
-impl ViewSources<'_> {
+impl<'a> ViewSources<'a> {
+    /// `changes` are those of the group.
+    pub fn undo_planner(
+        &self,
+        name: &'a GroupName,
+        group: &'a Group,
+        changes: &'a [Change],
+    ) -> UndoPlanner<'a> {
+        UndoPlanner::new(self.state, self.fleet, self.now, (name, group), changes)
+    }
+
     /// The whole cluster, as `kctl status` shows it.
     pub fn status(&self, cluster: v1::ClusterView) -> v1::StatusView {
         let mut operations: Vec<_> = self

@@ -120,7 +120,14 @@ impl ViewSources<'_> {
         view.blind_spots = blind_spots::list_views(status);
 
         for condition in &status.conditions {
-            view.conditions.push(condition.clone().into());
+            let mut condition = v1::Condition::from(condition.clone());
+            if let Some(facts) = &mut condition.facts
+                && self.state.feature_level < Level::SEVEN
+            {
+                // An older leader cannot restore a configuration.
+                facts.restore.clear();
+            }
+            view.conditions.push(condition);
         }
         for disk in &status.disks {
             view.disks.push(disk.to_view());

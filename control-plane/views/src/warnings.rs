@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use kctl_core::state::changes::harm::{self, TakenBack};
 use kctl_core::state::configs::is_outdated;
 use kctl_core::state::intervene::suggest_excuse;
 use kctl_core::state::operation::{Operation, OperationKind};
@@ -31,6 +32,7 @@ impl ViewSources<'_> {
         warnings.extend(self.warn_of_replaced_servers(operation, &nodes));
         warnings.extend(self.warn_of_unrestored_configs(operation));
         warnings.extend(self.warn_of_dropped_configs(operation));
+        warnings.extend(self.describe_former_harm(operation).map(|(text, _)| text));
         // A node is blind if its agent cannot see all that the check on traffic needs.
         warnings.extend(self.describe_blind_nodes(operation, &nodes).warnings);
         warnings
@@ -125,6 +127,18 @@ impl ViewSources<'_> {
              so it restores only the code of {}; add the plugin's configurations again",
             operation.plugin
         ))
+    }
+
+    /// Says so if the operation installs a release that was taken back for its harm.
+    pub fn describe_former_harm(&self, operation: &Operation) -> Option<(String, TakenBack)> {
+        if operation.kind == OperationKind::Remove || operation.previous == Some(operation.release)
+        {
+            return None;
+        }
+        let group = self.state.groups.get(&operation.group)?;
+        let how = harm::find_for_release(self.state, group, &operation.plugin, operation.release)?;
+        let text = format!("{} {} {how}", operation.plugin, operation.version);
+        (!operation.phase.has_ended()).then_some((text, how))
     }
 
     /// Warns if a removed plugin is installed anew while it has suspended configurations.

@@ -122,14 +122,8 @@ pub struct RolloutArgs {
     pub preflight: Option<PreflightArg>,
     #[command(flatten)]
     pub watch: WatchArgs,
-    /// Do not roll back for these intended effects of the release.
-    #[arg(
-        long,
-        value_enum,
-        value_name = "EFFECT",
-        value_delimiter = ',',
-        conflicts_with = "no_traffic_check"
-    )]
+    /// Do not stop for these intended effects of the release.
+    #[arg(long, value_enum, value_name = "EFFECT", value_delimiter = ',')]
     pub accept: Vec<AcceptArg>,
     #[command(flatten)]
     pub probes: ProbeArgs,
@@ -191,6 +185,8 @@ pub enum AcceptArg {
     Open,
     /// The findings of the rehearsal are shown, but stop no change. All checks on traffic stay on.
     Rehearsal,
+    /// A rescue has taken the same release or value back.
+    Harm,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

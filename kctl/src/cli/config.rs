@@ -38,7 +38,7 @@ pub enum ConfigCommand {
     Export(ConfigExportArgs),
     /// List the revisions of the configurations that kctl manages, and their state in Kong.
     History(ConfigGroupArgs),
-    /// Restore an earlier revision.
+    /// Take back the newest revision, or restore an earlier one.
     Undo(ConfigUndoArgs),
     /// Accept that configurations deny requests that used to succeed.
     ///
@@ -146,6 +146,9 @@ pub struct ConfigSetArgs {
     /// Unique name for this configuration.
     #[arg(long, value_name = "NAME")]
     pub instance_name: Option<String>,
+    /// Give the configuration kctl's values again, after others have changed or deleted it.
+    #[arg(long, conflicts_with_all = ["values", "enabled", "instance_name"])]
+    pub restore: bool,
     #[command(flatten)]
     pub group: ConfigGroupArgs,
     #[command(flatten)]
@@ -287,10 +290,13 @@ pub struct ConfigExportArgs {
 
 #[derive(Clone, Debug, Args)]
 pub struct ConfigUndoArgs {
-    /// Revision to restore, a number from `kctl config history`. Default: the one before the
-    /// newest.
+    /// Revision to restore whole, a number from `kctl config history`. That also overwrites what
+    /// others have changed. Default: take back only the edits of the newest.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub to: Option<u32>,
+    /// Take back even the fields that others have changed since.
+    #[arg(long, conflicts_with = "to")]
+    pub overwrite: bool,
     #[command(flatten)]
     pub group: ConfigGroupArgs,
     #[command(flatten)]

@@ -30,6 +30,9 @@ pub struct ChangeUndoArgs {
     /// Group of the change. Default: the group named default.
     #[arg(long, default_value = "", hide_default_value = true, takes_name = NameKind::Group)]
     pub group: String,
+    /// Take back even the fields and releases that later changes or other tools have replaced.
+    #[arg(long)]
+    pub overwrite: bool,
     /// Go back even if a former release rejects configurations that its plugin has in Kong.
     #[arg(long)]
     pub force_config: bool,

@@ -13,7 +13,7 @@
 use std::time::Duration;
 
 use kctl_kong_adapter::Kong;
-use kctl_shared::change::ChangeStepState;
+use kctl_shared::change::{ChangeStepKind, ChangeStepState};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation::{OperationKind, Phase};
@@ -22,6 +22,7 @@ use kctl_shared::proto::v1::{
 };
 use kctl_shared::runtime::Poller;
 use kctl_shared::spec::{KongState, StepWord};
+use kctl_shared::time::Timestamp;
 use kctl_shared::word::{Tone, mark};
 use tokio::time::Instant;
 
@@ -125,6 +126,22 @@ async fn report_earlier_operation(client: &Client, id: &str) -> Result<(), Fault
     // it does not fail this one.
     if verdict::ensure_succeeded(client, &latest).is_ok() {
         eprintln!("✔ finished   {what}");
+    }
+    Ok(())
+}
+
+/// Says which configurations the agent has restored by itself since `start`.
+pub(crate) async fn report_repairs(client: &Client, start: Timestamp) -> Result<(), Fault> {
+    let start = start.to_proto();
+    for change in client.status().await?.changes {
+        let at = change.created_at.unwrap_or_default();
+        let is_new = (at.seconds, at.nanos) >= (start.seconds, start.nanos);
+        let mut steps = change.steps.iter();
+        if is_new && steps.any(|step| step.kind == ChangeStepKind::Repair) {
+            for line in change.lines() {
+                note!("↺ Change {} has {line}", change.id);
+            }
+        }
     }
     Ok(())
 }

@@ -6,9 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_kong_config::exchange::ConfigSet;
+use kctl_kong_config::writes::{Duty, Repairs};
 use kctl_shared::configs::ConfigTask;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::spec::Failure;
+use serde::{Deserialize, Serialize};
 
 /// A task whose revision this agent found in Kong, except for the configurations that Kong
 /// rejected.
@@ -35,12 +38,52 @@ pub fn remaining_task(task: &ConfigTask, finished: Option<&FinishedTask>) -> Con
     remaining
 }
 
-/// Whether the agent may overwrite Kong's entity `id`. `changed` has the ids that the revision
-/// changes.
-pub fn may_write(task: &ConfigTask, changed: &BTreeSet<String>, id: &str) -> bool {
-    // A mutant is a bug that tests switch on, to show that they would catch it.
-    let is_part_of_revision = changed.contains(id) || Mutant::DriftOverwritten.is_planted();
-    task.heal || (task.write && is_part_of_revision)
+/// What a node's declarative file has got from kctl.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileProgress {
+    pub revision: u32,
+    /// The plugins whose configurations the agent has taken out of the file for their removal.
+    pub withdrawn: BTreeSet<String>,
+}
+
+/// Decides what a round may write. `file` is `None` with a database. A passive agent runs for a
+/// command with `--local` that only reads: it finishes what earlier commands began, and repairs
+/// nothing.
+pub fn choose_duty(
+    task: &ConfigTask,
+    set: &ConfigSet,
+    file: Option<&FileProgress>,
+    is_passive: bool,
+) -> Duty {
+    let repairs = match (task.heal, task.keeps_edits) {
+        _ if is_passive => Repairs::None,
+        _ if file.is_some_and(|file| file.is_behind(task, set)) => Repairs::CatchUp,
+        (false, _) => Repairs::None,
+        (true, true) => Repairs::OwnConfigs,
+        (true, false) => Repairs::All,
+    };
+    Duty {
+        writes_revision: task.write,
+        repairs,
+        suspended: task.except.clone(),
+        returning: file
+            .map(|file| &file.withdrawn - &task.except)
+            .unwrap_or_default(),
+        refused: task.refused.clone(),
+        ..Duty::default()
+    }
+}
+
+impl FileProgress {
+    /// Whether the node is new, or was away while the others got a revision.
+    pub fn is_behind(&self, task: &ConfigTask, set: &ConfigSet) -> bool {
+        let expected = if task.write {
+            set.written_revision
+        } else {
+            task.revision
+        };
+        self.revision < expected
+    }
 }
 
 /// Whether the agent must first ask the leader if it still has the task. The leader may have given

@@ -233,7 +233,7 @@ fn is_older(spec: &NodeSpec, current: &NodeSpec) -> bool {
 /// that spec without the fields of newer feature levels, so the reduced forms count as equal too.
 fn has_same_content(spec: &NodeSpec, stored: &NodeSpec) -> bool {
     spec.hash() == stored.hash()
-        || [Level::ONE, Level::FIVE]
+        || [Level::ONE, Level::FIVE, Level::SIX]
             .into_iter()
             .any(|level| spec.clone().at_level(level).hash() == stored.hash())
 }

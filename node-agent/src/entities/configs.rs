@@ -7,11 +7,9 @@
 //! A *round* is one comparison with its writes. Each starts from what Kong has now, so a crash of
 //! the agent, of Kong or of the control plane needs no repair: the next round finds what is left.
 //!
-//! A *revision* is one version of a group's managed configurations. A round writes what the
-//! revision changed, after the leader has confirmed that the node still has the task. Any other
-//! difference is *drift*. The node reports drift as a condition, and overwrites it only if the
-//! group is set to *heal* it. On nodes without a database, every agent writes its own declarative
-//! file.
+//! [`kctl_kong_config::writes`] decides what a round writes and what it reports as drift. It writes
+//! only after the leader has confirmed that the node still has the task. On nodes without a
+//! database, every agent writes its own declarative file.
 
 pub mod exchange;
 mod messages;
@@ -47,16 +45,18 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// entities.
 const FILE_RETRY_PAUSE: Duration = Duration::from_secs(10);
 
-/// Works on the configuration task of the accepted spec, until `shutdown`.
+/// Works on the configuration task of the accepted spec, until `shutdown`. A passive agent repairs
+/// no drift.
 pub async fn run(
     gateway: Arc<dyn Configurations>,
     exchange: Arc<dyn Exchange>,
     mut accepted: watch::Receiver<Option<NodeSpec>>,
     lease: Lease,
     report: watch::Sender<Option<ConfigReport>>,
+    is_passive: bool,
     shutdown: CancellationToken,
 ) {
-    let mut worker = ConfigWorker::new(gateway, exchange, lease);
+    let mut worker = ConfigWorker::new(gateway, exchange, lease, is_passive);
     loop {
         let spec = accepted.borrow_and_update().clone();
         let task = task_of(spec.as_ref());
@@ -125,6 +125,7 @@ fn choose_pause(outcome: &Result<RoundOutcome, Failure>, report: &ConfigReport) 
         Err(why) if is_declarative_file_error(&why.code) => FILE_RETRY_PAUSE,
         // Checking the lease costs no request, and a new agent gets its lease in a moment.
         Err(why) if why.code == Code::LEASE_LOST => SHORT_PAUSE,
+        Err(why) if why.code == Code::CONFIG_CHANGED => SHORT_PAUSE,
         Err(_) => RETRY_PAUSE,
     }
 }

@@ -27,6 +27,7 @@ use serde_json::Value;
 
 pub use diff::FieldChange;
 pub(crate) use diff::diff;
+pub(crate) use entity::comparable_form;
 pub use entity::{TAG, has_tag};
 pub use id::{derived_id, named_id};
 pub use live::{Row, live_scope};
@@ -96,6 +97,9 @@ pub struct Change {
     pub is_conditional: bool,
     /// What changes. For a creation or deletion: what differs from the plugin's defaults.
     pub fields: Vec<FieldChange>,
+    /// The paths in `fields` that another writer has set. An empty path means the whole entity.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub overwrites: Vec<String>,
     /// The complete entity for `PUT /plugins/ID`, secrets included; `None` for a deletion. It can
     /// also be an element of `plugins` in a declarative configuration, even if the objects that it
     /// refers to have only names there.
@@ -164,6 +168,7 @@ impl Change {
             old_instance_name: entry.instance_name.clone(),
             is_conditional: false,
             fields: Vec::new(),
+            overwrites: Vec::new(),
             body: None,
         }
     }
@@ -171,10 +176,7 @@ impl Change {
     /// Whether the change only adds the tag with which kctl marks its entities. decK drops that tag
     /// whenever it writes the same configuration.
     pub fn only_adds_tag(&self) -> bool {
-        let [FieldChange { path, old, new, .. }] = &self.fields[..] else {
-            return false;
-        };
-        self.action == Action::Update && path == "tags" && user_tags(old).eq(user_tags(new))
+        matches!(&self.fields[..], [field] if self.action == Action::Update && field.only_adds_tag())
     }
 
     /// Whether clients could notice the change. An adoption only changes labels, for example.
@@ -204,6 +206,12 @@ impl Change {
             self.action,
             &self.id,
         )
+    }
+}
+
+impl FieldChange {
+    pub(crate) fn only_adds_tag(&self) -> bool {
+        self.path == "tags" && user_tags(&self.old).eq(user_tags(&self.new))
     }
 }
 

@@ -16,9 +16,11 @@ mod forecast;
 mod json;
 mod listing;
 mod misspelt;
+pub(crate) mod pending;
 mod rehearsal;
 mod set;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
@@ -29,12 +31,14 @@ use serde_json::{Map, Value};
 
 use crate::canonical::{canonicalize, minimize};
 use crate::compare::{Comparison, Row};
+use crate::defaults::Defaults;
+use crate::edit::{ConfigEdit, Conflict, EditKind};
 use crate::entry::Entry;
+use crate::patch::Patch;
 use crate::schema::Schema;
 use crate::scope::{Objects, Scope};
 use crate::secret::Secrets;
 
-pub use answer::compare_usable;
 pub use forecast::{Assumptions, Forecast, InheritedConfig};
 pub use json::Json;
 pub use misspelt::SuggestableNames;
@@ -90,6 +94,17 @@ impl KongSnapshot {
     /// default values, which are most of a row.
     pub fn add_row(&mut self, row: &Value) {
         self.digest = self.digest.wrapping_add(row_digest(row));
+        self.rows.extend(self.shorten_row(row));
+    }
+
+    /// Whether Kong's present `entity` is still `row` of this snapshot.
+    pub fn has_row(&self, row: &Row, entity: &Value) -> bool {
+        // A row that was added before its plugin's schema still has its defaults.
+        let former = self.shorten_row(&row.fields.to_value());
+        self.shorten_row(entity).map(|now| now.fields) == former.map(|former| former.fields)
+    }
+
+    fn shorten_row(&self, row: &Value) -> Option<Row> {
         let mut fields = Map::new();
         for (name, value) in row.as_object().into_iter().flatten() {
             if !matches!(name.as_str(), "config" | "created_at" | "updated_at") && !value.is_null()
@@ -100,7 +115,7 @@ impl KongSnapshot {
         if let Some(config) = self.config_without_defaults(row) {
             fields.insert("config".to_owned(), config);
         }
-        self.rows.extend(Row::new(Value::Object(fields)));
+        Row::new(Value::Object(fields))
     }
 
     /// The row's `config`. If its plugin has no schema, the defaults are unknown, and stay in it.
@@ -149,6 +164,69 @@ pub struct Request {
     /// consumers, which may have been renamed since.
     #[serde(default)]
     pub parents: Option<Parents>,
+    /// The defaults that the earlier revision in `entries` or `revert` relied on. This and the next
+    /// fields need an agent of feature level 7.
+    #[serde(default)]
+    pub defaults: Defaults,
+    #[serde(default)]
+    pub patches: Vec<Patch>,
+    #[serde(default)]
+    pub revert: Option<Revert>,
+}
+
+/// Takes a revision back, and keeps what others have changed since.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Revert {
+    /// The inverted edits of the revision.
+    pub edits: Vec<ConfigEdit>,
+    /// The configurations among them that a later revision has deleted or created.
+    pub replaced_ids: BTreeSet<String>,
+    /// Make the edits that conflict too.
+    pub overwrites: bool,
+}
+
+impl Request {
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Whether it does nothing but end the drift of configurations.
+    pub fn only_restores(&self) -> bool {
+        let is_restore = |patch: &Patch| {
+            patch.restores
+                && patch.values.is_empty()
+                && patch.enabled.is_none()
+                && patch.instance_name.is_none()
+        };
+        let has_more = !self.entries.is_empty() || !self.delete.is_empty() || self.prune.is_some();
+        !self.patches.is_empty() && self.patches.iter().all(is_restore) && !has_more
+    }
+
+    /// The plugins of which it creates or changes configurations.
+    pub fn list_configured_plugins(&self) -> BTreeSet<String> {
+        let edits = self.revert.iter().flat_map(|revert| &revert.edits);
+        let reverted = edits
+            .filter(|edit| edit.kind != EditKind::Delete)
+            .map(|edit| &edit.entry);
+        let names = self.entries.iter().chain(reverted).map(|entry| &entry.name);
+        names
+            .chain(self.patches.iter().map(|patch| &patch.plugin))
+            .cloned()
+            .collect()
+    }
+
+    /// The configurations that the request names. That of a patch has only the patch's values.
+    pub fn list_named(&self) -> impl Iterator<Item = Cow<'_, Entry>> {
+        let patched = self.patches.iter().map(|patch| {
+            let empty = patch.build_empty_entry();
+            Cow::Owned(patch.apply_to(&empty, None).unwrap_or(empty))
+        });
+        let edits = self.revert.iter().flat_map(|revert| &revert.edits);
+        let entries = self.entries.iter().map(Cow::Borrowed);
+        entries
+            .chain(patched)
+            .chain(edits.map(|edit| Cow::Borrowed(&edit.entry)))
+    }
 }
 
 /// Asks an agent what `request` would change, given the `stored` configurations.
@@ -218,9 +296,13 @@ pub struct Answer {
     /// older. A change without an effect on requests has the default report.
     #[serde(default)]
     pub rehearsal: Option<RehearsalReport>,
-    /// Ids of the stored entries that Kong would reject now. Only the agent needs them.
-    #[serde(skip)]
-    pub unusable: BTreeSet<String>,
+    /// Where the request's revert meets the values of other writers.
+    #[serde(default)]
+    pub conflicts: Vec<Conflict>,
+    /// For a request that has patches or a revert: the configuration of each requested entry, as
+    /// messages name it.
+    #[serde(default)]
+    pub subjects: Vec<String>,
 }
 
 /// One configuration, in Kong or only stored.
@@ -263,29 +345,26 @@ impl Question {
     pub fn comparison_time_limit(&self) -> Duration {
         const BASE: Duration = Duration::from_secs(55);
         const PER_ENTRY: Duration = Duration::from_millis(100);
-        BASE + PER_ENTRY * u32::try_from(self.request.entries.len()).unwrap_or(u32::MAX)
+        BASE + PER_ENTRY * u32::try_from(self.request.list_named().count()).unwrap_or(u32::MAX)
     }
 
     /// What the agent must fetch from Kong to answer.
     pub fn needs(&self) -> RequiredData {
-        let mut needs: RequiredData = self
-            .stored
-            .entries
-            .iter()
-            .chain(&self.request.entries)
-            .collect();
+        let named: Vec<_> = self.request.list_named().collect();
+        let entries = self.stored.list_named();
+        let mut needs: RequiredData = entries.chain(named.iter().map(Cow::as_ref)).collect();
         // A viewer gets no suggestion of a consumer that no configuration refers to.
-        needs.wants_suggestions = !self.request.entries.is_empty() && !self.blind;
+        needs.wants_suggestions = !named.is_empty() && !self.blind;
         needs.plugins.extend(self.secrets.keys().cloned());
         needs
             .plugins
             .extend(self.assumptions.schemas.keys().cloned());
 
         // Consumers are also named by an earlier revision, and by the request of a listing.
-        if let Some(parents) = &self.request.parents {
-            for scope in parents.values() {
-                needs.consumers.extend(scope.consumer.clone());
-            }
+        let edits = self.request.revert.iter().flat_map(|revert| &revert.edits);
+        let parents = self.request.parents.iter().flat_map(Parents::values);
+        for scope in parents.chain(edits.map(|edit| &edit.parents)) {
+            needs.consumers.extend(scope.consumer.clone());
         }
         if let Some(listing) = &self.list
             && let Some(scope) = &listing.request
@@ -297,11 +376,17 @@ impl Question {
 
     /// Finds a requested entry with an unmasked secret, if the caller may not read secrets. The
     /// answer "unchanged" for such an entry would tell the caller that it guessed the secret.
-    pub fn find_secret_guess(&self, kong: &KongSnapshot) -> Option<&Entry> {
+    pub fn find_secret_guess(&self, kong: &KongSnapshot) -> Option<Cow<'_, Entry>> {
         if !self.blind {
             return None;
         }
-        self.request.entries.iter().find(|entry| {
+        // A patch may be for a plugin with a field named `config`, which keeps that prefix.
+        let patched = self.request.patches.iter().filter_map(|patch| {
+            let schema = kong.schemas.get(&patch.plugin);
+            patch.apply_to(&patch.build_empty_entry(), schema).ok()
+        });
+        let entries = self.request.entries.iter().map(Cow::Borrowed);
+        entries.chain(patched.map(Cow::Owned)).find(|entry| {
             let body = serde_json::json!({ "config": entry.config.to_value() });
             kong.schemas
                 .get(&entry.name)

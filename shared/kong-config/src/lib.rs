@@ -26,7 +26,11 @@
 //! | `exchange` | What does an agent answer when the control plane asks it to compare? |
 //! | `prune` | Which deletions does a prune of some plugins make? |
 //! | `review` | Has a person seen all changes that are due? |
-//! | `revert` | What did a revision edit, and which request takes only that back? |
+//! | `edit` | What did a change do to a configuration? Has another writer interfered? |
+//! | `patch` | What do the assignments of `kctl config set` make of a configuration? |
+//! | `revert` | Which request takes a revision back? |
+//! | `writes` | What does an agent write now, and which drift does it report? |
+//! | `defaults` | Which values did an entry's defaults have when Kong stored them? |
 //! | `unknown_fields` | Which fields of an entity does kctl only pass on? |
 //! | `export` | How would a user describe what Kong has? |
 //!
@@ -39,6 +43,8 @@ pub mod check;
 pub mod compare;
 pub mod deck;
 pub mod declarative;
+pub mod defaults;
+pub mod edit;
 pub mod effective;
 pub mod entry;
 pub mod exchange;
@@ -50,6 +56,7 @@ pub mod message;
 pub mod order;
 pub mod ordering;
 mod packed;
+pub mod patch;
 pub mod problem;
 #[cfg(test)]
 mod property_tests;
@@ -61,6 +68,7 @@ pub mod scope;
 pub mod secret;
 pub mod unknown_fields;
 pub mod variables;
+pub mod writes;
 pub mod yaml_limits;
 
 pub use entry::Entry;

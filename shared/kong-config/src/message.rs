@@ -5,9 +5,10 @@
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::PluginConfig;
+use kctl_shared::proto::v1::{Assignment, ConfigPatch, ConfigScope, PluginConfig};
 use serde_json::{Map, Value};
 
+use crate::patch::Patch;
 use crate::{Entry, Scope};
 
 pub fn to_message(entry: &Entry) -> PluginConfig {
@@ -71,6 +72,32 @@ pub fn parse_entry(config: &PluginConfig) -> Result<Entry, Fault> {
         ordering,
         unknown_fields: None,
     })
+}
+
+/// # Errors
+/// `INVALID_REQUEST` when a value is not JSON.
+pub fn parse_patch(patch: &ConfigPatch) -> Result<Patch, Fault> {
+    let mut values = Vec::new();
+    for Assignment { path, value } in &patch.values {
+        values.push((path.clone(), parse_json(&patch.plugin, path, value)?));
+    }
+    Ok(Patch {
+        plugin: patch.plugin.clone(),
+        scope: parse_scope(&patch.scope.clone().unwrap_or_default()),
+        values,
+        enabled: patch.enabled,
+        instance_name: patch.instance_name.clone(),
+        restores: patch.restore,
+    })
+}
+
+pub fn parse_scope(scope: &ConfigScope) -> Scope {
+    Scope {
+        service: non_empty(&scope.service),
+        route: non_empty(&scope.route),
+        consumer: non_empty(&scope.consumer),
+        consumer_group: non_empty(&scope.consumer_group),
+    }
 }
 
 /// Parses the text of a field. An empty text is `null`.

@@ -15,20 +15,22 @@ pub fn covers(
     unplanned: &[UnplannedField],
     due: &[ConfigChange],
 ) -> bool {
-    let reviewed: BTreeMap<_, _> = reviewed
-        .iter()
-        .map(|change| (identify(change), &change.fields))
-        .collect();
+    // Nodes with different declarative files can need different changes of one configuration.
+    let mut shown_fields = BTreeMap::<_, Vec<_>>::new();
+    for change in reviewed {
+        let fields = shown_fields.entry(identify(change)).or_default();
+        fields.extend(&change.fields);
+    }
     let mut planned = due
         .iter()
         .filter(|change| !is_plugin_unplanned(unplanned, &change.plugin));
     planned.all(|change| {
-        let shown = reviewed.get(&identify(change));
+        let shown = shown_fields.get(&identify(change));
         if change.action != Action::Update {
             return shown.is_some();
         }
         change.fields.iter().all(|field| {
-            shown.is_some_and(|fields| fields.contains(field))
+            shown.is_some_and(|fields| fields.contains(&field))
                 || follows_from_release(unplanned, &change.plugin, field)
         })
     })

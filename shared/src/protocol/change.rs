@@ -15,6 +15,8 @@ word_enum! {
         Configure = "configure",
         Remove = "remove",
         Undo = "undo",
+        /// Restores configurations that were changed without kctl. From feature level 7.
+        Repair = "repair",
     }
 }
 
@@ -30,6 +32,8 @@ word_enum! {
         Return = "return",
         /// Takes configurations back.
         Revert = "revert",
+        /// An agent has restored configurations by itself. From feature level 7.
+        Repair = "repair",
     }
 }
 
@@ -90,6 +94,9 @@ impl SuggestedUndo {
         let mut command = SuggestedCommand::new("undo").arg(self.id);
         for plugin in &self.plugins {
             command = command.arg("--plugin").arg(plugin);
+        }
+        if self.overwrite {
+            command = command.arg("--overwrite");
         }
         command.group(&self.group)
     }

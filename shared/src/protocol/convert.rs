@@ -31,7 +31,7 @@ use std::sync::Arc;
 
 use self::wire::{Entry, Wire, entry, message};
 use crate::codes::Code;
-use crate::configs::{ConfigReport, ConfigTask, DroppedValues, HealReport};
+use crate::configs::{ConfigReport, ConfigTask, Drift, DroppedValues, HealReport};
 use crate::digest::Digest;
 use crate::fault::Fault;
 use crate::method::Method;
@@ -105,6 +105,8 @@ fn facts_to_wire(facts: &FailureFacts) -> pb::FailureFacts {
     pb::FailureFacts {
         plugins: facts.plugins.clone(),
         kong_on_disk: facts.kong_on_disk.clone(),
+        restore: facts.restore.clone(),
+        opens_routes: facts.opens_routes,
     }
 }
 
@@ -112,6 +114,8 @@ fn facts_from_wire(facts: pb::FailureFacts) -> Box<FailureFacts> {
     Box::new(FailureFacts {
         plugins: facts.plugins,
         kong_on_disk: facts.kong_on_disk,
+        restore: facts.restore,
+        opens_routes: facts.opens_routes,
     })
 }
 
@@ -232,7 +236,8 @@ message!(ConfigTask {
     heal,
     except,
     held,
-    refused
+    refused,
+    keeps_edits
 });
 
 // Statuses.
@@ -372,14 +377,29 @@ message! {
 message! {
     ConfigReport {
         grant, revision, scans, differing, pending, first, refused, waiting, except, late, lacking,
+        drift,
     }
     to_wire(report) {
         healed: report.healed.as_ref().map(|heal| pb::Healed {
             at_ms: heal.at.0,
             what: heal.what.clone(),
+            plugins: heal.plugins.iter().cloned().collect(),
         }),
     }
     from_wire(proto) {
-        healed: proto.healed.map(|heal| HealReport { at: Timestamp(heal.at_ms), what: heal.what }),
+        healed: proto.healed.map(|heal| HealReport {
+            at: Timestamp(heal.at_ms),
+            what: heal.what,
+            plugins: heal.plugins.into_iter().collect(),
+        }),
     }
 }
+
+message!(Drift {
+    plugin,
+    scope,
+    fields,
+    text,
+    restore,
+    opens_routes
+});

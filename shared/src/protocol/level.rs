@@ -33,8 +33,10 @@ impl Level {
     /// 0.5.0: operations and revisions belong to changes, whose steps the leader starts; reports of
     /// rehearsals have changed lines, assumptions and commands.
     pub const SIX: Self = Self(6);
+    /// 0.6.0: a revision of configurations is a list of edits; repairs of drift are changes.
+    pub const SEVEN: Self = Self(7);
     /// The highest level of this build.
-    pub const SUPPORTED: Self = Self::SIX;
+    pub const SUPPORTED: Self = Self::SEVEN;
 
     /// The level in a protobuf field. Builds before level 3 leave the field out.
     pub fn from_wire(number: u32) -> Option<Self> {

@@ -13,7 +13,8 @@ use serde::{Deserialize, Serialize};
 use crate::codes::Code;
 use crate::digest::Digest;
 use crate::operation_id::OperationId;
-use crate::spec::{Failure, Grant, LatePlane};
+use crate::plural;
+use crate::spec::{Failure, FailureFacts, Grant, LatePlane};
 use crate::time::Timestamp;
 use crate::word_enum;
 
@@ -40,6 +41,10 @@ pub struct ConfigTask {
     /// again.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub refused: BTreeMap<String, Failure>,
+    /// Limits `heal` to the configurations that kctl has created and that the declarative file
+    /// lacks. From feature level 7.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_edits: bool,
 }
 
 /// Paths of secret fields in plugin configurations, such as `config.targets.*.key`, by plugin.
@@ -76,7 +81,30 @@ pub struct ConfigReport {
     /// without them. Maps the configuration's id to its plugin.
     #[serde(default)]
     pub lacking: BTreeMap<String, String>,
+    /// The first of the differences that the agent leaves alone. From feature level 7.
+    #[serde(default)]
+    pub drift: Vec<Drift>,
 }
+
+/// A configuration that was changed without kctl.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Drift {
+    pub plugin: String,
+    /// Such as "route cart".
+    pub scope: String,
+    /// The outermost fields, such as "config.minute". Empty for the whole configuration.
+    pub fields: BTreeSet<String>,
+    /// A sentence without any value.
+    pub text: String,
+    /// The arguments with which `kctl config set` names it. Empty if Kong would reject kctl's
+    /// version.
+    pub restore: Vec<String>,
+    /// Routes have no authentication without it.
+    pub opens_routes: bool,
+}
+
+/// So many configurations with drift are problems of their own. One more counts the rest.
+const MAX_DRIFT_CONDITIONS: usize = 5;
 
 /// The plugins whose operation, such as an upgrade, has only their configurations left to wait for.
 /// Maps each plugin's name to the digest of the release that it had before.
@@ -102,6 +130,10 @@ pub struct HealReport {
     pub at: Timestamp,
     /// A sentence about each configuration, without any value.
     pub what: Vec<String>,
+    /// The plugins among them that had drift. The other writes follow an operation or a revision.
+    /// From feature level 7.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub plugins: BTreeSet<String>,
 }
 
 word_enum! {
@@ -145,12 +177,9 @@ impl ConfigReport {
     /// What a person should know about `task`: configurations that Kong rejected, and changes that
     /// others made.
     pub fn conditions(&self, task: &ConfigTask) -> Vec<Failure> {
-        let problems = [
-            self.find_rejection(),
-            self.find_file_error(task),
-            self.find_drift(task),
-        ];
-        problems.into_iter().flatten().collect()
+        let problems = [self.find_rejection(), self.find_file_error(task)];
+        let problems = problems.into_iter().flatten();
+        problems.chain(self.list_drift()).collect()
     }
 
     fn find_rejection(&self) -> Option<Failure> {
@@ -172,19 +201,28 @@ impl ConfigReport {
         is_declarative_file_error(&failure.code).then(|| failure.clone())
     }
 
-    /// A difference is drift if it is neither rejected, nor about to be written or healed.
-    fn find_drift(&self, task: &ConfigTask) -> Option<Failure> {
-        let are_all_rejected = self.differing as usize <= self.refused.len();
-        let will_be_written = self.pending > 0 || task.heal;
-        if are_all_rejected || will_be_written {
-            return None;
+    fn list_drift(&self) -> Vec<Failure> {
+        let mut conditions = Vec::new();
+        for drift in self.drift.iter().take(MAX_DRIFT_CONDITIONS) {
+            let facts = FailureFacts {
+                restore: drift.restore.clone(),
+                opens_routes: drift.opens_routes,
+                ..FailureFacts::default()
+            };
+            conditions.push(Failure {
+                code: Code::CONFIG_DRIFT,
+                message: format!("changed without kctl: {}", drift.text),
+                facts: Some(Box::new(facts)),
+            });
         }
-        let message = format!(
-            "plugin configurations were changed without kctl since revision {}: {}",
-            self.revision,
-            self.first.join("; ")
-        );
-        Some(Failure::new(Code::CONFIG_DRIFT, message))
+        if self.drift.len() > MAX_DRIFT_CONDITIONS {
+            let drifted = (self.differing as usize).saturating_sub(self.refused.len());
+            let rest = drifted.max(self.drift.len()) - MAX_DRIFT_CONDITIONS;
+            let rest = plural::count(rest, "more configuration");
+            let message = format!("changed without kctl: {rest}");
+            conditions.push(Failure::new(Code::CONFIG_DRIFT, message));
+        }
+        conditions
     }
 
     /// Whether Kong has every configuration, except those that it rejected.

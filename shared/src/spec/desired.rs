@@ -179,6 +179,11 @@ impl NodeSpec {
         if level < Level::SIX {
             self.more_tasks.clear();
         }
+        if level < Level::SEVEN
+            && let Some(task) = &mut self.configs
+        {
+            task.keeps_edits = false;
+        }
         self
     }
 

@@ -25,6 +25,9 @@ pub struct FailureFacts {
     pub plugins: Vec<String>,
     /// The version of Kong that has replaced the running one on the disk.
     pub kong_on_disk: String,
+    /// This and the next field are as in [`Drift`](crate::configs::Drift).
+    pub restore: Vec<String>,
+    pub opens_routes: bool,
 }
 
 impl Failure {
@@ -53,6 +56,8 @@ impl Failure {
         self.facts.as_ref().map(|facts| v1::ProblemFacts {
             plugins: facts.plugins.clone(),
             kong_on_disk: facts.kong_on_disk.clone(),
+            restore: facts.restore.clone(),
+            opens_routes: facts.opens_routes,
             ..v1::ProblemFacts::default()
         })
     }

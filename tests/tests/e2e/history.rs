@@ -3,6 +3,7 @@
 mod applies;
 mod configs;
 mod harm;
+mod other_writers;
 
 use std::fs;
 

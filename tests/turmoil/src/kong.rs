@@ -13,6 +13,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use kctl_agent_core::config_task::FileProgress;
 use kctl_agent_core::gateway::{
     ChangeRehearsal, Changes, ConfigChecks, Configurations, EnactError, Entities, Intent,
     KongObservation, Pace, Preflight, Progress, Rehearsal, RehearsalReports, RouteSets, Runtime,
@@ -435,6 +436,14 @@ impl Entities for Kong {
 #[async_trait]
 impl Configurations for Kong {
     async fn configuration(&self, _: &RequiredData) -> Result<KongSnapshot, Failure> {
+        Err(no_configurations())
+    }
+
+    fn file_progress(&self) -> FileProgress {
+        FileProgress::default()
+    }
+
+    fn record_file_progress(&self, _: &FileProgress) -> Result<(), Failure> {
         Err(no_configurations())
     }
 

@@ -7,22 +7,24 @@
 //! A running operation is aborted first. It may succeed before the abort arrives, so it also gets
 //! the step that takes it back. After an abort, that step has nothing to do.
 //!
-//! Whether a configuration conflicts with a later change depends on its values. Those are not in
-//! the state, so the API checks that.
+//! [`UndoPlanner`] judges each part. Whether a configuration conflicts depends on its values, which
+//! only the dry run of its step compares with Kong.
 
 mod releases;
 
 use std::collections::BTreeSet;
 
-use kctl_core::state::changes::effects::{self, Effect, Part};
+use kctl_core::state::changes::effects::{Effect, Part};
 use kctl_core::state::changes::{self, Change, ChangeStep};
-use kctl_core::state::configs::{ConfigRevision, is_outdated, is_suspended};
+use kctl_core::state::configs::ConfigRevision;
 use kctl_core::state::model::Group;
 use kctl_core::state::operation::{Operation, RequestKey};
 use kctl_core::state::rejections::unknown_group;
+use kctl_rollout::undo::{Obstacle, UndoPlanner, Verdict};
 use kctl_shared::change::{ChangeKind, ChangeStepKind};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;
 use kctl_shared::suggestion::SuggestedCommand;
@@ -68,15 +70,13 @@ pub fn plan_undo(
         return Ok(plan);
     }
 
-    let mut lasting = effects::list(state, group, &group.changes);
-    lasting.retain(|effect| effect.undone_by.is_none());
     let planner = Planner {
         sources,
         request,
         name: &name,
         group,
         undone,
-        lasting,
+        history: sources.undo_planner(&name, group, &group.changes),
     };
     planner.fill(&mut plan)?;
     Ok(plan)
@@ -88,6 +88,7 @@ fn build_key(group: Option<&Group>, request: &v1::UndoChangeRequest) -> Result<R
     let id = request::parse_request_id(&request.request_id)?;
     let mut explicit = v1::UndoChangeRequest {
         dry_run: false,
+        spare_foreign_configs: false,
         ..request.clone()
     };
     if request.id == NEWEST
@@ -95,7 +96,7 @@ fn build_key(group: Option<&Group>, request: &v1::UndoChangeRequest) -> Result<R
     {
         let undone = match changes.iter().find(|change| change.request.id == id) {
             Some(first_try) => first_try.undoes,
-            None => changes.last().map(|newest| newest.number),
+            None => find_newest(changes).map(|newest| newest.number),
         };
         explicit.id = undone.unwrap_or(NEWEST);
     }
@@ -109,7 +110,7 @@ fn find_change<'a>(name: &GroupName, group: &'a Group, id: u32) -> Result<&'a Ch
     if id != NEWEST {
         return group.change(id).ok_or_else(|| changes::not_found(name, id));
     }
-    group.changes.last().ok_or_else(|| {
+    find_newest(&group.changes).ok_or_else(|| {
         Fault::new(
             Code::NOTHING_TO_UNDO,
             format!("group {name} has no changes"),
@@ -118,14 +119,18 @@ fn find_change<'a>(name: &GroupName, group: &'a Group, id: u32) -> Result<&'a Ch
     })
 }
 
+/// An automatic repair has no undo, and must not hide the last command.
+fn find_newest(changes: &[Change]) -> Option<&Change> {
+    changes.iter().rfind(|change| !change.is_automatic_repair())
+}
+
 struct Planner<'a> {
     sources: ViewSources<'a>,
     request: &'a v1::UndoChangeRequest,
     name: &'a GroupName,
     group: &'a Group,
     undone: &'a Change,
-    /// The effects of all changes that no undo has taken back, newest first.
-    lasting: Vec<Effect<'a>>,
+    history: UndoPlanner<'a>,
 }
 
 impl<'a> Planner<'a> {
@@ -144,9 +149,17 @@ impl<'a> Planner<'a> {
         }
 
         plan.change.undoes = Some(self.undone.number);
-        plan.change.is_rescue = effects
-            .iter()
-            .any(|effect| is_harm_seen(self.sources, self.name, effect));
+        let harmful = effects.iter();
+        let harmful = harmful.filter(|effect| is_harm_seen(self.sources, self.name, effect));
+        let suspects: BTreeSet<_> = harmful.map(|effect| effect.plugin.to_owned()).collect();
+        plan.change.is_rescue = !suspects.is_empty();
+        if self.sources.state.feature_level >= Level::SEVEN {
+            plan.change.suspects = suspects;
+        }
+        let removes_plugin = plan.requests.iter().any(|step| !step.removals.is_empty());
+        plan.spares_foreign_configs =
+            self.request.spare_foreign_configs && removes_plugin && !plan.change.is_rescue;
+        plan.warnings.extend(advise_revert_of_commit(self.undone));
         plan.undone_parts = self.undone.count_parts();
         Ok(())
     }
@@ -167,8 +180,7 @@ impl<'a> Planner<'a> {
                     .hint(self.suggest("history", number)));
             }
         }
-        let mut effects = self.lasting.clone();
-        effects.retain(|effect| effect.change.number == number);
+        let mut effects: Vec<_> = self.history.list_effects(number).copied().collect();
         effects.retain(|effect| {
             wanted.is_empty() || wanted.iter().any(|plugin| plugin == effect.plugin)
         });
@@ -176,9 +188,12 @@ impl<'a> Planner<'a> {
     }
 
     fn ensure_no_return_to_harm(&self, effects: &[Effect<'_>]) -> Result<(), Fault> {
-        let cure = effects
-            .iter()
-            .find(|effect| effect.has_ended_harm(self.sources.state, self.group));
+        let cure = effects.iter().find(|effect| {
+            matches!(
+                self.history.judge(effect),
+                Verdict::Refused(Obstacle::ReturnsToHarm)
+            )
+        });
         if cure.is_none() && !self.undone.is_rescue {
             return Ok(());
         }
@@ -202,7 +217,7 @@ impl<'a> Planner<'a> {
                 SuggestedCommand::new("plugin undo")
                     .arg(effect.plugin)
                     .all_nodes(),
-                self.find_former_revision(operation)?,
+                self.history.find_former_revision(operation)?.number,
             ),
             Part::Configs(revision) => (
                 SuggestedCommand::new("config undo"),
@@ -241,28 +256,24 @@ impl<'a> Planner<'a> {
         effects: &[Effect<'_>],
     ) -> Result<(), Fault> {
         let mut plugins = BTreeSet::new();
-        for Effect { plugin, .. } in effects {
-            let was_removed = is_suspended(self.sources.state, self.group, plugin)
-                || is_outdated(self.group, plugin, revision.at);
-            let returns_first = plan
-                .requests
-                .iter()
-                .flat_map(|step| &step.undos)
-                .any(|undo| undo.plugin == *plugin);
-            if was_removed && !returns_first {
-                plan.warnings.push(format!(
-                    "{plugin} was removed since, so its configurations are left out"
-                ));
-            } else {
-                plugins.insert((*plugin).to_owned());
+        for effect in effects {
+            let plugin = effect.plugin;
+            let mut returns = plan.requests.iter().flat_map(|step| &step.undos);
+            match self.history.judge(effect) {
+                Verdict::Nothing => {}
+                Verdict::PluginRemoved if !returns.any(|undo| undo.plugin == plugin) => {
+                    let warning =
+                        format!("{plugin} was removed since, so its configurations are left out");
+                    plan.warnings.push(warning);
+                }
+                Verdict::Refused(_) => return Err(self.explain_forgotten("the configurations")),
+                _ => drop(plugins.insert(plugin.to_owned())),
             }
         }
         if plugins.is_empty() {
             return Ok(());
         }
-        if revision.number > 1 && self.group.configs.revision_before(revision).is_none() {
-            return Err(self.explain_forgotten("the configurations"));
-        }
+
         let step = ChangeStep {
             reverts: Some(revision.number),
             ..build_step(
@@ -271,8 +282,9 @@ impl<'a> Planner<'a> {
                 plugins,
             )
         };
-        let configs = self.request.max_watch_ms.map(|ms| v1::ConfigStepRequest {
-            max_watch_ms: Some(ms),
+        let configs = Some(v1::ConfigStepRequest {
+            max_watch_ms: self.request.max_watch_ms,
+            overwrite: self.request.overwrite,
             ..Default::default()
         });
         let requests = v1::ChangeStepRequest {
@@ -292,6 +304,14 @@ impl<'a> Planner<'a> {
                 "change {number} failed with {}, and nothing of it is in effect",
                 error.code
             ),
+            _ if self.undone.is_automatic_repair() => {
+                format!(
+                    "change {number} is a repair, and kctl has not kept the values that it replaced"
+                )
+            }
+            _ if self.history.list_effects(number).any(Effect::only_adopts) => {
+                format!("change {number} has only adopted configurations, which changed no value")
+            }
             (None, _) => format!("nothing of change {number} is in effect"),
         };
         let history = SuggestedCommand::new("history").group(self.name);
@@ -334,46 +354,77 @@ fn list_operations<'a>(effects: &[Effect<'a>]) -> impl Iterator<Item = &'a Opera
     })
 }
 
-/// The error for an undo of `undone` that would overwrite `subject`, which belongs to `plugin` and
-/// which `later` has changed.
+/// The files of an `apply` still have the change, so the next run of a pipeline would repeat it.
+pub fn advise_revert_of_commit(undone: &Change) -> Option<String> {
+    let number = undone.number;
+    (undone.kind == ChangeKind::Apply).then(|| {
+        format!(
+            "change {number} came from files: revert its commit too, or the next apply repeats it"
+        )
+    })
+}
+
+/// The error for an undo of `undone` that would overwrite `subject`, which belongs to the `blocked`
+/// plugins. `later` has changed it; `None` stands for another tool. `overwrite` is the command that
+/// undoes it anyway.
 pub fn conflict(
-    group: &GroupName,
+    history: &UndoPlanner<'_>,
     undone: &Change,
     later: Option<&Change>,
-    plugin: &str,
+    blocked: &BTreeSet<&str>,
     subject: &str,
+    overwrite: SuggestedCommand,
 ) -> Fault {
-    let undo = |change: &Change| {
-        SuggestedCommand::new("undo")
-            .arg(change.number)
-            .group(group)
+    let undo = |change: &Change, plugins: Vec<String>| {
+        let undo = v1::SuggestedUndo {
+            group: history.name.to_string(),
+            id: change.number,
+            plugins,
+            overwrite: false,
+        };
+        history
+            .is_certain(change, &undo.plugins)
+            .then(|| undo.to_command())
     };
-    let (culprit, mut hint) = match later {
-        Some(later) => (
-            format!("change {}", later.number),
-            format!("undo that first: {}", undo(later)),
-        ),
-        None => (
-            "a later change".to_owned(),
-            SuggestedCommand::new("history").group(group).to_string(),
-        ),
-    };
-    let others: BTreeSet<_> = undone
-        .steps
-        .iter()
-        .filter(|step| step.has_parts())
-        .flat_map(|step| &step.plugins)
-        .filter(|other| *other != plugin)
-        .collect();
-    if !others.is_empty() {
-        let command = others.into_iter().fold(undo(undone), |command, other| {
-            command.arg("--plugin").arg(other)
-        });
-        hint += &format!("; to undo only the rest: {command}");
+    let mut hints = Vec::new();
+    if let Some(command) = later.and_then(|later| undo(later, Vec::new())) {
+        hints.push(format!("undo that first: {command}"));
     }
-    let message = format!(
-        "{culprit} has changed {subject} since change {}",
-        undone.number
-    );
-    Fault::new(Code::UNDO_CONFLICT, message).hint(hint)
+    let others: BTreeSet<_> = history
+        .list_effects(undone.number)
+        .filter(|effect| !blocked.contains(effect.plugin))
+        .map(|effect| effect.plugin.to_owned())
+        .collect();
+    if !others.is_empty()
+        && let Some(command) = undo(undone, Vec::from_iter(others))
+    {
+        hints.push(format!("to undo only the rest: {command}"));
+    }
+    if history.state.feature_level >= Level::SEVEN {
+        hints.push(format!(
+            "to overwrite it: {}",
+            overwrite.arg("--overwrite").group(history.name)
+        ));
+    }
+    if hints.is_empty() {
+        hints.push(SuggestedCommand::new("history").group(history.name).into());
+    }
+
+    let number = undone.number;
+    let message = match later {
+        Some(later) => format!(
+            "change {} has changed {subject} since change {number}",
+            later.number
+        ),
+        None => format!("changed without kctl since change {number}: {subject}"),
+    };
+    Fault::new(Code::UNDO_CONFLICT, message).hint(hints.join("; "))
+}
+
+/// The command that repeats an undo of a whole change, or of its `plugins`.
+pub fn repeat_undo(undone: u32, plugins: &[String]) -> SuggestedCommand {
+    let command = SuggestedCommand::new("undo").arg(undone);
+    plugins.iter().fold(command, |command, plugin| {
+        command.arg("--plugin").arg(plugin)
+    })
 }

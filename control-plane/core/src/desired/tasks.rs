@@ -45,8 +45,9 @@ pub(super) fn config_task(
         revision: revision.number,
         set: revision.set,
         write: !counts_as_applied,
-        // To heal is to revert what others change. That is optional only for a database.
+        // To heal is to revert what others change. An older agent needs that to write a file at all.
         heal: group.configs.heal || has_own_file,
+        keeps_edits: has_own_file && !group.configs.heal && state.feature_level >= Level::SEVEN,
         except: suspended_plugins(state, group),
         // An applied revision lists the configurations that Kong has rejected.
         refused: revision.applied.clone().unwrap_or_default(),

@@ -12,6 +12,8 @@
 //! parts are still in effect.
 
 pub mod effects;
+pub mod harm;
+pub mod incomplete;
 pub mod progress;
 mod recording;
 
@@ -27,11 +29,14 @@ use super::command::{Command, Event, LogStamp, Rejection};
 use super::model::{ClusterState, Group};
 use super::rejections::{id_reused, outdated, unknown_group};
 pub use super::stored::changes::{Change, ChangeStep};
-pub(super) use recording::{record_earlier_changes, record_parts};
+pub(super) use recording::{record_earlier_changes, record_parts, record_repair};
 
 /// The newest changes that a group keeps, with all that their undo needs. Older ones stay
 /// while the leader works with them.
 pub const KEPT_CHANGES: usize = 50;
+/// The automatic repairs that it keeps besides. A fight with another tool must not push out the
+/// changes that a person may want to undo.
+const KEPT_REPAIRS: usize = 10;
 
 /// The changes of a group, oldest first. Members below feature level 6 store none, so there they
 /// are derived from the operations and revisions.
@@ -210,9 +215,15 @@ fn forget_oldest(state: &mut ClusterState, group: &GroupName) {
     let Some(record) = state.groups.get(group) else {
         return;
     };
-    let excess = record.changes.len().saturating_sub(KEPT_CHANGES);
-    let forgotten: Vec<u32> = record.changes[..excess]
+    let (repairs, others): (Vec<_>, Vec<_>) = record
+        .changes
         .iter()
+        .rev()
+        .partition(|change| change.is_automatic_repair());
+    let forgotten: Vec<u32> = others
+        .into_iter()
+        .skip(KEPT_CHANGES)
+        .chain(repairs.into_iter().skip(KEPT_REPAIRS))
         .filter(|change| !is_needed(state, record, change))
         .map(|change| change.number)
         .collect();

@@ -23,6 +23,7 @@ mod operations;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::codes::Code;
+use kctl_shared::configs::HealReport;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::spec::{Failure, Grant};
@@ -282,17 +283,19 @@ fn can_record_outcome(configs: &Configs, number: u32, outcome: &WatchOutcome) ->
 /// `SUPERSEDED` when the report is for another grant or is recorded already.
 pub(super) fn record_healed(
     state: &mut ClusterState,
+    at: LogStamp,
     group: &GroupName,
     node: NodeId,
     reported_grant: Grant,
-    healed_at: Timestamp,
+    healed: &HealReport,
 ) -> Result<Vec<Event>, Rejection> {
     let superseded = || outdated(format!("group {group} waits for another answer"));
     let configs = &mut state.groups.get_mut(group).ok_or_else(superseded)?.configs;
-    if !configs.is_current_grant(reported_grant) || configs.is_heal_recorded(&node, healed_at) {
+    if !configs.is_current_grant(reported_grant) || configs.is_heal_recorded(&node, healed.at) {
         return Err(superseded());
     }
-    configs.healed.insert(node.clone(), healed_at);
+    configs.healed.insert(node.clone(), healed.at);
+    super::changes::record_repair(state, at, group, &node, healed);
     Ok(vec![Event::ConfigsHealed {
         group: group.clone(),
         node,

@@ -7,6 +7,7 @@
 
 use kctl_shared::level::Level;
 
+use super::LogStamp;
 use super::changes;
 use super::command::{Command, Event, Rejection};
 use super::configs::Configs;
@@ -69,6 +70,9 @@ impl Command {
             Self::ChangeGroup { change, .. } => level_of_group_change(change),
             Self::RaiseFeatureLevel { level } => *level,
             Self::ConcludeRehearsal { report, .. } => report.level(),
+            Self::SetConfigs { revision, .. } if revision.needs_level_seven() => Level::SEVEN,
+            Self::StartChange { change, .. } if !change.suspects.is_empty() => Level::SEVEN,
+            Self::RecordHealed { healed, .. } if !healed.plugins.is_empty() => Level::SEVEN,
             Self::SetConfigs { revision, .. } if revision.edits.is_some() => Level::SIX,
             Self::SetConfigs { revision, .. } => match &revision.watch {
                 None => Level::TWO,
@@ -203,7 +207,11 @@ fn level_of_group_change(change: &GroupChange) -> Level {
 }
 
 /// Records that all members support `level`. The level never falls.
-pub(super) fn raise(state: &mut ClusterState, level: Level) -> Result<Vec<Event>, Rejection> {
+pub(super) fn raise(
+    state: &mut ClusterState,
+    at: LogStamp,
+    level: Level,
+) -> Result<Vec<Event>, Rejection> {
     if level <= state.feature_level {
         let message = format!(
             "the cluster has feature level {} already",
@@ -213,6 +221,10 @@ pub(super) fn raise(state: &mut ClusterState, level: Level) -> Result<Vec<Event>
     }
     if state.feature_level < Level::SIX && level >= Level::SIX {
         changes::record_earlier_changes(state);
+    }
+    if level >= Level::SEVEN {
+        // The tasks on declarative files change with this level.
+        state.generation = at.index;
     }
     state.feature_level = level;
     Ok(vec![Event::FeatureLevelRaised { level }])

@@ -385,6 +385,7 @@ fn each_healing_of_drift_gets_one_audit_record() {
         let healed = HealReport {
             at: Timestamp(at),
             what: vec!["cors differs".into()],
+            plugins: Default::default(),
         };
         let report = ConfigReport {
             scans: 1,

@@ -66,6 +66,9 @@ fn write(world: &mut World, plugins: &[&str], service: &str, reverts: Option<u32
             values: plain.set,
             variable_fields: Default::default(),
             only_adopts: false,
+            is_repair: false,
+            kept: Vec::new(),
+            completes: Default::default(),
         }),
         reverts,
         ..plain

@@ -87,11 +87,12 @@ impl Api {
                 .removals
                 .retain(|removal| !freed_plugins.contains(&removal.plugin));
             let dry_run = true;
+            let options = requests.configs.take().unwrap_or_default();
             steps.push(v1::ChangeStepDetails {
                 operations: self
                     .begin_operations(step_id(group, change, index), requests, dry_run)
                     .await?,
-                configs: self.preview_revert(group, change, index).await?,
+                configs: self.preview_revert(group, change, index, &options).await?,
             });
         }
         Ok(steps)
@@ -114,9 +115,11 @@ impl Api {
             ChangeStepKind::Abort => self.abort_undone_change(group, change, step).await,
             ChangeStepKind::Revert => {
                 let requests = self.load_next_requests(group, change).await?;
-                let max_watch_ms = requests.configs.and_then(|configs| configs.max_watch_ms);
-                self.write_revert(group, change, max_watch_ms).await
+                self.write_revert(group, change, &requests.configs.unwrap_or_default())
+                    .await
             }
+            // An agent has taken this step before it was recorded.
+            ChangeStepKind::Repair => Ok(()),
             ChangeStepKind::Configure => {
                 let requests = self.load_next_requests(group, change).await?;
                 self.write_config_step(group, change, requests.configs.unwrap_or_default())

@@ -5,14 +5,15 @@
 //! form, and commits a revision that refers to it. Agents change Kong afterwards. If another
 //! request commits first, all this is retried, but not the rehearsal.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join;
 use kctl_admission::change::{ensure_no_second_effect, ensure_valid_retry};
+use kctl_admission::configs::refuse_harm;
+use kctl_core::state::changes::incomplete;
 use kctl_core::state::command::{Command, Event};
 use kctl_core::state::configs::{ConfigRevision, RevisionWatch};
 use kctl_core::state::operation::{RequestKey, TrafficCheck};
-use kctl_kong_config::Entry;
 use kctl_kong_config::compare::Change;
 use kctl_kong_config::exchange::{self, Json};
 use kctl_rollout::route_watches::collect_scopes;
@@ -23,6 +24,7 @@ use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;
 use kctl_shared::rehearsal::IntendedEffects;
 use kctl_shared::routes::RouteScope;
+use kctl_shared::suggestion::SuggestedCommand;
 use kctl_shared::time::Timestamp;
 use kctl_views::configs::summarize;
 
@@ -67,6 +69,12 @@ pub(super) struct ConfigUpdate {
     pub intent: Option<String>,
     /// The texts in `request` that come from environment variables.
     pub variable_values: Vec<String>,
+    /// It is an `apply`, or a step of one.
+    pub is_from_files: bool,
+    pub accepts_harm: bool,
+    /// For a revert that stops at a conflict: the command that repeats it. Without one, the revert
+    /// takes back what it can.
+    pub command: Option<SuggestedCommand>,
 }
 
 impl ConfigUpdate {
@@ -88,6 +96,9 @@ impl ConfigUpdate {
             is_rescue: false,
             intent: None,
             variable_values: Vec::new(),
+            is_from_files: false,
+            accepts_harm: false,
+            command: None,
         }
     }
 
@@ -149,16 +160,26 @@ impl Api {
             let message = "a newer revision has come";
             return Err(Fault::new(Code::CONFIG_CHANGED, message));
         }
+        self.ensure_no_conflict(&update, &compared.answer.conflicts)
+            .await?;
         let mut comparison = self.comparison_view(&compared, update.check);
         if update.is_undo() {
-            name_entries_in_problems(&mut comparison.problems, &update.request.entries);
+            name_entries_in_problems(&mut comparison.problems, &compared);
+        }
+        if let Some(harm) = &comparison.harm
+            && update.is_from_files
+            && !update.accepts_harm
+        {
+            return Err(refuse_harm(harm.message.clone()));
         }
 
         if let Some(approved) = &update.approved_fingerprint {
             ensure_plan_is_current(approved, &comparison, &compared)?;
         }
 
-        if update.dry_run || !comparison.problems.is_empty() || !needs_revision(&compared) {
+        let completes = self.list_completed_changes(&update);
+        let has_effect = needs_revision(&compared) || !completes.is_empty();
+        if update.dry_run || !comparison.problems.is_empty() || !has_effect {
             return Ok(v1::ConfigsAccepted {
                 comparison: Some(comparison),
                 revision: NO_REVISION,
@@ -168,7 +189,7 @@ impl Api {
         self.publisher
             .view(|sources| ensure_no_second_effect(sources, &update.group, &update.key))?;
         self.ensure_plugins_not_busy(&update, &comparison)?;
-        let revision = self.commit_revision(update, &compared).await?;
+        let revision = self.commit_revision(update, &compared, completes).await?;
         Ok(v1::ConfigsAccepted {
             comparison: Some(comparison),
             revision,
@@ -181,8 +202,8 @@ impl Api {
         update: &ConfigUpdate,
         comparison: &v1::ConfigComparison,
     ) -> Result<(), Fault> {
-        // An undo is exempt, because it may be needed to stop harm to clients.
-        if update.is_undo() {
+        // An undo or a repair is exempt, because it may be needed to stop harm to clients.
+        if update.is_undo() || update.request.only_restores() {
             return Ok(());
         }
         let plugins = comparison
@@ -194,11 +215,24 @@ impl Api {
         })
     }
 
+    /// The changes that had stopped halfway, and that the update makes up for.
+    fn list_completed_changes(&self, update: &ConfigUpdate) -> BTreeSet<u32> {
+        self.consensus
+            .with_state(|state| match state.groups.get(&update.group) {
+                Some(group) if update.is_from_files && state.feature_level >= Level::SEVEN => {
+                    let plugins = update.request.list_configured_plugins();
+                    incomplete::list_replaced(state, group, update.intent.as_ref(), &plugins)
+                }
+                _ => BTreeSet::new(),
+            })
+    }
+
     /// Stores the new set and commits its revision. Returns the revision's number.
     async fn commit_revision(
         &self,
         update: ConfigUpdate,
         compared: &ComparedRequest,
+        completes: BTreeSet<u32>,
     ) -> Result<u32, Fault> {
         let set = &compared.answer.set;
         let summary = summarize(&compared.answer.comparison);
@@ -211,29 +245,33 @@ impl Api {
         let context = sealing_context(&update.group);
         let (sealed_set, edits) = try_join(
             self.vault.seal_and_store(&context, &bytes),
-            self.store_edits(level, &update, &compared.answer.comparison.changes),
+            self.store_edits(level, &update, &compared.answer, completes),
         )
         .await?;
         let watch = build_watch(level, &update, &compared.answer.comparison.changes);
+        // A revert restores the former revision only if no other has come since.
+        let undo_to = update
+            .undo_to
+            .filter(|_| update.reverts.is_none_or(|number| number == compared.base));
         let revision = ConfigRevision {
             number: compared.base + 1,
             set: sealed_set,
             count: u32::try_from(set.entries.len()).unwrap_or(u32::MAX),
             plugins: set.entries.iter().map(|e| e.name.clone()).collect(),
-            summary: match (update.undo_to, update.reverts) {
+            summary: match (undo_to, update.reverts) {
                 (Some(0), _) => format!("undo all: {summary}"),
                 (Some(number), _) => format!("undo to {number}: {summary}"),
                 (None, Some(number)) => format!("undo of {number}: {summary}"),
                 (None, None) => summary,
             },
-            undo_to: update.undo_to,
+            undo_to,
             request: update.key,
             reason: update.reason,
             at: Timestamp::now(),
             applied: None,
             edits,
-            reverts: update.reverts,
             // Older members would drop these fields.
+            reverts: update.reverts.filter(|_| level >= Level::SIX),
             is_rescue: update.is_rescue && level >= Level::SIX,
             intent: if level >= Level::SIX {
                 update.intent
@@ -329,12 +367,11 @@ fn separate_scopes(changes: &[Change]) -> BTreeMap<String, RouteScope> {
 
 /// Prefixes each problem with the configuration that it is about. An undo needs this, because the
 /// user has no file in which the entry's position would mean anything.
-fn name_entries_in_problems(problems: &mut [v1::ConfigProblem], entries: &[Entry]) {
+fn name_entries_in_problems(problems: &mut [v1::ConfigProblem], compared: &ComparedRequest) {
     for problem in problems {
-        if let Some(index) = problem.index
-            && let Some(entry) = entries.get(index as usize)
-        {
-            problem.message = format!("{}: {}", entry.scope.subject(&entry.name), problem.message);
+        let subjects = &compared.answer.subjects;
+        if let Some(subject) = problem.index.and_then(|index| subjects.get(index as usize)) {
+            problem.message = format!("{subject}: {}", problem.message);
         }
     }
 }

@@ -12,15 +12,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_core::state::access::Role;
+use kctl_core::state::changes::harm::TakenBack;
 use kctl_core::state::configs::{ConfigRevision, is_outdated, is_suspended};
 use kctl_core::state::operation::TrafficCheck;
 use kctl_kong_config::Entry;
 use kctl_kong_config::compare::{Change, Comparison};
+use kctl_kong_config::edit::Conflict;
 use kctl_kong_config::exchange::{
     self, Answer, Assumptions, ConfigSet, Listing, Question, RehearsalRequest,
 };
+use kctl_kong_config::revert;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;
 use kctl_views::configs::{change_view, problem_view};
@@ -41,6 +45,8 @@ pub(super) struct ComparedRequest {
     pub answer: Answer,
     /// No fingerprint covers it.
     pub rehearsal: Option<RehearsalResult>,
+    /// A sentence about each value that was taken back for its harm before.
+    pub former_harm: Vec<(String, TakenBack)>,
 }
 
 impl ComparedRequest {
@@ -56,7 +62,13 @@ impl ComparedRequest {
     /// A hash of the changes with their secrets masked, which is safe to give to a viewer.
     pub fn masked_fingerprint(&self) -> String {
         let changes = &self.answer.comparison.changes;
-        let masked_changes: Vec<_> = changes.iter().map(change_view).collect();
+        let mut masked_changes = serde_json::json!(Vec::from_iter(changes.iter().map(change_view)));
+        // Saved plans of older releases have fingerprints without this field.
+        for change in masked_changes.as_array_mut().into_iter().flatten() {
+            change
+                .as_object_mut()
+                .map(|fields| fields.shift_remove("overwrites"));
+        }
         self.hash(&masked_changes)
     }
 
@@ -86,6 +98,19 @@ impl ComparedRequest {
             traffic_warnings: Vec::new(),
             log_note: String::new(),
             rehearsal: rehearsal.map(RehearsalResult::view),
+            warnings: self
+                .former_harm
+                .iter()
+                .map(|(text, _)| text.clone())
+                .collect(),
+            harm: self
+                .former_harm
+                .iter()
+                .find(|(_, how)| how.is_rescue())
+                .map(|(text, _)| v1::ErrorView {
+                    code: Code::RETURNS_TO_HARM.into(),
+                    message: text.clone(),
+                }),
         }
     }
 }
@@ -115,6 +140,18 @@ impl Api {
             view.traffic_warnings = texts.warnings;
             view.log_note = texts.note;
         }
+        let plugins = view
+            .changes
+            .iter()
+            .map(|change| change.plugin.as_str())
+            .collect();
+        let coming_writes = self.consensus.with_state(|state| {
+            let group = state.groups.get(&compared.group)?;
+            Some(kctl_admission::configs::warn_of_coming_writes(
+                group, &plugins,
+            ))
+        });
+        view.warnings.extend(coming_writes.unwrap_or_default());
         view
     }
 
@@ -170,7 +207,11 @@ impl Api {
         };
         let base = newest.map_or(0, |revision| revision.number);
         if question.list.is_none() {
-            return self.compare_without_suspended(group, base, question).await;
+            let mut compared = self
+                .compare_without_suspended(group, base, question)
+                .await?;
+            compared.former_harm = self.find_former_harm(&compared).await?;
+            return Ok(compared);
         }
 
         // A listing also shows the suspended configurations, so the agent gets the whole set.
@@ -181,6 +222,7 @@ impl Api {
             stored: question.stored,
             answer,
             rehearsal: None,
+            former_harm: Vec::new(),
         })
     }
 
@@ -206,8 +248,9 @@ impl Api {
         &self,
         group: GroupName,
         base: u32,
-        question: Question,
+        mut question: Question,
     ) -> Result<ComparedRequest, Fault> {
+        let conflicts = self.adapt_to_older_agents(&group, &mut question).await?;
         let plugins = self.suspended_plugins(&group, &question.stored);
         let (active_set, suspended_entries) =
             split_off_suspended(question.stored, &plugins, &question.request);
@@ -220,6 +263,13 @@ impl Api {
             .rehearsal
             .as_ref()
             .and_then(|request| RehearsalResult::read(request, node, &answer));
+        answer.conflicts.extend(conflicts);
+        if answer.subjects.is_empty() && !answer.comparison.problems.is_empty() {
+            let entries = active_question.request.entries.iter();
+            answer.subjects = entries
+                .map(|entry| entry.scope.subject(&entry.name))
+                .collect();
+        }
         add_suspended_deletions(
             &mut answer.comparison.changes,
             &active_question.stored,
@@ -235,12 +285,59 @@ impl Api {
                 ..answer
             },
             rehearsal,
+            former_harm: Vec::new(),
         })
+    }
+
+    /// An agent below feature level 7 takes only whole entries. For a group with such an agent, this
+    /// makes those from a revert, and returns its conflicts.
+    async fn adapt_to_older_agents(
+        &self,
+        group: &GroupName,
+        question: &mut Question,
+    ) -> Result<Vec<Conflict>, Fault> {
+        let request = &question.request;
+        // Any agent can write a whole configuration that a newer one has planned.
+        let needs_new_agents =
+            request.revert.is_some() || (!request.patches.is_empty() && !request.only_restores());
+        let older_node = self.publisher.view(|sources| {
+            let nodes = sources.state.staying_nodes_of(group);
+            let mut writers = nodes
+                .filter(|(_, node)| node.facts.has_admin_api)
+                .map(|(id, _)| id);
+            writers
+                .find(|id| {
+                    sources
+                        .fleet
+                        .level(id)
+                        .is_some_and(|level| level < Level::SEVEN)
+                })
+                .cloned()
+        });
+        let Some(node) = older_node.filter(|_| needs_new_agents) else {
+            return Ok(Vec::new());
+        };
+        let Some(revert) = question.request.revert.take() else {
+            let message =
+                format!("a patch needs feature level 7, but the agent of {node} is older");
+            return Err(
+                Fault::new(Code::FEATURE_LEVEL, message).hint("send the whole configuration")
+            );
+        };
+        let listing = Question {
+            stored: question.stored.clone(),
+            list: Some(Listing::UNMASKED),
+            ..Question::default()
+        };
+        let (_, answer) = self.ask_about_configs(group, &listing).await?;
+        let (request, conflicts) = revert::expand_without_agent(&revert, &answer.listed);
+        question.request = request;
+        Ok(conflicts)
     }
 
     /// Loads the set of the newest revision, and updates it with what has happened since it was
     /// stored.
-    pub(super) async fn load_current_set(
+    pub(in crate::api) async fn load_current_set(
         &self,
         group: &GroupName,
         newest: Option<&ConfigRevision>,
@@ -278,6 +375,7 @@ impl Api {
         {
             let was_refused = |id: &str| refused_by_kong.contains_key(id);
             set.mark_applied(was_refused);
+            set.written_revision = revision.number;
         }
 
         Ok(set)
@@ -333,18 +431,15 @@ fn list_plugins_that_must_be_loaded(
     request: &exchange::Request,
     assumptions: &Assumptions,
 ) -> BTreeSet<String> {
-    request
-        .entries
-        .iter()
-        .map(|entry| entry.name.clone())
-        .filter(|plugin| !assumptions.schemas.contains_key(plugin))
-        .collect()
+    let mut plugins = request.list_configured_plugins();
+    plugins.retain(|plugin| !assumptions.schemas.contains_key(plugin));
+    plugins
 }
 
 /// A viewer could send a guess of a secret, and learn from "unchanged" that it is right. So if a
 /// viewer sends entries or assumptions, the comparison is *blind*: it ignores secret values.
 fn must_ignore_secrets(request: &exchange::Request, assumptions: &Assumptions) -> bool {
-    let could_guess = !request.entries.is_empty() || !assumptions.is_empty();
+    let could_guess = request.list_named().next().is_some() || !assumptions.is_empty();
     could_guess && !can_read_secrets()
 }
 

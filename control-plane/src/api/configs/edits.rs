@@ -9,7 +9,8 @@ use kctl_core::state::configs::{Configs, Edit, Edits, PluginEdits, is_outdated};
 use kctl_core::state::operation::{Operation, OperationKind, decode_place};
 use kctl_kong_config::Scope;
 use kctl_kong_config::compare::{Action, Change};
-use kctl_kong_config::exchange::ConfigSet;
+use kctl_kong_config::edit::{ConfigEdit, Conflict};
+use kctl_kong_config::exchange::{Answer, ConfigSet};
 use kctl_kong_config::{revert, variables};
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
@@ -43,8 +44,10 @@ impl Api {
         &self,
         level: Level,
         update: &ConfigUpdate,
-        changes: &[Change],
+        answer: &Answer,
+        completes: BTreeSet<u32>,
     ) -> Result<Option<Edits>, Fault> {
+        let changes = &answer.comparison.changes[..];
         if level < Level::SIX {
             return Ok(None);
         }
@@ -65,6 +68,14 @@ impl Api {
             by_plugin: name_edits(changes),
             only_adopts: !changes.is_empty() && changes.iter().all(Change::only_adds_tag),
             variable_fields,
+            is_repair: update.request.only_restores() && level >= Level::SEVEN,
+            kept: if update.command.is_none() && level >= Level::SEVEN {
+                let conflicts = answer.conflicts.iter().take(NAMED_EDITS);
+                conflicts.map(Conflict::subject).collect()
+            } else {
+                Vec::new()
+            },
+            completes,
             values: self
                 .vault
                 .seal_and_store(&sealing_context(group), &values.encode_to_vec())
@@ -108,10 +119,8 @@ impl Api {
                 .load_sets_around(group, &configs, number)
                 .await?
                 .unwrap_or_default();
-            return Ok(revert::list_edits(&before, &after)
-                .iter()
-                .map(edit_view)
-                .collect());
+            let edits = revert::derive_edits(&before, &after, &[]);
+            return Ok(edits.iter().map(edit_view).collect());
         };
         let bytes = self
             .vault
@@ -126,8 +135,36 @@ impl Api {
         Ok(values.changes)
     }
 
+    /// The edits of revision `number` with their secrets, and its set. `None` if they are no longer
+    /// known.
+    pub(super) async fn load_unmasked_edits(
+        &self,
+        group: &GroupName,
+        number: u32,
+    ) -> Result<Option<(Vec<ConfigEdit>, ConfigSet)>, Fault> {
+        let configs = self.copy_configs(group);
+        let Some(revision) = configs.revision(number) else {
+            return Ok(None);
+        };
+        let mut set = self.load_config_set(group, Some(revision.set)).await?;
+        if let Some(edits) = set.edits.take() {
+            return Ok(Some((edits, set)));
+        }
+        let Some((before, after)) = self.load_sets_around(group, &configs, number).await? else {
+            return Ok(None);
+        };
+        let written = match revision.edits {
+            Some(_) => self.load_edits(group, number).await?,
+            None => Vec::new(),
+        };
+        Ok(Some((
+            revert::derive_edits(&before, &after, &written),
+            after,
+        )))
+    }
+
     /// The sets before and after revision `number`, if both are kept.
-    pub(super) async fn load_sets_around(
+    async fn load_sets_around(
         &self,
         group: &GroupName,
         configs: &Configs,
@@ -223,7 +260,7 @@ impl Api {
         Ok(edits.collect())
     }
 
-    pub(super) fn copy_configs(&self, group: &GroupName) -> Configs {
+    pub(in crate::api) fn copy_configs(&self, group: &GroupName) -> Configs {
         self.consensus
             .with_state(|state| Some(state.groups.get(group)?.configs.clone()))
             .unwrap_or_default()
@@ -252,6 +289,7 @@ fn name_edits(changes: &[Change]) -> BTreeMap<String, PluginEdits> {
         let what = match change.action {
             Action::Create => "created".to_owned(),
             Action::Delete => "deleted".to_owned(),
+            Action::Update if change.only_adds_tag() => "adopted".to_owned(),
             Action::Update => join_names(&Vec::from_iter(list_fields(change))),
         };
         edits.first.push(Edit {
@@ -297,13 +335,17 @@ fn list_fields(change: &Change) -> BTreeSet<&str> {
         .collect()
 }
 
-fn edit_view(edit: &revert::Edit<'_>) -> v1::ConfigChange {
+fn edit_view(edit: &ConfigEdit) -> v1::ConfigChange {
     v1::ConfigChange {
         action: edit.action().into(),
-        id: edit.id.to_owned(),
+        id: edit.id().to_owned(),
         plugin: edit.entry.name.clone(),
         scope: edit.entry.scope.describe(),
         instance_name: edit.entry.instance_name.clone().unwrap_or_default(),
-        fields: edit.list_fields().iter().map(field_view).collect(),
+        fields: revert::list_secret_fields(edit)
+            .iter()
+            .map(field_view)
+            .collect(),
+        overwrites: Vec::new(),
     }
 }

@@ -1,15 +1,16 @@
-//! The step of an undo that takes one revision of configurations back, and keeps later ones.
+//! Loads what the revert of a revision needs, for every kind of undo, and words its conflicts.
 
 use std::collections::BTreeSet;
 
-use kctl_admission::change::conflict;
-use kctl_core::state::ClusterState;
-use kctl_core::state::changes::{Change, effects, progress};
-use kctl_core::state::model::Group;
+use kctl_admission::change::{conflict, repeat_undo};
+use kctl_core::state::changes::Change;
+use kctl_core::state::changes::effects::Part;
 use kctl_core::state::operation::TrafficCheck;
 use kctl_kong_config::compare::Action;
-use kctl_kong_config::revert::{self, Conflict};
-use kctl_kong_config::review::is_within;
+use kctl_kong_config::edit::Conflict;
+use kctl_kong_config::exchange;
+use kctl_kong_config::revert::{self, Undone};
+use kctl_shared::attention::join_names;
 use kctl_shared::change::ChangeStepKind;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -21,28 +22,69 @@ use super::ConfigUpdate;
 use super::step::{build_update, ensure_no_problem};
 use crate::api::Api;
 
-struct PlannedRevert {
-    update: ConfigUpdate,
-    /// What the reverted revision has changed in Kong.
-    written: Vec<v1::ConfigChange>,
-}
-
 impl Api {
+    /// Builds the request that takes back what revision `number` did to `plugins`.
+    pub(super) async fn request_revert(
+        &self,
+        group: &GroupName,
+        number: u32,
+        plugins: &BTreeSet<String>,
+        overwrites: bool,
+    ) -> Result<exchange::Request, Fault> {
+        let Some((edits, set)) = self.load_unmasked_edits(group, number).await? else {
+            let message = format!("revision {number} of the configurations is no longer kept");
+            return Err(Fault::new(Code::REVISION_NOT_FOUND, message)
+                .hint(SuggestedCommand::new("config history").group(group)));
+        };
+        let mut later = Vec::new();
+        for revision in self.list_lasting_revisions(group, number, plugins) {
+            later.extend(self.load_edits(group, revision).await?);
+        }
+        let undone = Undone {
+            edits: &edits,
+            set: &set,
+            later: &later,
+        };
+        Ok(revert::take_back(undone, plugins, overwrites))
+    }
+
+    /// The revisions after `number` whose edits of `plugins` are in effect.
+    fn list_lasting_revisions(
+        &self,
+        name: &GroupName,
+        number: u32,
+        plugins: &BTreeSet<String>,
+    ) -> BTreeSet<u32> {
+        self.publisher.view(|sources| {
+            let Some(group) = sources.state.groups.get(name) else {
+                return BTreeSet::new();
+            };
+            sources
+                .undo_planner(name, group, &group.changes)
+                .list_later_revisions(number)
+                .filter_map(|later| match later.part {
+                    Part::Configs(revision) if plugins.contains(later.plugin) => {
+                        Some(revision.number)
+                    }
+                    _ => None,
+                })
+                .collect()
+        })
+    }
+
     /// What step `index` of `undo` would write; nothing if it reverts no revision.
     pub(in crate::api) async fn preview_revert(
         &self,
         group: &GroupName,
         undo: &Change,
         index: usize,
+        options: &v1::ConfigStepRequest,
     ) -> Result<Vec<v1::ConfigChange>, Fault> {
         let step = &undo.steps[index];
-        let Some(PlannedRevert {
-            update,
-            mut written,
-        }) = self.build_revert(group, undo, index).await?
-        else {
+        let Some(number) = step.reverts else {
             return Ok(Vec::new());
         };
+        let update = self.build_revert(group, undo, index, options).await?;
         self.publisher
             .view(|sources| kctl_admission::configs::ensure_writable(sources, group))?;
 
@@ -50,28 +92,22 @@ impl Api {
         let follows_other_release = undo.steps[..index].iter().any(|earlier| {
             earlier.kind == ChangeStepKind::Return && !earlier.plugins.is_disjoint(&step.plugins)
         });
-        // A comparison would show no difference while Kong still lacks the revision.
-        let number = step.reverts.unwrap_or_default();
-        let is_unwritten = progress::find_written(&self.copy_configs(group), number).is_none();
-        if follows_other_release || is_unwritten {
+        if follows_other_release {
+            let mut written = self.load_edits(group, number).await?;
             written.retain(|edit| step.plugins.contains(&edit.plugin));
             return Ok(written.into_iter().map(invert).collect());
         }
 
-        let mut update = ConfigUpdate {
+        let update = ConfigUpdate {
             dry_run: true,
             base: None,
             ..update
         };
-        let comparison = self.apply_without_orphans(&mut update).await?;
+        let comparison = self.try_apply(update).await?.comparison.unwrap_or_default();
         let Some(problem) = comparison.problems.first() else {
             return Ok(comparison.changes);
         };
-        let undo = SuggestedCommand::new("undo")
-            .arg(undo.undoes.unwrap_or_default())
-            .arg("--plugin")
-            .arg("NAME")
-            .group(group);
+        let undo = repeat_undo(undo.undoes.unwrap_or_default(), &["NAME".to_owned()]).group(group);
         let release = SuggestedCommand::new("plugin undo")
             .arg("NAME")
             .all_nodes()
@@ -84,46 +120,13 @@ impl Api {
         &self,
         group: &GroupName,
         undo: &Change,
-        max_watch_ms: Option<u64>,
+        options: &v1::ConfigStepRequest,
     ) -> Result<(), Fault> {
-        let Some(PlannedRevert { mut update, .. }) =
-            self.build_revert(group, undo, undo.started).await?
-        else {
-            return Ok(());
-        };
-        update.max_watch_ms = max_watch_ms;
-        let comparison = self.apply_without_orphans(&mut update).await?;
-        ensure_no_problem(&comparison, &update.request.entries)
-    }
-
-    /// Leaves out the configurations whose route, service or consumer was deleted. No request can
-    /// meet them, so they must not keep the rest from returning.
-    async fn apply_without_orphans(
-        &self,
-        update: &mut ConfigUpdate,
-    ) -> Result<v1::ConfigComparison, Fault> {
-        let comparison = self
-            .try_apply(update.clone())
-            .await?
-            .comparison
-            .unwrap_or_default();
-        let entries = &mut update.request.entries;
-        let orphan_ids: BTreeSet<_> = comparison
-            .problems
-            .iter()
-            .filter(|problem| problem.code == Code::CONFIG_REFERENCE_UNKNOWN)
-            .filter_map(|problem| entries.get(problem.index? as usize))
-            .map(|entry| entry.id.clone())
-            .collect();
-        if orphan_ids.is_empty() {
-            return Ok(comparison);
-        }
-        entries.retain(|entry| !orphan_ids.contains(&entry.id));
-        Ok(self
-            .try_apply(update.clone())
-            .await?
-            .comparison
-            .unwrap_or_default())
+        let update = self
+            .build_revert(group, undo, undo.started, options)
+            .await?;
+        let comparison = self.try_apply(update).await?.comparison.unwrap_or_default();
+        ensure_no_problem(&comparison, &[])
     }
 
     async fn build_revert(
@@ -131,85 +134,104 @@ impl Api {
         group: &GroupName,
         undo: &Change,
         index: usize,
-    ) -> Result<Option<PlannedRevert>, Fault> {
+        options: &v1::ConfigStepRequest,
+    ) -> Result<ConfigUpdate, Fault> {
         let step = &undo.steps[index];
-        let Some(number) = step.reverts else {
-            return Ok(None);
-        };
-        let configs = self.copy_configs(group);
-        let Some((before, after)) = self.load_sets_around(group, &configs, number).await? else {
-            let message = format!("revision {number} of the configurations is no longer kept");
-            return Err(Fault::new(Code::REVISION_NOT_FOUND, message)
-                .hint(SuggestedCommand::new("config history").group(group)));
-        };
-        let current = self.load_current_set(group, configs.newest()).await?;
-        let written = self.load_edits(group, number).await?;
-        let revert = revert::plan(&before, &after, &current, &step.plugins, &written);
-        self.ensure_no_conflict(group, number, undo, &revert.conflicts)
+        let number = step.reverts.unwrap_or_default();
+        let base = self
+            .copy_configs(group)
+            .newest()
+            .map(|newest| newest.number);
+        let request = self
+            .request_revert(group, number, &step.plugins, options.overwrite)
             .await?;
-
-        let update = ConfigUpdate {
+        Ok(ConfigUpdate {
             reverts: Some(number),
             is_rescue: undo.is_rescue,
-            base: configs.newest().map(|revision| revision.number),
+            base,
             check: choose_check(undo, index),
-            ..build_update(group, undo, index, revert.request)
-        };
-        Ok(Some(PlannedRevert { update, written }))
+            max_watch_ms: options.max_watch_ms,
+            command: Some(self.consensus.with_state(|state| {
+                let undone = undo.undoes.unwrap_or_default();
+                let record = state
+                    .groups
+                    .get(group)
+                    .and_then(|record| record.change(undone));
+                let own = undo.list_plugins();
+                let is_whole = record.is_none_or(|undone| undone.list_plugins().is_subset(&own));
+                repeat_undo(
+                    undone,
+                    &Vec::from_iter(own.into_iter().filter(|_| !is_whole)),
+                )
+            })),
+            ..build_update(group, undo, index, request)
+        })
     }
 
-    /// Two entries can differ only in spelling, as with a default that is written out. So a conflict
-    /// counts only if another change has edited its configuration after revision `number`.
-    async fn ensure_no_conflict(
+    /// Stops a revert that a person has asked for, unless it is to overwrite.
+    pub(super) async fn ensure_no_conflict(
         &self,
-        group: &GroupName,
-        number: u32,
-        undo: &Change,
+        update: &ConfigUpdate,
         conflicts: &[Conflict],
     ) -> Result<(), Fault> {
-        if conflicts.is_empty() {
-            return Ok(());
-        }
-        let record = self
-            .consensus
-            .with_state(|state| state.groups.get(group).cloned())
-            .unwrap_or_default();
-        let Some(undone) = record.change_of_revision(number) else {
+        let name = &update.group;
+        let overwrites = update
+            .request
+            .revert
+            .as_ref()
+            .is_none_or(|revert| revert.overwrites);
+        let (Some(command), Some(number)) = (&update.command, update.reverts) else {
             return Ok(());
         };
-        let later: BTreeSet<_> = record
-            .changes
-            .iter()
-            .filter(|change| change.number != undone.number && change.number != undo.number)
-            .flat_map(Change::revisions)
-            .filter(|later| *later > number)
-            .collect();
+        if conflicts.is_empty() || overwrites {
+            return Ok(());
+        }
 
-        // Name a change whose undo helps, if there is one. It may know the field by another name.
-        let lasting = self
-            .consensus
-            .with_state(|state| list_lasting_revisions(state, &record));
-        let same_field = |edit: &v1::ConfigChange| {
-            conflicts
-                .iter()
-                .find(|conflict| edits_field(edit, conflict))
+        // Name a change whose undo helps, if there is one.
+        let plugins: BTreeSet<_> = conflicts
+            .iter()
+            .map(|conflict| conflict.plugin.clone())
+            .collect();
+        let explains = |change: &v1::ConfigChange| {
+            let mut own = conflicts.iter().filter(|conflict| conflict.is_from_kctl);
+            own.find(|conflict| revert::explains(change, conflict))
         };
-        let same_configuration =
-            |edit: &v1::ConfigChange| conflicts.iter().find(|conflict| conflict.id == edit.id);
-        let mut cause = self.find_edit(group, &later & &lasting, same_field).await?;
-        if cause.is_none() {
-            cause = self.find_edit(group, later, same_configuration).await?;
+        let lasting = self.list_lasting_revisions(name, number, &plugins);
+        let mut cause = self.find_edit(name, lasting, explains).await?;
+        if cause.is_none() && conflicts.iter().any(|conflict| conflict.is_from_kctl) {
+            let newest = self
+                .copy_configs(name)
+                .newest()
+                .map_or(0, |newest| newest.number);
+            cause = self
+                .find_edit(name, (number + 1..=newest).collect(), explains)
+                .await?;
         }
-        let Some((revision, found)) = cause else {
-            return Ok(());
+        let subject = match cause {
+            Some((_, conflict)) => conflict.subject(),
+            None => join_names(&Vec::from_iter(conflicts.iter().map(Conflict::subject))),
         };
-        Err(conflict(
-            group,
-            undone,
-            record.change_of_revision(revision),
-            &found.plugin,
-            &found.subject,
-        ))
+
+        self.publisher.view(|sources| {
+            let group = sources.state.groups.get(name);
+            let Some((group, undone)) =
+                group.and_then(|group| Some((group, group.change_of_revision(number)?)))
+            else {
+                let message = format!("changed without kctl since revision {number}: {subject}");
+                let hint = SuggestedCommand::new("config undo")
+                    .arg("--to")
+                    .arg(number - 1);
+                return Err(Fault::new(Code::UNDO_CONFLICT, message).hint(hint.group(name)));
+            };
+            Err(conflict(
+                &sources.undo_planner(name, group, &group.changes),
+                undone,
+                cause.and_then(|(revision, _)| group.change_of_revision(revision)),
+                &plugins.iter().map(String::as_str).collect(),
+                &subject,
+                command.clone(),
+            ))
+        })
     }
 }
 
@@ -224,31 +246,13 @@ fn choose_check(undo: &Change, index: usize) -> TrafficCheck {
     }
 }
 
-/// The revisions that are in effect, without undos.
-fn list_lasting_revisions(state: &ClusterState, group: &Group) -> BTreeSet<u32> {
-    effects::list(state, group, &group.changes)
-        .into_iter()
-        .filter(|effect| effect.undone_by.is_none() && !effect.is_undo())
-        .filter_map(|effect| effect.change.steps[effect.step].revision)
-        .collect()
-}
-
-fn edits_field(edit: &v1::ConfigChange, conflict: &Conflict) -> bool {
-    let is_about_all_fields = conflict.field.is_empty() || edit.action != Action::Update;
-    edit.id == conflict.id
-        && (is_about_all_fields
-            || edit
-                .fields
-                .iter()
-                .any(|field| is_within(&field.path, &conflict.field)))
-}
-
 fn invert(mut edit: v1::ConfigChange) -> v1::ConfigChange {
     if edit.action == Action::Create {
         edit.action = Action::Delete.into();
     } else if edit.action == Action::Delete {
         edit.action = Action::Create.into();
     }
+    edit.overwrites.clear();
     for field in &mut edit.fields {
         std::mem::swap(&mut field.old, &mut field.new);
     }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_admission::change::step_id;
-use kctl_admission::configs::parse_intended;
+use kctl_admission::configs::{accepts_harm, parse_intended};
 use kctl_admission::max_watch;
 use kctl_core::state::ClusterState;
 use kctl_core::state::changes::Change;
@@ -118,6 +118,8 @@ impl Api {
             max_watch_ms: step.max_watch_ms,
             intended: parse_intended(&step.accept)?,
             variable_values: step.variable_values.clone(),
+            is_from_files: true,
+            accepts_harm: accepts_harm(&step.accept),
             ..build_update(group, change, change.started, request)
         };
         let accepted = self.try_apply(update.clone()).await?;

@@ -1,25 +1,22 @@
-//! Builds the update that restores an earlier revision of a group's plugin configurations.
+//! Builds the update of `kctl config undo`, and of the automatic undo.
 //!
-//! Each revision stores a *set*: all configurations that kctl managed at the time. An undo is an
-//! ordinary update: it requests the entries of the earlier set, and prunes the others.
-
-use std::collections::BTreeSet;
+//! Without a target, it reverts the edits of the newest revision. With one, it requests the whole
+//! set of that revision.
 
 use kctl_admission::change::is_harm_seen;
 use kctl_admission::max_watch;
 use kctl_core::state::ClusterState;
 use kctl_core::state::changes::effects::{self, Part, has_ended_harm};
-use kctl_core::state::configs::is_outdated;
+use kctl_core::state::configs::{ConfigRevision, is_outdated, is_suspended};
 use kctl_core::state::model::Group;
 use kctl_core::state::operation::{RequestKey, TrafficCheck};
-use kctl_kong_config::exchange;
+use kctl_kong_config::{exchange, revert};
 use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;
 use kctl_shared::suggestion::SuggestedCommand;
-use kctl_shared::time::Timestamp;
 use kctl_views::ViewSources;
 
 use super::{ConfigUpdate, parse_allowed_group};
@@ -27,16 +24,6 @@ use crate::api::{Api, request};
 
 /// The value of `UndoConfigsRequest::to` if the user named no revision.
 const UNSPECIFIED: u32 = 0;
-
-/// The revision that an undo restores.
-struct UndoTarget {
-    /// 0 is the time before the first revision, which has no set.
-    number: u32,
-    set: Option<Digest>,
-    stored_at: Timestamp,
-    /// The set that the undo replaces.
-    newest_set: Digest,
-}
 
 impl Api {
     pub(super) async fn build_undo(
@@ -49,24 +36,47 @@ impl Api {
         };
         let group = parse_allowed_group(&request.group)?;
         let reason = request::parse_reason(&request.reason)?;
-        let target = self
-            .consensus
-            .with_state(|state| find_target(state, &group, request.to))
-            .ok_or_else(|| revision_not_found(&group, request.to))?;
-
-        if request.to == UNSPECIFIED {
-            self.consensus
-                .with_state(|state| ensure_no_return_to_harm(state, &group, &key))?;
+        let configs = self.copy_configs(&group);
+        let not_found = || revision_not_found(&group, request.to);
+        let newest = configs.newest().ok_or_else(not_found)?;
+        if request.overwrite {
+            self.levels.require(Level::SEVEN).await?;
         }
-        let restore = self.build_restore_request(&group, &target).await?;
+
+        let (target, reverts, restore) = if request.to == UNSPECIFIED {
+            // The automatic undo must not wait, even if the revision was an attempt at a cure.
+            if newest.undo_due().is_none() {
+                self.consensus
+                    .with_state(|state| ensure_no_return_to_harm(state, &group, &key))?;
+            }
+            let mut plugins = configs.list_edited_plugins(newest);
+            self.consensus.with_state(|state| {
+                let record = state.groups.get(&group);
+                plugins.retain(|plugin| {
+                    record.is_some_and(|record| {
+                        !is_suspended(state, record, plugin)
+                            && !is_outdated(record, plugin, newest.at)
+                    })
+                });
+            });
+            let plugins = plugins.into_iter().map(str::to_owned).collect();
+            let revert = self.request_revert(&group, newest.number, &plugins, request.overwrite);
+            (newest.number - 1, Some(newest.number), revert.await?)
+        } else {
+            let target = configs.revision(request.to).ok_or_else(not_found)?;
+            let restore = self.request_return(&group, target, newest).await?;
+            (target.number, None, restore)
+        };
 
         Ok(ConfigUpdate {
             reason,
-            undo_to: Some(target.number),
+            undo_to: Some(target),
+            reverts,
+            command: Some(SuggestedCommand::new("config undo")),
             dry_run: request.dry_run,
             is_rescue: self
                 .publisher
-                .view(|sources| is_rescue(sources, &group, target.number)),
+                .view(|sources| is_rescue(sources, &group, target)),
             // If traffic suffers after an undo, only report that. A rollback would bring back the
             // configurations that the user wants to get rid of.
             check: TrafficCheck::Report,
@@ -76,74 +86,29 @@ impl Api {
     }
 
     /// Builds the request that turns the current set into that of `target`.
-    async fn build_restore_request(
+    async fn request_return(
         &self,
         group: &GroupName,
-        target: &UndoTarget,
+        target: &ConfigRevision,
+        newest: &ConfigRevision,
     ) -> Result<exchange::Request, Fault> {
-        let mut old_set = self.load_config_set(group, target.set).await?;
-        let mut current_set = self.load_config_set(group, Some(target.newest_set)).await?;
-        // All configurations that kctl managed at the target, including those dropped below.
-        let ids_at_target: BTreeSet<_> = old_set
-            .entries
-            .iter()
-            .filter_map(|entry| entry.id.clone())
-            .collect();
-
-        self.drop_outdated_entries(group, target, &mut old_set, &mut current_set);
-
-        // An adopted configuration existed in Kong before kctl took it over. If that happened after
-        // the target revision, the undo restores its original values instead of deleting it.
-        for (id, before_adoption) in current_set.adopted {
-            let is_still_managed = current_set
-                .entries
-                .iter()
-                .any(|entry| entry.id.as_ref() == Some(&id));
-            let was_adopted_after_target = !ids_at_target.contains(&id);
-            if is_still_managed && was_adopted_after_target {
-                old_set.entries.push(before_adoption);
-            }
-        }
-
-        // Leave out plugins that were removed, or whose removal or first install is under way.
-        let suspended_plugins = self.suspended_plugins(group, &old_set);
-        old_set
-            .entries
-            .retain(|entry| !suspended_plugins.contains(&entry.name));
-
-        // An entry's *parents* are its service, route and consumer. They may have been renamed
-        // since, so send their ids too. For an entry in both sets, those of `old_set` win.
-        let parents = current_set.parents.into_iter().chain(old_set.parents);
-        Ok(exchange::Request {
-            entries: old_set.entries,
-            // Delete all other managed configurations. The empty set means: whatever their tags.
-            prune: Some(BTreeSet::new()),
-            parents: Some(parents.collect()),
-            ..exchange::Request::default()
-        })
-    }
-
-    /// Drops an entry if its plugin was removed and installed anew after its set was stored. The
-    /// removal has deleted that configuration, and an undo does not bring it back.
-    fn drop_outdated_entries(
-        &self,
-        group: &GroupName,
-        target: &UndoTarget,
-        old_set: &mut exchange::ConfigSet,
-        current_set: &mut exchange::ConfigSet,
-    ) {
+        let mut old_set = self.load_config_set(group, Some(target.set)).await?;
+        let ids_at_target = old_set.ids();
+        // A removal has deleted the configurations of a plugin that was installed anew since.
         self.consensus.with_state(|state| {
-            let Some(record) = state.groups.get(group) else {
-                return;
-            };
-            old_set.forget(|entry| is_outdated(record, &entry.name, target.stored_at));
-            let newest_at = record
-                .configs
-                .newest()
-                .map(|revision| revision.at)
-                .unwrap_or_default();
-            current_set.forget(|entry| is_outdated(record, &entry.name, newest_at));
+            if let Some(record) = state.groups.get(group) {
+                old_set.forget(|entry| is_outdated(record, &entry.name, target.at));
+            }
         });
+        let current_set = self.load_current_set(group, Some(newest)).await?;
+        let suspended =
+            &self.suspended_plugins(group, &old_set) | &self.suspended_plugins(group, &current_set);
+        Ok(revert::return_to(
+            old_set,
+            &ids_at_target,
+            current_set,
+            &suspended,
+        ))
     }
 }
 
@@ -192,32 +157,6 @@ fn is_rescue(sources: ViewSources<'_>, name: &GroupName, target: u32) -> bool {
         .filter(|effect| effect.undone_by.is_none())
         .filter(|effect| matches!(effect.part, Part::Configs(revision) if revision.number > target))
         .any(|effect| is_harm_seen(sources, name, &effect))
-}
-
-/// Finds revision `to`, or by default the one before the newest.
-fn find_target(state: &ClusterState, group: &GroupName, to: u32) -> Option<UndoTarget> {
-    let revisions = &state.groups.get(group)?.configs.revisions;
-    let newest = revisions.last()?;
-    // The first revision has no predecessor. Its undo returns to no managed configurations.
-    if to == UNSPECIFIED && newest.number == 1 {
-        return Some(UndoTarget {
-            number: 0,
-            set: None,
-            stored_at: newest.at,
-            newest_set: newest.set,
-        });
-    }
-
-    let revision = match to {
-        UNSPECIFIED => revisions.iter().rev().nth(1)?,
-        to => revisions.iter().find(|revision| revision.number == to)?,
-    };
-    Some(UndoTarget {
-        number: revision.number,
-        set: Some(revision.set),
-        stored_at: revision.at,
-        newest_set: newest.set,
-    })
 }
 
 fn revision_not_found(group: &GroupName, to: u32) -> Fault {

@@ -148,11 +148,9 @@ impl Api {
     ) -> Result<v1::ConfigsAccepted, Fault> {
         let request = v1::UndoConfigsRequest {
             group: group.to_string(),
-            to: revision - 1,
             request_id: uuid::Uuid::new_v4().to_string(),
             reason: format!("revision {revision} did harm: {}", harm.code),
-            dry_run: false,
-            max_watch_ms: None,
+            ..Default::default()
         };
         let update = self.build_undo(&request).await?;
         let update = ConfigUpdate {
@@ -160,6 +158,8 @@ impl Api {
             base: Some(revision),
             // Do not watch the undo itself, or it could be undone in turn.
             check: TrafficCheck::Off,
+            // Nobody is there to decide on a conflict.
+            command: None,
             ..update
         };
         self.try_apply(update).await

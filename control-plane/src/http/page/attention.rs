@@ -179,7 +179,8 @@ fn choose_buttons(problem: &AttentionView, request: &PageRequest) -> Buttons {
         && request.viewer.may_change(&undo.group)
     {
         let address = link::change_action(&undo.group, undo.id, "undo", &undo.plugins);
-        buttons.push(("undo", address));
+        // Overwriting is a decision for the command line.
+        buttons.extend((!undo.overwrite).then_some(("undo", address)));
         if problem.code == Code::CONFIG_DENIES {
             let address = link::change_action(&undo.group, undo.id, "accept", &[]);
             buttons.push(("accept", address));

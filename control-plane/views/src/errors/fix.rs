@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_core::state::changes;
-use kctl_core::state::changes::effects::{self, Part};
+use kctl_core::state::changes::effects::Part;
 use kctl_core::state::operation::{Operation, OperationKind, Phase};
 use kctl_rollout::traffic::later::{AFTER_CHANGE_MS, routes};
 use kctl_rollout::traffic::ongoing::list_configuring_groups;
@@ -97,15 +97,7 @@ fn choose(sources: ViewSources<'_>, group: &GroupName, incident: &Incident<'_>) 
         .collect();
     let histories: Vec<_> = groups
         .iter()
-        .map(|(name, group, changes)| GroupChanges {
-            state,
-            fleet: sources.fleet,
-            now: sources.now,
-            name,
-            group,
-            changes,
-            effects: effects::list(state, group, changes),
-        })
+        .map(|(name, group, changes)| GroupChanges(sources.undo_planner(name, group, changes)))
         .collect();
     choose_from(&histories, group, incident)
 }

@@ -8,16 +8,16 @@
 //! close enough.
 
 use std::cmp::Reverse;
+use std::ops::Deref;
 
 use kctl_core::state::changes::effects::{Effect, Part};
 use kctl_core::state::changes::{Change, progress};
 use kctl_core::state::configs::{ConfigRevision, is_outdated, is_suspended};
-use kctl_core::state::model::{ClusterState, Group};
 use kctl_core::state::operation::Phase;
-use kctl_rollout::fleet::Fleet;
 use kctl_rollout::route_watches::part_key;
 use kctl_rollout::traffic::later::AFTER_CHANGE_MS;
 use kctl_rollout::traffic::ongoing::find_served_at;
+use kctl_rollout::undo::UndoPlanner;
 use kctl_shared::name::GroupName;
 use kctl_shared::routes::RouteScope;
 use kctl_shared::time::Timestamp;
@@ -27,16 +27,15 @@ use super::incident::{Incident, RouteClue};
 /// A quiet route may need this long to show what a change did.
 const JUST_BEFORE_MS: u64 = 60_000;
 
-/// The kept changes of one group.
-pub(super) struct GroupChanges<'a> {
-    pub state: &'a ClusterState,
-    pub fleet: &'a Fleet,
-    pub now: Timestamp,
-    pub name: &'a GroupName,
-    pub group: &'a Group,
-    pub changes: &'a [Change],
-    /// Newest first.
-    pub effects: Vec<Effect<'a>>,
+/// Finds suspects and their fixes among the kept changes of one group.
+pub(super) struct GroupChanges<'a>(pub UndoPlanner<'a>);
+
+impl<'a> Deref for GroupChanges<'a> {
+    type Target = UndoPlanner<'a>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -137,7 +136,7 @@ impl<'a> Suspect<'a> {
     }
 
     fn may_have_caused(&self, incident: &Incident<'_>) -> bool {
-        let GroupChanges { state, group, .. } = *self.history;
+        let UndoPlanner { state, group, .. } = self.history.0;
         let effect = &self.effect;
         let is_cure = effect.is_undo() && effect.has_ended_harm(state, group);
         if is_cure || effect.part.began_at() > incident.began_at {

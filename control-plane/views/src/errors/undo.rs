@@ -3,26 +3,17 @@
 //! The first choice is `kctl undo`, then `plugin undo` or `config undo`, and last a look at the
 //! history.
 
-use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use kctl_core::state::changes::Change;
-use kctl_core::state::changes::effects::{
-    Effect, Part, has_ended_harm, history_of, list_lasting, was_rescued_from,
-};
+use kctl_core::state::changes::effects::{Effect, Part, has_ended_harm, history_of};
 use kctl_core::state::configs::ConfigRevision;
-use kctl_core::state::ensure_not_pinned;
-use kctl_core::state::history::{Revision, find_undo_target};
-use kctl_core::state::migrations::{AppliedMigration, Progress};
-use kctl_core::state::model::Plugin;
-use kctl_core::state::operation::{Operation, OperationKind};
+use kctl_core::state::history::find_undo_target;
 use kctl_core::state::target::Target;
-use kctl_rollout::migrations::is_teardown_waiting;
 use kctl_shared::level::Level;
 use kctl_shared::name::PluginName;
 use kctl_shared::proto::v1;
 use kctl_shared::suggestion::SuggestedCommand;
-use kctl_shared::version;
 
 use super::fix::Fix;
 use super::incident::Incident;
@@ -30,12 +21,7 @@ use super::suspect::GroupChanges;
 
 impl GroupChanges<'_> {
     pub(super) fn suggest_undo(&self, suspect: &Effect<'_>, incident: &Incident<'_>) -> Fix {
-        let parts: Vec<_> = self
-            .effects
-            .iter()
-            .filter(|effect| effect.change.number == suspect.change.number)
-            .filter(|effect| effect.undone_by.is_none())
-            .collect();
+        let parts: Vec<_> = self.list_effects(suspect.change.number).collect();
         let has_undo = self.state.feature_level >= Level::SIX;
         if has_undo && let Some(plugins) = self.select_plugins(&parts, suspect, incident) {
             return self.format_undo(suspect.change, plugins);
@@ -106,12 +92,7 @@ impl GroupChanges<'_> {
         suspect: &Effect<'_>,
         incident: &Incident<'_>,
     ) -> Option<Vec<String>> {
-        let blocked: BTreeSet<_> = parts
-            .iter()
-            .filter(|effect| !self.can_undo(effect))
-            .map(|effect| effect.plugin)
-            .collect();
-        if blocked.is_empty() {
+        if self.is_certain(suspect.change, &[]) {
             return Some(Vec::new());
         }
         let plugins: BTreeSet<_> = parts
@@ -120,69 +101,9 @@ impl GroupChanges<'_> {
             .filter(|plugin| {
                 *plugin == suspect.plugin || incident.plugin.is_none_or(|faulty| faulty == *plugin)
             })
-            .filter(|plugin| !blocked.contains(plugin))
+            .filter(|plugin| self.is_certain(suspect.change, &[(*plugin).to_owned()]))
             .collect();
         (!plugins.is_empty()).then(|| plugins.into_iter().map(str::to_owned).collect())
-    }
-
-    fn can_undo(&self, effect: &Effect<'_>) -> bool {
-        match effect.part {
-            _ if effect.has_ended_harm(self.state, self.group) => false,
-            Part::Release(operation) if !operation.phase.has_ended() => true,
-            _ if effect.may_conflict(&list_lasting(&self.effects)) => false,
-            Part::Release(operation) => self.can_undo_operation(operation),
-            Part::Configs(revision) => {
-                revision.number == 1 || self.group.configs.revision_before(revision).is_some()
-            }
-        }
-    }
-
-    fn can_undo_operation(&self, operation: &Operation) -> bool {
-        let plugin = &operation.plugin;
-        let installed = self.group.plugins.get(plugin).and_then(Plugin::installed);
-        let left = (operation.kind != OperationKind::Remove).then(|| operation.subject_release());
-        if installed != left {
-            return false;
-        }
-        if operation.former_release().is_none() {
-            return !operation.adopt;
-        }
-        history_of(self.group, plugin)
-            .windows(2)
-            .any(|pair| pair[1].operation == operation.id && self.can_return_to(plugin, &pair[0]))
-    }
-
-    fn can_return_to(&self, plugin: &PluginName, revision: &Revision) -> bool {
-        self.state.releases.contains_key(&revision.release)
-            && ensure_not_pinned(self.state, self.name, plugin, &revision.version).is_ok()
-            && !was_rescued_from(self.state, self.group, plugin, revision.release)
-            && !self.lacks_finished_teardown(plugin, revision)
-    }
-
-    /// Whether a teardown has run that the revision's release lacks, as far as the state tells.
-    fn lacks_finished_teardown(&self, plugin: &PluginName, revision: &Revision) -> bool {
-        let operation = self.state.operations.get(&revision.operation);
-        let plan = operation.and_then(|operation| operation.migrations.as_ref());
-        let applied = self.group.migrations.get(plugin).into_iter().flatten();
-        applied
-            .filter(|applied| self.is_torn_down(applied))
-            .any(|applied| match plan {
-                Some(plan) => plan.find_in_release(applied.name()).is_none(),
-                None => {
-                    version::compare(&revision.version, &applied.version) == Some(Ordering::Less)
-                }
-            })
-    }
-
-    fn is_torn_down(&self, applied: &AppliedMigration) -> bool {
-        match &applied.progress {
-            _ if !applied.migration.has_teardown => false,
-            Progress::Finished => true,
-            Progress::Due(id) => self.state.operations.get(id).is_none_or(|install| {
-                !is_teardown_waiting(self.state, self.fleet, install, self.now)
-            }),
-            Progress::Uncertain | Progress::Pending | Progress::Abandoned => false,
-        }
     }
 
     fn format_undo(&self, change: &Change, plugins: Vec<String>) -> Fix {
@@ -190,6 +111,7 @@ impl GroupChanges<'_> {
             group: self.name.to_string(),
             id: change.number,
             plugins,
+            overwrite: false,
         };
         Fix {
             command: undo.to_command().to_string(),

@@ -3,6 +3,8 @@
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
+use kctl_shared::codes::Code;
+use kctl_shared::level::Level;
 use kctl_shared::proto::v1::{ChangeDetails, UndoChangeRequest};
 use kctl_shared::suggestion::SuggestedCommand;
 
@@ -29,6 +31,11 @@ const MIN_PLANNING_TIME: Duration = Duration::from_secs(2);
 pub(crate) async fn run(ctx: &CommandContext, args: ChangeUndoArgs) -> Outcome {
     LimitHint::allow_unless_limited(args.limit);
     let flow = &args.flow;
+    if args.overwrite {
+        ctx.client
+            .require_level(Level::SEVEN, "--overwrite")
+            .await?;
+    }
     let mut request = UndoChangeRequest {
         request_id: choose_request_id(&flow.request_id)?,
         group: args.group.clone(),
@@ -41,6 +48,9 @@ pub(crate) async fn run(ctx: &CommandContext, args: ChangeUndoArgs) -> Outcome {
         force_migrations: args.force_migrations,
         configs_gone: args.configs_gone,
         max_watch_ms: args.limit.max_watch_ms,
+        overwrite: args.overwrite,
+        // An id is no consent to delete another tool's configurations.
+        spare_foreign_configs: !flow.yes && !args.overwrite && !needs_confirmation(&args),
     };
     let UndoPlan::Start(konnect) = plan_change_undo(ctx, &mut request, flow).await? else {
         return Ok(());
@@ -111,6 +121,11 @@ async fn send(
         }
         return Err(CliError::Unfinished);
     };
+    if let Err(fault) = &answer
+        && fault.code == Code::CONSENT_REQUIRED
+    {
+        return Err(CliError::Usage(fault.clone()));
+    }
     Ok(explain_old_members(ctx, answer, "the undo of a whole change", &alternative).await?)
 }
 

@@ -2,20 +2,20 @@
 //!
 //! A configuration's scope is the service, route, consumer and consumer group that it applies to.
 
-mod assignments;
-
+use kctl_kong_config::message::{parse_entry, parse_patch, to_message};
+use kctl_kong_config::patch::{NotARecord, parse_value};
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::configs::ConfigState;
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::proto::v1::{
-    ApplyConfigsRequest, ConfigScope, ConfigView, ConfigsRequest, ListConfigsRequest, PluginConfig,
+    ApplyConfigsRequest, Assignment, ConfigPatch, ConfigScope, ConfigView, ConfigsRequest,
+    ListConfigsRequest, PluginConfig,
 };
 use kctl_shared::suggestion::SuggestedCommand;
-use serde_json::Value;
 
-use super::change::{compare, confirm_and_apply};
-use super::report::DiffOutput;
+use super::change::confirm_and_apply;
 use super::show::{
     Secrets, build_empty_config, describe_scope, fetch_configs, has_name, matches_scope,
     not_found_error, parse_scope, scope_parts, warn_of_unknown_scope,
@@ -24,38 +24,94 @@ use crate::cli::{ConfigIdsArgs, ConfigSetArgs, ConfigWatchArgs, FlowArgs, ScopeA
 use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
 use crate::commands::plugin::change::read_max_watch;
-use crate::fail::Outcome;
+use crate::confirmation;
+use crate::fail::{CliError, Outcome};
 use crate::output::replace_controls;
 use crate::progress::show_warnings;
-use assignments::EditedValues;
-pub use assignments::{apply_assignments, remove_field};
 
 /// Updates the plugin's configuration with this scope, or creates one.
-pub(crate) async fn set(ctx: &CommandContext, args: ConfigSetArgs) -> Outcome {
-    let new = build_empty_config(&args.plugin, &args.scope);
-    let existing = find_in_scope(ctx, &args.group.group, &args.plugin, &args.scope).await?;
-    if existing.is_none() && args.enabled == Some(false) {
+pub(crate) async fn set(ctx: &CommandContext, mut args: ConfigSetArgs) -> Outcome {
+    let group = &args.group.group;
+    if args.enabled == Some(false)
+        && find_in_scope(ctx, group, &args.plugin, &args.scope)
+            .await?
+            .is_none()
+    {
         warn_of_enabled_configs(ctx, &args).await?;
     }
-    let mut config = existing.and_then(|view| view.config).unwrap_or(new);
+    if args.restore {
+        ctx.client.require_level(Level::SEVEN, "--restore").await?;
+        // The fix from the status must run as printed.
+        args.flow.yes |= !confirmation::has_terminal();
+    }
 
-    let assignments = strip_config_prefix(ctx, &args, &config).await?;
-    let EditedValues { values, with_nulls } = apply_assignments(&config.config, &assignments)?;
-    config.config = values.to_string();
-    config.enabled = args.enabled.or(config.enabled);
-    config.instance_name = args.instance_name.unwrap_or(config.instance_name);
-
+    let values = args.values.iter().map(|(path, text)| Assignment {
+        path: path.clone(),
+        value: parse_value(text).to_string(),
+    });
+    let patch = ConfigPatch {
+        plugin: args.plugin.clone(),
+        scope: Some(parse_scope(&args.scope)),
+        values: values.collect(),
+        enabled: args.enabled,
+        instance_name: args.instance_name.clone(),
+        restore: args.restore,
+    };
     let request = ConfigsRequest {
-        group: args.group.group,
-        configs: vec![config],
+        group: group.clone(),
         ..ConfigsRequest::default()
     };
-    // `FIELD=null` resets a field. `values` leaves such a field out, and `with_nulls` has it.
-    let resets_a_field = with_nulls != values;
-    if resets_a_field {
-        check_field_names(ctx, request.clone(), &with_nulls).await?;
+    if let Some(outcome) =
+        apply_patches(ctx, &request, vec![patch.clone()], &args.flow, &args.watch).await
+    {
+        return outcome;
     }
-    apply_request(ctx, request, &args.flow, args.watch).await
+
+    let patch = parse_patch(&patch)?;
+    let entry = match find_in_scope(ctx, group, &args.plugin, &args.scope).await? {
+        Some(view) => parse_entry(&view.config.unwrap_or_default())?,
+        None => patch.build_empty_entry(),
+    };
+    let request = ConfigsRequest {
+        configs: vec![to_message(
+            &patch.apply_to(&entry, None).map_err(reject_path)?,
+        )],
+        ..request
+    };
+    apply_request(ctx, request, &args.flow, &args.watch).await
+}
+
+/// Adds the patches to the request and applies it. Returns `None` if a member or an agent is below
+/// feature level 7, and takes only whole configurations.
+async fn apply_patches(
+    ctx: &CommandContext,
+    request: &ConfigsRequest,
+    patches: Vec<ConfigPatch>,
+    flow: &FlowArgs,
+    watch: &ConfigWatchArgs,
+) -> Option<Outcome> {
+    let may_fall_back = patches.iter().all(|patch| !patch.restore);
+    match ctx.client.level().await {
+        Ok(level) if level < Level::SEVEN => return None,
+        Ok(_) => {}
+        Err(fault) => return Some(Err(fault.into())),
+    }
+    let request = ConfigsRequest {
+        patches,
+        ..request.clone()
+    };
+    match apply_request(ctx, request, flow, watch).await {
+        Err(CliError::Fault(fault)) if fault.code == Code::FEATURE_LEVEL && may_fall_back => None,
+        outcome => Some(outcome),
+    }
+}
+
+pub fn reject_path(error: NotARecord) -> CliError {
+    CliError::usage(
+        Code::CONFIG_FIELD_INVALID,
+        error.to_string(),
+        "see kctl config get",
+    )
 }
 
 /// A new, disabled configuration turns nothing off, because Kong ignores it.
@@ -88,13 +144,13 @@ async fn apply_request(
     ctx: &CommandContext,
     request: ConfigsRequest,
     flow: &FlowArgs,
-    watch: ConfigWatchArgs,
+    watch: &ConfigWatchArgs,
 ) -> Outcome {
     let apply = ApplyConfigsRequest {
         configs: Some(request),
         no_traffic_check: watch.check.no_traffic_check,
         max_watch_ms: read_max_watch(ctx, watch.check.limit).await?,
-        accept: watch.accept,
+        accept: watch.accept.clone(),
         ..ApplyConfigsRequest::default()
     };
     confirm_and_apply(ctx, apply, flow).await
@@ -120,46 +176,6 @@ async fn find_in_scope(
         .find(|view| has_same_plugin_and_scope(view, &wanted)))
 }
 
-/// Reads `config.minute=5`, the notation of Kong's Admin API, as `minute=5`, unless the plugin
-/// really has a field named `config`.
-async fn strip_config_prefix(
-    ctx: &CommandContext,
-    args: &ConfigSetArgs,
-    config: &PluginConfig,
-) -> Outcome<Vec<(String, String)>> {
-    let mut stripped = Vec::new();
-    for (path, text) in &args.values {
-        let path = path.strip_prefix("config.").unwrap_or(path);
-        stripped.push((path.to_owned(), text.clone()));
-    }
-    let uses_prefix = stripped != args.values;
-    if uses_prefix && has_field_named_config(ctx, args, config).await? {
-        return Ok(args.values.clone());
-    }
-    Ok(stripped)
-}
-
-/// Asks whether the plugin's schema has that field, by previewing a configuration that sets it.
-async fn has_field_named_config(
-    ctx: &CommandContext,
-    args: &ConfigSetArgs,
-    config: &PluginConfig,
-) -> Outcome<bool> {
-    let request = ConfigsRequest {
-        group: args.group.group.clone(),
-        configs: vec![PluginConfig {
-            config: r#"{"config": null}"#.to_owned(),
-            ..config.clone()
-        }],
-        ..ConfigsRequest::default()
-    };
-    let problems = compare(ctx, &request).await?.problems;
-    let lacks_field = problems
-        .iter()
-        .any(|problem| problem.code == Code::CONFIG_FIELD_UNKNOWN);
-    Ok(!lacks_field)
-}
-
 /// `view` comes from a listing for the scope of `wanted`. In such a listing, the leader sets
 /// `effective` on each configuration that applies to that scope.
 fn has_same_plugin_and_scope(view: &ConfigView, wanted: &PluginConfig) -> bool {
@@ -181,28 +197,6 @@ fn has_same_plugin_and_scope(view: &ConfigView, wanted: &PluginConfig) -> bool {
     let applies_to_wanted_scope = view.effective.is_some();
     let names_same_kinds = scope.map(String::is_empty) == wanted_scope.map(String::is_empty);
     applies_to_wanted_scope && names_same_kinds
-}
-
-/// Fails if `values` has a field that the plugin's schema lacks. The real request leaves reset
-/// fields out, so a misspelt `FIELD=null` would otherwise go unnoticed.
-async fn check_field_names(
-    ctx: &CommandContext,
-    mut request: ConfigsRequest,
-    values: &Value,
-) -> Outcome {
-    // The request comes from `set`, so it has exactly one configuration.
-    request.configs[0].config = values.to_string();
-    let no_files = None;
-    let mut report = DiffOutput::new(compare(ctx, &request).await?, no_files);
-    report
-        .problems
-        .retain(|problem| problem.code == Code::CONFIG_FIELD_UNKNOWN);
-    if report.problems.is_empty() {
-        Ok(())
-    } else {
-        // Printing a report with problems also returns the error that ends the command.
-        report.print(ctx)
-    }
 }
 
 /// Finds the configurations that the user names by id, by instance name, or by plugin and scope.
@@ -289,18 +283,38 @@ pub(crate) async fn delete(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome
         delete: ids.collect(),
         ..ConfigsRequest::default()
     };
-    apply_request(ctx, request, &args.flow, args.watch).await
+    apply_request(ctx, request, &args.flow, &args.watch).await
 }
 
 /// Makes kctl manage configurations that were created without it.
 pub(crate) async fn adopt(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome {
     let views = find_named_configs(ctx, &args).await?;
-    let configs = views.into_iter().filter_map(|view| view.config).collect();
+    let configs: Vec<_> = views.into_iter().filter_map(|view| view.config).collect();
     let request = ConfigsRequest {
         group: args.group.group,
-        configs,
         adopt: true,
         ..ConfigsRequest::default()
     };
-    apply_request(ctx, request, &args.flow, args.watch).await
+    let patches = configs.iter().map(|config| ConfigPatch {
+        plugin: config.plugin.clone(),
+        scope: Some(ConfigScope {
+            service: config.service.clone(),
+            route: config.route.clone(),
+            consumer: config.consumer.clone(),
+            consumer_group: config.consumer_group.clone(),
+        }),
+        ..ConfigPatch::default()
+    });
+    match apply_patches(ctx, &request, patches.collect(), &args.flow, &args.watch).await {
+        Some(outcome) => outcome,
+        None => {
+            apply_request(
+                ctx,
+                ConfigsRequest { configs, ..request },
+                &args.flow,
+                &args.watch,
+            )
+            .await
+        }
+    }
 }

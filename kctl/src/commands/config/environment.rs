@@ -103,6 +103,10 @@ impl EnvValues {
         for problem in &mut comparison.problems {
             problem.message = self.mask_text(&problem.message);
         }
+        let harm = comparison.harm.iter_mut().map(|harm| &mut harm.message);
+        for text in comparison.warnings.iter_mut().chain(harm) {
+            *text = self.mask_text(text);
+        }
         self.mask_changes(&mut comparison.changes);
         if let Some(rehearsal) = &mut comparison.rehearsal {
             self.mask_rehearsal(rehearsal);

@@ -91,6 +91,7 @@ impl Files {
             prune: args.prune,
             prune_tags: document.select_tags.into_iter().collect(),
             adopt: args.adopt,
+            patches: Vec::new(),
         };
         Ok(Self {
             request,

@@ -10,6 +10,7 @@ pub(super) mod result;
 
 use std::time::Duration;
 
+use kctl_shared::attention::join_names;
 use kctl_shared::proto::v1::{
     ConfigHistoryRequest, ConfigRevisionView, ErrorView, GetChangeRequest, RehearsalView,
 };
@@ -303,9 +304,13 @@ fn describe_harm(
             "✖ Revision {number} does harm, and kctl could not undo it: {}; try: {undo}",
             why.message
         ),
-        None if was_undone => {
-            format!("↺ Undone: the configurations are as before revision {number}.")
+        None if was_undone && newest.kept.is_empty() => {
+            format!("↺ Undone: the edits of revision {number} are taken back.")
         }
+        None if was_undone => format!(
+            "▲ Revision {number} is undone, except what was changed without kctl since: {}.",
+            join_names(&newest.kept)
+        ),
         None => format!(
             "✖ Revision {number} did harm. Kong has revision {} now; check it: {history}",
             newest.number

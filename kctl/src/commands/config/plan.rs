@@ -16,6 +16,8 @@ mod values;
 use std::collections::BTreeSet;
 
 use kctl_kong_config::prune::list_deleted_ids;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ConfigChange, ConfigComparison, ForecastRequest, InheritedConfig};
 
 use super::change::compare;
@@ -23,6 +25,7 @@ use super::files::Files;
 use super::plugin_diff::Install;
 use super::plugins::PluginChanges;
 use super::report::DiffOutput;
+use crate::cli::{AcceptArg, value_name};
 use crate::command_context::CommandContext;
 use crate::commands::plugin::install::InstallOptions;
 use crate::fail::Outcome;
@@ -77,6 +80,21 @@ pub(crate) async fn make(
     check_without_schemas(ctx, &deferred_files, timing).await?;
 
     let mut comparison = forecast.comparison.take().unwrap_or_default();
+    let policy = plugin_changes
+        .options
+        .request
+        .policy
+        .clone()
+        .unwrap_or_default();
+    // The step that writes the values would refuse them only after the installs.
+    if let Some(harm) = &comparison.harm
+        && timing == Timing::Now
+        && !policy.accept.contains(&value_name(Some(AcceptArg::Harm)))
+    {
+        let code = Code::RETURNS_TO_HARM;
+        let message = files.env_values.mask_text(&harm.message);
+        return Err(Fault::new(code.clone(), message).hint(code.todo()).into());
+    }
     let deferred = list_configured_plugins(&deferred_files);
     trim_comparison(&mut comparison, &deferred, &plugin_changes.options);
 

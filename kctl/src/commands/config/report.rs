@@ -93,8 +93,9 @@ impl DiffOutput {
             changes: comparison.changes,
             rehearsal: comparison.rehearsal,
             warnings: comparison
-                .traffic_warnings
+                .warnings
                 .iter()
+                .chain(&comparison.traffic_warnings)
                 .map(|warning| adapt_suggestions(warning))
                 .collect(),
             log_note: adapt_suggestions(&comparison.log_note),

@@ -1,5 +1,6 @@
 //! `kctl config undo`: restores an earlier revision of a group's plugin configurations.
 
+use kctl_shared::level::Level;
 use kctl_shared::proto::v1::UndoConfigsRequest;
 
 use super::follow::{NO_NEW_REVISION, wait_and_print};
@@ -12,12 +13,18 @@ use crate::fail::Outcome;
 use crate::progress::{show_log_note, show_plan, show_warnings};
 
 pub(crate) async fn run(ctx: &CommandContext, args: ConfigUndoArgs) -> Outcome {
+    if args.overwrite {
+        ctx.client
+            .require_level(Level::SEVEN, "--overwrite")
+            .await?;
+    }
     let request = UndoConfigsRequest {
         group: args.group.group.clone(),
         to: args.to.unwrap_or_default(),
         request_id: choose_request_id(&args.flow.request_id)?,
         reason: args.flow.reason.clone(),
         dry_run: args.flow.dry_run,
+        overwrite: args.overwrite,
         max_watch_ms: read_max_watch(ctx, args.limit).await?,
     };
     let accepted = ctx.client.unary(ConfigApi::undo, request).await?;

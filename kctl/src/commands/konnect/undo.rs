@@ -3,7 +3,9 @@
 //! A repeated undo would take the first one back. So if the last change is an undo that still
 //! runs, or whose schema has not reached Konnect, the command only finishes that one.
 
-use kctl_shared::change::{ChangeKind, ChangeOutcome};
+use std::collections::BTreeMap;
+
+use kctl_shared::change::{ChangeKind, ChangeOutcome, ChangeStepKind};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
@@ -63,7 +65,8 @@ pub(crate) async fn around_plugin_undo(
         }
         operations => operations?,
     };
-    let plan = plan_operations(session, &names, operations, args.force_config).await?;
+    let goals = list_installed(&names);
+    let plan = plan_operations(session, goals, operations, args.force_config).await?;
     plan.run_around(work).await
 }
 
@@ -109,13 +112,21 @@ pub(crate) async fn plan_change_undo<'a>(
     let undo = details.change.clone().unwrap_or_default();
     request.id = undo.undoes;
     let operations = list_planned(details);
-    let plan = plan_operations(
-        session,
-        &list_plugins(&undo),
-        operations,
-        request.force_config,
-    )
-    .await?;
+    let mut goals = list_installed(&list_plugins(&undo));
+    // The request confirms every removal, also one that the dry run had to leave out because its
+    // plugin is busy. So each needs its scan.
+    for step in undo
+        .steps
+        .iter()
+        .filter(|step| step.kind == ChangeStepKind::Remove)
+    {
+        goals.extend(
+            step.plugins
+                .iter()
+                .map(|plugin| (plugin.clone(), Goal::Absent)),
+        );
+    }
+    let plan = plan_operations(session, goals, operations, request.force_config).await?;
     Ok(UndoPlan::Start(Box::new(plan)))
 }
 
@@ -147,12 +158,11 @@ async fn wait_until_installs_are_removable(
 
 async fn plan_operations<'a>(
     session: Session<'a>,
-    plugins: &[String],
+    mut goals: BTreeMap<String, Goal>,
     operations: Vec<OperationAccepted>,
     force_config: bool,
 ) -> Outcome<KonnectPlan<'a>> {
-    // An abort has no planned operation.
-    let mut goals = list_installed(plugins);
+    // An abort has no planned operation, so its plugin keeps the given goal.
     for view in operations.into_iter().filter_map(|answer| answer.operation) {
         let plugin = view.plugins.join(" ");
         if view.kind == OperationKind::Remove {

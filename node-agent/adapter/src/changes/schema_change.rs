@@ -28,6 +28,8 @@ use serde_json::{Map, Value};
 
 use crate::Kong;
 
+const MANAGED_ENTRIES_FILE: &str = "declared.json";
+
 impl Kong {
     pub(crate) fn schemas(&self) -> SchemaStore {
         SchemaStore::new(&self.config.state_dir, self.dialect().version.to_string())
@@ -117,14 +119,10 @@ impl Kong {
         }
     }
 
-    fn managed_entries_path(&self) -> PathBuf {
-        self.config.state_dir.join("declared.json")
-    }
-
     /// The ids of the entries that kctl has written into the declarative file. It changes no
     /// others.
     pub(crate) fn managed_entries(&self) -> BTreeSet<String> {
-        durable::read_json(&self.managed_entries_path()).unwrap_or_default()
+        durable::read_json(&self.config.state_dir.join(MANAGED_ENTRIES_FILE)).unwrap_or_default()
     }
 
     /// Updates [`Self::managed_entries`] with the ids that an edit writes and deletes.
@@ -142,11 +140,20 @@ impl Kong {
         if ids == recorded_ids {
             return Ok(());
         }
-        let path = self.managed_entries_path();
+        self.write_declared_state(MANAGED_ENTRIES_FILE, &ids)
+    }
+
+    /// Stores what the agent must remember about the declarative file.
+    pub(crate) fn write_declared_state(
+        &self,
+        name: &str,
+        content: &impl serde::Serialize,
+    ) -> Result<(), Failure> {
+        let path = self.config.state_dir.join(name);
         durable::replace(
             "declarative",
             &path,
-            &serde_json::to_vec(&ids).unwrap_or_default(),
+            &serde_json::to_vec(content).unwrap_or_default(),
         )
         .map_err(|error| {
             Failure::new(

@@ -17,7 +17,9 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::PathBuf;
 
 use async_trait::async_trait;
+use kctl_agent_core::config_task::FileProgress;
 use kctl_agent_core::gateway::Configurations;
+use kctl_host::durable;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::entities::declarative_file::DeclarativeFile;
 use kctl_kong::entities::declarative_plugins::{DeclarativePlugins, invalid};
@@ -32,6 +34,8 @@ use super::file_drift;
 use super::listings::time_to_load;
 use super::state::{CachedNames, LastEdit, Names};
 use crate::Kong;
+
+const PROGRESS_FILE: &str = "declared-revision.json";
 
 impl Kong {
     /// The declarative file that the agent's next reload loads; `None` if the node has a database
@@ -221,6 +225,21 @@ impl Configurations for Kong {
         body: &serde_json::Value,
     ) -> Result<BTreeMap<String, String>, Failure> {
         self.api_with_load_timeout()?.validate(body).await
+    }
+
+    fn file_progress(&self) -> FileProgress {
+        durable::read_json(&self.config.state_dir.join(PROGRESS_FILE)).unwrap_or_else(|| {
+            // An older agent has kept the file up to date, but has not recorded how far.
+            let has_written = !self.managed_entries().is_empty();
+            FileProgress {
+                revision: if has_written { u32::MAX } else { 0 },
+                ..FileProgress::default()
+            }
+        })
+    }
+
+    fn record_file_progress(&self, progress: &FileProgress) -> Result<(), Failure> {
+        self.write_declared_state(PROGRESS_FILE, progress)
     }
 
     async fn check_can_declare(&self, edit: &Edit) -> Result<(), Failure> {

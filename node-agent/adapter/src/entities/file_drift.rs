@@ -113,7 +113,17 @@ pub(super) async fn check_only_edit_takes_effect(
         return Ok(());
     }
     let differences = find_differences(api, place, edited).await?;
-    let side_effects = edit.drop_planned_differences(differences);
+    let mut side_effects = edit.drop_planned_differences(differences.clone());
+    if !edit.overwrites_file && edited != former {
+        // The edit was planned for what Kong runs. So it must not replace a row that the file's owner
+        // has changed and not loaded yet.
+        let mut unloaded = find_differences(api, place, former).await?;
+        unloaded.retain(|former| {
+            let is_same_row = |other: &Difference| other.id == former.id;
+            differences.iter().any(is_same_row) && !side_effects.iter().any(is_same_row)
+        });
+        side_effects.append(&mut unloaded);
+    }
     ensure_no_differences(place, &side_effects, LOAD_THE_FILE)
 }
 

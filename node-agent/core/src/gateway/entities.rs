@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::config_task::FileProgress;
 use async_trait::async_trait;
 use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
@@ -100,6 +101,11 @@ pub trait Configurations: Entities {
     /// field.
     async fn validate(&self, body: &serde_json::Value)
     -> Result<BTreeMap<String, String>, Failure>;
+
+    /// What the declarative file has got from kctl, as [`Self::record_file_progress`] has stored it.
+    fn file_progress(&self) -> FileProgress;
+
+    fn record_file_progress(&self, progress: &FileProgress) -> Result<(), Failure>;
 
     /// Checks that [`Self::declare`] would change nothing but what the edit names.
     ///

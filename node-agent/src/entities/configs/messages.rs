@@ -1,8 +1,8 @@
-//! Words differences and Kong's rejections for a report, without secret values.
+//! Words Kong's rejections for a report, without secret values.
 
 use std::collections::BTreeMap;
 
-use kctl_kong_config::compare::{Action, Change};
+use kctl_kong_config::compare::Change;
 use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::secret::Secrets;
 use kctl_shared::codes::Code;
@@ -46,29 +46,4 @@ pub(super) fn scrub_file_rejection(
 /// How messages name the configuration: by its plugin and what it is attached to.
 pub(super) fn subject(change: &Change) -> String {
     change.names.subject(&change.plugin)
-}
-
-#[derive(Clone, Copy)]
-pub(super) enum Tense {
-    /// Kong differs now.
-    Present,
-    /// Kong differed before the configuration was restored.
-    Past,
-}
-
-/// Describes a difference without any value, because values can be secret.
-pub(super) fn describe(change: &Change, tense: Tense) -> String {
-    let [missing, left_over, differs] = match tense {
-        Tense::Present => ["is missing in Kong", "is left over in Kong", "differs in"],
-        Tense::Past => ["was missing", "was left over", "differed in"],
-    };
-    let subject = subject(change);
-    match change.action {
-        Action::Create => format!("{subject} {missing}"),
-        Action::Delete => format!("{subject} {left_over}"),
-        Action::Update => {
-            let fields: Vec<_> = change.fields.iter().map(|f| f.path.as_str()).collect();
-            format!("{subject} {differs} {}", fields.join(", "))
-        }
-    }
 }

@@ -1,31 +1,11 @@
-//! Which of Kong's entities a round may overwrite, and until when.
+//! Until when a round may write.
 
-use std::collections::BTreeSet;
-
-use kctl_agent_core::config_task;
 use kctl_shared::codes::Code;
-use kctl_shared::configs::ConfigTask;
 use kctl_shared::spec::Failure;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::entities::lease::{Lease, ensure_lease_lasts};
-
-/// Tells which of Kong's entities this round may overwrite.
-pub struct WritePermission<'a> {
-    pub task: &'a ConfigTask,
-    /// The entities that the revision changes.
-    pub changed_ids: &'a BTreeSet<String>,
-    /// Those that differ only in fields which a new release has added.
-    pub ids_with_new_fields: BTreeSet<String>,
-}
-
-impl WritePermission<'_> {
-    pub fn covers(&self, id: &str) -> bool {
-        config_task::may_write(self.task, self.changed_ids, id)
-            || self.ids_with_new_fields.contains(id)
-    }
-}
 
 /// The time in which a node may write, which begins when the leader confirms its task. It ends with
 /// the first gap in the lease, even if the lease is renewed later: during the gap, another node can

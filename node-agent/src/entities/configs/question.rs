@@ -22,6 +22,7 @@ use kctl_kong_config::problem::EntryProblem;
 use kctl_kong_config::schema::Schema;
 use kctl_kong_config::scope::ScopeKind;
 use kctl_kong_config::secret::{MASK, Secrets, contains_mask};
+use kctl_kong_config::writes::{self, Duty};
 use kctl_shared::codes::Code;
 use kctl_shared::rehearsal::RehearsalReport;
 use kctl_shared::spec::Failure;
@@ -181,11 +182,14 @@ impl Questions {
             if !checks.needs_file_check {
                 return Ok(());
             }
-            let plugins_to_remove = BTreeSet::new();
-            // `unusable` has the stored configurations that Kong would reject now.
-            let is_usable = |id: &str| !answer.unusable.contains(id);
-            let edit = answer.set.build_edit(kong, &plugins_to_remove, is_usable);
-            self.gateway.check_can_declare(&edit).await
+            let duty = Duty {
+                writes_revision: true,
+                ..Duty::default()
+            };
+            match writes::plan(&answer.set, kong, &duty).file_edit {
+                Some(edit) => self.gateway.check_can_declare(&edit).await,
+                None => Ok(()),
+            }
         };
         let validation = async {
             if !checks.needs_validation {
@@ -355,9 +359,12 @@ fn without_ids(body: &PackedJson) -> String {
 /// can depend on that value, so the answer to a blind question must not include it.
 fn find_entries_to_leave_unchecked(question: &Question) -> BTreeSet<usize> {
     let mut indices = BTreeSet::new();
-    for (index, entry) in question.request.entries.iter().enumerate() {
+    for (index, entry) in question.request.list_named().enumerate() {
+        // A patch keeps the secrets that Kong has.
+        let is_patch = index >= question.request.entries.len();
+        let keeps_secret = is_patch || contains_mask(&entry.config.to_value());
         let is_for_coming_release = question.assumptions.schemas.contains_key(&entry.name);
-        if is_for_coming_release || (question.blind && contains_mask(&entry.config.to_value())) {
+        if is_for_coming_release || (question.blind && keeps_secret) {
             indices.insert(index);
         }
     }

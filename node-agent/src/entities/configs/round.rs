@@ -1,9 +1,5 @@
 //! One round of making Kong's plugin entities match the configurations that kctl manages.
 //!
-//! The leader's *task* names a *revision*: one version of these configurations. If `task.write` is
-//! set, the round writes the revision's changes. Any other difference is *drift*, which the round
-//! overwrites (*heals*) only if `task.heal` is set.
-//!
 //! The loop in `configs.rs` calls [`ConfigWorker::run_round`], which takes these steps:
 //!
 //! 1. Stop early if neither the task nor Kong's entities have changed since the last idle round.
@@ -23,6 +19,8 @@ use kctl_agent_core::config_task::{FinishedTask, remaining_task};
 use kctl_agent_core::gateway::Configurations;
 use kctl_kong_config::exchange::ConfigSet;
 use kctl_kong_config::order::order;
+use kctl_kong_config::writes::Writes;
+use kctl_shared::codes::Code;
 use kctl_shared::configs::{ConfigReport, ConfigTask};
 use kctl_shared::spec::{Failure, LatePlane, NodeSpec};
 use tokio::time::Instant;
@@ -49,6 +47,7 @@ pub(super) struct ConfigWorker {
     exchange: Arc<dyn Exchange>,
     /// The permission to write, which each acknowledged heartbeat renews.
     lease: Lease,
+    is_passive: bool,
     /// The set, with the task that it was fetched for.
     cached_set: Option<(ConfigTask, ConfigSet)>,
     last_idle_round: Option<IdleRound>,
@@ -95,11 +94,13 @@ impl ConfigWorker {
         gateway: Arc<dyn Configurations>,
         exchange: Arc<dyn Exchange>,
         lease: Lease,
+        is_passive: bool,
     ) -> Self {
         Self {
             gateway,
             exchange,
             lease,
+            is_passive,
             cached_set: None,
             last_idle_round: None,
             finished_task: None,
@@ -166,7 +167,7 @@ impl ConfigWorker {
             report.refused.clone()
         };
         let mut diff = self
-            .compare(&remaining, set, spec, &refusals_to_skip)
+            .compare(&remaining, set, spec, refusals_to_skip)
             .await?;
 
         let outcome = self
@@ -179,11 +180,11 @@ impl ConfigWorker {
         }
 
         if outcome == RoundOutcome::Wrote {
-            report_healed_drift(report, &diff, &remaining, set);
+            report_healed_drift(report, &diff.writes, &remaining, set);
             // Usually only the next round finds that the revision is finished. But a small edit of
             // the declarative file is read back at once.
             if remaining.write && self.has_kong_loaded_edit(&diff).await {
-                diff.changes.clear();
+                diff.writes.due.clear();
                 report.pending = 0;
                 self.finished_task = Some(FinishedTask {
                     task: task.clone(),
@@ -191,36 +192,53 @@ impl ConfigWorker {
                 });
             }
         }
-        report_differences(report, diff, &remaining, set, spec);
+        if let Some(progress) = &diff.file_progress
+            && report.pending == 0
+            && !task.held
+        {
+            self.gateway.record_file_progress(progress)?;
+        }
+        // A deletion with a conflict leaves no difference behind, but the leader must learn of it.
+        if task.write {
+            let refusals = remaining.refused.clone().into_iter();
+            let conflicts = refusals.filter(|(_, why)| why.code == Code::CONFIG_CHANGED);
+            diff.writes.refused.extend(conflicts);
+        }
+        report_differences(report, diff.writes, &remaining, set, spec);
         Ok(outcome)
     }
 
-    /// Writes `diff.due`, the part of `diff.changes` that the task permits. Adds the writes that
-    /// Kong refuses to `diff.refused`.
+    /// Makes the writes that are due, and adds those that Kong refuses to `diff`.
     async fn write_due_changes(
         &self,
         task: &ConfigTask,
         diff: &mut RoundDiff,
         report: &mut ConfigReport,
     ) -> Result<RoundOutcome, Failure> {
-        let writes = order(&diff.due);
+        let writes = order(&diff.writes.due);
         report.pending = u32::try_from(writes.len()).unwrap_or(u32::MAX);
         let (outcome, refused_writes) = self.write_changes(task, &writes, diff).await?;
-        diff.refused.extend(refused_writes);
+        diff.writes.refused.extend(refused_writes);
         Ok(outcome)
     }
 
     /// Checks a small edit of the declarative file entity by entity, so that the user need not wait
     /// for the next comparison. Returns true only if Kong has every change.
     async fn has_kong_loaded_edit(&self, diff: &RoundDiff) -> bool {
-        let Some(edit) = &diff.edit else {
+        let Writes {
+            due,
+            refused,
+            file_edit,
+            ..
+        } = &diff.writes;
+        let Some(edit) = file_edit else {
             return false;
         };
-        let is_all_written = diff.refused.is_empty() && diff.due.len() == diff.changes.len();
-        if !is_all_written || diff.due.len() > MAX_READ_BACK {
+        if !refused.is_empty() || due.len() > MAX_READ_BACK {
             return false;
         }
-        for change in &diff.due {
+
+        for change in due {
             let entity = self.gateway.read_entity(&change.id).await;
             let schema = edit.schemas.get(&change.plugin);
             let is_made = entity.is_some_and(|entity| change.is_made_in(&entity, schema));
@@ -303,7 +321,8 @@ impl ConfigWorker {
 }
 
 fn has_new_refusal(diff: &RoundDiff, last_report: &ConfigReport) -> bool {
-    diff.refused
+    diff.writes
+        .refused
         .keys()
         .any(|id| !last_report.refused.contains_key(id))
 }

@@ -87,6 +87,7 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
             old_instance_name,
             is_conditional: unknown_fields::has_condition(&body),
             fields,
+            overwrites: Vec::new(),
             body: Some(body.into()),
         }))
     }
@@ -110,6 +111,7 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
                 &default_form(schema),
                 self.secrets(&live.plugin),
             ),
+            overwrites: Vec::new(),
             body: None,
         }
     }

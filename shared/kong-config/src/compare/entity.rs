@@ -51,7 +51,7 @@ pub(super) fn build_body(
 
 /// The form in which entities are compared, from a body or a row of Kong. Without a schema, the
 /// configuration stays as it is.
-pub(super) fn comparable_form(entity: &Map<String, Value>, schema: Option<&Schema>) -> Value {
+pub(crate) fn comparable_form(entity: &Map<String, Value>, schema: Option<&Schema>) -> Value {
     let get = |name: &str| entity.get(name).cloned().unwrap_or(Value::Null);
     let config = match (get("config"), schema) {
         (Value::Object(config), Some(schema)) => Value::Object(canonicalize(schema, &config)),

@@ -43,6 +43,8 @@ pub struct Edit {
     pub withdraw: BTreeMap<String, String>,
     /// By plugin: the schemas of the running releases, which the entries in `put` are fitted to.
     pub schemas: BTreeMap<String, Schema>,
+    /// The entries also replace edits of their rows that Kong has not loaded yet.
+    pub overwrites_file: bool,
 }
 
 /// For a field such as `service`, the position of that parent in [`Entities::all`].

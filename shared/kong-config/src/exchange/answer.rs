@@ -6,24 +6,33 @@
 //!
 //! 1. Bring the stored entries up to date: follow renamed objects, and drop the values that the
 //!    running releases have no fields for.
-//! 2. Compare the requested entries and the remaining stored ones with Kong. They are numbered in
+//! 2. Add the writes of earlier revisions that Kong still lacks to the snapshot. The request builds
+//!    on them.
+//! 3. Turn patches and a revert into whole entries ([`wanted`]).
+//! 4. Compare the requested entries and the remaining stored ones with Kong. They are numbered in
 //!    that order, so a number below the count of requested entries belongs to the request.
-//! 3. Keep only the changes that the request causes.
-//! 4. Build the new set. It keeps the values dropped in step 1, because a later release may have
-//!    their fields again.
+//! 5. Keep only the changes that the request causes.
+//! 6. Build the new set, with its edits. It keeps the values dropped in step 1, because a later
+//!    release may have their fields again.
 //!
 //! kctl *owns* the entities that it may change or delete, and *adopts* an entity when it takes it
 //! over from another tool.
 
 mod new_set;
+mod overwrites;
+mod wanted;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::codes::Code;
 
+use super::pending::LiveConfigs;
 use super::{Answer, ConfigSet, Forecast, KongSnapshot, Question, misspelt, set};
 use crate::PackedJson;
-use crate::compare::{Action, Comparison, Input, compare};
+use crate::compare::{Action, Change, Comparison, Input, compare};
+use crate::defaults;
+use crate::edit::ConfigEdit;
 use crate::entry::Entry;
 use crate::problem::EntryProblem;
 use crate::scope::Index;
@@ -34,10 +43,10 @@ const UNKNOWN_DIGEST: u64 = 0;
 impl Question {
     /// Computes the answer from a snapshot of Kong, in the steps that the module describes.
     pub fn answer(mut self, kong: &KongSnapshot) -> Answer {
-        // Step 1: update the stored entries.
         let index = Index::new(&kong.objects);
         self.align_with_kong(kong, &index);
         let configs_before_fit = self.fit_to_releases(kong);
+
         // A question that only lists the configurations has no request to compare.
         if let Some(listing) = &self.list {
             return Answer {
@@ -46,10 +55,19 @@ impl Question {
             };
         }
 
-        // Step 2: compare.
+        let mut unwritten = self.find_unwritten(kong);
+        let kong = &*match &unwritten[..] {
+            [] => Cow::Borrowed(kong),
+            changes => Cow::Owned(kong.with_changes(changes)),
+        };
+        if self.request.revert.is_some() {
+            unwritten.clear();
+        }
+        let is_derived = self.request.revert.is_some() || !self.request.patches.is_empty();
+        let expansion = self.expand_request(kong);
+
         let mut entries: Vec<&Entry> = self.request.entries.iter().collect();
         entries.extend(self.remaining_stored_entries(&index));
-
         // A stored entry that Kong cannot accept now must not block a request about other entries.
         let first_stored_number = self.request.entries.len();
         // A comparison that is only displayed also covers the entities that kctl does not own.
@@ -62,18 +80,27 @@ impl Question {
             adopt,
         );
         misspelt::add_suggestions(&mut comparison.problems, &self.request.entries, kong);
+        comparison.problems.extend(expansion.problems);
 
-        // Step 3: drop the changes that were not requested.
+        let live = LiveConfigs::new(kong);
         if self.only_shown {
             ignore_tag_changes(&mut comparison);
         }
         self.retain_requested_changes(&mut comparison, &entries);
+        if !self.only_shown {
+            overwrites::mark(&mut comparison.changes, &self.stored, kong, &live);
+        }
 
-        // Step 4: build the new set, with the values that step 1 has dropped.
+        for (position, stored_version) in &expansion.stored_versions {
+            entries[*position] = stored_version;
+        }
         let mut set = self.build_set(&entries, &comparison, kong, &index);
         set.carry_over(&configs_before_fit, kong);
         forget_orphans(&mut set, &entries, &skipped, kong);
+        set.record_edits(&comparison.changes, kong, &live);
+        self.show_repeated_changes(&mut comparison, unwritten);
 
+        let requested = self.request.entries.iter().filter(|_| is_derived);
         Answer {
             comparison,
             set,
@@ -82,10 +109,50 @@ impl Question {
             digest: UNKNOWN_DIGEST,
             forecast: Forecast::default(),
             rehearsal: None,
-            unusable: skipped
-                .keys()
-                .filter_map(|number| entries[*number].id.clone())
+            conflicts: expansion.conflicts,
+            subjects: requested
+                .map(|entry| entry.scope.subject(&entry.name))
                 .collect(),
+        }
+    }
+
+    /// The writes of earlier revisions that an agent is about to make.
+    fn find_unwritten(&mut self, kong: &KongSnapshot) -> Vec<Change> {
+        if self.stored.changed.is_empty() {
+            return Vec::new();
+        }
+        let mut rebased = self.stored.clone();
+        let conflicts = rebased.rebase(kong);
+        let mut changes = rebased.compare_with(kong, &BTreeSet::new()).0.changes;
+        changes.retain(|change| {
+            let has_conflict = conflicts.iter().any(|conflict| conflict.id == change.id);
+            rebased.changed.contains(&change.id) && !has_conflict
+        });
+        // An older agent has recorded no edits, but the new ones must follow its writes.
+        if self.stored.edits.is_none() {
+            self.stored
+                .record_edits(&changes, kong, &LiveConfigs::new(kong));
+        }
+        changes
+    }
+
+    /// A request that repeats an unwritten revision has no edits of its own. But Kong still differs
+    /// from it, so it shows those changes, and waits for them.
+    fn show_repeated_changes(&self, comparison: &mut Comparison, unwritten: Vec<Change>) {
+        let requested_ids = comparison.ids.range(..self.request.entries.len());
+        let mut requested_ids: BTreeSet<_> = requested_ids.map(|(_, id)| id.clone()).collect();
+        for change in &comparison.changes {
+            requested_ids.remove(&change.id);
+        }
+        for change in unwritten {
+            if requested_ids.contains(&change.id) || self.request.delete.contains(&change.id) {
+                let is_entry = usize::from(change.action != Action::Delete);
+                comparison.unchanged = comparison.unchanged.saturating_sub(is_entry);
+                comparison.changes.push(Change {
+                    entry: None,
+                    ..change
+                });
+            }
         }
     }
 
@@ -105,8 +172,18 @@ impl Question {
         // ids of those objects.
         if let Some(parents) = &self.request.parents {
             set::follow_renames(&mut self.request.entries, parents, kong, index);
-            self.stored.recall_unknown_fields(&mut self.request.entries);
+            for entry in &mut self.request.entries {
+                self.stored.recall_unknown_fields(entry);
+            }
         }
+        let edits = self
+            .request
+            .revert
+            .iter_mut()
+            .flat_map(|revert| &mut revert.edits);
+        let entries = self.request.entries.iter_mut();
+        let entries = entries.chain(edits.map(|edit| &mut edit.entry));
+        defaults::pin(entries, &self.request.defaults, &kong.schemas);
     }
 
     /// Removes from the stored entries the values that the running releases have no fields for.
@@ -200,13 +277,55 @@ impl Question {
     }
 }
 
+impl Answer {
+    /// Adds what another node needs for the same request, because its declarative file differs.
+    pub fn add_other_node(&mut self, other: Self) {
+        let set = &mut self.set;
+        for mut edit in other.set.edits.into_iter().flatten() {
+            let other_id = edit.id().to_owned();
+            // An adopted entity can have another id on each node.
+            let is_in_place =
+                |entry: &&Entry| entry.name == edit.entry.name && entry.scope == edit.entry.scope;
+            if let Some(entry) = set.entries.iter().find(is_in_place)
+                && edit.action() != Action::Delete
+            {
+                edit.entry.id.clone_from(&entry.id);
+            }
+            let is_same = |own: &ConfigEdit| own.id() == edit.id() && own.kind == edit.kind;
+            if set.list_pending().any(is_same) {
+                continue;
+            }
+            let shown = other.comparison.changes.iter();
+            let shown =
+                shown.filter(|change| change.id == other_id && change.action == edit.action());
+            self.comparison.changes.extend(shown.cloned());
+            set.changed.insert(edit.id().to_owned());
+            set.owned.insert(edit.id().to_owned());
+            let own_edits = set.edits.get_or_insert_default();
+            let is_only_edit = own_edits.iter().all(|own| own.id() != edit.id());
+            let list = if is_only_edit {
+                own_edits
+            } else {
+                &mut set.earlier_edits
+            };
+            list.push(ConfigEdit {
+                is_optional: true,
+                ..edit
+            });
+        }
+        self.conflicts.extend(other.conflicts);
+        self.conflicts.sort();
+        self.conflicts.dedup();
+    }
+}
+
 /// Compares the numbered entries in `wanted` with Kong, and skips those that Kong cannot accept.
 ///
 /// Only entries numbered `first_skippable` or higher may be skipped; the problems of the others
 /// stay in the comparison. The entity of a skipped entry is neither changed nor deleted.
 ///
 /// Returns the comparison, and the problem of each skipped entry by its number.
-pub fn compare_usable(
+pub(super) fn compare_usable(
     mut wanted: Vec<(usize, &Entry)>,
     first_skippable: usize,
     owned: &BTreeSet<String>,

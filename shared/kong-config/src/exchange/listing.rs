@@ -112,7 +112,7 @@ impl<'a> States<'a> {
 
 impl Listing {
     /// The options that list everything, and show secret values.
-    pub(super) const UNMASKED: Self = Self {
+    pub const UNMASKED: Self = Self {
         with_secrets: true,
         request: None,
         exact_scope: false,

@@ -15,11 +15,16 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use serde::{Deserialize, Serialize};
 
 use super::KongSnapshot;
+use super::answer::compare_usable;
+use super::pending::LiveConfigs;
 use crate::PackedJson;
-use crate::compare::has_tag;
+use crate::compare::{Comparison, Row, has_tag};
 use crate::declarative::Edit;
+use crate::defaults::{self, Defaults};
+use crate::edit::ConfigEdit;
 use crate::entry::Entry;
 use crate::fit::carry_over;
+use crate::problem::EntryProblem;
 use crate::scope::{Index, Scope, ScopeKind};
 
 /// By the id of a configuration: the ids of the objects that it is limited to.
@@ -49,6 +54,21 @@ pub struct ConfigSet {
     /// deleted them, by id. They outlast a deletion, for its undo.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub unknown_fields: BTreeMap<String, PackedJson>,
+    /// What this revision does to Kong. `None` if an agent or a leader below feature level 7 has
+    /// made it; those also drop the next fields.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub edits: Option<Vec<ConfigEdit>>,
+    /// The edits to make before `edits`: those of revisions that Kong may still lack, and those that
+    /// only some nodes need.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier_edits: Vec<ConfigEdit>,
+    /// The newest revision that Kong had when this one was made.
+    #[serde(default)]
+    pub written_revision: u32,
+    /// The defaults that the entries rely on. Empty without a database, where an entity has the
+    /// defaults of the running release.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub defaults: Defaults,
 }
 
 impl ConfigSet {
@@ -76,6 +96,8 @@ impl ConfigSet {
     pub fn mark_applied(&mut self, was_refused: impl Fn(&str) -> bool) {
         self.owned = self.ids();
         self.changed.clear();
+        self.edits = None;
+        self.earlier_edits.clear();
         self.created.retain(|id| was_refused(id));
         self.parents.retain(|id, _| self.owned.contains(id));
     }
@@ -86,7 +108,14 @@ impl ConfigSet {
         let mut set = self.clone();
         let index = Index::new(&kong.objects);
         follow_renames(&mut set.entries, &self.parents, kong, &index);
-        self.recall_unknown_fields(&mut set.entries);
+        for entry in &mut set.entries {
+            self.recall_unknown_fields(entry);
+        }
+        let edits = set.earlier_edits.iter_mut();
+        let edits = edits.chain(set.edits.iter_mut().flatten());
+        let entries = set.entries.iter_mut();
+        let entries = entries.chain(edits.map(|edit| &mut edit.entry));
+        defaults::pin(entries, &self.defaults, &kong.schemas);
         set.disown_ids_taken_by_others(kong);
         if kong.declarative {
             set.own_adopted_entities_by_scope(kong, &index);
@@ -94,11 +123,27 @@ impl ConfigSet {
         set
     }
 
-    pub(super) fn recall_unknown_fields(&self, entries: &mut [Entry]) {
-        for entry in entries {
-            let saved = entry.id.as_ref().and_then(|id| self.unknown_fields.get(id));
-            entry.unknown_fields = saved.cloned();
+    pub(super) fn recall_unknown_fields(&self, entry: &mut Entry) {
+        let saved = entry.id.as_ref().and_then(|id| self.unknown_fields.get(id));
+        entry.unknown_fields = saved.cloned();
+    }
+
+    /// Compares the entries with Kong, except those of the `suspended` plugins. Also returns the
+    /// problems of the entries that Kong cannot have, by their positions.
+    pub(crate) fn compare_with(
+        &self,
+        kong: &KongSnapshot,
+        suspended: &BTreeSet<String>,
+    ) -> (Comparison, BTreeMap<usize, EntryProblem>) {
+        let mut entries = self.entries.clone();
+        for entry in &mut entries {
+            entry.fit(&kong.schemas);
         }
+        let wanted = entries.iter().enumerate();
+        let wanted = wanted.filter(|(_, entry)| !suspended.contains(&entry.name));
+        let first_skippable = 0;
+        let adopt = false;
+        compare_usable(wanted.collect(), first_skippable, &self.owned, kong, adopt)
     }
 
     /// Gives up each id that kctl planned to create, but that an entity without kctl's tag has now.
@@ -116,7 +161,7 @@ impl ConfigSet {
     fn own_adopted_entities_by_scope(&mut self, kong: &KongSnapshot, index: &Index<'_>) {
         let mut adopted_scopes = BTreeSet::new();
         for entry in &self.entries {
-            if self.is_adopted(entry) {
+            if entry.id.as_ref().is_some_and(|id| self.is_adopted(id)) {
                 adopted_scopes.insert((&entry.name, index.resolve_ids(&entry.scope)));
             }
         }
@@ -127,22 +172,38 @@ impl ConfigSet {
         }
     }
 
-    /// Whether kctl took the entry's entity over. That is no longer so if the entity was deleted,
-    /// and kctl plans to create it anew.
-    fn is_adopted(&self, entry: &Entry) -> bool {
-        entry
-            .id
-            .as_ref()
-            .is_some_and(|id| self.adopted.contains_key(id) && !self.created.contains(id))
+    /// Gives adopted entries the ids that their entities have on this node, unless the revision
+    /// writes them. Another id alone is no drift.
+    pub(crate) fn follow_adopted_ids(&mut self, live: &LiveConfigs<'_>) {
+        for position in 0..self.entries.len() {
+            let Entry {
+                id, name, scope, ..
+            } = &self.entries[position];
+            if let Some(id) = id.clone()
+                && self.is_adopted(&id)
+                && !self.changed.contains(&id)
+                && let Some(row) = live.by_scope(name, scope)
+            {
+                self.owned.remove(&id);
+                self.owned.insert(row.id.clone());
+                self.entries[position].id = Some(row.id.clone());
+            }
+        }
+    }
+
+    /// Whether kctl took the entity over. That is no longer so if the entity was deleted, and kctl
+    /// plans to create it anew.
+    pub fn is_adopted(&self, id: &str) -> bool {
+        self.adopted.contains_key(id) && !self.created.contains(id)
     }
 
     /// Builds the edit that writes this set into a declarative file. It takes out the entries of
-    /// `removed_plugins`. If `is_usable` rejects an entry's id, the file's version of it stays.
-    pub fn build_edit(
+    /// `removed_plugins`. If `is_wanted` rejects an entry, the file's version of it stays.
+    pub(crate) fn build_edit(
         &self,
         kong: &KongSnapshot,
         removed_plugins: &BTreeSet<String>,
-        is_usable: impl Fn(&str) -> bool,
+        is_wanted: impl Fn(&Entry) -> bool,
     ) -> Edit {
         let index = Index::new(&kong.objects);
         let mut edit = Edit {
@@ -155,7 +216,7 @@ impl ConfigSet {
             let Some(id) = &entry.id else { continue };
             if removed_plugins.contains(&entry.name) {
                 edit.withdraw.insert(id.clone(), entry.name.clone());
-            } else if is_usable(id) {
+            } else if is_wanted(entry) {
                 edit.put.push(Entry {
                     // Use names, because without a database the ids differ from node to node.
                     scope: index.to_portable(&entry.scope),
@@ -199,7 +260,20 @@ impl ConfigSet {
         }
     }
 
-    fn ids(&self) -> BTreeSet<String> {
+    /// The entries, and the configurations that pending edits are about.
+    pub fn list_named(&self) -> impl Iterator<Item = &Entry> {
+        let edited = self.list_pending().map(|edit| &edit.entry);
+        self.entries.iter().chain(edited)
+    }
+
+    pub(crate) fn index_by_id(&self) -> BTreeMap<&str, &Entry> {
+        self.entries
+            .iter()
+            .filter_map(|entry| Some((entry.id.as_deref()?, entry)))
+            .collect()
+    }
+
+    pub fn ids(&self) -> BTreeSet<String> {
         self.entries
             .iter()
             .filter_map(|entry| entry.id.clone())
@@ -224,26 +298,35 @@ pub(super) fn follow_renames(
     let rows: HashMap<_, _> = kong.rows.iter().map(|row| (&row.id, row)).collect();
     for entry in entries {
         let Some(id) = &entry.id else { continue };
-        let stored_scope = parents.get(id);
         let entity = rows.get(id).filter(|row| row.plugin == entry.name);
-        for kind in ScopeKind::ALL {
-            let Some(reference) = entry.scope.get(kind) else {
-                continue;
-            };
-            let stored_id = stored_scope.and_then(|scope| scope.get(kind));
-            let surviving_id = stored_id.and_then(|id| index.find(kind, id).ok());
-            let id_by_name = index.find(kind, reference).ok();
-            // Without a database, a renamed object can have a new id too.
-            let id_by_entity = entity.and_then(|row| row.scope.get(kind));
-            let Some(object_id) = surviving_id.or(id_by_name).or(id_by_entity) else {
-                continue;
-            };
-            let was_renamed = Some(object_id) != id_by_name;
-            if was_renamed {
-                entry
-                    .scope
-                    .set(kind, Some(index.reference(kind, object_id)));
-            }
+        follow_rename(entry, parents.get(id), entity.copied(), index);
+    }
+}
+
+pub(super) fn follow_rename(
+    entry: &mut Entry,
+    stored_scope: Option<&Scope>,
+    entity: Option<&Row>,
+    index: &Index,
+) {
+    for kind in ScopeKind::ALL {
+        let Some(reference) = entry.scope.get(kind) else {
+            continue;
+        };
+        let stored_id = stored_scope.and_then(|scope| scope.get(kind));
+        let surviving_id = stored_id.and_then(|id| index.find(kind, id).ok());
+        let id_by_name = index.find(kind, reference).ok();
+        // Without a database, a renamed object can have a new id too.
+        let id_by_entity = entity.and_then(|row| row.scope.get(kind));
+        let Some(object_id) = surviving_id.or(id_by_name).or(id_by_entity) else {
+            continue;
+        };
+
+        let was_renamed = Some(object_id) != id_by_name;
+        if was_renamed {
+            entry
+                .scope
+                .set(kind, Some(index.reference(kind, object_id)));
         }
     }
 }

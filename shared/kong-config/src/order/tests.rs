@@ -20,6 +20,7 @@ fn change(id: &str, action: Action, old_name: Option<&str>, new_name: Option<&st
         scope,
         instance_name: new_name.map(str::to_owned),
         old_instance_name: old_name.map(str::to_owned),
+        overwrites: Vec::new(),
         is_conditional: false,
         fields: Vec::new(),
         body: (action != Action::Delete)

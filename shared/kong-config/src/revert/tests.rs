@@ -1,215 +1,386 @@
-//! Tests the three-way merge on sets with configurations of the plugin `p`.
+//! Tests changes and their undos beside another writer, from the request to the write.
+
+use std::collections::BTreeMap;
 
 use proptest::prelude::*;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::*;
+use crate::exchange::{Answer, KongSnapshot, Question};
+use crate::patch::Patch;
+use crate::schema::Schema;
+use crate::writes::{self, Duty, Writes};
 
-/// A configuration on the route that is named like its id.
-fn entry(id: &str, config: Value) -> Entry {
-    let entry = json!({"name": "p", "id": id, "scope": {"route": id}, "config": config});
-    serde_json::from_value(entry).unwrap()
+/// A Kong with the route `cart` and the plugin `key-auth`, and kctl's revisions of it.
+#[derive(Default)]
+struct Gateway {
+    entities: BTreeMap<String, Value>,
+    default_of_a: u32,
+    /// Each with the changes that the history shows.
+    revisions: Vec<(ConfigSet, Vec<ConfigChange>)>,
+    newest: ConfigSet,
 }
 
-fn move_to(route: &str, mut entry: Entry) -> Entry {
-    entry.scope.route = Some(route.into());
-    entry
-}
-
-/// The set that follows `former` while Kong still lacks that.
-fn supersede(former: &ConfigSet, entries: Vec<Entry>) -> ConfigSet {
-    let mut set = ConfigSet {
-        entries,
-        ..former.clone()
-    };
-    for entry in former.entries.iter().chain(&set.entries) {
-        let id = entry.id.clone().unwrap();
-        if former.entries.contains(entry) != set.entries.contains(entry) {
-            set.changed.insert(id.clone());
-        }
-        if set.owned.insert(id.clone()) {
-            set.created.insert(id.clone());
-        }
-        set.parents.insert(id, entry.scope.clone());
+impl Gateway {
+    fn with_config(config: Value) -> Self {
+        let mut gateway = Self::default();
+        gateway.apply(config);
+        gateway
     }
-    set
+
+    fn schema(&self) -> Schema {
+        let fields = json!([
+            {"a": {"type": "integer", "default": self.default_of_a}},
+            {"b": {"type": "integer", "default": 0}},
+            {"map": {"type": "map", "values": {"type": "integer"}}},
+        ]);
+        let config = json!({"type": "record", "fields": fields});
+        Schema::parse(&json!({"fields": [{"config": config}]})).unwrap()
+    }
+
+    fn snapshot(&self) -> KongSnapshot {
+        let objects = json!({"routes": [{"id": "r", "name": "cart"}]});
+        let mut kong = KongSnapshot {
+            schemas: BTreeMap::from([("key-auth".to_owned(), self.schema())]),
+            objects: serde_json::from_value(objects).unwrap(),
+            ..KongSnapshot::default()
+        };
+        self.entities.values().for_each(|row| kong.add_row(row));
+        kong
+    }
+
+    fn ask(&self, request: Request) -> Answer {
+        let question = Question {
+            stored: self.newest.clone(),
+            request,
+            ..Question::default()
+        };
+        // Questions and answers travel as JSON.
+        let question: Question = serde_json::from_value(json!(question)).unwrap();
+        let answer = question.answer(&self.snapshot());
+        assert_eq!(answer.comparison.problems, []);
+        serde_json::from_value(json!(answer)).unwrap()
+    }
+
+    /// Stores a revision without writing it.
+    fn commit(&mut self, request: Request) -> Answer {
+        let answer = self.ask(request);
+        let shown = answer.comparison.changes.iter().map(|change| ConfigChange {
+            action: change.action.into(),
+            id: change.id.clone(),
+            ..ConfigChange::default()
+        });
+        self.revisions.push((answer.set.clone(), shown.collect()));
+        self.newest = answer.set.clone();
+        answer
+    }
+
+    fn plan_writes(&self, writes_revision: bool) -> Writes {
+        let duty = Duty {
+            writes_revision,
+            ..Duty::default()
+        };
+        writes::plan(&self.newest, &self.snapshot(), &duty)
+    }
+
+    /// Makes the writes that are due, without recording that they are done.
+    fn write_once(&mut self) -> Writes {
+        let writes = self.plan_writes(true);
+        for change in &writes.due {
+            let Some(body) = &change.body else {
+                self.entities.remove(&change.id);
+                continue;
+            };
+            // A database stores the defaults of this moment.
+            let mut entity = body.to_value();
+            let config = entity["config"].as_object().unwrap();
+            entity["config"] = crate::canonical::canonicalize(&self.schema(), config).into();
+            self.entities.insert(change.id.clone(), entity);
+        }
+        writes
+    }
+
+    fn write(&mut self) -> Writes {
+        let writes = self.write_once();
+        self.newest.mark_applied(|_| false);
+        writes
+    }
+
+    fn change(&mut self, request: Request) -> Answer {
+        let answer = self.commit(request);
+        assert_eq!(self.write().refused, BTreeMap::new());
+        answer
+    }
+
+    fn apply(&mut self, config: Value) -> Answer {
+        let entry = json!({"name": "key-auth", "scope": {"route": "cart"}, "config": config});
+        self.change(Request {
+            entries: vec![serde_json::from_value(entry).unwrap()],
+            ..Request::default()
+        })
+    }
+
+    fn delete(&mut self) {
+        self.change(Request {
+            delete: self.newest.ids(),
+            ..Request::default()
+        });
+    }
+
+    /// The request that undoes revision `number`, while all later ones are in effect.
+    fn request_undo(&self, number: usize, overwrites: bool) -> Request {
+        let (set, _) = &self.revisions[number - 1];
+        let later = self.revisions[number..].iter();
+        let undone = Undone {
+            edits: set.edits.as_ref().unwrap(),
+            set,
+            later: &Vec::from_iter(later.flat_map(|(_, shown)| shown.clone())),
+        };
+        take_back(undone, &BTreeSet::from(["key-auth".to_owned()]), overwrites)
+    }
+
+    fn list_conflicts(&self, number: usize) -> Vec<String> {
+        let conflicts = self.ask(self.request_undo(number, false)).conflicts;
+        conflicts.iter().map(Conflict::subject).collect()
+    }
+
+    fn entity(&mut self) -> &mut Value {
+        self.entities.values_mut().next().unwrap()
+    }
+
+    fn list_drift(&self) -> Vec<String> {
+        let drift = self.plan_writes(false).drift;
+        drift.into_iter().map(|drift| drift.text).collect()
+    }
 }
 
-/// The set that follows `former` once Kong has that.
-fn revise(former: &ConfigSet, entries: Vec<Entry>) -> ConfigSet {
-    let mut written = former.clone();
-    written.mark_applied(|_| false);
-    supersede(&written, entries)
+fn build_patch() -> Patch {
+    Patch {
+        plugin: "key-auth".into(),
+        scope: serde_json::from_value(json!({"route": "cart"})).unwrap(),
+        ..Patch::default()
+    }
 }
 
-fn plan_for_p(before: &ConfigSet, after: &ConfigSet, current: &ConfigSet) -> Revert {
-    plan(
-        before,
-        after,
-        current,
-        &BTreeSet::from(["p".to_owned()]),
-        &[],
-    )
+fn request_patch(patch: Patch) -> Request {
+    Request {
+        patches: vec![patch],
+        ..Request::default()
+    }
 }
 
-/// Reverts the second of three revisions. Returns the plan, and the resulting entries by id.
-fn revert_second([before, after, current]: [Vec<Entry>; 3]) -> (Revert, Vec<Entry>) {
-    let before = revise(&ConfigSet::default(), before);
-    let after = revise(&before, after);
-    let current = revise(&after, current);
-    let revert = plan_for_p(&before, &after, &current);
-    let mut result: BTreeMap<_, _> = current
-        .entries
-        .iter()
-        .chain(&revert.request.entries)
-        .map(|entry| (entry.id.clone().unwrap(), entry.clone()))
-        .collect();
-    result.retain(|id, _| !revert.request.delete.contains(id));
-    (revert, result.into_values().collect())
-}
-
-/// Like [`revert_second`], for three versions of one configuration.
-fn revert_values(configs: [Value; 3]) -> (Vec<Conflict>, Value) {
-    let (revert, result) = revert_second(configs.map(|config| vec![entry("a", config)]));
-    (revert.conflicts, result[0].config.to_value())
-}
-
-fn any_config() -> impl Strategy<Value = Value> {
-    let leaf = prop::sample::select(vec![Value::Null, json!(1), json!(2), json!([1, 2])]);
-    let record =
-        prop::collection::btree_map("[xy]", leaf.clone(), 0..3).prop_map(|fields| json!(fields));
-    prop::collection::btree_map("[w-z]", prop_oneof![leaf, record], 0..4)
-        .prop_map(|fields| json!(fields))
-}
-
-fn any_entries() -> impl Strategy<Value = Vec<Entry>> {
-    prop::collection::btree_map("[a-d]", any_config(), 0..4).prop_map(|configs| {
-        configs
-            .into_iter()
-            .map(|(id, config)| entry(&id, config))
-            .collect::<Vec<_>>()
+fn set(path: &str, value: impl Into<Value>) -> Request {
+    request_patch(Patch {
+        values: vec![(path.to_owned(), value.into())],
+        ..build_patch()
     })
 }
 
-fn with_limit(config: &Value, limit: u32) -> Value {
-    let mut config = config.clone();
-    config["limit"] = limit.into();
-    config
+fn any_config() -> impl Strategy<Value = Value> {
+    let map = prop::option::of(prop::collection::btree_map("[x-z]", 0..3, 0..3));
+    (prop::option::of(0..3), 0..3, map).prop_map(|(a, b, map)| json!({"a": a, "b": b, "map": map}))
 }
 
 proptest! {
     #[test]
-    fn reverting_the_newest_gives_the_set_before(before in any_entries(), after in any_entries()) {
-        let (revert, result) = revert_second([before.clone(), after.clone(), after]);
-        prop_assert!(revert.conflicts.is_empty());
-        prop_assert_eq!(result, before);
+    fn an_undo_restores_the_former_entity(before in any_config(), after in any_config()) {
+        let mut gateway = Gateway::with_config(before);
+        let former = gateway.entities.clone();
+        gateway.apply(after);
+        prop_assert!(gateway.change(gateway.request_undo(2, false)).conflicts.is_empty());
+        prop_assert_eq!(&gateway.entities, &former);
+        prop_assert!(gateway.list_drift().is_empty());
+        prop_assert!(gateway.ask(gateway.request_undo(2, false)).comparison.changes.is_empty());
     }
 
     #[test]
-    fn a_second_revert_requests_nothing(before in any_entries(), after in any_entries()) {
-        let (revert, _) = revert_second([before.clone(), after, before]);
-        prop_assert!(revert.request.entries.is_empty());
-        prop_assert!(revert.request.delete.is_empty());
-    }
-
-    #[test]
-    fn a_later_edit_of_another_field_stays(before in any_config(), after in any_config()) {
-        let expected = with_limit(&before, 9);
-        let current = with_limit(&after, 9);
-        let (conflicts, result) = revert_values([before, after, current]);
-        prop_assert!(conflicts.is_empty());
-        prop_assert_eq!(result, expected);
-    }
-
-    #[test]
-    fn a_later_edit_of_the_same_field_conflicts(config in any_config()) {
-        let (conflicts, _) = revert_values([1, 2, 3].map(|limit| with_limit(&config, limit)));
-        prop_assert_eq!(conflicts.len(), 1);
-        prop_assert_eq!(conflicts[0].subject.as_str(), "config.limit of p for route a");
+    fn kong_gets_the_last_of_several_revisions_wherever_their_writes_stopped(
+        steps in prop::collection::vec((prop::option::of(0..3), any::<bool>()), 1..6),
+    ) {
+        let mut gateway = Gateway::with_config(json!({}));
+        for (value, is_written) in &steps {
+            gateway.commit(match value {
+                Some(value) => set("a", *value),
+                None => Request { delete: gateway.newest.ids(), ..Request::default() },
+            });
+            if *is_written {
+                prop_assert!(gateway.write_once().refused.is_empty());
+            }
+        }
+        prop_assert!(gateway.write().refused.is_empty());
+        let values = gateway.entities.values().map(|entity| entity["config"]["a"].clone());
+        let expected = steps[steps.len() - 1].0.map(Value::from);
+        prop_assert_eq!(Vec::from_iter(values), Vec::from_iter(expected));
     }
 }
 
 #[test]
-fn a_conflict_names_no_key_of_a_map() {
-    let (conflicts, _) = revert_values([1, 2, 3].map(|n| json!({"keys": {"secret": n}})));
-    assert_eq!(conflicts[0].subject, "config.keys of p for route a");
+fn an_undo_keeps_what_others_did_to_other_fields() {
+    let mut gateway = Gateway::with_config(json!({"map": {"x": 1}}));
+    gateway.change(set("map.x", 2));
+    gateway.entity()["enabled"] = false.into();
+    gateway.entity()["config"]["map"]["y"] = 7.into();
+
+    gateway.change(gateway.request_undo(2, false));
+    assert_eq!(gateway.entity()["enabled"], false);
+    assert_eq!(gateway.entity()["config"]["map"], json!({"x": 1, "y": 7}));
+    assert_eq!(
+        gateway.list_drift(),
+        [
+            "key-auth for route cart differs in config.map, enabled; 1 route is open to everyone: cart"
+        ]
+    );
 }
 
 #[test]
-fn a_creation_or_deletion_conflicts_with_any_other_version() {
-    let one = vec![entry("a", json!({"x": 1}))];
-    let two = vec![entry("a", json!({"x": 2}))];
-    let successor = vec![move_to("a", entry("b", json!({"x": 2})))];
-    for revisions in [
-        [Vec::new(), one.clone(), two.clone()],
-        [one.clone(), two, Vec::new()],
-        [one, Vec::new(), successor],
-    ] {
-        let (revert, _) = revert_second(revisions);
-        assert_eq!(revert.conflicts[0].subject, "p for route a");
+fn a_third_value_stays_unless_the_undo_overwrites() {
+    let mut gateway = Gateway::with_config(json!({"a": 1, "map": {"x": 1}}));
+    gateway.apply(json!({"a": 2, "map": {"x": 2}}));
+    gateway.entity()["config"]["map"]["x"] = 9.into();
+    // The key of a map is a value, so the conflict does not name it.
+    assert_eq!(
+        gateway.list_conflicts(2),
+        ["config.map of key-auth for route cart"]
+    );
+
+    gateway.change(gateway.request_undo(2, false));
+    assert_eq!(
+        gateway.entity()["config"],
+        json!({"a": 1, "b": 0, "map": {"x": 9}})
+    );
+    let plan = gateway.change(gateway.request_undo(2, true));
+    assert_eq!(plan.comparison.changes[0].overwrites, ["config.map.x"]);
+    assert_eq!(gateway.entity()["config"]["map"]["x"], 1);
+}
+
+#[test]
+fn a_write_keeps_other_fields_and_stops_at_a_third_value() {
+    let mut gateway = Gateway::with_config(json!({}));
+    gateway.commit(set("a", 1));
+    gateway.entity()["config"]["b"] = 5.into();
+    assert!(gateway.write().refused.is_empty());
+    assert_eq!(
+        gateway.entity()["config"],
+        json!({"a": 1, "b": 5, "map": null})
+    );
+
+    gateway.commit(set("a", 2));
+    gateway.entity()["config"]["a"] = 9.into();
+    assert_eq!(gateway.write().refused.len(), 1);
+    assert_eq!(gateway.entity()["config"]["a"], 9);
+}
+
+#[test]
+fn a_patch_builds_on_an_unwritten_one_and_its_undo_keeps_that() {
+    let mut gateway = Gateway::with_config(json!({}));
+    gateway.commit(set("a", 1));
+    let second = gateway.change(set("b", 2));
+    assert_eq!(second.comparison.changes[0].fields.len(), 1);
+    assert_eq!(
+        gateway.entity()["config"],
+        json!({"a": 1, "b": 2, "map": null})
+    );
+
+    gateway.change(gateway.request_undo(3, false));
+    assert_eq!(
+        gateway.entity()["config"],
+        json!({"a": 1, "b": 0, "map": null})
+    );
+}
+
+#[test]
+fn a_request_that_repeats_an_unwritten_one_still_shows_the_difference() {
+    let mut gateway = Gateway::with_config(json!({}));
+    gateway.commit(set("a", 1));
+    assert_eq!(gateway.ask(set("a", 1)).comparison.changes.len(), 1);
+}
+
+#[test]
+fn an_equal_configuration_from_a_later_change_is_another_one() {
+    let mut gateway = Gateway::with_config(json!({}));
+    gateway.delete();
+    assert_eq!(gateway.list_conflicts(1), [""; 0]);
+    gateway.apply(json!({}));
+    assert_eq!(gateway.list_conflicts(1), ["key-auth for route cart"]);
+    assert_eq!(gateway.list_conflicts(3), [""; 0]);
+}
+
+#[test]
+fn an_equal_configuration_from_another_tool_is_another_one() {
+    for new_id in [None, Some("5b1f6f0e-3c1d-4a53-9d5e-0c2f3a7b8c9d")] {
+        let mut gateway = Gateway::with_config(json!({}));
+        let (id, mut entity) = gateway.entities.pop_first().unwrap();
+        let id = new_id.map_or(id, str::to_owned);
+        entity["id"] = id.clone().into();
+        entity["tags"] = Value::Null;
+        gateway.entities.insert(id, entity);
+
+        assert_eq!(gateway.list_conflicts(1), ["key-auth for route cart"]);
+        gateway.change(gateway.request_undo(1, false));
+        assert_eq!(gateway.entities.len(), 1);
+        gateway.change(gateway.request_undo(1, true));
+        assert_eq!(gateway.entities.len(), 0);
     }
 }
 
 #[test]
-fn a_later_move_stays() {
-    let one = entry("a", json!({"x": 1}));
-    let two = entry("a", json!({"x": 2}));
-    let (revert, result) = revert_second([
-        vec![one.clone()],
-        vec![two.clone()],
-        vec![move_to("b", two)],
-    ]);
-    assert_eq!(result, [move_to("b", one)]);
-    assert_eq!(revert.request.parents.unwrap()["a"], result[0].scope);
+fn a_new_default_is_no_drift_and_an_undo_restores_the_former_one() {
+    let mut gateway = Gateway::with_config(json!({}));
+    gateway.default_of_a = 5;
+    assert_eq!(gateway.list_drift(), [""; 0]);
+    let plan = gateway.apply(json!({}));
+    assert_eq!(plan.comparison.changes[0].overwrites, [""; 0]);
+    assert_eq!(gateway.entity()["config"]["a"], 5);
+
+    gateway.change(gateway.request_undo(2, false));
+    assert_eq!(gateway.entity()["config"]["a"], 0);
+    gateway.default_of_a = 0;
+    assert_eq!(gateway.list_drift(), [""; 0]);
 }
 
 #[test]
-fn a_moved_configuration_moves_back_unless_it_was_deleted_since() {
-    let before = vec![entry("a", json!({"x": 1}))];
-    let after = vec![move_to("b", before[0].clone())];
-    let (revert, result) = revert_second([before.clone(), after.clone(), after.clone()]);
-    assert_eq!(result, before);
-    assert_eq!(revert.request.parents.unwrap()["a"], before[0].scope);
+fn whole_states_mark_what_they_overwrite() {
+    let mut gateway = Gateway::with_config(json!({"a": 1}));
+    gateway.entity()["config"]["b"] = 5.into();
+    let plan = gateway.apply(json!({"a": 2}));
+    assert_eq!(plan.comparison.changes[0].overwrites, ["config.b"]);
 
-    let (_, result) = revert_second([before, after, Vec::new()]);
-    assert!(result.is_empty(), "{result:?}");
+    gateway.entities.clear();
+    let plan = gateway.change(request_patch(Patch {
+        restores: true,
+        ..build_patch()
+    }));
+    assert_eq!(plan.comparison.changes[0].overwrites, [""]);
+    assert_eq!(gateway.entity()["config"]["a"], 2);
 }
 
-/// A first revision that takes `original` over, and changes it.
-fn adopt(original: &Entry) -> ConfigSet {
-    ConfigSet {
-        created: BTreeSet::new(),
-        adopted: BTreeMap::from([("a".to_owned(), original.clone())]),
-        ..revise(&ConfigSet::default(), vec![entry("a", json!({"x": 2}))])
+#[test]
+fn a_revision_without_edits_is_undone_field_by_field() {
+    let mut gateway = Gateway::with_config(json!({"a": 1}));
+    gateway.apply(json!({"a": 1, "b": 2}));
+    let derived = derive_edits(&gateway.revisions[0].0, &gateway.revisions[1].0, &[]);
+    gateway.revisions[1].0.edits = Some(derived);
+    gateway.entity()["config"]["a"] = 9.into();
+
+    assert!(
+        gateway
+            .change(gateway.request_undo(2, false))
+            .conflicts
+            .is_empty()
+    );
+    assert_eq!(
+        gateway.entity()["config"],
+        json!({"a": 9, "b": 0, "map": null})
+    );
+}
+
+#[test]
+fn only_the_same_value_repeats_an_edit() {
+    let mut gateway = Gateway::with_config(json!({}));
+    let harmful = gateway.change(set("a", 2)).set.edits.unwrap();
+    gateway.change(gateway.request_undo(2, false));
+    for (request, repeats) in [(set("a", 2), 1), (set("a", 3), 0), (set("b", 2), 0)] {
+        let planned = gateway.ask(request).set.edits.unwrap();
+        assert_eq!(list_repeated(&planned, &harmful).len(), repeats);
     }
-}
-
-#[test]
-fn an_adopted_configuration_gets_its_former_values_and_is_not_deleted() {
-    let original = entry("a", json!({"x": 1}));
-    let after = adopt(&original);
-    let request = plan_for_p(&ConfigSet::default(), &after, &after).request;
-    assert_eq!(request.entries, [original]);
-    assert!(request.delete.is_empty());
-}
-
-#[test]
-fn the_unwritten_edits_of_the_former_revision_stay() {
-    let created = entry("b", json!({}));
-    // It deletes the adopted `a`, and creates `b`.
-    let before = revise(&adopt(&entry("a", json!({}))), vec![created.clone()]);
-    let after = supersede(&before, vec![created, entry("c", json!({}))]);
-    let request = plan_for_p(&before, &after, &after).request;
-    assert!(request.entries.is_empty(), "{request:?}");
-    assert_eq!(request.delete, BTreeSet::from(["c".to_owned()]));
-}
-
-#[test]
-fn the_edits_of_other_plugins_stay() {
-    let other = vec![Entry {
-        name: "q".into(),
-        ..entry("a", json!({}))
-    }];
-    let (_, result) = revert_second([Vec::new(), other.clone(), other.clone()]);
-    assert_eq!(result, other);
 }

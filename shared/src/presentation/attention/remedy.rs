@@ -154,16 +154,23 @@ pub fn for_condition(
         | Code::NODE_ID_IN_USE
         | Code::NODE_DECOMMISSIONED
         | Code::AGENT_ROLLED_BACK => followed_by_nodes("kctl node approve"),
-        Code::CONFIG_DRIFT => format!(
-            "{}; restore them: kctl group set {} --config-drift heal",
-            SuggestedCommand::new("config history").group(&node.group),
-            node.group
-        )
-        .into(),
+        Code::CONFIG_DRIFT => for_drift(&facts.restore, &node.group).to_string().into(),
         code if has_fix_in_catalogue(code) => code.todo().into(),
         _ if node.ephemeral => REPLACE_CONTAINER.into(),
         _ => RUN_DOCTOR.into(),
     }
+}
+
+/// The fix for the configuration that `arguments` name, or the command that lists all drift.
+fn for_drift(arguments: &[String], group: &str) -> SuggestedCommand {
+    if arguments.is_empty() {
+        return SuggestedCommand::new("config list")
+            .arg("--managed")
+            .group(group);
+    }
+    let set = SuggestedCommand::new("config set");
+    let set = arguments.iter().fold(set, SuggestedCommand::arg);
+    set.arg("--restore").group(group)
 }
 
 /// Whether to show the advice that `kctl explain` has for the code ([`Code::todo`]), instead of

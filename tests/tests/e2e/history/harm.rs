@@ -17,7 +17,7 @@ const THROWS_BY_QUERY: &str = "function Handler:access(conf) \
     return kong.response.exit(200) end";
 
 /// Change 1 has installed and configured `gate` 1.0.0, which serves the route `/r`.
-fn start(nodes: usize) -> Cluster {
+pub fn start(nodes: usize) -> Cluster {
     let cluster = Cluster::start(1, nodes);
     use_on_route(&cluster, "correlation-id");
     let configs = json!([{"name": "gate"}, {"name": "cors", "config": {"max_age": 1}}]);
@@ -56,6 +56,7 @@ fn the_pasted_fix_undoes_the_apply_and_keeps_a_later_change() {
     });
     let undo = run(cluster, str_field(&problem, "fix"));
     assert_contains(&undo.stderr, "This is a rescue");
+    assert_contains(&undo.stderr, "revert its commit");
     let result = undo.ok();
     assert!(!result.contains("kctl undo"), "{result}");
     for node in cluster.nodes() {
@@ -69,6 +70,21 @@ fn the_pasted_fix_undoes_the_apply_and_keeps_a_later_change() {
     for line in ["undo -y", "plugin undo gate --all-nodes"] {
         run(cluster, line).fails_with("UNDO_RETURNS_TO_HARM");
     }
+    // The files still have the release and its value. The value of cors did no harm.
+    let diff = run(cluster, "diff -f kong.json -o markdown").ok();
+    assert_contains(&diff, "gate 2.0.0 was undone for harm in change 4");
+    assert_contains(
+        &diff,
+        "this change of config.header of global gate was undone",
+    );
+    assert!(!diff.contains("of global cors"), "{diff}");
+    for line in [
+        "apply -f kong.json -y",
+        "plugin install ./gate-2.0.0 --all-nodes",
+    ] {
+        run(cluster, line).fails_with("RETURNS_TO_HARM");
+    }
+    run(cluster, "apply -f kong.json --dry-run --accept harm").ok();
     run(
         cluster,
         "plugin undo gate --to 2 --all-nodes --no-traffic-check",

@@ -2,20 +2,20 @@
 
 use std::collections::BTreeSet;
 
+use kctl_core::state::changes::ChangeStep;
 use kctl_core::state::changes::effects::{Effect, Part, history_of};
-use kctl_core::state::changes::{Change, ChangeStep};
-use kctl_core::state::model::Plugin;
-use kctl_core::state::operation::{Operation, OperationKind};
+use kctl_core::state::operation::Operation;
 use kctl_core::state::target::Target;
+use kctl_rollout::undo::{Obstacle, Verdict};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1;
 
-use super::{Planner, conflict, list_operations};
+use super::{Planner, conflict, repeat_undo};
 use crate::change::{ChangePlan, describe_step};
 use crate::hybrid;
 
-impl<'a> Planner<'a> {
+impl Planner<'_> {
     /// Former releases return first, because a newer one may need a plugin that came with it.
     pub(super) fn add_returns_and_removals(
         &self,
@@ -25,16 +25,22 @@ impl<'a> Planner<'a> {
         let mut returns = v1::ChangeStepRequest::default();
         let mut removals = v1::ChangeStepRequest::default();
         let mut releases = BTreeSet::new();
-        for operation in list_operations(effects) {
-            if !self.needs_undo(operation)? {
+        for effect in effects {
+            let Part::Release(operation) = effect.part else {
                 continue;
+            };
+            match self.history.judge(effect) {
+                Verdict::Nothing => continue,
+                Verdict::Refused(obstacle) => self.pass_obstacle(operation, obstacle)?,
+                _ => {}
             }
             if let Some(former) = operation.former_release() {
                 releases.insert(former.release);
                 returns.undos.push(self.build_return(operation)?);
-                plan.warnings.extend(self.warn_of_later_values(operation));
+                plan.warnings
+                    .extend(self.warn_of_later_values(effect, operation));
             } else {
-                removals.removals.push(self.build_removal(operation)?);
+                removals.removals.push(self.build_removal(operation));
             }
         }
         if !returns.undos.is_empty() {
@@ -50,41 +56,49 @@ impl<'a> Planner<'a> {
         Ok(())
     }
 
-    /// Whether the group has the operation's result. It is no conflict if it has the former release.
-    fn needs_undo(&self, operation: &Operation) -> Result<bool, Fault> {
-        if !operation.phase.has_ended() {
-            return Ok(true);
-        }
-        let installed = self
-            .group
-            .plugins
-            .get(&operation.plugin)
-            .and_then(Plugin::installed);
-        let later = self
-            .list_later(operation)
-            .find(|effect| matches!(effect.part, Part::Release(_)));
-        let is_as_left = match operation.kind {
-            // A later removal has replaced the configurations that this one saved.
-            OperationKind::Remove => installed.is_none() && later.is_none(),
-            _ if installed == operation.former_release() => return Ok(false),
-            _ => installed == Some(operation.subject_release()),
+    /// Fails unless the request overwrites what stands in the way.
+    fn pass_obstacle(&self, operation: &Operation, obstacle: Obstacle<'_>) -> Result<(), Fault> {
+        let plugin = &operation.plugin;
+        let (later, subject) = match obstacle {
+            Obstacle::Replaced(_) | Obstacle::Configured(_) if self.request.overwrite => {
+                return Ok(());
+            }
+            Obstacle::Replaced(later) => {
+                // An undo may have replaced the release, or a change that the history has forgotten.
+                let last = history_of(self.group, plugin).last();
+                let last = last.and_then(|last| self.group.change_of_operation(&last.operation));
+                (later.or(last), format!("the release of {plugin}"))
+            }
+            Obstacle::Configured(later) => (Some(later), format!("configurations of {plugin}")),
+            Obstacle::Adopted => {
+                let message = format!(
+                    "change {} took over a copy of {plugin} that kctl had not installed, and cannot restore it",
+                    self.undone.number
+                );
+                let removal = hybrid::removal_hint(&self.sources, self.name, plugin);
+                return Err(Fault::new(Code::UNDO_REMOVES, message).hint(removal));
+            }
+            Obstacle::Forgotten | Obstacle::ReturnsToHarm => {
+                return Err(self.explain_forgotten(plugin.as_str()));
+            }
         };
-        if is_as_left {
-            return Ok(true);
-        }
-        let subject = format!("the release of {}", operation.plugin);
+        let command = repeat_undo(self.undone.number, &self.request.plugins);
+        let blocked = BTreeSet::from([plugin.as_str()]);
         Err(conflict(
-            self.name,
+            &self.history,
             self.undone,
-            later.map(|effect| effect.change),
-            operation.plugin.as_str(),
+            later,
+            &blocked,
             &subject,
+            command,
         ))
     }
 
     fn build_return(&self, operation: &Operation) -> Result<v1::UndoRequest, Fault> {
         let to = self
+            .history
             .find_former_revision(operation)
+            .map(|revision| revision.number)
             .ok_or_else(|| self.explain_forgotten(operation.plugin.as_str()))?;
         Ok(v1::UndoRequest {
             plugin: operation.plugin.to_string(),
@@ -97,54 +111,14 @@ impl<'a> Planner<'a> {
         })
     }
 
-    /// The revision of the plugin that was the newest when the operation began.
-    pub(super) fn find_former_revision(&self, operation: &Operation) -> Option<u32> {
-        let history = history_of(self.group, &operation.plugin);
-        let end = if operation.phase.has_ended() {
-            history
-                .iter()
-                .position(|revision| revision.operation == operation.id)?
-        } else {
-            history.len()
-        };
-        history[..end].last().map(|revision| revision.number)
-    }
-
-    fn build_removal(&self, operation: &Operation) -> Result<v1::RemoveRequest, Fault> {
-        let plugin = &operation.plugin;
-        if operation.adopt && operation.phase.has_ended() {
-            let message = format!(
-                "change {} took over a copy of {plugin} that kctl had not installed, and cannot restore it",
-                self.undone.number
-            );
-            return Err(
-                Fault::new(Code::UNDO_REMOVES, message).hint(hybrid::removal_hint(
-                    &self.sources,
-                    self.name,
-                    plugin,
-                )),
-            );
-        }
-        if let Some(later) = self.find_later_configuration(operation) {
-            let subject = format!("configurations of {plugin}");
-            let mut fault = conflict(
-                self.name,
-                self.undone,
-                Some(later),
-                plugin.as_str(),
-                &subject,
-            );
-            let removal = hybrid::removal_hint(&self.sources, self.name, plugin);
-            fault.hint += &format!("; to remove it with all its configurations: {removal}");
-            return Err(fault);
-        }
-        Ok(v1::RemoveRequest {
-            plugin: plugin.to_string(),
+    fn build_removal(&self, operation: &Operation) -> v1::RemoveRequest {
+        v1::RemoveRequest {
+            plugin: operation.plugin.to_string(),
             target: Some(self.build_target(operation)),
             configs_gone: self.request.configs_gone,
             policy: Some(self.build_policy()),
             ..Default::default()
-        })
+        }
     }
 
     fn build_policy(&self) -> v1::RolloutPolicy {
@@ -173,29 +147,14 @@ impl<'a> Planner<'a> {
         }
     }
 
-    fn warn_of_later_values(&self, operation: &Operation) -> Option<String> {
-        let later = self.find_later_configuration(operation)?.number;
+    fn warn_of_later_values(&self, effect: &Effect<'_>, operation: &Operation) -> Option<String> {
+        let later = self
+            .history
+            .find_later_configuration(effect, operation)?
+            .number;
         Some(format!(
             "change {later} has configured {} since; its values stay if the former release has fields for them",
             operation.plugin
         ))
-    }
-
-    fn find_later_configuration(&self, operation: &Operation) -> Option<&'a Change> {
-        self.list_later(operation)
-            .find(|effect| matches!(effect.part, Part::Configs(_)))
-            .map(|effect| effect.change)
-    }
-
-    /// What other changes have done to the operation's plugin since, newest first. An undo only
-    /// cancels another change, so it does not count.
-    fn list_later(&self, operation: &Operation) -> impl Iterator<Item = &Effect<'a>> {
-        self.lasting
-            .iter()
-            .take_while(
-                |effect| !matches!(effect.part, Part::Release(own) if own.id == operation.id),
-            )
-            .filter(|effect| effect.plugin == operation.plugin.as_str())
-            .filter(|effect| effect.change.number != self.undone.number && !effect.is_undo())
     }
 }

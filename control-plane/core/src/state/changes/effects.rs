@@ -4,11 +4,10 @@
 
 use std::cmp::Reverse;
 
-use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::Purpose;
 use kctl_shared::time::Timestamp;
 
+use super::harm;
 use super::{Change, progress};
 use crate::state::configs::{ConfigRevision, Configs, PluginEdits};
 use crate::state::history::Revision;
@@ -148,27 +147,9 @@ impl<'a> Effect<'a> {
         })
     }
 
-    /// Whether a later one of the `lasting` effects may stand in the way of its undo. The state has
-    /// no values, so any later edit of the same configuration counts.
-    pub fn may_conflict(&self, lasting: &[Effect<'_>]) -> bool {
-        lasting
-            .iter()
-            .filter(|later| later.part.began_at() > self.part.began_at())
-            .filter(|later| {
-                later.plugin == self.plugin && later.change.number != self.change.number
-            })
-            .any(|later| match (self.part, later.part) {
-                (Part::Release(_), Part::Release(_)) => true,
-                // The undo of a first install would delete the later configurations.
-                (Part::Release(operation), Part::Configs(_)) => {
-                    operation.former_release().is_none()
-                }
-                (Part::Configs(_), Part::Release(_)) => false,
-                (Part::Configs(_), Part::Configs(_)) => self
-                    .edits()
-                    .zip(later.edits())
-                    .is_none_or(|(own, other)| own.may_overlap(other)),
-            })
+    /// Whether it only brings back the values that kctl had set before.
+    pub fn is_repair(&self) -> bool {
+        matches!(self.part, Part::Configs(revision) if revision.is_repair())
     }
 
     pub fn is_undo(&self) -> bool {
@@ -183,7 +164,7 @@ impl<'a> Effect<'a> {
         match self.part {
             _ if self.change.is_rescue => true,
             Part::Release(operation) => operation.former_release().is_some_and(|former| {
-                was_rescued_from(state, group, &operation.plugin, former.release)
+                harm::find_rescue(state, group, &operation.plugin, former.release).is_some()
             }),
             Part::Configs(revision) => has_ended_harm(&group.configs, revision),
         }
@@ -219,29 +200,6 @@ fn returns_to_before(group: &Group, undo: &Operation, operation: &Operation) -> 
 
 pub fn history_of<'a>(group: &'a Group, plugin: &PluginName) -> &'a [Revision] {
     group.history.get(plugin).map_or(&[], Vec::as_slice)
-}
-
-/// Whether the last operation that replaced or removed `release` was a rescue.
-pub fn was_rescued_from(
-    state: &ClusterState,
-    group: &Group,
-    plugin: &PluginName,
-    release: Digest,
-) -> bool {
-    let last_replacement = history_of(group, plugin)
-        .iter()
-        .filter_map(|revision| state.operations.get(&revision.operation))
-        .rfind(|operation| {
-            operation
-                .former_release()
-                .is_some_and(|former| former.release == release)
-        });
-    last_replacement.is_some_and(|operation| {
-        operation.policy.purpose == Purpose::Rescue
-            || group
-                .change_of_operation(&operation.id)
-                .is_some_and(|change| change.is_rescue)
-    })
 }
 
 /// Whether the revision has replaced configurations that harmed clients.

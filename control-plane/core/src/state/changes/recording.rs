@@ -4,13 +4,16 @@
 
 use std::collections::BTreeMap;
 
+use kctl_shared::attention::join_names;
 use kctl_shared::change::{ChangeKind, ChangeStepKind};
+use kctl_shared::configs::HealReport;
 use kctl_shared::level::Level;
-use kctl_shared::name::GroupName;
+use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::spec::Purpose;
 
 use super::effects::Part;
 use super::{Change, ChangeStep, KEPT_CHANGES, forget_oldest, next_number};
+use crate::state::LogStamp;
 use crate::state::command::Event;
 use crate::state::configs::{ConfigRevision, Configs};
 use crate::state::model::{ClusterState, Group};
@@ -46,6 +49,40 @@ fn record_part(state: &mut ClusterState, author: &str, event: &Event) -> Option<
         }
         _ => None,
     }
+}
+
+/// Adds a row for the drift that an agent has repaired by itself.
+pub(in crate::state) fn record_repair(
+    state: &mut ClusterState,
+    at: LogStamp,
+    group: &GroupName,
+    node: &NodeId,
+    healed: &HealReport,
+) {
+    let Some(Group { changes, .. }) = state.groups.get_mut(group) else {
+        return;
+    };
+    let step = ChangeStep {
+        task: format!("restored: {}", join_names(&healed.what)),
+        plugins: healed.plugins.clone(),
+        ..ChangeStep::new(ChangeStepKind::Repair)
+    };
+    // Each node repairs its own declarative file after the same deployment.
+    let is_known = changes
+        .last()
+        .is_some_and(|last| last.steps == [step.clone()] && last.author != node.as_str());
+    if healed.plugins.is_empty() || is_known {
+        return;
+    }
+    changes.push(Change {
+        number: next_number(changes),
+        author: node.to_string(),
+        at: at.proposed_at,
+        steps: vec![step],
+        started: 1,
+        ..Change::new(ChangeKind::Repair, RequestKey::default(), String::new())
+    });
+    forget_oldest(state, group);
 }
 
 /// Gives each group its history when the cluster reaches feature level 6.
@@ -145,6 +182,7 @@ fn add_revision(
     if find_step(changes, Part::Configs(revision)).is_none() {
         let (kind, step_kind) = match revision.intent {
             _ if revision.is_undo() => (ChangeKind::Undo, ChangeStepKind::Revert),
+            _ if revision.is_repair() => (ChangeKind::Repair, ChangeStepKind::Configure),
             Some(_) => (ChangeKind::Apply, ChangeStepKind::Configure),
             None => (ChangeKind::Configure, ChangeStepKind::Configure),
         };

@@ -23,8 +23,6 @@ pub struct OpenDenials<'a> {
     pub suspects: BTreeMap<&'a str, Vec<&'a Edit>>,
     /// Later changes have edited its configurations, which may have ended the denials.
     pub may_have_ended: bool,
-    /// An undo of the change's other plugins could conflict with a later change.
-    pub others_may_conflict: bool,
 }
 
 /// Lists the open denials of a group, newest first. `present` has the denials that traffic shows
@@ -101,18 +99,12 @@ impl<'a> History<'a> {
         }
 
         let change = self.group.change_of_revision(revision.number)?.number;
-        let others_may_conflict = self.lasting.iter().any(|own| {
-            own.change.number == change
-                && !suspects.contains_key(own.plugin)
-                && own.may_conflict(&self.lasting)
-        });
         Some(OpenDenials {
             change,
             revision: revision.number,
             figures: &denials.figures,
             suspects,
             may_have_ended: is_edited && !is_present,
-            others_may_conflict,
         })
     }
 

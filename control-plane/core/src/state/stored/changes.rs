@@ -31,6 +31,10 @@ pub struct Change {
     pub undoes: Option<u32>,
     /// It is an undo that began while clients were harmed.
     pub is_rescue: bool,
+    /// For a rescue: the plugins that may have caused the harm. Empty below feature level 7, which
+    /// means all that it takes back.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub suspects: BTreeSet<String>,
     pub steps: Vec<ChangeStep>,
     /// How many steps the leader has started.
     pub started: usize,
@@ -71,11 +75,17 @@ impl Change {
             at: Timestamp::default(),
             undoes: None,
             is_rescue: false,
+            suspects: BTreeSet::new(),
             steps: Vec::new(),
             started: 0,
             requests: None,
             failure: None,
         }
+    }
+
+    /// Whether an agent has made it without a command.
+    pub fn is_automatic_repair(&self) -> bool {
+        matches!(&self.steps[..], [step] if step.kind == ChangeStepKind::Repair)
     }
 
     /// The step that the leader has to start next.
@@ -106,6 +116,11 @@ impl Change {
             .iter()
             .flat_map(|step| [step.revision, step.rollback])
             .flatten()
+    }
+
+    pub fn list_plugins(&self) -> BTreeSet<String> {
+        let plugins = self.steps.iter().flat_map(|step| &step.plugins);
+        plugins.cloned().collect()
     }
 
     pub fn count_parts(&self) -> usize {

@@ -101,6 +101,16 @@ pub struct Edits {
     /// The revision only puts kctl's tag on configurations. No undo takes that back.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub only_adopts: bool,
+    /// The revision restores kctl's values where others had changed them. This and the next fields
+    /// are set from feature level 7.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_repair: bool,
+    /// What an automatic undo has left because others had changed it. It names no values.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kept: Vec<String>,
+    /// The earlier changes that had stopped halfway, and whose missing steps this `apply` replaces.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub completes: BTreeSet<u32>,
 }
 
 /// The configurations of one plugin that a revision creates, updates or deletes.
@@ -116,7 +126,7 @@ pub struct Edit {
     /// Such as "service shop" or "global".
     pub scope: String,
     pub routes: RouteScope,
-    /// "created", "deleted", or the names of the updated fields.
+    /// "created", "deleted", "adopted", or the names of the updated fields.
     pub what: String,
     /// The updated fields. Empty if the edit is about the whole configuration: it creates, deletes,
     /// enables or disables it, or updates too many fields to list.
@@ -134,14 +144,14 @@ impl Edit {
 }
 
 impl PluginEdits {
-    /// Whether both may have edited the same configuration.
+    /// Whether both may have edited the same field.
     pub fn may_overlap(&self, other: &Self) -> bool {
         let has_unnamed_edits = self.more + other.more > 0;
         has_unnamed_edits
-            || self
-                .first
-                .iter()
-                .any(|edit| other.first.iter().any(|other| other.scope == edit.scope))
+            || self.first.iter().any(|edit| {
+                let mut others = other.first.iter();
+                others.any(|other| other.scope == edit.scope && other.may_replace(edit))
+            })
     }
 
     /// One line for each edit, such as "key-auth, service shop: key_names". The audit log has
@@ -209,6 +219,16 @@ pub struct Denials {
 impl ConfigRevision {
     pub fn is_undo(&self) -> bool {
         self.undo_to.is_some() || self.reverts.is_some()
+    }
+
+    pub fn is_repair(&self) -> bool {
+        self.edits.as_ref().is_some_and(|edits| edits.is_repair)
+    }
+
+    pub(in crate::state) fn needs_level_seven(&self) -> bool {
+        self.edits.as_ref().is_some_and(|edits| {
+            edits.is_repair || !edits.kept.is_empty() || !edits.completes.is_empty()
+        })
     }
 
     pub fn edits_of(&self, plugin: &str) -> Option<&PluginEdits> {

@@ -56,6 +56,9 @@ impl World {
             values: digest_of(&format!("edits {number}")),
             variable_fields: BTreeMap::new(),
             only_adopts: false,
+            is_repair: false,
+            kept: Vec::new(),
+            completes: Default::default(),
         };
         ConfigRevision {
             edits: Some(edits),
@@ -188,6 +191,7 @@ impl World {
                 return self.write_revision(self.revision_of_step(plan, step));
             }
             ChangeStepKind::Abort => return self.abort().unwrap(),
+            ChangeStepKind::Repair => unreachable!("a repair has no request"),
         };
         if !matches!(decision, Ok(Decision::Known(_) | Decision::Satisfied)) {
             self.start_operation(decision);

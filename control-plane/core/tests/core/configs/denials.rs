@@ -78,6 +78,9 @@ fn edit(number: u32, configs: &[(&str, Option<RouteKey>)]) -> ConfigRevision {
             values: Digest::of(b""),
             variable_fields: Default::default(),
             only_adopts: false,
+            is_repair: false,
+            kept: Vec::new(),
+            completes: Default::default(),
         }),
         watch: Some(watch),
         ..revision(number)

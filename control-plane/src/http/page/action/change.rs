@@ -70,6 +70,7 @@ impl ChangeAction {
             group: group.to_string(),
             id: *number,
             plugins: self.plugins.clone(),
+            overwrite: false,
         };
         Ok(Preview {
             title: format!("undo change {number} in group {group}"),

@@ -8,6 +8,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{PluginView, RemovePreview, RemoveRequest, RolloutPolicy};
 
+use crate::cli::{AcceptArg, value_name};
 use crate::client::PluginApi;
 use crate::command_context::CommandContext;
 use crate::commands::config::plugin_diff::{ChangedFile, Install, Removal};
@@ -71,7 +72,19 @@ async fn dry_run_batch(
     timing: Timing,
     warnings: &mut Vec<String>,
 ) -> Outcome {
-    match request_dry_run(ctx, plugins, &changes.fresh_options()).await {
+    let mut options = changes.fresh_options();
+    let mut answers = request_dry_run(ctx, plugins, &options).await;
+    // A plan for later only warns of a release that a rescue has taken back.
+    if timing == Timing::Later
+        && answers
+            .as_ref()
+            .is_err_and(|fault| fault.code == Code::RETURNS_TO_HARM)
+    {
+        let policy = options.request.policy.get_or_insert_default();
+        policy.accept.push(value_name(Some(AcceptArg::Harm)));
+        answers = request_dry_run(ctx, plugins, &options).await;
+    }
+    match answers {
         Ok(answers) => {
             for (answer, install) in answers.into_iter().zip(installs) {
                 warnings.extend(answer.warnings);

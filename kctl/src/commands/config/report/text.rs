@@ -26,7 +26,7 @@ impl DiffOutput {
     }
 
     /// Renders a plan that needs no confirmation. It has only examples of the usual changes, but
-    /// every removal, downgrade, dropped value and changed priority.
+    /// every removal, downgrade, dropped or overwritten value and changed priority.
     pub fn render_briefly(&self) -> String {
         let (notable, usual): (Vec<_>, Vec<_>) = self
             .installs
@@ -34,8 +34,12 @@ impl DiffOutput {
             .partition(|install| is_notable(install));
         let mut lines: Vec<_> = notable.into_iter().flat_map(describe_install).collect();
         lines.extend(list_examples(&usual, describe_install, "to install"));
-        let changes_by_action =
-            group_by_key(self.changes.iter().map(|change| (&change.action, change)));
+        lines.extend(self.list_overwriting().flat_map(describe_change));
+        let changes = self
+            .changes
+            .iter()
+            .filter(|change| change.overwrites.is_empty());
+        let changes_by_action = group_by_key(changes.map(|change| (&change.action, change)));
         for (action, changes) in changes_by_action {
             lines.extend(list_examples(
                 &changes,
@@ -50,12 +54,24 @@ impl DiffOutput {
 
     /// Only the changed configurations, with their fields and values.
     pub fn render_changes(&self) -> String {
-        let changes: Vec<_> = self.changes.iter().collect();
-        fold(&join_lines(&list_examples(
-            &changes,
-            describe_change,
-            "configurations",
-        )))
+        let changes = self
+            .changes
+            .iter()
+            .filter(|change| change.overwrites.is_empty());
+        let examples = list_examples(&Vec::from_iter(changes), describe_change, "configurations");
+        self.render_overwriting() + &fold(&join_lines(&examples))
+    }
+
+    /// Only the configurations in which the change overwrites another writer's values.
+    pub fn render_overwriting(&self) -> String {
+        let lines: Vec<_> = self.list_overwriting().flat_map(describe_change).collect();
+        fold(&join_lines(&lines))
+    }
+
+    fn list_overwriting(&self) -> impl Iterator<Item = &ConfigChange> {
+        self.changes
+            .iter()
+            .filter(|change| !change.overwrites.is_empty())
     }
 
     fn render_with_summary(&self, mut lines: Vec<String>) -> String {
@@ -285,10 +301,30 @@ pub fn describe_change(change: &ConfigChange) -> Vec<String> {
         Some(Action::Delete) => '-',
         _ => '~',
     };
-    let mut lines = vec![format!("{sign} {}, {}", change.plugin, change.scope)];
+    let mark = |path: &str| {
+        let is_marked = change.overwrites.iter().any(|marked| marked == path);
+        if is_marked {
+            "   ▲ overwrites a change made without kctl"
+        } else {
+            ""
+        }
+    };
+    let whole_configuration = "";
+    let mut lines = vec![format!(
+        "{sign} {}, {}{}",
+        change.plugin,
+        change.scope,
+        mark(whole_configuration)
+    )];
     for field in &change.fields {
         lines.push(match sign {
-            '~' => format!("    {}: {} → {}", field.path, field.old, field.new),
+            '~' => format!(
+                "    {}: {} → {}{}",
+                field.path,
+                field.old,
+                field.new,
+                mark(&field.path)
+            ),
             '+' => format!("    {}: {}", field.path, field.new),
             // A deletion lists no fields.
             _ => continue,

@@ -1,11 +1,11 @@
 //! Fits the values of `FIELD=VALUE` to the schemas of the tried plugins. Pure.
 
+use kctl_kong_config::patch::remove_field;
 use kctl_lint::Schema;
 use kctl_shared::spelling::did_you_mean;
 use serde_json::{Map, Value};
 
 use super::staged::StagedPlugin;
-use crate::commands::config::edit::remove_field;
 use crate::commands::config::problem::explain_quoting;
 
 /// Returns the values for each of `plugins`. A field goes to the first plugin that has it, and
@@ -124,7 +124,9 @@ pub fn remove_foreign_fields(config: &mut Value, own: &Schema, other: &Schema) -
     let mut removed = Vec::new();
     for field in foreign_paths.filter_map(|path| path.strip_prefix("config.")) {
         let before = config.clone();
-        remove_field(config, field);
+        if let Value::Object(fields) = config {
+            remove_field(fields, field);
+        }
         if *config != before {
             removed.push(field.to_owned());
         }

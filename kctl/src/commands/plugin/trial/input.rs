@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use kctl_kong::scratch::rehearsal::Confinement;
+use kctl_kong_config::patch::{assign, parse_value};
 use kctl_lint::KongTarget;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -15,7 +16,7 @@ use serde_json::Value;
 use super::files::DeckFiles;
 use super::probes::{self, ProbeWithBody};
 use crate::cli::{AcceptArg, TryArgs};
-use crate::commands::config::edit::apply_assignments;
+use crate::commands::config::edit::reject_path;
 use crate::commands::plugin::export::{Release, check_no_conflicts};
 use crate::commands::plugin::install;
 use crate::commands::plugin::source::{Destination, NewLock};
@@ -90,9 +91,12 @@ impl Input {
         let references = Reference::parse_all(sources, parse_reference)?;
         warn_of_stray_word(&references);
         let probes = probes::read(args).map_err(CliError::Usage)?;
-        let empty_config = "{}";
+        let mut config = serde_json::Map::new();
+        for (path, text) in &assignments {
+            assign(&mut config, path, &parse_value(text)).map_err(reject_path)?;
+        }
         Ok(Self {
-            config: apply_assignments(empty_config, &assignments)?.values,
+            config: config.into(),
             task: RehearsalTask {
                 probes: probes.iter().map(|probe| probe.head.clone()).collect(),
                 intended: IntendedEffects {

@@ -7,68 +7,67 @@
 use std::collections::BTreeMap;
 
 use kctl_kong_config::exchange::ConfigSet;
+use kctl_kong_config::writes::{Tense, Writes, describe};
 use kctl_shared::configs::{ConfigReport, ConfigTask, HealReport};
 use kctl_shared::spec::{Failure, NodeSpec};
 use kctl_shared::time::Timestamp;
 
-use super::diff::RoundDiff;
-use crate::entities::configs::messages::{Tense, describe};
-
 /// The most differences that a report describes.
 const MAX_DESCRIPTIONS: usize = 20;
 
-/// Reports the writes that healed drift: Kong accepted them, and the revision did not ask for them.
+/// Reports the writes that Kong accepted, and that the revision did not ask for.
 pub(super) fn report_healed_drift(
     report: &mut ConfigReport,
-    diff: &RoundDiff,
+    writes: &Writes,
     task: &ConfigTask,
     set: &ConfigSet,
 ) {
-    let attempted_writes = &diff.due;
-    let is_writing_revision = task.write;
-    let healed = attempted_writes.iter().filter(|change| {
-        let is_part_of_revision = is_writing_revision && set.changed.contains(&change.id);
-        let is_accepted = !diff.refused.contains_key(&change.id);
-        is_accepted && !is_part_of_revision
+    let healed = writes.due.iter().filter(|change| {
+        let is_part_of_revision = task.write && set.changed.contains(&change.id);
+        !writes.refused.contains_key(&change.id) && !is_part_of_revision
     });
-    let what: Vec<String> = healed
-        .take(MAX_DESCRIPTIONS)
+    let described = healed.clone().take(MAX_DESCRIPTIONS);
+    let what: Vec<_> = described
         .map(|change| describe(change, Tense::Past))
         .collect();
     if !what.is_empty() {
+        let repaired = healed.filter(|change| writes.repaired_ids.contains(&change.id));
         report.healed = Some(HealReport {
             at: Timestamp::now(),
             what,
+            plugins: repaired.map(|change| change.plugin.clone()).collect(),
         });
     }
 }
 
-/// Reports how Kong differed at the start of the round, and what it has refused. A *conflict*
-/// is a sentence about a configuration that Kong cannot have as the set describes it.
+/// Reports how Kong differed at the start of the round, and what it has refused.
 pub(super) fn report_differences(
     report: &mut ConfigReport,
-    diff: RoundDiff,
+    writes: Writes,
     task: &ConfigTask,
     set: &ConfigSet,
     spec: &NodeSpec,
 ) {
-    let RoundDiff {
-        changes,
-        conflicts,
+    let Writes {
+        due,
         refused,
+        mut drift,
         ..
-    } = diff;
-    report.differing = u32::try_from(changes.len() + conflicts.len()).unwrap_or(u32::MAX);
-    let differences = changes
+    } = writes;
+    let unwritten = due
         .iter()
-        .filter(|change| !refused.contains_key(&change.id))
-        .map(|change| describe(change, Tense::Present));
+        .filter(|change| !refused.contains_key(&change.id));
+    let differing = drift.len() + refused.len() + unwritten.clone().count();
+    report.differing = u32::try_from(differing).unwrap_or(u32::MAX);
+
     // All differences are counted above, but only the first few are described.
-    report.first = conflicts
-        .into_iter()
-        .chain(differences)
+    drift.truncate(MAX_DESCRIPTIONS);
+    let texts = drift.iter().map(|drift| drift.text.clone());
+    report.first = texts
+        .chain(unwritten.map(|change| describe(change, Tense::Present)))
         .take(MAX_DESCRIPTIONS)
         .collect();
+    report.drift = drift;
 
     report.lacking = find_lacking_configs(&refused, task, set, spec);
     report.refused = refused;

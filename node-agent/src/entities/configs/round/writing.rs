@@ -4,12 +4,13 @@
 //! The node may write only while it has the leader's *task*. So it first asks the leader to confirm
 //! the task, and stops its requests to the Admin API when its lease lapses.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use futures_util::{StreamExt as _, stream};
 use kctl_agent_core::config_task::must_confirm_task;
-use kctl_kong_config::compare::Change;
+use kctl_kong_config::compare::{Change, Row};
 use kctl_kong_config::declarative::Edit;
+use kctl_kong_config::exchange::KongSnapshot;
 use kctl_kong_config::order::Write;
 use kctl_kong_config::secret::Secrets;
 use kctl_shared::codes::Code;
@@ -46,7 +47,7 @@ impl ConfigWorker {
         let changes_entities = !writes.is_empty() && !task.held;
         // The file may need an edit although the running Kong has the right entities. Only a change
         // of those entities counts as `RoundOutcome::Wrote`.
-        let edit = find_permitted_edit(task, diff);
+        let edit = diff.writes.file_edit.as_ref().filter(|_| !task.held);
 
         // The *window* is the time in which this node may write. It closes for good if the lease
         // lapses, because another node may get the task then. Open it before the leader's
@@ -100,9 +101,11 @@ impl ConfigWorker {
         // behind.
         self.gateway.record_data_planes().await?;
         let mut refused = Refusals::new();
-        for batch in split_into_batches(writes, &diff.due) {
+        let rows = diff.kong.rows.iter();
+        let mut unwritten_rows: HashMap<_, _> = rows.map(|row| (&row.id, row)).collect();
+        for batch in split_into_batches(writes, &diff.writes.due) {
             let refused_in_batch = self
-                .write_batch(batch, &diff.due, window, &diff.secrets)
+                .write_batch(batch, &mut unwritten_rows, diff, window)
                 .await?;
             refused.extend(refused_in_batch);
         }
@@ -113,13 +116,21 @@ impl ConfigWorker {
     async fn write_batch(
         &self,
         batch: &[Write],
-        due: &[Change],
+        unwritten_rows: &mut HashMap<&String, &Row>,
+        diff: &RoundDiff,
         window: &WriteWindow<'_>,
-        secrets: &BTreeMap<String, Secrets>,
     ) -> Result<Refusals, Failure> {
         let mut requests = Vec::new();
         for write in batch {
-            requests.push(self.write_entity(write, &due[write.change], window, secrets));
+            let compared_row = unwritten_rows.remove(&write.id);
+            requests.push(async move {
+                let change = &diff.writes.due[write.change];
+                if let Some(row) = compared_row {
+                    self.ensure_unchanged(row, change, &diff.kong).await?;
+                }
+                self.write_entity(write, change, window, &diff.secrets)
+                    .await
+            });
         }
         let answers: Vec<_> = stream::iter(requests)
             .buffer_unordered(CONCURRENT_WRITES)
@@ -133,6 +144,22 @@ impl ConfigWorker {
             }
         }
         Ok(refused)
+    }
+
+    /// Kong cannot compare and write in one step. This second look shortens the time in which
+    /// another writer's edit could be lost, from that of a whole comparison to that of one request.
+    async fn ensure_unchanged(
+        &self,
+        row: &Row,
+        change: &Change,
+        kong: &KongSnapshot,
+    ) -> Result<(), Failure> {
+        let entity = self.gateway.read_entity(&row.id).await;
+        if entity.is_some_and(|entity| kong.has_row(row, &entity)) {
+            return Ok(());
+        }
+        let message = format!("{} is being changed without kctl", subject(change));
+        Err(Failure::new(Code::CONFIG_CHANGED, message))
     }
 
     /// Writes or deletes one entity. An error is transient, and the caller tries again later.
@@ -166,16 +193,6 @@ impl ConfigWorker {
             Err(transient) => Err(transient),
         }
     }
-}
-
-/// The edit of the declarative file, if Kong has such a file and the task permits writing.
-fn find_permitted_edit<'a>(task: &ConfigTask, diff: &'a RoundDiff) -> Option<&'a Edit> {
-    // `write` asks for the user's new changes, and `heal` for reverting the changes of others.
-    let only_compares = !task.write && !task.heal;
-    if only_compares || task.held {
-        return None;
-    }
-    diff.edit.as_ref()
 }
 
 /// Splits ordered writes into batches. The writes of one batch may run in any order.

@@ -6,12 +6,14 @@
 //! change or delete, and *adopts* an entity when it takes it over from another tool. A *mask*
 //! (`****`) in an entry stands for the secret that Kong has.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use serde_json::Value;
 
 use crate::compare::{Action, Change, Comparison, Row};
+use crate::defaults::list_defaults;
 use crate::entry::Entry;
+use crate::exchange::pending::LiveConfigs;
 use crate::exchange::{ConfigSet, KongSnapshot, Listing, Question};
 use crate::scope::Index;
 use crate::secret::contains_mask;
@@ -86,6 +88,31 @@ impl Question {
 }
 
 impl ConfigSet {
+    /// Records `changes` as the edits of this revision, and the defaults that they rely on.
+    pub(super) fn record_edits(
+        &mut self,
+        changes: &[Change],
+        kong: &KongSnapshot,
+        live: &LiveConfigs<'_>,
+    ) {
+        let entries = self.index_by_id();
+        let mut edits: Vec<_> = changes
+            .iter()
+            .filter_map(|change| live.record(change, entries.get(change.id.as_str()).copied()))
+            .collect();
+        // A configuration that moves is deleted before its id is used again.
+        edits.sort_by_key(|edit| edit.action());
+        let former = self.edits.replace(edits);
+        self.earlier_edits.extend(former.into_iter().flatten());
+
+        let plugins = self.list_named().map(|entry| entry.name.clone());
+        for plugin in BTreeSet::from_iter(plugins) {
+            if let Some(schema) = kong.schemas.get(&plugin).filter(|_| !kong.declarative) {
+                self.defaults.insert(plugin, list_defaults(schema));
+            }
+        }
+    }
+
     /// Records which entities have to be written, created and deleted.
     fn record_changes(&mut self, changes: &[Change], live_rows: &HashMap<&str, &Row>) {
         for Change {

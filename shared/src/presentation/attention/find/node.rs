@@ -103,7 +103,9 @@ fn find_conditions(node: &NodeView, plugins: &[PluginView]) -> Vec<AttentionItem
         let facts = read_facts(condition.facts.as_ref(), &code, &condition.message);
         if facts.undo_command.is_empty() {
             let remedy = remedy::for_condition(plugins, node, &code, &facts);
-            items.push(condition_item(code, &condition.message, remedy));
+            let mut item = condition_item(code, &condition.message, remedy);
+            item.is_error |= facts.opens_routes;
+            items.push(item);
         } else {
             let remedy = Remedy {
                 undo: facts.undo,

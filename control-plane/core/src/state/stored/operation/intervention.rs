@@ -69,7 +69,7 @@ impl Intervention {
 }
 
 /// Identifies a request, so that a retry gets the result of the first try.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestKey {
     pub id: String,
     /// Hash over the request's body.

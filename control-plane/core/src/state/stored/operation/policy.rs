@@ -91,6 +91,9 @@ word_enum! {
         Open = "open",
         /// Every finding of the rehearsal, but no effect on traffic. From feature level 6.
         Rehearsal = "rehearsal",
+        /// A rescue has taken the release or value back. Only admission reads this, so no policy
+        /// stores it.
+        Harm = "harm",
     }
 }
 

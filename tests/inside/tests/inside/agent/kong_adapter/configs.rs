@@ -66,6 +66,7 @@ async fn every_report_on_a_revision_names_what_kong_rejected() {
         except: <_>::default(),
         held: false,
         refused: <_>::default(),
+        keeps_edits: false,
     };
     let idle_spec = node_spec(&ClusterState::default(), &NodeId::parse("kong-1").unwrap());
 
@@ -73,12 +74,14 @@ async fn every_report_on_a_revision_names_what_kong_rejected() {
     let (spec_sender, spec_receiver) = watch::channel(None);
     let (_lease_sender, lease) = watch::channel(Some(Instant::now() + 10 * deadline()));
     let (report_sender, mut report_receiver) = watch::channel(None);
+    let is_passive = false;
     tokio::spawn(run(
         Arc::new(node.gateway()),
         Arc::new(FakeLeader),
         spec_receiver,
         lease,
         report_sender,
+        is_passive,
         CancellationToken::new(),
     ));
 

@@ -1,0 +1,170 @@
+//! Decides which parts of a change can be taken back, and what stands in the way of the others.
+//!
+//! Admission makes the steps of an undo from these verdicts. The status and the dashboard read the
+//! same verdicts, and offer only an undo that is certain to pass.
+
+mod releases;
+
+use kctl_core::state::changes::Change;
+use kctl_core::state::changes::effects::{self, Effect, Part};
+use kctl_core::state::configs::{ConfigRevision, Edit, PluginEdits, is_outdated, is_suspended};
+use kctl_core::state::model::{ClusterState, Group};
+use kctl_shared::configs::Drift;
+use kctl_shared::name::GroupName;
+use kctl_shared::time::Timestamp;
+
+use crate::configs::list_drift;
+use crate::fleet::Fleet;
+
+/// What an undo does about one effect of a change.
+#[derive(Clone, Copy, Debug)]
+pub enum Verdict<'a> {
+    TakeBack,
+    /// The effect has no undo, or the group has the former state already.
+    Nothing,
+    /// The configurations have gone with their plugin.
+    PluginRemoved,
+    /// Another writer may have changed the same fields. The state has no values, so only a comparison
+    /// with Kong can tell.
+    MayConflict,
+    /// The dry run of the step will reject it, unless the user forces it or waits.
+    Hindered,
+    Refused(Obstacle<'a>),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum Obstacle<'a> {
+    /// The effect has ended harm to clients.
+    ReturnsToHarm,
+    /// kctl no longer keeps the former state.
+    Forgotten,
+    /// kctl has taken over a copy of the plugin that it cannot restore.
+    Adopted,
+    /// The group has another release, from this change if the history knows it.
+    Replaced(Option<&'a Change>),
+    /// The removal of the plugin would delete what this change has configured.
+    Configured(&'a Change),
+}
+
+/// The kept changes of one group.
+#[derive(Debug)]
+pub struct UndoPlanner<'a> {
+    pub state: &'a ClusterState,
+    pub fleet: &'a Fleet,
+    pub now: Timestamp,
+    pub name: &'a GroupName,
+    pub group: &'a Group,
+    pub changes: &'a [Change],
+    /// Newest first.
+    pub effects: Vec<Effect<'a>>,
+    /// Those that later changes have not cancelled.
+    lasting: Vec<Effect<'a>>,
+}
+
+impl<'a> UndoPlanner<'a> {
+    pub fn new(
+        state: &'a ClusterState,
+        fleet: &'a Fleet,
+        now: Timestamp,
+        (name, group): (&'a GroupName, &'a Group),
+        changes: &'a [Change],
+    ) -> Self {
+        let effects = effects::list(state, group, changes);
+        Self {
+            state,
+            fleet,
+            now,
+            name,
+            group,
+            changes,
+            lasting: effects::list_lasting(&effects),
+            effects,
+        }
+    }
+
+    /// The effects of a change that no undo has taken back, newest first.
+    pub fn list_effects(&self, change: u32) -> impl Iterator<Item = &Effect<'a>> {
+        let effects = self.effects.iter();
+        effects.filter(move |effect| effect.change.number == change && effect.undone_by.is_none())
+    }
+
+    pub fn judge(&self, effect: &Effect<'_>) -> Verdict<'a> {
+        match effect.part {
+            _ if effect.has_ended_harm(self.state, self.group) => {
+                Verdict::Refused(Obstacle::ReturnsToHarm)
+            }
+            _ if effect.only_adopts() => Verdict::Nothing,
+            Part::Release(operation) => self.judge_release(effect, operation),
+            Part::Configs(revision) => self.judge_configs(effect, revision),
+        }
+    }
+
+    /// Whether `kctl undo` will accept the change, as far as the leader knows. With `plugins`, it
+    /// takes back only these.
+    pub fn is_certain(&self, change: &Change, plugins: &[String]) -> bool {
+        let mut has_work = change.next_step().is_some();
+        for effect in self.list_effects(change.number) {
+            match self.judge(effect) {
+                _ if !plugins.is_empty() && !plugins.iter().any(|name| name == effect.plugin) => {}
+                Verdict::TakeBack => has_work = true,
+                Verdict::Nothing | Verdict::PluginRemoved => {}
+                Verdict::MayConflict | Verdict::Hindered | Verdict::Refused(_) => return false,
+            }
+        }
+        has_work && !change.is_rescue
+    }
+
+    /// The revisions after `revision` that are in effect, except those of its own change and of
+    /// repairs. Newest first.
+    pub fn list_later_revisions(&self, revision: u32) -> impl Iterator<Item = &Effect<'a>> {
+        let own = self.group.change_of_revision(revision);
+        self.lasting.iter().filter(move |later| {
+            matches!(later.part, Part::Configs(other) if other.number > revision)
+                && own.is_none_or(|own| own.number != later.change.number)
+                && !later.is_repair()
+        })
+    }
+
+    fn judge_configs(&self, effect: &Effect<'_>, revision: &ConfigRevision) -> Verdict<'a> {
+        let plugin = effect.plugin;
+        if is_suspended(self.state, self.group, plugin)
+            || is_outdated(self.group, plugin, revision.at)
+        {
+            return Verdict::PluginRemoved;
+        }
+        let configs = &self.group.configs;
+        if revision.number > 1 && configs.revision_before(revision).is_none() {
+            return Verdict::Refused(Obstacle::Forgotten);
+        }
+
+        let own = effect.edits();
+        let is_edited_later = self
+            .list_later_revisions(revision.number)
+            .filter(|later| later.plugin == plugin)
+            .any(|later| {
+                own.zip(later.edits())
+                    .is_none_or(|(own, later)| own.may_overlap(later))
+            });
+        let has_drifted = list_drift(self.state, self.fleet, self.name, configs)
+            .any(|drift| drift.plugin == plugin && own.is_none_or(|own| may_touch(own, drift)));
+        if is_edited_later || has_drifted {
+            Verdict::MayConflict
+        } else {
+            Verdict::TakeBack
+        }
+    }
+}
+
+fn may_touch(edits: &PluginEdits, drift: &Drift) -> bool {
+    let has_drifted_field = |edit: &Edit| {
+        let mut fields = drift.fields.iter();
+        edit.fields.is_empty()
+            || drift.fields.is_empty()
+            || fields.any(|path| {
+                edit.fields
+                    .contains(path.strip_prefix("config.").unwrap_or(path))
+            })
+    };
+    let mut named = edits.first.iter();
+    edits.more > 0 || named.any(|edit| edit.scope == drift.scope && has_drifted_field(edit))
+}

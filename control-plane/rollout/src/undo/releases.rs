@@ -1,0 +1,134 @@
+//! Judges the undo of an install, an upgrade or a removal.
+
+use std::cmp::Ordering;
+
+use kctl_core::state::changes::Change;
+use kctl_core::state::changes::effects::{Effect, Part, history_of};
+use kctl_core::state::changes::harm::find_rescue;
+use kctl_core::state::ensure_not_pinned;
+use kctl_core::state::history::Revision;
+use kctl_core::state::migrations::{AppliedMigration, Progress};
+use kctl_core::state::model::Plugin;
+use kctl_core::state::operation::{Operation, OperationKind};
+use kctl_shared::name::PluginName;
+use kctl_shared::version;
+
+use super::{Obstacle, UndoPlanner, Verdict};
+use crate::migrations::is_teardown_waiting;
+
+impl<'a> UndoPlanner<'a> {
+    pub(super) fn judge_release(&self, effect: &Effect<'_>, operation: &Operation) -> Verdict<'a> {
+        let record = self.group.plugins.get(&operation.plugin);
+        let has_ended = operation.phase.has_ended();
+        let installed = record.and_then(Plugin::installed);
+        let later = self
+            .list_later(effect, operation)
+            .find(|later| matches!(later.part, Part::Release(_)));
+        let is_as_left = match operation.kind {
+            _ if !has_ended => true,
+            // A later removal has replaced the configurations that this one saved.
+            OperationKind::Remove => installed.is_none() && later.is_none(),
+            _ if installed == operation.former_release() => return Verdict::Nothing,
+            _ => installed == Some(operation.subject_release()),
+        };
+
+        let is_first_install = operation.former_release().is_none();
+        let former = self.find_former_revision(operation);
+        let obstacle = match (is_first_install, former) {
+            (true, _) if operation.adopt && has_ended => Some(Obstacle::Adopted),
+            (false, None) => Some(Obstacle::Forgotten),
+            _ if !is_as_left => Some(Obstacle::Replaced(later.map(|later| later.change))),
+            (true, _) => self
+                .find_later_configuration(effect, operation)
+                .map(Obstacle::Configured),
+            (false, Some(_)) => None,
+        };
+        if let Some(obstacle) = obstacle {
+            return Verdict::Refused(obstacle);
+        }
+
+        let running = record.and_then(|record| self.state.running_change(record));
+        let is_busy =
+            running.is_some_and(|running| effect.change.operations().all(|own| *own != running.id));
+        let can_return = is_first_install
+            || !has_ended
+            || former.is_some_and(|former| self.can_return_to(&operation.plugin, former));
+        if is_busy || !can_return {
+            Verdict::Hindered
+        } else {
+            Verdict::TakeBack
+        }
+    }
+
+    /// The revision of the plugin that was the newest when the operation began.
+    pub fn find_former_revision(&self, operation: &Operation) -> Option<&'a Revision> {
+        let history = history_of(self.group, &operation.plugin);
+        let end = if operation.phase.has_ended() {
+            history
+                .iter()
+                .position(|revision| revision.operation == operation.id)?
+        } else {
+            history.len()
+        };
+        history[..end].last()
+    }
+
+    pub fn find_later_configuration(
+        &self,
+        effect: &Effect<'_>,
+        operation: &Operation,
+    ) -> Option<&'a Change> {
+        self.list_later(effect, operation)
+            .find(|later| matches!(later.part, Part::Configs(_)))
+            .map(|later| later.change)
+    }
+
+    /// What other changes have done to the operation's plugin since, newest first. An undo only
+    /// cancels another change, and neither an adoption nor a repair sets a new value.
+    fn list_later(
+        &self,
+        effect: &Effect<'_>,
+        operation: &Operation,
+    ) -> impl Iterator<Item = &Effect<'a>> {
+        self.effects
+            .iter()
+            .take_while(|later| !matches!(later.part, Part::Release(own) if own.id == operation.id))
+            .filter(|later| later.plugin == effect.plugin && later.undone_by.is_none())
+            .filter(|later| later.change.number != effect.change.number)
+            .filter(|later| !later.is_undo() && !later.only_adopts() && !later.is_repair())
+    }
+
+    /// Whether admission will accept the revision's release.
+    pub fn can_return_to(&self, plugin: &PluginName, revision: &Revision) -> bool {
+        self.state.releases.contains_key(&revision.release)
+            && ensure_not_pinned(self.state, self.name, plugin, &revision.version).is_ok()
+            && find_rescue(self.state, self.group, plugin, revision.release).is_none()
+            && !self.lacks_finished_teardown(plugin, revision)
+    }
+
+    /// Whether a teardown has run that the revision's release lacks, as far as the state tells.
+    fn lacks_finished_teardown(&self, plugin: &PluginName, revision: &Revision) -> bool {
+        let operation = self.state.operations.get(&revision.operation);
+        let plan = operation.and_then(|operation| operation.migrations.as_ref());
+        let applied = self.group.migrations.get(plugin).into_iter().flatten();
+        applied
+            .filter(|applied| self.is_torn_down(applied))
+            .any(|applied| match plan {
+                Some(plan) => plan.find_in_release(applied.name()).is_none(),
+                None => {
+                    version::compare(&revision.version, &applied.version) == Some(Ordering::Less)
+                }
+            })
+    }
+
+    fn is_torn_down(&self, applied: &AppliedMigration) -> bool {
+        match &applied.progress {
+            _ if !applied.migration.has_teardown => false,
+            Progress::Finished => true,
+            Progress::Due(id) => self.state.operations.get(id).is_none_or(|install| {
+                !is_teardown_waiting(self.state, self.fleet, install, self.now)
+            }),
+            Progress::Uncertain | Progress::Pending | Progress::Abandoned => false,
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! Finds the values of a plan that were taken back for their harm before.
+
+use std::collections::BTreeSet;
+
+use kctl_core::state::changes::harm::{self, TakenBack};
+use kctl_kong_config::edit::{ConfigEdit, Conflict};
+use kctl_kong_config::revert::{derive_edits, list_repeated};
+use kctl_shared::attention::join_names;
+use kctl_shared::fault::Fault;
+use kctl_shared::name::GroupName;
+use kctl_views::configs::change_view;
+
+use super::compare::ComparedRequest;
+use crate::api::Api;
+
+impl Api {
+    /// Returns one sentence for each revision and plugin whose harm the plan would repeat.
+    pub(super) async fn find_former_harm(
+        &self,
+        compared: &ComparedRequest,
+    ) -> Result<Vec<(String, TakenBack)>, Fault> {
+        let ComparedRequest { group, answer, .. } = compared;
+        let changes = &answer.comparison.changes;
+        let mut harmful = self.consensus.with_state(|state| {
+            let record = state.groups.get(group).filter(|_| !changes.is_empty());
+            record.map_or_else(Vec::new, |record| harm::list_revisions(state, record))
+        });
+        harmful.retain(|(_, plugin, _)| changes.iter().any(|change| change.plugin == *plugin));
+
+        let mut findings = Vec::new();
+        for (number, plugin, how) in &harmful {
+            let mut planned = answer.set.edits.clone().unwrap_or_else(|| {
+                let written: Vec<_> = changes.iter().map(change_view).collect();
+                derive_edits(&compared.stored, &answer.set, &written)
+            });
+            planned.retain(|edit| edit.entry.name == *plugin);
+            let mut repeated = self.list_repeated_edits(group, *number, &planned).await?;
+
+            // A person has accepted a value that a later revision has set again.
+            for later in self.copy_configs(group).revisions {
+                let is_harmless = harmful.iter().all(|(other, ..)| *other != later.number);
+                let has_edited = later.number > *number && later.edits_of(plugin).is_some();
+                if is_harmless && has_edited && !repeated.is_empty() {
+                    let accepted = self
+                        .list_repeated_edits(group, later.number, &planned)
+                        .await?;
+                    repeated = &repeated - &accepted;
+                }
+            }
+            if !repeated.is_empty() {
+                let subjects: Vec<_> = repeated.iter().map(Conflict::subject).collect();
+                findings.push((
+                    format!("this change of {} {how}", join_names(&subjects)),
+                    *how,
+                ));
+            }
+        }
+        Ok(findings)
+    }
+
+    async fn list_repeated_edits(
+        &self,
+        group: &GroupName,
+        revision: u32,
+        planned: &[ConfigEdit],
+    ) -> Result<BTreeSet<Conflict>, Fault> {
+        let loaded = self.load_unmasked_edits(group, revision).await?;
+        let (edits, _) = loaded.unwrap_or_default();
+        Ok(list_repeated(planned, &edits))
+    }
+}

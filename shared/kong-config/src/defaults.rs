@@ -1,0 +1,64 @@
+//! Keeps an entry's meaning when a release changes a default.
+//!
+//! Kong's database stores the defaults of the moment of a write, and kctl's entries leave defaults
+//! out. So a set records its plugins' defaults, and writes the former ones out once they change.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value};
+
+use crate::canonical::{build_writable, canonicalize};
+use crate::schema::{Kind, Record, Schema};
+use crate::{Entry, PackedJson};
+
+/// By plugin: the values of the fields that an entry leaves out.
+pub type Defaults = BTreeMap<String, PackedJson>;
+
+pub(crate) fn list_defaults(schema: &Schema) -> PackedJson {
+    canonicalize(schema, &Map::new()).into()
+}
+
+/// Adds to `entries` each `former` default that differs from the default in `schemas`.
+pub(crate) fn pin<'a>(
+    entries: impl IntoIterator<Item = &'a mut Entry>,
+    former: &Defaults,
+    schemas: &BTreeMap<String, Schema>,
+) {
+    let mut changed = BTreeMap::new();
+    for (plugin, former) in former {
+        if let Some(schema) = schemas.get(plugin) {
+            let values = select_changed(&former.unpack(), schema);
+            if !values.is_empty() {
+                changed.insert(plugin, (schema, values));
+            }
+        }
+    }
+    for entry in entries {
+        if let Some((schema, values)) = changed.get(&entry.name) {
+            let given = entry.config.unpack();
+            // A value under an old name must count as given.
+            let mut config = build_writable(schema, &given, None).unwrap_or(given);
+            add_missing(&mut config, values, &schema.config);
+            entry.config = config.into();
+        }
+    }
+}
+
+/// A default has changed if the schema reads the former value as another one than its own.
+fn select_changed(former: &Map<String, Value>, schema: &Schema) -> Map<String, Value> {
+    let present = list_defaults(schema).unpack();
+    let mut changed = canonicalize(schema, former);
+    changed.retain(|name, old| present.get(name) != Some(old));
+    changed
+}
+
+fn add_missing(given: &mut Map<String, Value>, former: &Map<String, Value>, record: &Record) {
+    for (name, old) in former {
+        let value = given.entry(name).or_insert_with(|| old.clone());
+        if let (Value::Object(given), Value::Object(old)) = (value, old)
+            && let Some(Kind::Record(inner)) = record.fields.get(name).map(|field| &field.kind)
+        {
+            add_missing(given, old, inner);
+        }
+    }
+}

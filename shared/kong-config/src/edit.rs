@@ -1,0 +1,144 @@
+//! What a change does to one plugin configuration: a creation, a deletion, or new values of fields.
+//!
+//! An edit keeps what Kong had before it. So kctl can tell at any later time whether another writer
+//! has interfered ([`replay`]), and can take back exactly this edit.
+
+mod replay;
+mod settings;
+
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
+
+use crate::compare::Action;
+use crate::{Entry, Scope};
+
+pub use replay::{Replay, force, replay};
+pub use settings::Settings;
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ConfigEdit {
+    pub kind: EditKind,
+    /// The configuration after the edit, or before it for a deletion. It has an id, and kctl's tag
+    /// if the entity in Kong has that.
+    pub entry: Entry,
+    /// The ids of the objects in the entry's scope, which outlast a rename.
+    #[serde(default, skip_serializing_if = "Scope::is_global")]
+    pub parents: Scope,
+    /// The edit was planned for the declarative file of one node. Other nodes skip it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_optional: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum EditKind {
+    Create,
+    Delete,
+    Update(Vec<FieldEdit>),
+}
+
+/// A field with the value that Kong had, and the value that it gets. Defaults are written out, and
+/// a list is one value. `None` is a key that a map lacks; revisions before feature level 7 also
+/// use it for a default.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct FieldEdit {
+    /// Like `["config", "redis", "port"]`.
+    pub path: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "keep_null")]
+    pub before: Option<Value>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "keep_null")]
+    pub after: Option<Value>,
+}
+
+/// A null switches a default off, so it differs from a missing value.
+fn keep_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Value>, D::Error> {
+    Value::deserialize(deserializer).map(Some)
+}
+
+/// A configuration that is neither as an edit expects it, nor as the edit would leave it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Conflict {
+    pub id: String,
+    pub plugin: String,
+    pub scope: Scope,
+    /// Such as "config.minute"; empty for the whole configuration.
+    pub field: String,
+    /// A later revision has made the difference, and no other tool.
+    pub is_from_kctl: bool,
+}
+
+impl Conflict {
+    pub fn new(entry: &Entry, path: &[String]) -> Self {
+        Self {
+            id: entry.id.clone().unwrap_or_default(),
+            plugin: entry.name.clone(),
+            scope: entry.scope.clone(),
+            // Deeper parts of a path can be keys of a map, which are values.
+            field: path[..path.len().min(2)].join("."),
+            is_from_kctl: false,
+        }
+    }
+
+    /// Such as "config.minute of rate-limiting for service shop". It has no value.
+    pub fn subject(&self) -> String {
+        let configuration = self.scope.subject(&self.plugin);
+        match self.field.as_str() {
+            "" => configuration,
+            field => format!("{field} of {configuration}"),
+        }
+    }
+}
+
+impl ConfigEdit {
+    pub fn id(&self) -> &str {
+        self.entry.id.as_deref().unwrap_or_default()
+    }
+
+    pub fn action(&self) -> Action {
+        match self.kind {
+            EditKind::Create => Action::Create,
+            EditKind::Delete => Action::Delete,
+            EditKind::Update(_) => Action::Update,
+        }
+    }
+
+    /// The edit that takes this one back.
+    pub fn invert(mut self) -> Self {
+        self.is_optional = false;
+        self.kind = match self.kind {
+            EditKind::Create => EditKind::Delete,
+            EditKind::Delete => EditKind::Create,
+            EditKind::Update(mut fields) => {
+                for field in &mut fields {
+                    std::mem::swap(&mut field.before, &mut field.after);
+                }
+                EditKind::Update(fields)
+            }
+        };
+        self
+    }
+
+    /// For two edits of one configuration: names a field to which both give the same value, or the
+    /// configuration if both create or delete it alike.
+    pub(crate) fn find_common_result(&self, other: &Self) -> Option<Conflict> {
+        let path = match (&self.kind, &other.kind) {
+            (EditKind::Delete, EditKind::Delete) => &[][..],
+            (EditKind::Create, EditKind::Create)
+                if Settings::of(&self.entry, None) == Settings::of(&other.entry, None) =>
+            {
+                &[]
+            }
+            (EditKind::Update(own), EditKind::Update(others)) => {
+                let is_common = |field: &&FieldEdit| {
+                    let mut others = others.iter();
+                    others.any(|other| other.path == field.path && other.after == field.after)
+                };
+                &own.iter().find(is_common)?.path
+            }
+            _ => return None,
+        };
+        Some(Conflict::new(&self.entry, path))
+    }
+}

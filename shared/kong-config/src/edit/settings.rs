@@ -1,0 +1,187 @@
+//! The values of a configuration as fields that can be compared and set one by one.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Map, Value, json};
+
+use super::FieldEdit;
+use crate::Entry;
+use crate::canonical::{build_writable, minimize};
+use crate::compare::{TAG, comparable_form};
+use crate::fit::carry_over;
+use crate::schema::Schema;
+use crate::secret::child_path;
+
+/// All that can change in a configuration without making it another one, except kctl's tag. With a
+/// schema, each value has one spelling, and the defaults are filled in.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Settings<'a> {
+    values: Value,
+    schema: Option<&'a Schema>,
+}
+
+impl<'a> Settings<'a> {
+    pub fn of(entry: &Entry, schema: Option<&'a Schema>) -> Self {
+        let values = json!({
+            "enabled": entry.enabled,
+            "instance_name": entry.instance_name,
+            "protocols": entry.protocols,
+            "tags": entry.tags,
+            "ordering": entry.ordering,
+            "config": entry.config,
+        });
+        Self::of_entity(values.as_object().unwrap_or(&Map::new()), schema)
+    }
+
+    /// `entity` is a row of Kong, or the body of a write.
+    pub fn of_entity(entity: &Map<String, Value>, schema: Option<&'a Schema>) -> Self {
+        let mut values = comparable_form(entity, schema);
+        if let Value::Array(tags) = &mut values["tags"] {
+            tags.retain(|tag| tag != TAG);
+        }
+        Self { values, schema }
+    }
+
+    /// The edits that lead to `other`.
+    pub fn diff(&self, other: &Self) -> Vec<FieldEdit> {
+        let mut edits = Vec::new();
+        collect_edits(&[], Some(&self.values), Some(&other.values), &mut edits);
+        edits
+    }
+
+    /// The fields in which `other` differs because a writer has made it so.
+    pub fn list_differences(&self, other: &Self) -> Vec<Vec<String>> {
+        let paths = self.diff(other).into_iter().map(|edit| edit.path);
+        paths.filter(|path| self.is_certain(path)).collect()
+    }
+
+    /// Whether the field's value says what a writer wanted. Without a database, Kong generates
+    /// values anew at each load. Without a schema, a missing value stands for an unknown default.
+    pub(super) fn is_certain(&self, path: &[String]) -> bool {
+        match (self.schema, path.split_first()) {
+            (Some(schema), Some((first, rest))) if first == "config" => {
+                let field = schema.config.field_at(rest);
+                field.is_none_or(|field| !field.is_generated())
+            }
+            (Some(_), _) => true,
+            (None, _) => self.get(path).is_some_and(|value| !value.is_null()),
+        }
+    }
+
+    pub(super) fn get(&self, path: &[String]) -> Option<&Value> {
+        path.iter()
+            .try_fold(&self.values, |value, name| value.get(name))
+    }
+
+    /// Whether setting the field to `value` would change nothing.
+    pub(super) fn has(&self, path: &[String], value: Option<&Value>) -> bool {
+        self.get(path) == value || self.with(path, value) == *self
+    }
+
+    pub(super) fn with(&self, path: &[String], value: Option<&Value>) -> Self {
+        let mut entity = self.values.as_object().cloned().unwrap_or_default();
+        set_field(&mut entity, path, value);
+        Self::of_entity(&entity, self.schema)
+    }
+
+    /// Gives `entry` these settings. A field that has its value already keeps its spelling, and a
+    /// value stays if the schema lacks its field.
+    pub fn write_into(&self, entry: &Entry) -> Entry {
+        let own = Self::of(entry, self.schema);
+        let mut result = entry.clone();
+        let is_different = |name: &str| own.values[name] != self.values[name];
+        let read_set =
+            |name: &str| serde_json::from_value::<BTreeSet<String>>(self.values[name].clone()).ok();
+
+        result.enabled = self.values["enabled"] != false;
+        result.instance_name = self.values["instance_name"].as_str().map(str::to_owned);
+        if is_different("protocols") {
+            result.protocols = read_set("protocols")
+                .filter(|names| self.schema.is_none_or(|schema| schema.protocols != *names));
+        }
+        if is_different("tags") {
+            result.tags = read_set("tags").unwrap_or_default();
+        }
+        if is_different("ordering") {
+            result.ordering = Some(self.values["ordering"].clone()).filter(Value::is_object);
+        }
+        if is_different("config") {
+            result.config = self.build_config(&own, entry.config.unpack()).into();
+        }
+        result
+    }
+
+    /// `own` are the settings of the configuration `given`.
+    fn build_config(&self, own: &Self, given: Map<String, Value>) -> Map<String, Value> {
+        let wanted = self.values["config"].as_object();
+        let wanted = wanted.cloned().unwrap_or_default();
+        let Some(schema) = self.schema else {
+            return wanted;
+        };
+        // A value that the entry leaves to Kong to generate must not end up in a file.
+        let edited_fields: BTreeSet<String> = own
+            .diff(self)
+            .into_iter()
+            .filter(|edit| self.is_certain(&edit.path) || edit.before != Some(Value::Null))
+            .filter_map(|edit| match &edit.path[..] {
+                [first, name, ..] if first == "config" => Some(name.clone()),
+                _ => None,
+            })
+            .collect();
+        if edited_fields.is_empty() {
+            return given;
+        }
+
+        let mut minimal = minimize(schema, &wanted);
+        // Kong rejects a field that has different values under its old and its new name.
+        let mut config = build_writable(schema, &given, None).unwrap_or_else(|_| given.clone());
+        for name in edited_fields {
+            match minimal.shift_remove(&name) {
+                Some(value) => config.insert(name, value),
+                None => config.shift_remove(&name),
+            };
+        }
+        carry_over(schema, &given, &mut config);
+        config
+    }
+}
+
+fn collect_edits(
+    path: &[String],
+    before: Option<&Value>,
+    after: Option<&Value>,
+    edits: &mut Vec<FieldEdit>,
+) {
+    match (before, after) {
+        _ if before == after => {}
+        (Some(Value::Object(before)), Some(Value::Object(after))) => {
+            let added = after.keys().filter(|name| !before.contains_key(*name));
+            for name in before.keys().chain(added) {
+                let path = child_path(path, name);
+                collect_edits(&path, before.get(name), after.get(name), edits);
+            }
+        }
+        _ => edits.push(FieldEdit {
+            path: path.to_vec(),
+            before: before.cloned(),
+            after: after.cloned(),
+        }),
+    }
+}
+
+/// Sets the field and creates the records on the way, or removes the field for `None`.
+pub(super) fn set_field(record: &mut Map<String, Value>, path: &[String], value: Option<&Value>) {
+    match (path, value) {
+        ([], _) => {}
+        ([name], Some(value)) => drop(record.insert(name.clone(), value.clone())),
+        ([name], None) => drop(record.shift_remove(name)),
+        ([name, rest @ ..], _) => {
+            if value.is_some() && !record.get(name).is_some_and(Value::is_object) {
+                record.insert(name.clone(), Map::new().into());
+            }
+            if let Some(Value::Object(inner)) = record.get_mut(name) {
+                set_field(inner, rest, value);
+            }
+        }
+    }
+}

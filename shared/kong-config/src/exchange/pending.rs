@@ -1,0 +1,170 @@
+//! Fits the edits that Kong still lacks to what Kong has now.
+//!
+//! Others may have written since the edits were planned. Their values must stay, so an agent
+//! writes Kong's present version of a configuration with only the edited fields replaced.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use super::{ConfigSet, KongSnapshot, Listing};
+use crate::Entry;
+use crate::compare::{Action, Change, Row, TAG, has_tag};
+use crate::edit::{ConfigEdit, Conflict, EditKind, Settings, replay};
+use crate::scope::{Index, Scope};
+
+/// Finds Kong's version of a configuration.
+pub(crate) struct LiveConfigs<'a> {
+    kong: &'a KongSnapshot,
+    pub index: Index<'a>,
+    by_id: HashMap<&'a str, &'a Row>,
+    by_scope: HashMap<(&'a str, &'a Scope), &'a Row>,
+}
+
+impl<'a> LiveConfigs<'a> {
+    pub fn new(kong: &'a KongSnapshot) -> Self {
+        let rows = || kong.rows.iter();
+        Self {
+            kong,
+            index: Index::new(&kong.objects),
+            by_id: rows().map(|row| (row.id.as_str(), row)).collect(),
+            by_scope: rows()
+                .map(|row| ((row.plugin.as_str(), &row.scope), row))
+                .collect(),
+        }
+    }
+
+    pub fn by_id(&self, id: &str) -> Option<&'a Row> {
+        self.by_id.get(id).copied()
+    }
+
+    pub fn by_scope(&self, plugin: &str, scope: &Scope) -> Option<&'a Row> {
+        let ids = self.index.resolve_ids(scope);
+        self.by_scope.get(&(plugin, &ids)).copied()
+    }
+
+    /// The entity with the id of `edit`, or else the one in its place. An entity that one of the
+    /// `edited_ids` has is left to its own edit.
+    pub fn find(&self, edit: &ConfigEdit, edited_ids: &BTreeSet<&str>) -> Option<&'a Row> {
+        let Entry { name, scope, .. } = &edit.entry;
+        let own = self.by_id(edit.id()).filter(|row| row.plugin == *name);
+        own.or_else(|| {
+            self.by_scope(name, scope)
+                .filter(|row| !edited_ids.contains(row.id.as_str()))
+        })
+    }
+
+    /// The entity with its secrets, and with kctl's tag if it has that.
+    pub fn export(&self, row: &Row) -> Option<Entry> {
+        let mut entry = Listing::UNMASKED.export_row(row, self.kong, &self.index)?;
+        if has_tag(&row.fields.unpack()) {
+            entry.tags.insert(TAG.to_owned());
+        }
+        Some(entry)
+    }
+
+    /// The edit that `change` makes. `entry` is kctl's version of the configuration afterwards.
+    pub fn record(&self, change: &Change, entry: Option<&Entry>) -> Option<ConfigEdit> {
+        let row = self.by_id(&change.id);
+        let (kind, mut entry) = match change.action {
+            Action::Delete => (EditKind::Delete, self.export(row?)?),
+            Action::Create => (EditKind::Create, entry?.clone()),
+            Action::Update => {
+                let schema = self.kong.schemas.get(&change.plugin);
+                let before = Settings::of_entity(&row?.fields.unpack(), schema);
+                let after = Settings::of_entity(&change.body.as_ref()?.unpack(), schema);
+                (EditKind::Update(before.diff(&after)), entry?.clone())
+            }
+        };
+        if change.action != Action::Delete {
+            entry.tags.insert(TAG.to_owned());
+        }
+        entry.scope = change.names.clone();
+        Some(ConfigEdit {
+            kind,
+            entry,
+            parents: change.scope.clone(),
+            is_optional: false,
+        })
+    }
+
+    /// Names the edit's objects as [`Self::export`] does, also if they were renamed.
+    pub fn follow_renames(&self, edit: &mut ConfigEdit) {
+        let entry = &mut edit.entry;
+        super::set::follow_rename(entry, Some(&edit.parents), None, &self.index);
+        entry.scope = self
+            .index
+            .to_portable(&self.index.resolve_ids(&entry.scope));
+    }
+}
+
+/// Groups edits by the id of their configuration, and keeps their order.
+pub(crate) fn group_by_id<'a>(
+    edits: impl IntoIterator<Item = &'a ConfigEdit>,
+) -> BTreeMap<&'a str, Vec<&'a ConfigEdit>> {
+    let mut chains = BTreeMap::<_, Vec<_>>::new();
+    for edit in edits {
+        chains.entry(edit.id()).or_default().push(edit);
+    }
+    chains
+}
+
+impl ConfigSet {
+    /// The edits that Kong may still lack, oldest first.
+    pub fn list_pending(&self) -> impl Iterator<Item = &ConfigEdit> {
+        self.earlier_edits.iter().chain(self.edits.iter().flatten())
+    }
+
+    /// Gives each entry with pending edits the values that Kong is to get. Returns the conflicts.
+    /// An older agent's revision has no edits, so its entries are written whole.
+    pub(crate) fn rebase(&mut self, kong: &KongSnapshot) -> Vec<Conflict> {
+        let mut edits: Vec<_> = self.list_pending().cloned().collect();
+        if edits.is_empty() {
+            return Vec::new();
+        }
+        let live = LiveConfigs::new(kong);
+        edits.iter_mut().for_each(|edit| live.follow_renames(edit));
+        let chains = group_by_id(&edits);
+        let edited_ids = chains.keys().copied().collect();
+
+        let mut conflicts = Vec::new();
+        let mut results = BTreeMap::new();
+        for (id, chain) in &chains {
+            let plugin = &chain[0].entry.name;
+            let Some(schema) = kong
+                .schemas
+                .get(plugin)
+                .filter(|_| self.owned.contains(*id))
+            else {
+                continue;
+            };
+            let row = live.find(chain[0], &edited_ids);
+            let row = row.filter(|row| self.owned.contains(&row.id));
+            let present = row.and_then(|row| live.export(row));
+            let outcome = replay(chain, present.as_ref(), Some(schema));
+            conflicts.extend(outcome.conflicts);
+            // Without an entity, there are no values to keep.
+            if let Some(result) = outcome.result.filter(|_| present.is_some()) {
+                results.insert(*id, (result, schema));
+            }
+        }
+        for entry in &mut self.entries {
+            if let Some((result, schema)) = entry.id.as_deref().and_then(|id| results.get(id)) {
+                *entry = Settings::of(result, Some(schema)).write_into(entry);
+                entry.scope.clone_from(&result.scope);
+            }
+        }
+        conflicts
+    }
+}
+
+impl KongSnapshot {
+    /// This Kong after the `changes`.
+    pub(super) fn with_changes(&self, changes: &[Change]) -> Self {
+        let changed_ids: BTreeSet<_> = changes.iter().map(|change| &change.id).collect();
+        let mut kong = self.clone();
+        kong.rows.retain(|row| !changed_ids.contains(&row.id));
+        for body in changes.iter().filter_map(|change| change.body.as_ref()) {
+            kong.add_row(&body.to_value());
+        }
+        kong
+    }
+}

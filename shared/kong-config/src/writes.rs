@@ -1,0 +1,207 @@
+//! Decides what an agent writes to Kong in one round, and what it only reports.
+//!
+//! It writes the pending edits of the revision. Every other difference from kctl's configurations
+//! is *drift*, which stays unless the agent's [`Duty`] says to repair it.
+
+mod drift;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_shared::codes::Code;
+use kctl_shared::configs::Drift;
+use kctl_shared::mutant::Mutant;
+use kctl_shared::spec::Failure;
+
+use crate::compare::{Action, Change};
+use crate::declarative::Edit;
+use crate::exchange::pending::LiveConfigs;
+use crate::exchange::{ConfigSet, KongSnapshot};
+use crate::schema::Schema;
+
+pub use drift::{Tense, describe};
+
+/// The differences that an agent overwrites besides those of the revision.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Repairs {
+    #[default]
+    None,
+    /// A deployed file lacks the configurations that kctl has created, because its owner never had
+    /// them. The agent adds these again.
+    OwnConfigs,
+    /// The group heals drift.
+    All,
+    /// The node's file has missed revisions. Its differences are no drift.
+    CatchUp,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Duty {
+    /// Kong may still lack the revision.
+    pub writes_revision: bool,
+    pub repairs: Repairs,
+    /// Plugins that are being removed or are not installed.
+    pub suspended: BTreeSet<String>,
+    /// Plugins whose configurations return to a declarative file after a removal.
+    pub returning: BTreeSet<String>,
+    /// For each plugin whose upgrade is about to end: the schema of its former release.
+    pub former_schemas: BTreeMap<String, Schema>,
+    /// Configurations that Kong has rejected for good, by id.
+    pub refused: BTreeMap<String, Failure>,
+    /// Those that it has rejected a moment ago. They are not tried again yet.
+    pub recently_refused: BTreeMap<String, Failure>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Writes {
+    /// The changes that the agent has to make.
+    pub due: Vec<Change>,
+    /// The ids of those among them that repair drift.
+    pub repaired_ids: BTreeSet<String>,
+    /// By id: configurations that Kong has rejected, or that cannot be written.
+    pub refused: BTreeMap<String, Failure>,
+    /// The differences that stay; those that open routes come first.
+    pub drift: Vec<Drift>,
+    /// The edit of the declarative file, if Kong has no database and there is anything to put there.
+    pub file_edit: Option<Edit>,
+}
+
+/// Why an agent makes a change.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reason {
+    Requested,
+    Repair,
+}
+
+/// Compares `set` with Kong, whose rows must lack the suspended plugins.
+pub fn plan(set: &ConfigSet, kong: &KongSnapshot, duty: &Duty) -> Writes {
+    let mut set = set.align_with_kong(kong);
+    let live = LiveConfigs::new(kong);
+    let mut writes = Writes::default();
+    if duty.writes_revision {
+        writes.refused = refuse_conflicts(&mut set, kong, duty);
+    }
+    if kong.declarative {
+        set.follow_adopted_ids(&live);
+    }
+    let (comparison, unusable) = set.compare_with(kong, &duty.suspended);
+
+    let is_in_revision = |id: &str| duty.writes_revision && set.changed.contains(id);
+    let mut findings = drift::Findings::new(&set, kong, &live);
+    for (position, problem) in unusable {
+        let entry = &set.entries[position];
+        let id = entry.id.clone().unwrap_or_default();
+        let message = format!("{}: {}", entry.scope.subject(&entry.name), problem.message);
+        if is_in_revision(&id) || duty.repairs_all() || duty.refused.contains_key(&id) {
+            writes
+                .refused
+                .insert(id, Failure::new(problem.code, message));
+        // Kong deletes a plugin entity together with its route, which is no drift.
+        } else if problem.code != Code::CONFIG_REFERENCE_UNKNOWN {
+            findings.add_unusable(entry, &problem.code, message);
+        }
+    }
+
+    for change in comparison.changes {
+        let id = &change.id;
+        let is_requested = is_in_revision(id) || Mutant::DriftOverwritten.is_planted();
+        let reason = if is_requested && duty.writes_revision {
+            Some(Reason::Requested)
+        } else {
+            duty.find_reason(&change, &set, &live)
+        };
+        let recent_refusal = duty.recently_refused.get(id).filter(|_| reason.is_some());
+        if let Some(why) = recent_refusal.or(duty.refused.get(id)) {
+            writes.refused.entry(id.clone()).or_insert(why.clone());
+        }
+        match reason {
+            _ if writes.refused.contains_key(id) => {}
+            // decK drops kctl's tag whenever it writes the same configuration.
+            _ if change.only_adds_tag() && reason != Some(Reason::Requested) => {}
+            Some(reason) => {
+                let repaired_id = (reason == Reason::Repair).then(|| id.clone());
+                writes.repaired_ids.extend(repaired_id);
+                writes.due.push(change);
+            }
+            None => findings.add_change(&change),
+        }
+    }
+    writes.drift = findings.finish();
+
+    if kong.declarative {
+        let usable_ids: BTreeSet<&String> = comparison.ids.values().collect();
+        let due_ids: BTreeSet<&str> = writes.due.iter().map(|change| change.id.as_str()).collect();
+        // The file may lack what Kong has already, if the agent was killed between the two writes.
+        let mut edit = set.build_edit(kong, &duty.suspended, |entry| {
+            let id = entry.id.clone().unwrap_or_default();
+            let is_wanted = due_ids.contains(id.as_str())
+                || is_in_revision(&id)
+                || duty.repairs_all()
+                || duty.returning.contains(&entry.name);
+            is_wanted && usable_ids.contains(&id) && !writes.refused.contains_key(&id)
+        });
+        edit.delete.retain(|id| !writes.refused.contains_key(id));
+        if !duty.writes_revision && !duty.repairs_all() {
+            edit.delete.clear();
+        }
+        edit.overwrites_file = duty.repairs_all();
+        let is_empty = edit.put.is_empty() && edit.delete.is_empty() && edit.withdraw.is_empty();
+        writes.file_edit = (!is_empty).then_some(edit);
+    }
+    writes
+}
+
+/// Fits the pending edits to Kong. A configuration with a conflict is not written at all, because
+/// nobody has checked a part of its edits alone.
+fn refuse_conflicts(
+    set: &mut ConfigSet,
+    kong: &KongSnapshot,
+    duty: &Duty,
+) -> BTreeMap<String, Failure> {
+    let conflicts = set.rebase(kong).into_iter();
+    conflicts
+        .filter(|conflict| !duty.suspended.contains(&conflict.plugin))
+        .map(|conflict| {
+            let message = format!(
+                "{} was changed without kctl since the plan",
+                conflict.subject()
+            );
+            (conflict.id, Failure::new(Code::CONFIG_CHANGED, message))
+        })
+        .collect()
+}
+
+impl Duty {
+    fn repairs_all(&self) -> bool {
+        matches!(self.repairs, Repairs::All | Repairs::CatchUp)
+    }
+
+    /// Decides on a change that the revision does not ask for.
+    fn find_reason(
+        &self,
+        change: &Change,
+        set: &ConfigSet,
+        live: &LiveConfigs<'_>,
+    ) -> Option<Reason> {
+        let is_missing = change.action == Action::Create && live.by_id(&change.id).is_none();
+        if self.repairs == Repairs::CatchUp
+            || (is_missing && self.returning.contains(&change.plugin))
+            || self.only_sets_new_fields(change)
+        {
+            // kctl's tag alone is no reason to write.
+            return Some(Reason::Requested).filter(|_| !change.only_adds_tag());
+        }
+        let is_own = is_missing && !set.is_adopted(&change.id);
+        let is_repaired =
+            self.repairs == Repairs::All || (self.repairs == Repairs::OwnConfigs && is_own);
+        is_repaired.then_some(Reason::Repair)
+    }
+
+    /// Kong could not store such values under the former release, so their absence is no drift.
+    fn only_sets_new_fields(&self, change: &Change) -> bool {
+        let Some(former) = self.former_schemas.get(&change.plugin) else {
+            return false;
+        };
+        let is_new = |path: &str| path.starts_with("config.") && !former.has_field(path);
+        change.action == Action::Update && change.fields.iter().all(|field| is_new(&field.path))
+    }
+}

@@ -1,0 +1,193 @@
+//! Says what other writers have changed, and which routes that has left without authentication.
+
+use std::collections::BTreeSet;
+
+use kctl_shared::codes::Code;
+use kctl_shared::configs::Drift;
+use kctl_shared::plural;
+
+use crate::compare::{Action, Change};
+use crate::exchange::pending::LiveConfigs;
+use crate::exchange::{ConfigSet, KongSnapshot};
+use crate::scope::Route;
+use crate::{Entry, Scope};
+
+/// A schema does not say what a plugin is for, so its name has to: `key-auth`, `oauth2`,
+/// `openid-connect`.
+const AUTHENTICATION_WORDS: [&str; 6] = ["auth", "jwt", "oidc", "openid", "saml", "keycloak"];
+
+/// More than other messages name, because each open route may need a look at its log.
+const MAX_NAMED_ROUTES: usize = 10;
+
+#[derive(Clone, Copy, Debug)]
+pub enum Tense {
+    /// Kong differs now.
+    Present,
+    /// Kong differed before the configuration was restored.
+    Past,
+}
+
+/// Describes a difference without any value, because values can be secret.
+pub fn describe(change: &Change, tense: Tense) -> String {
+    let [missing, left_over, differs] = match tense {
+        Tense::Present => ["is missing in Kong", "is left over in Kong", "differs in"],
+        Tense::Past => ["was missing", "was left over", "differed in"],
+    };
+    let subject = change.names.subject(&change.plugin);
+    match change.action {
+        Action::Create => format!("{subject} {missing}"),
+        Action::Delete => format!("{subject} {left_over}"),
+        Action::Update => {
+            let fields = list_outer_fields(change).into_iter();
+            format!("{subject} {differs} {}", Vec::from_iter(fields).join(", "))
+        }
+    }
+}
+
+/// Deeper parts of a path can be keys of a map, which are values.
+fn list_outer_fields(change: &Change) -> BTreeSet<String> {
+    let fields = change.fields.iter().filter(|field| !field.only_adds_tag());
+    fields
+        .map(|field| Vec::from_iter(field.path.split('.').take(2)).join("."))
+        .collect()
+}
+
+pub(super) struct Findings<'a> {
+    set: &'a ConfigSet,
+    kong: &'a KongSnapshot,
+    live: &'a LiveConfigs<'a>,
+    drift: Vec<Drift>,
+    /// The ids of the configurations that have drifted.
+    ids: Vec<Option<String>>,
+}
+
+impl<'a> Findings<'a> {
+    pub fn new(set: &'a ConfigSet, kong: &'a KongSnapshot, live: &'a LiveConfigs<'a>) -> Self {
+        Self {
+            set,
+            kong,
+            live,
+            drift: Vec::new(),
+            ids: Vec::new(),
+        }
+    }
+
+    pub fn add_change(&mut self, change: &Change) {
+        let mut drift = self.build(
+            &change.plugin,
+            &change.names,
+            describe(change, Tense::Present),
+        );
+        match change.action {
+            Action::Update => drift.fields = list_outer_fields(change),
+            Action::Create => {}
+            // The entity has moved to another scope, and the finding of its absence has the fix.
+            Action::Delete => return,
+        }
+        self.ids.push(Some(change.id.clone()));
+        self.drift.push(drift);
+    }
+
+    /// Adds an entry that Kong cannot have as it is, for the reason `code`.
+    pub fn add_unusable(&mut self, entry: &Entry, code: &Code, text: String) {
+        let names = self
+            .live
+            .index
+            .to_portable(&self.live.index.resolve_ids(&entry.scope));
+        let mut drift = self.build(&entry.name, &names, text);
+        if *code != Code::CONFIG_NOT_OURS {
+            drift.restore.clear();
+        }
+        self.ids.push(entry.id.clone());
+        self.drift.push(drift);
+    }
+
+    fn build(&self, plugin: &str, names: &Scope, text: String) -> Drift {
+        let ids = self.live.index.resolve_ids(names);
+        let mut restore = vec![plugin.to_owned()];
+        for ((kind, name), (_, id)) in names.parts().zip(ids.parts()) {
+            restore.push(format!("--{}", kind.as_str().replace('_', "-")));
+            // The command must survive a shell, whatever the object is called.
+            restore.push(if is_plain_word(name) { name } else { id }.to_owned());
+        }
+        Drift {
+            plugin: plugin.to_owned(),
+            scope: names.describe(),
+            text,
+            restore,
+            ..Drift::default()
+        }
+    }
+
+    pub fn finish(mut self) -> Vec<Drift> {
+        if !self
+            .drift
+            .iter()
+            .any(|drift| is_authentication(&drift.plugin))
+        {
+            return self.drift;
+        }
+        let entries = self.set.index_by_id();
+        let guarded: Vec<&Scope> = (self.kong.rows.iter())
+            .filter(|row| is_authentication(&row.plugin))
+            .filter(|row| row.fields.to_value()["enabled"] != false)
+            .map(|row| &row.scope)
+            .collect();
+        let mut open_routes: Vec<&Route> = self.kong.objects.routes.iter().collect();
+        open_routes.retain(|route| !guarded.iter().any(|scope| covers(scope, route)));
+
+        for (drift, id) in self.drift.iter_mut().zip(&self.ids) {
+            let entry = id.as_deref().and_then(|id| entries.get(id));
+            let Some(entry) = entry.filter(|entry| entry.enabled && is_authentication(&entry.name))
+            else {
+                continue;
+            };
+            let scope = self.live.index.resolve_ids(&entry.scope);
+            let routes = open_routes.iter().filter(|route| covers(&scope, route));
+            let mut names: Vec<_> = routes
+                .map(|route| route.name.as_deref().unwrap_or(&route.id))
+                .collect();
+            names.sort();
+            if !names.is_empty() {
+                let count = plural::count(names.len(), "route");
+                let verb = if names.len() == 1 { "is" } else { "are" };
+                drift.text +=
+                    &format!("; {count} {verb} open to everyone: {}", join_routes(&names));
+                drift.opens_routes = true;
+            }
+        }
+        self.drift.sort_by_key(|drift| !drift.opens_routes);
+        self.drift
+    }
+}
+
+fn join_routes(names: &[&str]) -> String {
+    match names.split_at_checked(MAX_NAMED_ROUTES) {
+        Some((named, others @ [_, ..])) => {
+            format!("{} and {} more", named.join(", "), others.len())
+        }
+        _ => names.join(", "),
+    }
+}
+
+fn is_authentication(plugin: &str) -> bool {
+    let name = plugin.to_ascii_lowercase();
+    AUTHENTICATION_WORDS.iter().any(|word| name.contains(word))
+}
+
+/// Whether a configuration with these ids runs for every request on the route.
+fn covers(scope: &Scope, route: &Route) -> bool {
+    let service = route.service.as_ref().map(|service| &service.id);
+    scope.consumer.is_none()
+        && scope.consumer_group.is_none()
+        && scope.route.as_ref().is_none_or(|id| *id == route.id)
+        && scope.service.as_ref().is_none_or(|id| Some(id) == service)
+}
+
+fn is_plain_word(name: &str) -> bool {
+    name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name.ends_with(|c: char| c.is_ascii_alphanumeric())
+        && name
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
+}

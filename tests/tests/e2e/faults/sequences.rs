@@ -1,8 +1,8 @@
 //! Runs random sequences of a user's commands through the real executable.
 //!
 //! A *script* names a setup of Kong and the commands. After each command, Kong's clients must get
-//! the answers that a model predicts, and the other invariants of [`checks`] must hold. A script
-//! that fails is shrunk, and printed in a form that can be run again.
+//! the answers that a model predicts, and the invariants of [`checks`] and [`writes`] must hold. A
+//! script that fails is shrunk, and printed in a form that can be run again.
 //!
 //! In a script's text, the first five words are the setup: datastore, mode of kctl, language of the
 //! plugin, number of routes, and kind of traffic. An optional sixth word is the layout of users on
@@ -15,10 +15,12 @@ mod checks;
 mod gateway;
 mod history;
 mod model;
+mod other_tool;
 mod releases;
 mod script;
 mod user;
 mod websockets;
+mod writes;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Once;
@@ -244,7 +246,7 @@ fn config_undo_does_not_return_to_a_value_that_threw() {
 fn the_fix_ends_the_harm_of_a_release_that_came_with_values() {
     assert_passes(&Script::parse(
         "postgres cluster lua few-routes short-requests
-         apply-neighbours apply-latent trigger-and-fix undo-to-harm",
+         apply-neighbours apply-latent trigger-and-fix undo-to-harm install-rescued",
     ));
 }
 
@@ -254,6 +256,33 @@ fn whole_changes_survive_signals_and_are_undone_in_any_order() {
         "hybrid cluster lua few-routes short-requests
          apply-neighbours interrupt-apply interrupt-undo set-latent-key set-right-key
          trigger-and-fix undo-older undo-rejected",
+    ));
+}
+
+#[test]
+fn edits_through_the_admin_api_stay_until_a_plan_replaces_them() {
+    assert_passes(&Script::parse(
+        "postgres cluster lua few-routes short-requests
+         apply-neighbours disable-by-hand set-throwing-key set-right-key undo-config
+         undo-beside-edit set-concurrently apply-over-edit",
+    ));
+}
+
+#[test]
+fn an_undo_stops_at_a_later_write_and_its_hint_overwrites_it() {
+    assert_passes(&Script::parse(
+        "postgres cluster lua few-routes short-requests
+         undo-after-recreation undo-after-recreation-by-hand undo-over-edit undo-config-over-edit
+         undo-after-deletion",
+    ));
+}
+
+#[test]
+fn a_deployed_file_stays_until_a_plan_replaces_its_values() {
+    assert_passes(&Script::parse(
+        "db-less local lua few-routes short-requests
+         edit-by-hand install set-key undo-config-beside-edit undo-over-edit edit-and-restore
+         delete-and-restore",
     ));
 }
 

@@ -4,6 +4,7 @@
 //! The first line of each panic message names the invariant. Shrinking compares that line to
 //! recognize the same failure.
 
+use std::iter;
 use std::process::Command;
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use kctl_tests::wait::within;
 use serde_json::Value;
 
 use super::gateway::Gateway;
+use super::model::shared::Shared;
 use super::model::{DEFAULT_EXTRA, Model, PRIORITY_BOUNDARY, Plugin, Release, Route};
 use super::releases::HEADER;
 use super::script::Language;
@@ -22,6 +24,9 @@ use super::websockets::send;
 
 /// How often each request is sent, so that it reaches more than one worker.
 const REPEATS: usize = 3;
+/// Background clients send only the right key. If a quarter of the requests after them had a wrong
+/// one, the route's log would show a lock-out. So the share of wrong keys is half of that.
+const RIGHT_KEYS_PER_WRONG_KEY: usize = 7;
 /// How long `status` may take to report no problem. This must be less than a minute: after a
 /// minute, `status` forgets an error even if the release that caused it still runs.
 const QUIET_WITHIN: Duration = Duration::from_secs(40);
@@ -73,13 +78,18 @@ fn predict_answer(model: &Model, language: Language, route: Route, key: &str) ->
     }
 }
 
+/// The keys of the requests with which a check tries one route of one proxy.
+fn list_keys(right_key: &str) -> impl Iterator<Item = &str> {
+    iter::once("wrong").chain(iter::repeat_n(right_key, RIGHT_KEYS_PER_WRONG_KEY))
+}
+
 /// The answers on the routes whose configurations a file decides.
 pub fn record_answers(gateway: &Gateway, model: &Model) -> Vec<Answer> {
     let right_key = &model.config(Route::Busy).unwrap().key;
     let mut answers = Vec::new();
     for node in gateway.proxies() {
         for route in [Route::Busy, Route::Idle] {
-            answers.extend([right_key, "wrong"].map(|key| send_request(node, route, key)));
+            answers.extend(list_keys(right_key).map(|key| send_request(node, route, key)));
         }
     }
     answers
@@ -93,7 +103,7 @@ pub fn find_wrong_answer(gateway: &Gateway, model: &Model) -> Option<String> {
             .filter(|route| model.is_in_play(route.plugin()))
         {
             let right_key = model.config(route).map_or("none", |config| &config.key);
-            for key in [right_key, "wrong"].repeat(REPEATS) {
+            for key in list_keys(right_key) {
                 let expected = predict_answer(model, gateway.setup.language, route, key);
                 let answer = send_request(node, route, key);
                 if answer != expected {
@@ -191,9 +201,9 @@ pub fn assert_idle(gateway: &Gateway, model: &Model, has_websockets: bool) {
         assert_fixes_parse(&status);
 
         let mut codes = problem_codes(&status);
-        // Background clients send the right key, and these checks a wrong one half of the time.
-        // When the checks follow the clients, the route's log cannot be told from a lock-out.
-        codes.retain(|code| *code != "REJECTIONS_ROSE");
+        if model.shared == Shared::Edited {
+            codes.retain(|code| *code != "CONFIG_DRIFT");
+        }
         if has_websockets {
             // Open websockets rightly keep old workers alive.
             codes.retain(|code| *code != "OLD_WORKERS");

@@ -4,7 +4,7 @@
 //! `--local`. [`Gateway`] starts such Kongs with their routes, and runs kctl against them.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kctl_tests::cluster::{Cluster, KctlOutput, get, request};
@@ -14,7 +14,7 @@ use kctl_tests::packaged::{Master, PackagedNode, can_switch_users};
 use kctl_tests::{DevNode, until};
 use serde_json::{Value, json};
 
-use super::model::Route;
+use super::model::{Route, shared};
 use super::script::{Connections, Control, Language, Layout, Routes, Setup, Store};
 use super::websockets::{self, UPSTREAM};
 use crate::kong_setups::hybrid::{make_control_plane, make_data_plane, wait_for_data_planes};
@@ -123,6 +123,15 @@ impl Gateway {
         }
     }
 
+    /// One node for each copy of the entities. Nodes with a database share one.
+    pub fn stores(&self) -> &[DevNode] {
+        if self.setup.store == Store::DbLess {
+            &self.nodes
+        } else {
+            &self.nodes[..1]
+        }
+    }
+
     pub fn command(&self, args: &[&str]) -> Command {
         match &self.kongs {
             Kongs::Cluster(cluster) => cluster.command(args),
@@ -208,7 +217,7 @@ fn configure(node: &DevNode, setup: Setup) {
         ("db_update_frequency", "0.5"),
         ("worker_state_update_frequency", "0.5"),
     ];
-    let file = Path::new(&node.conf).with_file_name("kong.yml");
+    let file = declarative_file(node);
     if setup.store == Store::DbLess {
         let mut content = format!(
             "_format_version: '3.0'\nservices:\n- {}\nroutes:\n",
@@ -227,6 +236,10 @@ fn configure(node: &DevNode, setup: Setup) {
     restart_with_settings(node, &lines);
 }
 
+pub fn declarative_file(node: &DevNode) -> PathBuf {
+    Path::new(&node.conf).with_file_name("kong.yml")
+}
+
 fn service() -> Value {
     json!({"name": "shop", "url": format!("http://{}", *UPSTREAM), "read_timeout": READ_TIMEOUT_MS})
 }
@@ -239,7 +252,7 @@ fn routes(setup: Setup) -> impl Iterator<Item = Value> {
         names.extend((0..1000).map(|number| format!("unused-{number}")));
     }
     names.extend(Route::ALL.iter().map(Route::to_string));
-    names.push(websockets::ROUTE.to_owned());
+    names.extend([shared::ROUTE, websockets::ROUTE].map(str::to_owned));
     names
         .into_iter()
         .map(|name| json!({"name": name, "paths": [format!("/{name}")]}))

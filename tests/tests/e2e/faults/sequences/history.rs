@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 use super::checks::{items, text};
 use super::gateway::Gateway;
 use super::model::changes::{Change, KEPT_CHANGES, Kind};
-use super::model::{DEFAULT_EXTRA, Model, Plugin, Route};
+use super::model::{DEFAULT_EXTRA, Model, Plugin, Route, shared};
 
 const KEY: &str = "config.key";
-const EXTRA: &str = "config.extra";
+pub const EXTRA: &str = "config.extra";
 
 /// The old and the new value of each release, configuration and field that differs.
 #[derive(Debug, Default, PartialEq)]
@@ -124,7 +124,9 @@ fn replay(details: &Value) -> Differences {
         // In the model, a plugin keeps its configurations from its removal to the undo of that.
         if items(&step["releases"]).is_empty() {
             for config in items(&step["configs"]) {
-                replay_config(&mut differences, config);
+                if config["plugin"] != shared::PLUGIN {
+                    replay_config(&mut differences, config);
+                }
             }
         }
     }

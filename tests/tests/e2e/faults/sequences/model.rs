@@ -10,6 +10,7 @@
 
 pub mod changes;
 pub mod neighbours;
+pub mod shared;
 mod tests;
 
 use std::collections::BTreeMap;
@@ -19,6 +20,7 @@ use kctl_tests::random::SeededRng;
 
 use self::changes::{Change, Kind, State};
 use self::neighbours::LATENT_KEY;
+use self::shared::Shared;
 use super::script::{Command, Language, Setup, Store};
 
 pub const DEFAULT_EXTRA: u32 = 5;
@@ -164,6 +166,7 @@ pub struct Model {
     by_hand: Option<Config>,
     /// The first file that was applied, which [`Command::ApplyFormer`] applies again.
     pub oldest_file: Option<ApplyFile>,
+    pub shared: Shared,
 }
 
 impl Model {
@@ -182,6 +185,7 @@ impl Model {
             are_former_configs_harmful: false,
             by_hand: None,
             oldest_file: None,
+            shared: Shared::Absent,
         }
     }
 
@@ -313,12 +317,12 @@ impl Model {
             .is_some_and(|target| target.flaw.is_none() && Some(target) != self.installed(plugin))
     }
 
-    /// Finds a plugin whose previous release was taken back for its harm.
-    pub fn find_rescued_plugin(&self) -> Option<Plugin> {
-        Plugin::ALL.iter().copied().find(|plugin| {
-            self.undo_target(*plugin)
-                .is_some_and(|target| target.flaw.is_some())
-        })
+    /// Finds a plugin's previous release that was taken back for its harm.
+    pub fn find_rescued_release(&self) -> Option<Release> {
+        Plugin::ALL
+            .iter()
+            .filter_map(|plugin| self.undo_target(*plugin))
+            .find(|target| target.flaw.is_some())
     }
 
     fn can_undo_configs(&self) -> bool {
@@ -402,8 +406,21 @@ impl Model {
             Command::UndoNeighbours => Plugin::NEIGHBOURS
                 .into_iter()
                 .all(|plugin| self.can_undo_release(plugin)),
-            Command::UndoToHarm => self.find_rescued_plugin().is_some(),
+            Command::UndoToHarm | Command::InstallRescued => self.find_rescued_release().is_some(),
             Command::UndoConfigToHarm => self.are_former_configs_harmful,
+            Command::EditByHand
+            | Command::DisableByHand
+            | Command::EditAndRestore
+            | Command::DeleteAndRestore
+            | Command::ApplyOverEdit
+            | Command::UndoBesideEdit
+            | Command::UndoConfigBesideEdit
+            | Command::UndoOverEdit
+            | Command::UndoConfigOverEdit
+            | Command::UndoAfterDeletion
+            | Command::UndoAfterRecreation
+            | Command::UndoAfterRecreationByHand
+            | Command::SetConcurrently => self.allows_shared(command),
         }
     }
 
@@ -412,7 +429,8 @@ impl Model {
         let before = self.state();
         let recorded = self.changes.len();
         self.perform(command);
-        // An undo of a whole change records itself, because it knows its target.
+        // An undo of a whole change records itself, because it knows its target. So does a command
+        // that makes several changes.
         if self.changes.len() == recorded
             && let Some(kind) = self.classify(command, &before)
         {
@@ -420,6 +438,9 @@ impl Model {
         }
         if matches!(command, Command::ApplyLatent | Command::SetLatentKey) {
             self.latent_change = Some(self.changes.len());
+        }
+        if matches!(command, Command::Apply | Command::ApplyFormer) {
+            self.prune_shared();
         }
         self.step += 1;
         self.seed = self.dice().below(u64::MAX) ^ command as u64;
@@ -513,6 +534,19 @@ impl Model {
                     self.undo_release(plugin);
                 }
             }
+            Command::EditByHand
+            | Command::DisableByHand
+            | Command::EditAndRestore
+            | Command::DeleteAndRestore
+            | Command::ApplyOverEdit
+            | Command::UndoBesideEdit
+            | Command::UndoConfigBesideEdit
+            | Command::UndoOverEdit
+            | Command::UndoConfigOverEdit
+            | Command::UndoAfterDeletion
+            | Command::UndoAfterRecreation
+            | Command::UndoAfterRecreationByHand
+            | Command::SetConcurrently => self.perform_shared(command),
             // These commands fail, are aborted, or change nothing.
             Command::InstallThrowing
             | Command::InstallBroken
@@ -530,6 +564,7 @@ impl Model {
             | Command::UndoRejected
             | Command::UndoToHarm
             | Command::UndoConfigToHarm
+            | Command::InstallRescued
             | Command::Restart => {}
         }
     }
@@ -635,6 +670,7 @@ fn may_follow_latent_flaw(command: Command) -> bool {
             | Command::InstallBroken
             | Command::SetKey
             | Command::SetRightKey
+            | Command::EditByHand
             | Command::Remove
             | Command::Undo
             | Command::Restart

@@ -10,7 +10,7 @@ use kctl_tests::plugins;
 use serde_json::json;
 
 use super::model::neighbours::{LATENT_KEY, THROWING_KEY};
-use super::model::{ApplyFile, DEFAULT_EXTRA, Flaw, Plugin, Release};
+use super::model::{ApplyFile, DEFAULT_EXTRA, Flaw, Plugin, Release, shared};
 use super::script::Language;
 
 /// The header with the plugin's version and the value of `extra`.
@@ -114,6 +114,16 @@ pub fn write_file(root: &Path, language: Language, file: &ApplyFile) -> PathBuf 
     });
 
     let path = root.join(format!("with-{version}.json"));
+    std::fs::write(&path, content.to_string()).unwrap();
+    path
+}
+
+/// A file with only the shared configuration.
+pub fn write_shared_file(root: &Path, max_age: u32) -> PathBuf {
+    let path = root.join("shared.json");
+    let entry =
+        json!({"name": shared::PLUGIN, "route": shared::ROUTE, "config": {"max_age": max_age}});
+    let content = json!({"_format_version": "3.0", "plugins": [entry]});
     std::fs::write(&path, content.to_string()).unwrap();
     path
 }

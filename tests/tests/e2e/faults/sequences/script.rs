@@ -163,6 +163,30 @@ word_enum! {
         FailConfigRehearsal = "fail-config-rehearsal",
         /// `kctl diff --rehearse` of a new release with a value that throws.
         RehearseDiff = "rehearse-diff",
+        /// Installs a release again after its rescue, which kctl must reject.
+        InstallRescued = "install-rescued",
+        /// Another tool edits the shared configuration, and the user runs commands that only read.
+        /// The edit stays during later commands. From here on, each command has a second writer.
+        EditByHand = "edit-by-hand",
+        DisableByHand = "disable-by-hand",
+        /// After an edit, the user runs the fix that `status` prints.
+        EditAndRestore = "edit-and-restore",
+        /// The same after a deletion. Without a database, an agent needs no fix.
+        DeleteAndRestore = "delete-and-restore",
+        ApplyOverEdit = "apply-over-edit",
+        /// The user sets a field, the other tool edits another, and the user runs `kctl undo`.
+        UndoBesideEdit = "undo-beside-edit",
+        UndoConfigBesideEdit = "undo-config-beside-edit",
+        /// Both write the same field. The undo stops, and the user runs the command in its hint.
+        UndoOverEdit = "undo-over-edit",
+        UndoConfigOverEdit = "undo-config-over-edit",
+        /// The same after the other tool has deleted the configuration.
+        UndoAfterDeletion = "undo-after-deletion",
+        /// The same for a creation, after kctl has deleted the configuration and created it again.
+        UndoAfterRecreation = "undo-after-recreation",
+        UndoAfterRecreationByHand = "undo-after-recreation-by-hand",
+        /// Two users run `kctl config set` at the same time, for different fields.
+        SetConcurrently = "set-concurrently",
     }
 }
 
@@ -180,6 +204,14 @@ impl Command {
         self <= Self::Restart
     }
 
+    /// Whether the command begins without the shared configuration. The others begin with it.
+    pub fn creates_shared_config(self) -> bool {
+        matches!(
+            self,
+            Self::UndoAfterRecreation | Self::UndoAfterRecreationByHand
+        )
+    }
+
     /// How likely the command is. Bugs in undos and rollbacks show only after a history of
     /// configurations and schemas, so the commands that build one are preferred.
     fn weight(self) -> usize {
@@ -191,6 +223,7 @@ impl Command {
             | Self::ChangeSchema
             | Self::ApplyNeighbours
             | Self::ApplyLatent
+            | Self::EditByHand
             | Self::UndoNeighbours => 3,
             Self::Apply
             | Self::ApplyMixed
@@ -202,6 +235,7 @@ impl Command {
             | Self::UndoNewest
             | Self::UndoRejected
             | Self::UndoToHarm
+            | Self::InstallRescued
             | Self::ApplyFormer
             | Self::InstallThrowing
             | Self::Remove

@@ -5,9 +5,11 @@
 //! setups, clients keep websockets open. Each keeps the nginx workers from before a reload alive
 //! (an old worker set), and kctl limits how many such sets an ordinary change may leave.
 
+mod fixes;
 mod harm;
 mod interruptions;
 mod rehearsals;
+mod second_writer;
 mod undos;
 
 use std::path::{Path, PathBuf};
@@ -15,7 +17,7 @@ use std::path::{Path, PathBuf};
 use kctl_tests::clients::Clients;
 use kctl_tests::cluster::KctlOutput;
 use kctl_tests::exit_code::{FINDINGS, IN_PROGRESS, OPERATION_FAILED, SUCCESS};
-use kctl_tests::go::{self, NAME};
+use kctl_tests::go::NAME;
 use kctl_tests::local_kong::path_with_kong;
 use kctl_tests::until;
 use serde_json::json;
@@ -27,6 +29,7 @@ use super::model::{ApplyFile, Flaw, Model, Plugin, Release, Route};
 use super::releases::{write_empty_file, write_file, write_release};
 use super::script::{Command, Connections, Control, Language, Setup, Store};
 use super::websockets::Websocket;
+use super::writes::Snapshot;
 
 /// Only a command that waits for a client's connection reaches this timeout.
 const TIMEOUT: &str = "100s";
@@ -38,6 +41,8 @@ const ACCEPT_DENIALS: &str = "--accept=4xx";
 const ACCEPT_REHEARSAL: &str = "--accept=rehearsal";
 /// Enough requests for kctl to see that a node has traffic.
 const WARM_UP_REQUESTS: u64 = 40;
+/// With so many right answers in a row, every worker has answered.
+const CORRECT_ROUNDS: usize = 15;
 /// The options with which a release is checked on traffic, but not rehearsed.
 const UNREHEARSED: [&str; 2] = ["--preflight", "parse"];
 
@@ -55,20 +60,27 @@ pub struct User {
     command_lines: Vec<String>,
     /// What kctl has printed during the present command.
     output: String,
+    /// Kong's configurations after the last write that a plan or another tool accounts for.
+    acknowledged: Snapshot,
+    /// The dry run of the present command, if that command may print only a part of its plan.
+    reviewed_plan: String,
 }
 
 impl User {
     /// Starts the Kongs of `setup`, without the plugin.
     pub fn start(setup: Setup) -> Self {
+        let gateway = Gateway::start(setup);
         Self {
             websockets: Vec::new(),
-            gateway: Gateway::start(setup),
+            acknowledged: Snapshot::take(&gateway),
+            gateway,
             model: Model::new(setup),
             last_command: None,
             checked_changes: 0,
             first_answers: None,
             command_lines: Vec::new(),
             output: String::new(),
+            reviewed_plan: String::new(),
         }
     }
 
@@ -85,6 +97,7 @@ impl User {
         let before = self.model.clone();
         self.model.advance(command);
         self.output.clear();
+        self.reviewed_plan.clear();
         // Compare the changes before kctl forgets them.
         if before.changes.len() >= self.checked_changes + KEPT_CHANGES / 2 {
             self.check_history(&before);
@@ -116,6 +129,24 @@ impl User {
         }
         checks::assert_commands_parse(&self.output);
         checks::assert_idle(&self.gateway, &self.model, !self.websockets.is_empty());
+        self.assert_writes_stay();
+    }
+
+    /// Checks that Kong still has what the last command or the other tool has left.
+    fn assert_writes_stay(&mut self) {
+        self.acknowledge("", "an acknowledged write does not stay");
+    }
+
+    fn assert_only_plan_is_written(&mut self, plan: &str) {
+        self.acknowledge(plan, "a command changes what its plan did not show");
+    }
+
+    fn acknowledge(&mut self, plan: &str, violation: &str) {
+        let now = Snapshot::take(&self.gateway);
+        let plan = format!("{}{plan}", self.reviewed_plan);
+        self.acknowledged
+            .assert_plan_leads_to(&now, &plan, violation);
+        self.acknowledged = now;
     }
 
     /// A documented limit: in hybrid mode, an upgrade or undo does not wait until data planes have
@@ -337,13 +368,27 @@ impl User {
                 SUCCESS,
             ),
             Command::UndoToHarm => {
-                let plugin = before.find_rescued_plugin().unwrap();
+                let plugin = before.find_rescued_release().unwrap().plugin;
                 let args = self.build_plugin_args(&["undo", plugin.as_str()]);
                 self.assert_undo_is_rejected(&args, Rejection::ReturnsToHarm);
             }
             Command::UndoConfigToHarm => {
                 self.assert_undo_is_rejected(&["config", "undo", "-y"], Rejection::ReturnsToHarm)
             }
+            Command::InstallRescued => self.install_rescued(before.find_rescued_release().unwrap()),
+            Command::EditByHand
+            | Command::DisableByHand
+            | Command::EditAndRestore
+            | Command::DeleteAndRestore
+            | Command::ApplyOverEdit
+            | Command::UndoBesideEdit
+            | Command::UndoConfigBesideEdit
+            | Command::UndoOverEdit
+            | Command::UndoConfigOverEdit
+            | Command::UndoAfterDeletion
+            | Command::UndoAfterRecreation
+            | Command::UndoAfterRecreationByHand
+            | Command::SetConcurrently => self.execute_shared(command, before),
         }
     }
 
@@ -457,15 +502,42 @@ impl User {
         );
     }
 
-    /// Runs kctl, and records its command line and output.
+    /// Runs kctl, records its command line and output, and checks the undo that it offers.
     fn try_kctl(&mut self, args: &[&str]) -> KctlOutput {
-        let line = self.format_command(args);
+        let output = self.run_under_laws(args);
+        let text = self.record_output(self.format_command(args), &output);
+        if let Some(undo) = fixes::find_undo_line(&text) {
+            self.assert_fix_is_accepted(undo);
+        }
+        output
+    }
+
+    /// Runs kctl, and checks the laws of [`writes`](super::writes).
+    fn run_under_laws(&mut self, args: &[&str]) -> KctlOutput {
+        self.assert_writes_stay();
         let output = self.gateway.kctl(args);
+        let line = self.format_command(args);
+        let text = format!("$ {line}\n{}{}", output.stderr, output.stdout);
+        if fixes::is_reading(args) {
+            let now = Snapshot::take(&self.gateway);
+            assert!(
+                now == self.acknowledged,
+                "a command that reads has written\n{text}\nbefore: {:?}\nafter: {now:?}",
+                self.acknowledged
+            );
+        } else {
+            self.assert_only_plan_is_written(&text);
+        }
+        output
+    }
+
+    /// Returns all that the command has printed.
+    fn record_output(&mut self, line: String, output: &KctlOutput) -> String {
         let text = format!("{}{}", output.stderr, output.stdout);
         println!("$ {line}\n{text}");
         self.command_lines.push(line);
         self.output += &text;
-        output
+        text
     }
 
     fn format_command(&self, args: &[&str]) -> String {
@@ -548,6 +620,7 @@ impl User {
         let path = path.to_str().unwrap();
         let diff = [&["diff", "-f", path, "--exit-code"], options].concat();
         self.kctl_at_once(&diff, FINDINGS);
+        self.reviewed_plan = self.output.clone();
         self.kctl(
             &[&["apply", "-f", path, "-y", ACCEPT_DENIALS], options].concat(),
             SUCCESS,
@@ -557,37 +630,34 @@ impl User {
 
     fn configure_by_hand(&mut self, key: &str) {
         let path = format!("/routes/{}/plugins", Route::ByHand);
-        self.command_lines.push(format!("POST {path}"));
-        create(
-            &self.gateway.nodes[0],
-            &path,
-            json!({"name": NAME, "config": {"key": key}}),
-        );
+        let body = json!({"name": NAME, "config": {"key": key}});
+        self.write_by_hand(&format!("POST {path}"), |gateway| {
+            create(&gateway.nodes[0], &path, body);
+        });
+        self.wait_for_right_answers();
+    }
 
-        // Kong does not report when all workers have the change, so require 20 correct rounds.
+    /// Kong does not report when all workers have another tool's write, so this requires many
+    /// correct rounds.
+    fn wait_for_right_answers(&self) {
         until("all workers to have the configuration", || {
-            (0..20)
+            (0..CORRECT_ROUNDS)
                 .all(|_| checks::find_wrong_answer(&self.gateway, &self.model).is_none())
                 .then_some(())
         });
     }
 
     fn start_clients(&self) -> Clients {
-        let clients = match self.gateway.setup.language {
-            Language::Lua => {
-                // Without a key, these clients would look like a lock-out by the last change.
-                let key = self
-                    .model
-                    .config(Route::Busy)
-                    .map_or("none", |config| &config.key);
-                Clients::start_with_headers(
-                    self.gateway.proxies(),
-                    &format!("/{}", Route::Busy),
-                    &format!("X-Key: {key}\r\n"),
-                )
-            }
-            Language::Go => go::start_clients(self.gateway.proxies()),
-        };
+        // Without a key, these clients would look like a lock-out by the last change.
+        let key = self
+            .model
+            .config(Route::Busy)
+            .map_or("none", |config| &config.key);
+        let clients = Clients::start_with_headers(
+            self.gateway.proxies(),
+            &format!("/{}", Route::Busy),
+            &format!("X-Key: {key}\r\n"),
+        );
         until("traffic", || {
             (clients.fewest_requests() >= WARM_UP_REQUESTS).then_some(())
         });
@@ -598,13 +668,16 @@ impl User {
     fn harm_and_undo(&mut self, release: Release) {
         self.install(release, &["--no-traffic-check"], SUCCESS);
         let _clients = self.start_clients();
-        until("status to name the harm", || {
+        let status = until("status to name the harm", || {
             let status = self.gateway.status();
             checks::assert_fixes_parse(&status);
             let codes = checks::problem_codes(&status);
             (codes.contains(&"PLUGIN_THROWS") || codes.contains(&"PLUGIN_SERVER_DOWN"))
-                .then_some(())
+                .then_some(status)
         });
+        for fix in harm::list_fixes(&status) {
+            self.assert_fix_is_accepted(fix);
+        }
         self.change_plugin(&["undo", NAME], SUCCESS);
     }
 

@@ -48,6 +48,8 @@ pub struct Change {
     pub after: State,
     /// The change that this one has taken back as a whole.
     undoes: Option<usize>,
+    /// It has also written the [shared](super::shared) configuration, which the states lack.
+    pub(super) is_shared: bool,
 }
 
 impl Change {
@@ -120,6 +122,7 @@ impl Model {
             before,
             after,
             undoes,
+            is_shared: false,
         });
     }
 
@@ -197,7 +200,9 @@ impl Model {
             Kind::Rescue => Rejection::ReturnsToHarm,
             Kind::RolledBack => Rejection::NothingToUndo,
             _ if is_undone => Rejection::NothingToUndo,
-            _ if self.is_uncertain(change, &later) => return Verdict::Uncertain,
+            _ if change.is_shared || self.is_uncertain(change, &later) => {
+                return Verdict::Uncertain;
+            }
             _ if would_remove_later_configs(change, &later) => Rejection::Conflict,
             _ => match self.revert(change, Plugin::ALL) {
                 None => Rejection::Conflict,

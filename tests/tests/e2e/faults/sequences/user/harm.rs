@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use kctl_tests::clients::Clients;
-use kctl_tests::exit_code::{OPERATION_FAILED, SUCCESS};
+use kctl_tests::exit_code::{CONFLICT, OPERATION_FAILED, SUCCESS};
 use kctl_tests::until;
 use serde_json::Value;
 
 use super::super::checks::{self, items, text};
 use super::super::model::neighbours::{LATENT_KEY, THROWING_KEY};
-use super::super::model::{Model, Plugin, Route};
+use super::super::model::{Model, Plugin, Release, Route};
 use super::super::releases::TRIGGER;
 use super::{ACCEPT_DENIALS, ACCEPT_REHEARSAL, User, WARM_UP_REQUESTS};
 
@@ -54,7 +54,9 @@ impl User {
 
     /// Sends the requests on which a latent flaw throws, and runs the fix that `status` prints.
     pub(super) fn trigger_and_fix(&mut self) {
-        let header = format!("{TRIGGER}: 1\r\n");
+        // The flaw throws for any key. This one is right once the fix is in effect.
+        let key = &self.model.config(Route::Left).unwrap().key;
+        let header = format!("{TRIGGER}: 1\r\nX-Key: {key}\r\n");
         let _clients = self.start_left_clients(&header);
         let status = until("status to name the harm on every proxy", || {
             let status = self.gateway.status();
@@ -71,9 +73,7 @@ impl User {
             "status does not have one fix for all nodes\n{fixes:?}\n{status:#}"
         );
         let fix = fixes.first().unwrap();
-        // The gateway adds this option itself.
-        let args: Vec<_> = fix.split(' ').filter(|arg| *arg != "--local").collect();
-        self.kctl_at_once(&args, SUCCESS);
+        self.run_fix(fix);
 
         assert!(
             !checks::has_server_errors(&self.gateway, Route::Left, &header),
@@ -84,6 +84,18 @@ impl User {
             &self.model,
             "the fix does not undo just the harmful change",
         );
+    }
+
+    /// Checks that a rescued release needs `--accept harm`.
+    pub(super) fn install_rescued(&mut self, release: Release) {
+        self.install(release, &[], CONFLICT);
+        let error = self.output.clone();
+        assert!(
+            error.contains("RETURNS_TO_HARM") && error.contains("--accept harm"),
+            "kctl does not say that the release did harm, and how to accept that\n{error}"
+        );
+        self.assert_hint_is_accepted(&error);
+        self.install(release, &["--accept", "harm", "--dry-run"], SUCCESS);
     }
 
     fn start_valid_clients(&self, model: &Model) -> Clients {
@@ -107,7 +119,7 @@ fn is_throwing(node: &Value) -> bool {
 }
 
 /// The first command that `status` suggests for each problem with errors.
-fn list_fixes(status: &Value) -> BTreeSet<&str> {
+pub fn list_fixes(status: &Value) -> BTreeSet<&str> {
     items(&status["attention"])
         .iter()
         .filter(|problem| matches!(text(&problem["code"]), "PLUGIN_THROWS" | "ERRORS_ROSE"))

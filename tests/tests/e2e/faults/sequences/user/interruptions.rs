@@ -30,23 +30,28 @@ impl User {
             super::ACCEPT_DENIALS,
         ];
         args.extend(option);
-        self.interrupt(&args);
+        self.interrupt(&args, &[]);
     }
 
     pub(super) fn interrupt_undo(&mut self, before: &Model) {
         let id = before.changes.len();
         // An `apply` is recognized by its files. A repeated undo needs its request id.
         let request_id = format!("00000000-0000-4000-8000-{id:012}");
-        self.interrupt(&["undo", &id.to_string(), "--request-id", &request_id]);
+        self.interrupt(&["undo", &id.to_string()], &["--request-id", &request_id]);
     }
 
     /// Interrupts the command, and then repeats it or only waits for its change.
-    fn interrupt(&mut self, args: &[&str]) {
+    fn interrupt(&mut self, args: &[&str], retry_options: &[&str]) {
         let mut dice = self.model.dice();
         let signal = *dice.pick(&["INT", "KILL"]);
         let lines = usize::try_from(dice.below(PROGRESS_LINES)).unwrap();
         let repeats_at_once = *dice.pick(&[true, false]);
 
+        // The signal may come before the command has printed its plan.
+        let dry_run = [args, &["--dry-run"]].concat();
+        self.reviewed_plan = self.run_under_laws(&dry_run).stdout;
+
+        let args = &[args, retry_options].concat();
         self.run_until_signal(args, lines, signal);
         if repeats_at_once || !self.wait_for_change() {
             self.kctl(args, SUCCESS);

@@ -65,5 +65,8 @@ impl User {
             output.code == exit_code && output.stderr.contains(code),
             "kctl does not reject the undo with {code}\n{output:?}"
         );
+        if matches!(reason, Rejection::Conflict | Rejection::ReturnsToHarm) {
+            self.assert_hint_is_accepted(&output.stderr);
+        }
     }
 }

@@ -653,6 +653,9 @@ pub struct ConfigReport {
     /// The first of the differences that the agent leaves alone.
     #[prost(message, repeated, tag = "13")]
     pub drift: ::prost::alloc::vec::Vec<Drift>,
+    /// The plugins of the configurations that have lost only kctl's tag.
+    #[prost(string, repeated, tag = "14")]
+    pub untagged: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A data plane of Kong's hybrid mode that has not shown its control plane that it runs the present configuration.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -498,9 +498,11 @@ pub struct ProblemFacts {
     pub undo: ::core::option::Option<SuggestedUndo>,
     /// For drift: the arguments with which `kctl config set` names the configuration.
     #[prost(string, repeated, tag = "6")]
+    #[serde(default)]
     pub restore: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// For drift: it has left routes without authentication.
     #[prost(bool, tag = "7")]
+    #[serde(default)]
     pub opens_routes: bool,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -1194,6 +1196,7 @@ pub struct ChangeView {
     pub obstacle: ::core::option::Option<ErrorView>,
     /// It stopped halfway, and no later change has done the rest.
     #[prost(bool, tag = "17")]
+    #[serde(default)]
     pub incomplete: bool,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -1248,6 +1251,7 @@ pub struct SuggestedUndo {
     pub plugins: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Others have changed the same fields since, so the undo needs --overwrite.
     #[prost(bool, tag = "4")]
+    #[serde(default)]
     pub overwrite: bool,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -6950,6 +6954,7 @@ pub struct ConfigsRequest {
     pub adopt: bool,
     /// Changes of single values. Other fields keep what Kong has when they are written. Needs members and agents of feature level 7.
     #[prost(message, repeated, tag = "7")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub patches: ::prost::alloc::vec::Vec<ConfigPatch>,
 }
 /// Changes the configuration of a plugin with exactly this scope, or creates it.
@@ -7004,6 +7009,7 @@ pub struct ConfigComparison {
     pub rehearsal: ::core::option::Option<RehearsalView>,
     /// What the history says about these changes, e.g. that a value was taken back for its harm.
     #[prost(string, repeated, tag = "8")]
+    #[serde(default)]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Set if a rescue has taken one of the values back. An apply then needs "harm" in `accept`.
     #[prost(message, optional, tag = "9")]
@@ -7124,6 +7130,7 @@ pub struct ConfigChange {
     pub fields: ::prost::alloc::vec::Vec<ConfigFieldChange>,
     /// The paths in `fields` whose present values were set without kctl. An empty path means the whole configuration.
     #[prost(string, repeated, tag = "7")]
+    #[serde(default)]
     pub overwrites: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -7325,6 +7332,7 @@ pub struct ConfigRevisionView {
     pub denials: ::core::option::Option<DenialsView>,
     /// For an automatic undo: the fields and configurations that it left, because others had changed them.
     #[prost(string, repeated, tag = "19")]
+    #[serde(default)]
     pub kept: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]

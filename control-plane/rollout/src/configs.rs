@@ -23,7 +23,7 @@ use kctl_core::state::command::Command;
 use kctl_core::state::configs::{Configs, suspended_plugins};
 use kctl_core::state::model::{ClusterState, Node};
 use kctl_shared::codes::Code;
-use kctl_shared::configs::{ConfigReport, Drift};
+use kctl_shared::configs::ConfigReport;
 use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::time::Timestamp;
@@ -204,16 +204,14 @@ pub fn applier_report<'a>(
     report_of(state, fleet, configs, applier)
 }
 
-/// The drift that the group's writers have found in their last comparisons.
-pub fn list_drift<'a>(
+/// What the group's writers have found in their last comparisons.
+pub fn list_reports<'a>(
     state: &'a ClusterState,
     fleet: &'a Fleet,
     group: &'a GroupName,
     configs: &'a Configs,
-) -> impl Iterator<Item = &'a Drift> {
-    writers(state, group, configs)
-        .filter_map(|node| report_of(state, fleet, configs, node))
-        .flat_map(|report| &report.drift)
+) -> impl Iterator<Item = &'a ConfigReport> {
+    writers(state, group, configs).filter_map(|node| report_of(state, fleet, configs, node))
 }
 
 /// The node's report, if it answers the applier's present grant.

@@ -13,7 +13,7 @@ use kctl_shared::configs::Drift;
 use kctl_shared::name::GroupName;
 use kctl_shared::time::Timestamp;
 
-use crate::configs::list_drift;
+use crate::configs::list_reports;
 use crate::fleet::Fleet;
 
 /// What an undo does about one effect of a change.
@@ -137,21 +137,57 @@ impl<'a> UndoPlanner<'a> {
             return Verdict::Refused(Obstacle::Forgotten);
         }
 
-        let own = effect.edits();
-        let is_edited_later = self
-            .list_later_revisions(revision.number)
-            .filter(|later| later.plugin == plugin)
-            .any(|later| {
-                own.zip(later.edits())
-                    .is_none_or(|(own, later)| own.may_overlap(later))
-            });
-        let has_drifted = list_drift(self.state, self.fleet, self.name, configs)
-            .any(|drift| drift.plugin == plugin && own.is_none_or(|own| may_touch(own, drift)));
-        if is_edited_later || has_drifted {
+        if self.is_edited_later(effect, revision) || self.is_edited_by_others(effect, revision) {
             Verdict::MayConflict
         } else {
             Verdict::TakeBack
         }
+    }
+
+    fn is_edited_later(&self, effect: &Effect<'_>, revision: &ConfigRevision) -> bool {
+        let plugin = effect.plugin;
+        let overlaps = |later: Option<&PluginEdits>| {
+            let both = effect.edits().zip(later);
+            both.is_none_or(|(own, later)| own.may_overlap(later))
+        };
+        let mut lasting = self.list_later_revisions(revision.number);
+        if lasting.any(|later| later.plugin == plugin && overlaps(later.edits())) {
+            return true;
+        }
+
+        // A change and its undo cancel out only if both came later, and met no other writer.
+        let revisions = self.group.configs.revisions.iter();
+        let mut later_revisions = revisions.filter(|later| later.number > revision.number);
+        later_revisions.any(|later| {
+            let mut targets = later.reverts.iter().chain(&later.undo_to);
+            let reaches_back = targets.any(|target| *target < revision.number);
+            let edits = later.edits_of(plugin);
+            let is_own = effect.change.revisions().any(|own| own == later.number);
+            let met_drift = (later.edits.iter()).any(|edits| edits.meets_drift.contains(plugin));
+            !is_own && (met_drift || (reaches_back && edits.is_some() && overlaps(edits)))
+        })
+    }
+
+    fn is_edited_by_others(&self, effect: &Effect<'_>, revision: &ConfigRevision) -> bool {
+        let plugin = effect.plugin;
+        let configs = &self.group.configs;
+        let own = effect.edits();
+        let has_whole_edit = own
+            .is_none_or(|own| own.more > 0 || own.first.iter().any(|edit| edit.fields.is_empty()));
+        // A revision that was superseded before Kong had it is concluded with a later one.
+        let revisions = configs.revisions.iter();
+        let refused = revisions
+            .filter(|later| later.number >= revision.number)
+            .find_map(|later| later.applied.as_ref());
+
+        // A configuration that Kong has refused is not among the drift.
+        refused.is_some_and(|refused| !refused.is_empty())
+            || list_reports(self.state, self.fleet, self.name, configs).any(|report| {
+                let mut drift = report.drift.iter().filter(|drift| drift.plugin == plugin);
+                !report.refused.is_empty()
+                    || (has_whole_edit && report.untagged.contains(plugin))
+                    || drift.any(|drift| own.is_none_or(|own| may_touch(own, drift)))
+            })
     }
 }
 

@@ -299,6 +299,13 @@ pub struct Answer {
     /// Where the request's revert meets the values of other writers.
     #[serde(default)]
     pub conflicts: Vec<Conflict>,
+    /// The plugins of the configurations that the request changes, and that others have changed too.
+    #[serde(default)]
+    pub meets_drift: BTreeSet<String>,
+    /// An earlier revision is not concluded yet, and conflicts with another writer. The request
+    /// cannot build on it.
+    #[serde(default)]
+    pub follows_conflict: bool,
     /// For a request that has patches or a revert: the configuration of each requested entry, as
     /// messages name it.
     #[serde(default)]

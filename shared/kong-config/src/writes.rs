@@ -14,6 +14,7 @@ use kctl_shared::spec::Failure;
 
 use crate::compare::{Action, Change};
 use crate::declarative::Edit;
+use crate::edit::Conflict;
 use crate::exchange::pending::LiveConfigs;
 use crate::exchange::{ConfigSet, KongSnapshot};
 use crate::schema::Schema;
@@ -61,6 +62,8 @@ pub struct Writes {
     pub refused: BTreeMap<String, Failure>,
     /// The differences that stay; those that open routes come first.
     pub drift: Vec<Drift>,
+    /// The plugins of the entities that have lost only kctl's tag.
+    pub untagged: BTreeSet<String>,
     /// The edit of the declarative file, if Kong has no database and there is anything to put there.
     pub file_edit: Option<Edit>,
 }
@@ -74,11 +77,12 @@ enum Reason {
 
 /// Compares `set` with Kong, whose rows must lack the suspended plugins.
 pub fn plan(set: &ConfigSet, kong: &KongSnapshot, duty: &Duty) -> Writes {
+    let deleted_ids = &set.owned - &set.ids();
     let mut set = set.align_with_kong(kong);
     let live = LiveConfigs::new(kong);
     let mut writes = Writes::default();
     if duty.writes_revision {
-        writes.refused = refuse_conflicts(&mut set, kong, duty);
+        writes.refused = refuse_conflicts(&mut set, &deleted_ids, kong, duty);
     }
     if kong.declarative {
         set.follow_adopted_ids(&live);
@@ -116,7 +120,9 @@ pub fn plan(set: &ConfigSet, kong: &KongSnapshot, duty: &Duty) -> Writes {
         match reason {
             _ if writes.refused.contains_key(id) => {}
             // decK drops kctl's tag whenever it writes the same configuration.
-            _ if change.only_adds_tag() && reason != Some(Reason::Requested) => {}
+            _ if change.only_adds_tag() && reason != Some(Reason::Requested) => {
+                writes.untagged.insert(change.plugin);
+            }
             Some(reason) => {
                 let repaired_id = (reason == Reason::Repair).then(|| id.clone());
                 writes.repaired_ids.extend(repaired_id);
@@ -154,11 +160,18 @@ pub fn plan(set: &ConfigSet, kong: &KongSnapshot, duty: &Duty) -> Writes {
 /// nobody has checked a part of its edits alone.
 fn refuse_conflicts(
     set: &mut ConfigSet,
+    deleted_ids: &BTreeSet<String>,
     kong: &KongSnapshot,
     duty: &Duty,
 ) -> BTreeMap<String, Failure> {
-    let conflicts = set.rebase(kong).into_iter();
+    let mut conflicts = set.rebase(kong);
+    // The set no longer owns an id that another tool has taken, so nothing would delete it.
+    let taken = set
+        .list_pending()
+        .filter(|edit| deleted_ids.contains(edit.id()) && !set.owned.contains(edit.id()));
+    conflicts.extend(taken.map(|edit| Conflict::new(&edit.entry, &[])));
     conflicts
+        .into_iter()
         .filter(|conflict| !duty.suspended.contains(&conflict.plugin))
         .map(|conflict| {
             let message = format!(

@@ -105,11 +105,16 @@ fn configure_generator() -> tonic_prost_build::Builder {
         .field_attribute(
             ".kctl.v1.NodeView.kong_rocks",
             "#[serde(default, skip_serializing_if = \"std::collections::BTreeMap::is_empty\")]",
-        )
-        .field_attribute(
-            ".kctl.v1.NodeView.kong_modules",
+        );
+    for field in [
+        ".kctl.v1.NodeView.kong_modules",
+        ".kctl.v1.ConfigsRequest.patches",
+    ] {
+        config = config.field_attribute(
+            field,
             "#[serde(default, skip_serializing_if = \"Vec::is_empty\")]",
         );
+    }
     for field in [
         ".kctl.v1.NodeView.architecture",
         ".kctl.v1.NodeView.plugins_setting",
@@ -145,6 +150,13 @@ fn configure_generator() -> tonic_prost_build::Builder {
         ".kctl.v1.RehearsalView.is_cut_short",
         ".kctl.v1.DifferenceView.assumptions",
         ".kctl.v1.DifferenceView.command",
+        ".kctl.v1.ChangeView.incomplete",
+        ".kctl.v1.ConfigChange.overwrites",
+        ".kctl.v1.ConfigComparison.warnings",
+        ".kctl.v1.ConfigRevisionView.kept",
+        ".kctl.v1.ProblemFacts.restore",
+        ".kctl.v1.ProblemFacts.opens_routes",
+        ".kctl.v1.SuggestedUndo.overwrite",
     ] {
         config = config.field_attribute(field, "#[serde(default)]");
     }

@@ -84,6 +84,10 @@ pub struct ConfigReport {
     /// The first of the differences that the agent leaves alone. From feature level 7.
     #[serde(default)]
     pub drift: Vec<Drift>,
+    /// The plugins of the configurations that another tool has written anew with the same values.
+    /// That is no drift, but no undo deletes them.
+    #[serde(default)]
+    pub untagged: BTreeSet<String>,
 }
 
 /// A configuration that was changed without kctl.

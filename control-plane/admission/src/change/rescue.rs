@@ -50,6 +50,32 @@ pub fn is_harm_seen(sources: ViewSources<'_>, group: &GroupName, effect: &Effect
     }
 }
 
+/// The plugins among `effects` that may have harmed clients. If some throw, it is only those.
+pub(super) fn list_suspects(
+    sources: ViewSources<'_>,
+    group: &GroupName,
+    effects: &[Effect<'_>],
+) -> BTreeSet<String> {
+    let throws = |effect: &&Effect<'_>| {
+        list_reached_nodes(sources, group, effect.part)
+            .iter()
+            .flat_map(|node| ongoing::list(sources.state, sources.fleet, node, sources.now))
+            .any(|series| may_cause(effect, &series))
+    };
+    let mut suspects: Vec<_> = effects.iter().filter(throws).collect();
+    if suspects.is_empty() {
+        suspects.extend(
+            effects
+                .iter()
+                .filter(|effect| is_harm_seen(sources, group, effect)),
+        );
+    }
+    suspects
+        .iter()
+        .map(|effect| effect.plugin.to_owned())
+        .collect()
+}
+
 fn may_cause(effect: &Effect<'_>, series: &ongoing::Series<'_>) -> bool {
     let came_first = matches!(effect.part, Part::Configs(revision) if series.precedes(revision));
     series.error.plugin == effect.plugin && !came_first

@@ -30,7 +30,7 @@ use kctl_shared::proto::v1;
 use kctl_shared::suggestion::SuggestedCommand;
 use kctl_views::ViewSources;
 
-use super::rescue::is_harm_seen;
+use super::rescue::list_suspects;
 use super::{ChangePlan, build_step};
 use crate::{max_watch, request};
 
@@ -149,9 +149,7 @@ impl<'a> Planner<'a> {
         }
 
         plan.change.undoes = Some(self.undone.number);
-        let harmful = effects.iter();
-        let harmful = harmful.filter(|effect| is_harm_seen(self.sources, self.name, effect));
-        let suspects: BTreeSet<_> = harmful.map(|effect| effect.plugin.to_owned()).collect();
+        let suspects = list_suspects(self.sources, self.name, &effects);
         plan.change.is_rescue = !suspects.is_empty();
         if self.sources.state.feature_level >= Level::SEVEN {
             plan.change.suspects = suspects;

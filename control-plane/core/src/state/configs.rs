@@ -46,7 +46,7 @@ const KEPT_REVISIONS: usize = 20;
 /// Adds a revision, which becomes what Kong should have.
 ///
 /// # Errors
-/// `CONFIG_CHANGED` when `revision` does not follow the newest one; `REQUEST_ID_REUSED`.
+/// `CONFIG_CHANGED` when `revision` was not planned for the newest one as it is now; `REQUEST_ID_REUSED`.
 pub(super) fn set(
     state: &mut ClusterState,
     at: LogStamp,
@@ -70,7 +70,15 @@ pub(super) fn set(
     }
 
     let newest = configs.newest().map_or(0, |revision| revision.number);
-    if revision.number != newest + 1 {
+    // Others may have built on the concluded edits, which an agent would now make again.
+    let repeats_edits = revision
+        .edits
+        .as_ref()
+        .is_some_and(|edits| edits.has_former_edits)
+        && configs
+            .newest()
+            .is_some_and(|former| former.applied.is_some());
+    if revision.number != newest + 1 || repeats_edits {
         let message = format!("the configurations of group {group} changed in the meantime");
         return Err(Rejection::new(Code::CONFIG_CHANGED, message).hint("run the command again"));
     }

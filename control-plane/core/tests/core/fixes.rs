@@ -69,6 +69,8 @@ fn write(world: &mut World, plugins: &[&str], service: &str, reverts: Option<u32
             is_repair: false,
             kept: Vec::new(),
             completes: Default::default(),
+            meets_drift: Default::default(),
+            has_former_edits: false,
         }),
         reverts,
         ..plain

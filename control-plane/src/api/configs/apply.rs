@@ -245,7 +245,7 @@ impl Api {
         let context = sealing_context(&update.group);
         let (sealed_set, edits) = try_join(
             self.vault.seal_and_store(&context, &bytes),
-            self.store_edits(level, &update, &compared.answer, completes),
+            self.store_edits(level, &update, compared, completes),
         )
         .await?;
         let watch = build_watch(level, &update, &compared.answer.comparison.changes);

@@ -10,7 +10,9 @@
 //! removed, or was removed. It stays in the set, but takes no part in the comparison.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use kctl_core::state::ClusterState;
 use kctl_core::state::access::Role;
 use kctl_core::state::changes::harm::TakenBack;
 use kctl_core::state::configs::{ConfigRevision, is_outdated, is_suspended};
@@ -27,12 +29,17 @@ use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;
+use kctl_shared::runtime::Poller;
 use kctl_views::configs::{change_view, problem_view};
 use kctl_views::rehearsal_result::RehearsalResult;
 use sha2::{Digest as _, Sha256};
 
 use crate::access::ensure_role;
 use crate::api::Api;
+
+/// An applier needs one round to find a conflict and report it.
+const CONCLUSION_TIMEOUT: Duration = Duration::from_secs(2);
+const CONCLUSION_POLL: Duration = Duration::from_millis(50);
 
 /// The result of comparing a request with Kong.
 pub(super) struct ComparedRequest {
@@ -210,6 +217,9 @@ impl Api {
             let mut compared = self
                 .compare_without_suspended(group, base, question)
                 .await?;
+            if compared.answer.follows_conflict {
+                return Err(self.wait_out_conflict(&compared.group, base).await);
+            }
             compared.former_harm = self.find_former_harm(&compared).await?;
             return Ok(compared);
         }
@@ -224,6 +234,24 @@ impl Api {
             rehearsal: None,
             former_harm: Vec::new(),
         })
+    }
+
+    /// Gives the applier time to conclude revision `number`, so that the next attempt can succeed.
+    async fn wait_out_conflict(&self, group: &GroupName, number: u32) -> Fault {
+        let is_open = |state: &ClusterState| {
+            let newest = state
+                .groups
+                .get(group)
+                .and_then(|record| record.configs.newest());
+            newest.is_some_and(|newest| newest.applied.is_none())
+        };
+        let poller = Poller::every(CONCLUSION_POLL).for_at_most(CONCLUSION_TIMEOUT);
+        while self.consensus.with_state(is_open) && poller.pause().await.is_ok() {}
+        let message = format!(
+            "revision {number} is still being written, and conflicts with a change made without kctl"
+        );
+        Fault::new(Code::CONFIG_CHANGED, message)
+            .hint("run the command again; if it fails again: kctl status")
     }
 
     /// Checks that the group's nodes have loaded `plugins`, and tells how it stores configurations.

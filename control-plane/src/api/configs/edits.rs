@@ -10,7 +10,7 @@ use kctl_core::state::operation::{Operation, OperationKind, decode_place};
 use kctl_kong_config::Scope;
 use kctl_kong_config::compare::{Action, Change};
 use kctl_kong_config::edit::{ConfigEdit, Conflict};
-use kctl_kong_config::exchange::{Answer, ConfigSet};
+use kctl_kong_config::exchange::ConfigSet;
 use kctl_kong_config::{revert, variables};
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
@@ -25,6 +25,7 @@ use kctl_views::secret_fields::mask_fields;
 use prost::Message as _;
 
 use super::ConfigUpdate;
+use super::compare::ComparedRequest;
 use crate::api::Api;
 
 /// The log names this many edits of each plugin, and counts the others.
@@ -44,9 +45,10 @@ impl Api {
         &self,
         level: Level,
         update: &ConfigUpdate,
-        answer: &Answer,
+        compared: &ComparedRequest,
         completes: BTreeSet<u32>,
     ) -> Result<Option<Edits>, Fault> {
+        let answer = &compared.answer;
         let changes = &answer.comparison.changes[..];
         if level < Level::SIX {
             return Ok(None);
@@ -76,6 +78,12 @@ impl Api {
                 Vec::new()
             },
             completes,
+            meets_drift: if level >= Level::SEVEN {
+                answer.meets_drift.clone()
+            } else {
+                BTreeSet::new()
+            },
+            has_former_edits: !compared.stored.changed.is_empty() && level >= Level::SEVEN,
             values: self
                 .vault
                 .seal_and_store(&sealing_context(group), &values.encode_to_vec())

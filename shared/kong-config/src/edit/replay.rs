@@ -146,6 +146,7 @@ fn update<'a>(
         config: config.into(),
         ..entry.clone()
     });
-    result.tags.insert(TAG.to_owned());
+    // The tag tells a later deletion whose entity this is.
+    result.tags.extend(entry.tags.get(TAG).cloned());
     result
 }

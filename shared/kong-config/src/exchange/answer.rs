@@ -44,6 +44,7 @@ impl Question {
     /// Computes the answer from a snapshot of Kong, in the steps that the module describes.
     pub fn answer(mut self, kong: &KongSnapshot) -> Answer {
         let index = Index::new(&kong.objects);
+        let unwritten_ids = self.stored.changed.clone();
         self.align_with_kong(kong, &index);
         let configs_before_fit = self.fit_to_releases(kong);
 
@@ -55,7 +56,10 @@ impl Question {
             };
         }
 
-        let mut unwritten = self.find_unwritten(kong);
+        let (mut unwritten, has_conflict) = self.find_unwritten(kong);
+        // The set has forgotten the ids that another tool has taken.
+        let follows_conflict = has_conflict || self.stored.changed != unwritten_ids;
+        let real_kong = kong;
         let kong = &*match &unwritten[..] {
             [] => Cow::Borrowed(kong),
             changes => Cow::Owned(kong.with_changes(changes)),
@@ -70,23 +74,23 @@ impl Question {
         entries.extend(self.remaining_stored_entries(&index));
         // A stored entry that Kong cannot accept now must not block a request about other entries.
         let first_stored_number = self.request.entries.len();
+        let live = LiveConfigs::new(kong);
         // A comparison that is only displayed also covers the entities that kctl does not own.
-        let adopt = self.request.adopt || self.only_shown;
+        let adopts_all = self.only_shown;
         let (mut comparison, skipped) = compare_usable(
             entries.iter().copied().enumerate().collect(),
             first_stored_number,
-            &self.stored.owned,
+            &self.list_writable_ids(&live),
             kong,
-            adopt,
+            adopts_all,
         );
         misspelt::add_suggestions(&mut comparison.problems, &self.request.entries, kong);
         comparison.problems.extend(expansion.problems);
 
-        let live = LiveConfigs::new(kong);
         if self.only_shown {
             ignore_tag_changes(&mut comparison);
         }
-        self.retain_requested_changes(&mut comparison, &entries);
+        self.retain_requested_changes(&mut comparison, &entries, &index);
         if !self.only_shown {
             overwrites::mark(&mut comparison.changes, &self.stored, kong, &live);
         }
@@ -98,6 +102,12 @@ impl Question {
         set.carry_over(&configs_before_fit, kong);
         forget_orphans(&mut set, &entries, &skipped, kong);
         set.record_edits(&comparison.changes, kong, &live);
+        if !unwritten_ids.is_empty() {
+            set.expect_rows_of(real_kong);
+        }
+        let mut meets_drift =
+            overwrites::list_drifted_plugins(&comparison.changes, &self.stored, &set, kong, &live);
+        meets_drift.extend(expansion.conflicts.iter().map(|one| one.plugin.clone()));
         self.show_repeated_changes(&mut comparison, unwritten);
 
         let requested = self.request.entries.iter().filter(|_| is_derived);
@@ -110,20 +120,42 @@ impl Question {
             forecast: Forecast::default(),
             rehearsal: None,
             conflicts: expansion.conflicts,
+            meets_drift,
+            follows_conflict,
             subjects: requested
                 .map(|entry| entry.scope.subject(&entry.name))
                 .collect(),
         }
     }
 
-    /// The writes of earlier revisions that an agent is about to make.
-    fn find_unwritten(&mut self, kong: &KongSnapshot) -> Vec<Change> {
+    /// The ids that kctl owns, and those that the request adopts. A stored entry adopts nothing.
+    fn list_writable_ids(&self, live: &LiveConfigs<'_>) -> BTreeSet<String> {
+        let mut ids = self.stored.owned.clone();
+        for entry in self.request.entries.iter().filter(|_| self.request.adopt) {
+            let by_id = entry.id.as_deref().and_then(|id| live.by_id(id));
+            let rows = by_id
+                .into_iter()
+                .chain(live.by_scope(&entry.name, &entry.scope));
+            ids.extend(rows.map(|row| row.id.clone()));
+        }
+        ids
+    }
+
+    /// The writes of earlier revisions that an agent is about to make, and whether it will refuse
+    /// one for a conflict.
+    fn find_unwritten(&mut self, kong: &KongSnapshot) -> (Vec<Change>, bool) {
         if self.stored.changed.is_empty() {
-            return Vec::new();
+            return (Vec::new(), false);
         }
         let mut rebased = self.stored.clone();
         let conflicts = rebased.rebase(kong);
-        let mut changes = rebased.compare_with(kong, &BTreeSet::new()).0.changes;
+        let (Comparison { mut changes, .. }, unusable) =
+            rebased.compare_with(kong, &BTreeSet::new());
+        let is_place_taken = unusable.iter().any(|(position, problem)| {
+            let id = rebased.entries[*position].id.as_ref();
+            problem.code == Code::CONFIG_NOT_OURS
+                && id.is_some_and(|id| rebased.changed.contains(id))
+        });
         changes.retain(|change| {
             let has_conflict = conflicts.iter().any(|conflict| conflict.id == change.id);
             rebased.changed.contains(&change.id) && !has_conflict
@@ -133,7 +165,7 @@ impl Question {
             self.stored
                 .record_edits(&changes, kong, &LiveConfigs::new(kong));
         }
-        changes
+        (changes, is_place_taken || !conflicts.is_empty())
     }
 
     /// A request that repeats an unwritten revision has no edits of its own. But Kong still differs
@@ -145,9 +177,14 @@ impl Question {
             requested_ids.remove(&change.id);
         }
         for change in unwritten {
-            if requested_ids.contains(&change.id) || self.request.delete.contains(&change.id) {
-                let is_entry = usize::from(change.action != Action::Delete);
-                comparison.unchanged = comparison.unchanged.saturating_sub(is_entry);
+            let is_entry = change.action != Action::Delete;
+            let repeated_ids = if is_entry {
+                &requested_ids
+            } else {
+                &self.request.delete
+            };
+            if repeated_ids.contains(&change.id) {
+                comparison.unchanged = comparison.unchanged.saturating_sub(is_entry.into());
                 comparison.changes.push(Change {
                     entry: None,
                     ..change
@@ -235,16 +272,27 @@ impl Question {
 
     /// Keeps only the changes that the request causes. If another stored entry differs from Kong,
     /// Kong was changed without kctl, and this request must not revert that.
-    fn retain_requested_changes(&self, comparison: &mut Comparison, entries: &[&Entry]) {
+    fn retain_requested_changes(
+        &self,
+        comparison: &mut Comparison,
+        entries: &[&Entry],
+        index: &Index<'_>,
+    ) {
         let requested_count = self.request.entries.len();
         let remaining_ids: BTreeSet<&str> = entries[requested_count..]
             .iter()
             .filter_map(|entry| entry.id.as_deref())
             .collect();
+        // Without a database, an adopted entity can get another id at each load.
+        let remaining_places: BTreeSet<_> = entries[requested_count..]
+            .iter()
+            .map(|entry| (&entry.name, index.resolve_ids(&entry.scope)))
+            .collect();
         comparison.changes.retain(|change| {
             let Some(entry_number) = change.entry else {
-                // Only a deletion has no entry. It is requested unless the set still has that id.
-                return !remaining_ids.contains(change.id.as_str());
+                // Only a deletion has no entry. It is requested unless the set still has the entity.
+                return !remaining_ids.contains(change.id.as_str())
+                    && !remaining_places.contains(&(&change.plugin, change.scope.clone()));
             };
             // decK drops kctl's tag when it rewrites an entity. kctl still knows the entity by its
             // id, so that alone needs no change.
@@ -313,6 +361,8 @@ impl Answer {
                 ..edit
             });
         }
+        self.meets_drift.extend(other.meets_drift);
+        self.follows_conflict |= other.follows_conflict;
         self.conflicts.extend(other.conflicts);
         self.conflicts.sort();
         self.conflicts.dedup();

@@ -55,6 +55,7 @@ impl<'a> LiveConfigs<'a> {
     /// The entity with its secrets, and with kctl's tag if it has that.
     pub fn export(&self, row: &Row) -> Option<Entry> {
         let mut entry = Listing::UNMASKED.export_row(row, self.kong, &self.index)?;
+        entry.scope = self.index.to_portable(&row.scope);
         if has_tag(&row.fields.unpack()) {
             entry.tags.insert(TAG.to_owned());
         }

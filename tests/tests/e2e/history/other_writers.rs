@@ -4,9 +4,7 @@ use std::fs;
 
 use kctl_tests::clients::Clients;
 use kctl_tests::cluster::{Cluster, request};
-use kctl_tests::kong_nodes::{
-    create_entity, reload_by_hand, restart_with_settings, str_field, use_on_route,
-};
+use kctl_tests::kong_nodes::{create_entity, restart_with_settings, str_field, use_on_route};
 use kctl_tests::local_kong::LocalKong;
 use kctl_tests::output::assert_contains;
 use kctl_tests::{exit_code, plugins, until};
@@ -211,7 +209,7 @@ fn a_deployed_file_keeps_its_values_and_gets_kctls_own_configurations_back() {
     kctl("config set correlation-id -y --no-traffic-check").ok();
 
     let deployed = write_file(2);
-    reload_by_hand(&kong.node);
+    restart_with_settings(&kong.node, &[]);
     assert_contains(&kctl("history").ok(), "cors, global: adopted");
     assert_contains(
         &kctl("status").stdout,

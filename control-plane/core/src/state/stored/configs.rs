@@ -111,6 +111,14 @@ pub struct Edits {
     /// The earlier changes that had stopped halfway, and whose missing steps this `apply` replaces.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub completes: BTreeSet<u32>,
+    /// The plugins whose configurations others had changed before this revision did. `by_plugin`
+    /// compares with Kong, so it does not tell how kctl's own values changed there.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub meets_drift: BTreeSet<String>,
+    /// The former revision was not concluded when this one was planned, so its set has the edits
+    /// of both.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_former_edits: bool,
 }
 
 /// The configurations of one plugin that a revision creates, updates or deletes.
@@ -227,7 +235,11 @@ impl ConfigRevision {
 
     pub(in crate::state) fn needs_level_seven(&self) -> bool {
         self.edits.as_ref().is_some_and(|edits| {
-            edits.is_repair || !edits.kept.is_empty() || !edits.completes.is_empty()
+            edits.is_repair
+                || !edits.kept.is_empty()
+                || !edits.completes.is_empty()
+                || !edits.meets_drift.is_empty()
+                || edits.has_former_edits
         })
     }
 

@@ -59,6 +59,8 @@ impl World {
             is_repair: false,
             kept: Vec::new(),
             completes: Default::default(),
+            meets_drift: Default::default(),
+            has_former_edits: false,
         };
         ConfigRevision {
             edits: Some(edits),

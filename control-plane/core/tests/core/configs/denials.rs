@@ -81,6 +81,8 @@ fn edit(number: u32, configs: &[(&str, Option<RouteKey>)]) -> ConfigRevision {
             is_repair: false,
             kept: Vec::new(),
             completes: Default::default(),
+            meets_drift: Default::default(),
+            has_former_edits: false,
         }),
         watch: Some(watch),
         ..revision(number)

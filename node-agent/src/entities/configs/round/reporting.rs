@@ -52,6 +52,7 @@ pub(super) fn report_differences(
         due,
         refused,
         mut drift,
+        untagged,
         ..
     } = writes;
     let unwritten = due
@@ -68,6 +69,7 @@ pub(super) fn report_differences(
         .take(MAX_DESCRIPTIONS)
         .collect();
     report.drift = drift;
+    report.untagged = untagged;
 
     report.lacking = find_lacking_configs(&refused, task, set, spec);
     report.refused = refused;

@@ -10,7 +10,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use serde_json::Value;
 
-use crate::compare::{Action, Change, Comparison, Row};
+use crate::compare::{Action, Change, Comparison, Row, TAG, has_tag};
 use crate::defaults::list_defaults;
 use crate::entry::Entry;
 use crate::exchange::pending::LiveConfigs;
@@ -109,6 +109,21 @@ impl ConfigSet {
         for plugin in BTreeSet::from_iter(plugins) {
             if let Some(schema) = kong.schemas.get(&plugin).filter(|_| !kong.declarative) {
                 self.defaults.insert(plugin, list_defaults(schema));
+            }
+        }
+    }
+
+    /// The revision was planned for a Kong with all earlier writes, but its agent may meet the
+    /// entities that `kong` has now. It must not take those for another tool's replacements.
+    pub(super) fn expect_rows_of(&mut self, kong: &KongSnapshot) {
+        let live = LiveConfigs::new(kong);
+        self.created.retain(|id| live.by_id(id).is_none());
+        for edit in self.edits.iter_mut().flatten() {
+            let row = live.by_id(edit.id());
+            if edit.action() == Action::Delete
+                && row.is_some_and(|row| !has_tag(&row.fields.unpack()))
+            {
+                edit.entry.tags.remove(TAG);
             }
         }
     }

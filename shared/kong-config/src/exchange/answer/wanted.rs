@@ -155,7 +155,7 @@ impl Question {
                 expansion.conflicts.push(conflict);
             }
             if revert.overwrites {
-                outcome.result = force(chain, present.as_ref(), schema);
+                outcome.result = force(chain, present.as_ref().or(stored), schema);
                 taken_ids.extend(is_foreign.then(|| present_id.to_owned()));
             } else if is_blocked {
                 continue;

@@ -113,7 +113,9 @@ fn find_hidden_difference(
     };
     // The plans of a removal and of its undo only count configurations. The model predicts them.
     let may_follow_plugin = subject.plugin != shared::PLUGIN;
-    let is_shown = plan.contains(&format_heading(sign, subject));
+    // With `--local`, the next change repairs a deployed file, and says so.
+    let repair = format!("restored: {} for route {}", subject.plugin, subject.route);
+    let is_shown = plan.contains(&format_heading(sign, subject)) || plan.contains(&repair);
     (!is_shown && !may_follow_plugin).then(|| format!("it was {what}"))
 }
 

@@ -8,7 +8,7 @@ use kctl_tests::cluster::{get, proxy_header};
 use kctl_tests::kong_nodes::{restart_with_settings, str_field};
 use serde_json::{Value, json};
 
-use super::{Machine, V0_5};
+use super::{Machine, V0_5, assert_no_field_lost};
 
 /// The numbers of the recorded changes.
 const APPLY_OF_SEVERAL_STEPS: &str = "2";
@@ -18,6 +18,8 @@ const CREATION: &str = "5";
 const DELETION: &str = "6";
 const UNDO_OF_NOTE: &str = "8";
 const SET_OF_SIZE: &str = "9";
+/// 0.5.0 offered an undo of these changes, although later ones are in its way.
+const EDITED_LATER: [u64; 4] = [1, 10, 11, 14];
 
 /// All configurations in a Kong, by names such as "delta on steps".
 #[derive(Debug, PartialEq)]
@@ -73,12 +75,18 @@ fn edit_by_hand(machine: &Machine, old: &str, new: &str) {
 #[test]
 fn the_history_shows_every_change_as_the_release_did() {
     let machine = Machine::start(V0_5, "local");
-    machine.assert_prints_as_recorded("history", "changes.json");
-    let changes = machine.released.json("local/changes.json");
-    for change in changes.as_array().unwrap() {
-        let id = &change["id"];
-        machine.assert_prints_as_recorded(&format!("history {id}"), &format!("change-{id}.json"));
+    let mut changes = machine.released.json("local/changes.json");
+    for change in changes.as_array_mut().unwrap() {
+        let id = change["id"].as_u64().unwrap();
+        let mut details = machine.released.json(&format!("local/change-{id}.json"));
+        if EDITED_LATER.contains(&id) {
+            change["undoable"] = false.into();
+            details["undoable"] = false.into();
+        }
+        let location = format!("change {id}");
+        assert_no_field_lost(&details, &machine.json(&format!("history {id}")), &location);
     }
+    assert_no_field_lost(&changes, &machine.json("history"), "changes");
 }
 
 #[test]

@@ -219,9 +219,13 @@ impl ChurnChecker {
         self.lease_check_suspended_until = now.plus_ms(LEASE_MS);
     }
 
+    pub fn can_rely_on_leases(&self, now: Timestamp) -> bool {
+        now >= self.lease_check_suspended_until
+    }
+
     /// Checks the invariant "Task" after a step of an agent.
     pub fn check_single_writer(&self, id: &NodeId, node: &Node, now: Timestamp) -> CheckResult {
-        if now < self.lease_check_suspended_until {
+        if !self.can_rely_on_leases(now) {
             return Ok(());
         }
         // An agent begins a write only if its lease outlasts the request.

@@ -62,7 +62,7 @@ pub const REQUIRED_FAULTS: [&str; 20] = [
     "other writer: deleted",
     "other writer: created anew",
     "other writer: deployed a file",
-    "other writer: lost in the gap",
+    "edit lost in the gap before a write",
 ];
 
 /// Kong's rows, the files of all revisions, and the history that the invariants need.

@@ -42,6 +42,7 @@ use super::churn::ChurnChecker;
 use super::control::group;
 use super::machine::Machine;
 use super::node_lifecycle::LifecycleChecker;
+use super::pods::is_pod;
 
 const ADMIN_API_FENCE: &str = "Admin API fence";
 const UNLOAD_BARRIER: &str = "unload barrier";
@@ -391,8 +392,11 @@ fn check_purge_barrier(operation: &Operation, snapshot: &Snapshot<'_>) -> CheckR
         return Ok(());
     }
     let plugin = &operation.plugin;
+    // A pod that arrives after the last barrier takes no part. It drops the plugin as a leftover.
+    let leftovers = snapshot.cluster.groups[&group()].leftovers.get(plugin);
     let offender = snapshot
         .known_machines()
+        .filter(|(node, _)| !(is_pod(node) && leftovers.is_some_and(|all| all.contains_key(*node))))
         .find(|(_, machine)| machine.runs(plugin) || machine.stored.contains_key(plugin))
         .map(|(node, _)| node);
     require(PURGE_BARRIER, offender.is_none(), || {

@@ -48,7 +48,10 @@ impl ConfigWork {
     /// Whether the agent's report describes Kong as it is now.
     pub(super) fn has_compared(&self, kong: &Kong) -> bool {
         let idle = self.idle.as_ref();
-        idle.is_some_and(|idle| idle.kong_version == kong.version)
+        idle.zip(self.report.as_ref())
+            .is_some_and(|(idle, report)| {
+                idle.task.grant == report.grant && idle.kong_version == kong.version
+            })
     }
 }
 
@@ -124,6 +127,7 @@ impl Round {
             replaced,
             written,
             task: self.compared.task.clone(),
+            is_confirmed: self.confirmed,
         });
     }
 }
@@ -197,6 +201,7 @@ impl Process {
         report.pending = round.write_count;
         report.refused = refused;
         report.drift = round.writes.drift;
+        report.untagged = round.writes.untagged;
         report.waiting = None;
         report.except.clone_from(&task.except);
         report.scans += 1;

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use kctl_kong_config::edit::Conflict;
-use kctl_rollout::configs::{applier_report, list_drift};
+use kctl_rollout::configs::{applier_report, list_reports};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use kctl_views::ViewSources;
@@ -32,7 +32,7 @@ impl World {
         for command in self.members[self.leader].view(self.now, list_fixes) {
             let is_restore = matches!(command, ConfigCommand::Restore(_));
             match self.plan_command(command.clone()) {
-                Err(Refusal::Unavailable) => self.count("fix excused: no agent or no plugin"),
+                Err(Refusal::Unavailable) => self.count("fix excused: no command can run now"),
                 _ if is_restore && !is_current => self.count("fix excused: drift not reported yet"),
                 Err(Refusal::Conflicts(conflicts))
                     if !conflicts.iter().any(|one| self.can_know(one, is_current)) =>
@@ -118,7 +118,8 @@ fn list_fixes(sources: ViewSources<'_>) -> Vec<ConfigCommand> {
         return Vec::new();
     };
     let mut fixes = Vec::new();
-    for drift in list_drift(sources.state, sources.fleet, &name, &record.configs) {
+    let reports = list_reports(sources.state, sources.fleet, &name, &record.configs);
+    for drift in reports.flat_map(|report| &report.drift) {
         // The arguments of `config set`, such as `key-auth --route pay`.
         if let [plugin, _, route] = &drift.restore[..] {
             fixes.push(ConfigCommand::Restore(Place::find(plugin, route)));

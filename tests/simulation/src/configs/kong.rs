@@ -3,7 +3,7 @@
 //! A *row* is a configuration with its values. A *place* is a plugin on a route; Kong allows one row
 //! in each. The model has four places, so that writers often meet.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::LazyLock;
 
@@ -39,7 +39,8 @@ pub const WINDOW: &str = "config.window";
 pub const ENABLED: &str = "enabled";
 /// It has kctl's tag, or nothing.
 pub const TAGS: &str = "tags";
-pub const FIELDS: [&str; 4] = [LIMIT, WINDOW, ENABLED, TAGS];
+/// The fields that users set.
+pub const FIELDS: [&str; 3] = [LIMIT, WINDOW, ENABLED];
 const DEFAULT_WINDOW: u64 = 60;
 
 /// The schema of every plugin and release.
@@ -113,7 +114,7 @@ pub fn has_loaded(machine: &Machine, plugin: &str) -> bool {
 #[derive(Clone, PartialEq)]
 pub struct Row {
     pub place: Place,
-    /// Has all of [`FIELDS`], because Kong stores the defaults too.
+    /// Has [`TAGS`] and all of [`FIELDS`], because Kong stores the defaults too.
     pub values: BTreeMap<&'static str, Value>,
 }
 
@@ -179,9 +180,13 @@ impl Row {
         }
     }
 
+    pub fn has_tag(&self) -> bool {
+        self.values[TAGS] == json!([TAG])
+    }
+
     /// Compares all fields except kctl's tag.
     pub fn has_values_of(&self, other: &Self) -> bool {
-        [LIMIT, WINDOW, ENABLED]
+        FIELDS
             .into_iter()
             .all(|field| self.values[field] == other.values[field])
     }
@@ -203,7 +208,8 @@ impl Row {
 
 impl fmt::Debug for Row {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [limit, window, enabled, tags] = FIELDS.map(|field| &self.values[field]);
+        let [limit, window, enabled] = FIELDS.map(|field| &self.values[field]);
+        let tags = &self.values[TAGS];
         let place = self.place;
         write!(
             f,
@@ -230,6 +236,11 @@ impl Kong {
     /// The row in this place, with its id.
     pub fn find(&self, place: Place) -> Option<(&String, &Row)> {
         self.rows.iter().find(|(_, row)| row.place == place)
+    }
+
+    pub fn list_untagged_ids(&self) -> BTreeSet<String> {
+        let untagged = self.rows.iter().filter(|(_, row)| !row.has_tag());
+        untagged.map(|(id, _)| id.clone()).collect()
     }
 
     /// Replaces the whole row, as `PUT` does, or deletes it.

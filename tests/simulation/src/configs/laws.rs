@@ -19,7 +19,7 @@ use kctl_shared::spec::{Failure, Grant};
 use serde_json::Value;
 
 use super::ConfigStore;
-use super::kong::{FIELDS, Kong, Place, Row, TAGS};
+use super::kong::{FIELDS, Kong, Place, Row};
 use super::leader::Plan;
 use crate::control::group;
 use crate::invariants::{CheckResult, require};
@@ -36,6 +36,8 @@ pub struct Write {
     /// `None` for a deletion.
     pub(super) written: Option<Row>,
     pub(super) task: ConfigTask,
+    /// Whether the leader has confirmed the task at the start of the round.
+    pub(super) is_confirmed: bool,
 }
 
 /// One line of a plan. `None` means that the row does not exist.
@@ -57,12 +59,14 @@ pub fn list_shown_fields(changes: &[Change]) -> Vec<ShownField> {
     let mut shown = Vec::new();
     for change in changes {
         let place = Place::of_scope(&change.plugin, &change.names);
-        for (field, default) in Row::with_defaults(place).values {
+        let defaults = Row::with_defaults(place).values;
+        for field in FIELDS {
+            let default = &defaults[field];
             let line = change.fields.iter().find(|line| line.path == field);
             let (old, new) = match line {
                 Some(line) => (line.old.clone(), line.new.clone()),
                 None if change.action == Action::Update => continue,
-                None => (default.clone(), default),
+                None => (default.clone(), default.clone()),
             };
             shown.push(ShownField {
                 id: change.id.clone(),
@@ -154,18 +158,23 @@ impl ConfigStore {
         revisions.map(|(_, revision)| &self.plans[&revision.set])
     }
 
+    /// The plans whose edits an agent may write for `task`.
+    fn list_open_plans(&self, task: &ConfigTask) -> impl Iterator<Item = &Plan> {
+        let first_open = self.laws.revisions[&task.revision].first_open;
+        self.list_plans(first_open, task.revision)
+    }
+
     fn check_and_record_write(&mut self, node: &NodeId, write: &Write) -> CheckResult {
-        self.check_grant(node, write)?;
         self.check_drift_stays(node, write)?;
         for field in FIELDS {
             let old = value_of(write.seen.as_ref(), field);
             let new = value_of(write.written.as_ref(), field);
-            // kctl's tag is its own, and every update sets it.
-            let only_adds_tag = field == TAGS && old.is_some() && new.is_some();
-            if old != new && !only_adds_tag {
+            if old != new {
                 self.check_field(write, field, old, new)?;
             }
         }
+
+        self.check_deletes_planned_row(write)?;
 
         self.laws.drift_since_applied.remove(&write.id);
         self.laws.last_write = Some((write.task.grant, node.clone()));
@@ -217,9 +226,8 @@ impl ConfigStore {
         new: Option<&Value>,
     ) -> CheckResult {
         let Write { id, task, .. } = write;
-        let first_open = self.laws.revisions[&task.revision].first_open;
-        let plans = self.list_plans(first_open, task.revision);
-        let lines: Vec<_> = plans
+        let lines: Vec<_> = self
+            .list_open_plans(task)
             .flat_map(|plan| plan.list_lines_about(id, field))
             .collect();
         // One write can make the edits of several open revisions.
@@ -258,6 +266,27 @@ impl ConfigStore {
         require(law, false, || {
             format!("{}, but the open plans show {lines:?}", describe())
         })
+    }
+
+    /// C5 by identity: a row without kctl's tag may be another tool's new row with equal values. So
+    /// a plan must have seen it without the tag.
+    fn check_deletes_planned_row(&self, write: &Write) -> CheckResult {
+        let Write { id, task, .. } = write;
+        let is_untagged = write.seen.as_ref().is_some_and(|row| !row.has_tag());
+        if write.written.is_some() || !is_untagged || task.heal {
+            return Ok(());
+        }
+        let mut plans = self.list_open_plans(task);
+        require(
+            "C5",
+            plans.any(|plan| plan.untagged_ids.contains(id)),
+            || {
+                format!(
+                    "revision {} deleted {id}, which another writer has created anew since the plan",
+                    task.revision
+                )
+            },
+        )
     }
 
     /// Whether the field has `value` from the last plan that showed it, and no other writer has come
@@ -300,7 +329,15 @@ impl ConfigStore {
         self.laws
             .revisions
             .insert(number, Revision { set, first_open });
-        for shown in &self.plans[&set].shown {
+        let plan = &self.plans[&set];
+        // A plan cannot show the deletion of a row that Kong has never got.
+        if plan.command.can_delete() {
+            let ids = plan.set.ids();
+            self.laws
+                .promises
+                .retain(|(id, _), promise| ids.contains(id) || promise.shown.new.is_none());
+        }
+        for shown in &plan.shown {
             let promise = Promise {
                 shown: shown.clone(),
                 revision: number,
@@ -333,7 +370,7 @@ impl ConfigStore {
             let revision = record.configs.revision(promise.revision);
             let is_left_alone = is_suspended(cluster, record, place.plugin)
                 || revision.is_some_and(|revision| is_outdated(record, place.plugin, revision.at));
-            let may_be_missing = refused.contains_key(id) || is_left_alone || *field == TAGS;
+            let may_be_missing = refused.contains_key(id) || is_left_alone;
             require("C3", is_kept || may_be_missing, || {
                 format!(
                     "revision {} counts as applied and showed {:?}, but Kong has {row:?}",
@@ -356,7 +393,11 @@ impl World {
         });
         self.count("configuration written by an agent");
         if write.seen != write.replaced {
-            self.count("other writer: lost in the gap");
+            self.count("edit lost in the gap before a write");
+        }
+        // Only its lease stops a confirmed round, and leases fail after a clock has jumped.
+        if !write.is_confirmed || self.checker.churn.can_rely_on_leases(self.now) {
+            self.config_store.check_grant(node, write)?;
         }
         self.config_store.check_and_record_write(node, write)
     }

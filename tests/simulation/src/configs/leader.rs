@@ -58,9 +58,23 @@ pub enum ConfigCommand {
     ReturnTo(u32),
 }
 
+impl ConfigCommand {
+    /// Whether the command is meant to take configurations out of the set.
+    pub fn can_delete(&self) -> bool {
+        match self {
+            Self::Set(..) | Self::Restore(_) | Self::Adopt(_) => false,
+            Self::Apply { prunes, .. } => *prunes,
+            Self::Delete(_) | Self::Undo { .. } | Self::UndoNewest { .. } | Self::ReturnTo(_) => {
+                true
+            }
+        }
+    }
+}
+
 #[derive(Debug)]
 pub enum Refusal {
-    /// No agent can compare now, or a node lacks the plugin. That stops every command alike.
+    /// No agent can compare now, a node lacks the plugin, or the leader has yet to conclude a
+    /// revision with a conflict. That stops every command alike.
     Unavailable,
     /// An undo has met the values of another writer.
     Conflicts(Vec<Conflict>),
@@ -74,6 +88,8 @@ pub struct Plan {
     /// The newest revision when the plan was made.
     pub base: u32,
     pub kong_version: u64,
+    /// The rows that lacked kctl's tag then.
+    pub untagged_ids: BTreeSet<String>,
     pub changes: Vec<Change>,
     pub shown: Vec<ShownField>,
     pub set: ConfigSet,
@@ -82,6 +98,9 @@ pub struct Plan {
     /// kctl has printed the command as a fix.
     pub is_fix: bool,
     pub reverts: Option<u32>,
+    /// This and the next field are as in [`Edits`].
+    meets_drift: BTreeSet<String>,
+    has_former_edits: bool,
 }
 
 impl Plan {
@@ -114,6 +133,8 @@ impl Plan {
                 is_repair: matches!(self.command, ConfigCommand::Restore(_)),
                 kept: Vec::new(),
                 completes: BTreeSet::new(),
+                meets_drift: self.meets_drift.clone(),
+                has_former_edits: self.has_former_edits,
             }),
             reverts: self.reverts,
             is_rescue: false,
@@ -196,6 +217,9 @@ impl Planner<'_> {
         let stops_at_conflict = request.revert.iter().any(|revert| !revert.overwrites);
         let stored = self.load_current_set();
         let answer = self.compare(stored.clone(), request);
+        if answer.follows_conflict {
+            return Err(Refusal::Unavailable);
+        }
         if stops_at_conflict && !answer.conflicts.is_empty() {
             return Err(Refusal::Conflicts(answer.conflicts));
         }
@@ -207,6 +231,7 @@ impl Planner<'_> {
             command,
             base: self.record.configs.newest().map_or(0, |last| last.number),
             kong_version: self.store.kong.version,
+            untagged_ids: self.store.kong.list_untagged_ids(),
             shown: list_shown_fields(&changes),
             has_effect: !changes.is_empty() || !answer.set.has_entries_of(&stored),
             changes,
@@ -214,6 +239,8 @@ impl Planner<'_> {
             set: ConfigSet::from_json(&answer.set.to_json().unwrap()).unwrap(),
             is_fix: false,
             reverts,
+            meets_drift: answer.meets_drift,
+            has_former_edits: !stored.changed.is_empty(),
         })
     }
 

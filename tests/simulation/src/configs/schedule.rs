@@ -3,9 +3,11 @@
 //! They do so now and then among the faults. Few revisions reach Kong there, so a last phase lets
 //! them compete on a healthy cluster, where the history grows long enough for undos.
 
+use kctl_shared::name::NodeId;
 use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 
+use crate::agent::plugins_in_use;
 use crate::control::group;
 use crate::invariants::CheckResult;
 use crate::world::World;
@@ -43,14 +45,16 @@ enum Progress {
     /// The applier alone takes a few steps, so that the next change can land inside its round.
     StepApplier,
     RestartApplier,
+    ReplaceApplier,
     Settle,
 }
 
-const PROGRESS_WEIGHTS: [(Progress, u32); 5] = [
-    (Progress::Nothing, 15),
+const PROGRESS_WEIGHTS: [(Progress, u32); 6] = [
+    (Progress::Nothing, 11),
     (Progress::Commit, 25),
     (Progress::StepApplier, 40),
     (Progress::RestartApplier, 2),
+    (Progress::ReplaceApplier, 4),
     (Progress::Settle, 18),
 ];
 
@@ -80,28 +84,50 @@ impl World {
         self.converge()
     }
 
+    fn find_applier(&self) -> Option<NodeId> {
+        let (node, _) = self.cluster.groups.get(&group())?.configs.applier.clone()?;
+        self.nodes.contains_key(&node).then_some(node)
+    }
+
     fn make_progress(&mut self) -> CheckResult {
-        let record = self.cluster.groups.get(&group());
-        let applier = record.and_then(|record| record.configs.applier.clone());
-        let applier = applier.filter(|(node, _)| self.nodes.contains_key(node));
         let drawn = PROGRESS_WEIGHTS.choose_weighted(&mut self.config_rng, |progress| progress.1);
-        match (drawn.unwrap().0, applier) {
+        match (drawn.unwrap().0, self.find_applier()) {
             (Progress::Commit, _) => {
                 self.run_control_plane()?;
             }
-            (Progress::StepApplier, Some((node, _))) => {
-                for _ in 0..self.config_rng.random_range(1..=MAX_APPLIER_STEPS) {
-                    self.step_agent(&node)?;
-                }
-            }
-            (Progress::RestartApplier, Some((node, _))) => self.kill_and_restart_agent(&node),
             (Progress::Settle, _) => {
                 for _ in 0..SETTLING_ROUNDS {
                     self.run_round()?;
                 }
             }
-            (Progress::Nothing | Progress::StepApplier | Progress::RestartApplier, _) => {}
+            (Progress::Nothing, _) | (_, None) => {}
+            (Progress::StepApplier, Some(node)) => self.step_a_few_times(&node)?,
+            (Progress::RestartApplier, Some(node)) => self.kill_and_restart_agent(&node),
+            (Progress::ReplaceApplier, Some(node)) => self.replace_applier(&node)?,
         }
         Ok(())
+    }
+
+    fn step_a_few_times(&mut self, node: &NodeId) -> CheckResult {
+        for _ in 0..self.config_rng.random_range(1..=MAX_APPLIER_STEPS) {
+            self.step_agent(node)?;
+        }
+        Ok(())
+    }
+
+    /// Restarts the applier's Kong. The leader gives the task to another node at once, while the
+    /// former applier still has its lease, and begins one more round with its old task.
+    fn replace_applier(&mut self, former: &NodeId) -> CheckResult {
+        self.node_mut(former).machine.kong.stop();
+        self.step_agent(former)?;
+        self.run_control_plane()?;
+        let used = plugins_in_use(&self.entities);
+        self.node_mut(former).machine.start(&used);
+        self.step_agent(former)?;
+
+        if let Some(successor) = self.find_applier() {
+            self.step_a_few_times(&successor)?;
+        }
+        self.step_a_few_times(former)
     }
 }

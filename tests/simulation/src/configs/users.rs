@@ -14,7 +14,7 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
 use serde_json::{Value, json};
 
-use super::kong::{ENABLED, LIMIT, PLACES, Place, Row, TAGS, WINDOW};
+use super::kong::{ENABLED, FIELDS, PLACES, Place, Row, TAGS};
 use super::leader::{ConfigCommand, Plan, Refusal};
 use crate::control::group;
 use crate::invariants::{CheckResult, require};
@@ -55,7 +55,7 @@ const VERB_WEIGHTS: [(Verb, u32); 8] = [
 
 /// A field with a new value, which is null for the default.
 pub fn draw_assignment(rng: &mut SmallRng) -> (&'static str, Value) {
-    match *[LIMIT, WINDOW, ENABLED].choose(rng).unwrap() {
+    match *FIELDS.choose(rng).unwrap() {
         ENABLED => (ENABLED, json!(rng.random::<bool>())),
         field if rng.random_bool(DEFAULT_VALUE_CHANCE) => (field, Value::Null),
         field => (field, json!(rng.random_range(VALUES))),
@@ -176,7 +176,7 @@ impl World {
         self.count("plans asked for");
         match self.plan_command(command.clone()) {
             Ok(plan) => return self.keep_draft(plan),
-            Err(Refusal::Unavailable) => self.count("plan refused: no agent or no plugin"),
+            Err(Refusal::Unavailable) => self.count("plan refused: no command can run now"),
             Err(Refusal::Rejected(why)) => {
                 self.add_trace(|| format!("{command:?} is rejected: {why}"));
                 self.count("plan refused: other reason");
@@ -192,10 +192,10 @@ impl World {
 
     pub(super) fn keep_draft(&mut self, plan: Plan) -> CheckResult {
         self.add_trace(|| {
-            let changes = Vec::from_iter(plan.changes.iter().map(describe_change));
             format!(
-                "{:?} (fix: {}) on revision {} plans {changes:?}",
-                plan.command, plan.is_fix, plan.base
+                "on revision {}, a user plans {}",
+                plan.base,
+                describe_plan(&plan)
             )
         });
         self.check_plan_keeps_to_command(&plan)?;
@@ -252,7 +252,7 @@ impl World {
         }
 
         let revision = Box::new(plan.build_revision(self.next_serial()));
-        self.add_trace(|| format!("revision {} is {:?}", revision.number, plan.command));
+        self.add_trace(|| format!("revision {} is {}", revision.number, describe_plan(&plan)));
         self.count("configurations set");
         self.count(plan.command.label());
         self.config_store.plans.insert(revision.set, plan);
@@ -263,6 +263,11 @@ impl World {
         self.propose(self.leader, vec![command], None);
         Ok(())
     }
+}
+
+fn describe_plan(plan: &Plan) -> String {
+    let changes = Vec::from_iter(plan.changes.iter().map(describe_change));
+    format!("{:?}: {}", plan.command, changes.join(", "))
 }
 
 fn describe_change(change: &Change) -> String {

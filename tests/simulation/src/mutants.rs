@@ -16,7 +16,7 @@ const MAX_SCHEDULES: u64 = 8_000;
 /// Seeds that revealed a rare bug. They run first.
 const KNOWN_SEEDS: [(Mutant, u64); 8] = [
     (Mutant::AppliedCountsAsVerified, 134),
-    (Mutant::ConfigTaskUnconfirmed, 2_331),
+    (Mutant::ConfigTaskUnconfirmed, 67),
     (Mutant::DriftOverwritten, 235),
     (Mutant::HeldCountsAsApplied, 411),
     (Mutant::LeaverKeepsRemoved, 1_070),

@@ -277,18 +277,6 @@ fn invariants_hold_under_faults_and_every_operation_ends() {
         failures,
     } = run_all(&seeds, started_at);
 
-    if let Some((seed, violation)) = failures.first_key_value() {
-        let all: Vec<_> = failures
-            .iter()
-            .map(|(seed, violation)| format!("{seed} {}", violation.name))
-            .collect();
-        panic!(
-            "{}\nall that failed: {}",
-            replay(*seed, violation),
-            all.join(", ")
-        );
-    }
-
     let least = fewest_events.unwrap_or_default();
     let seconds = started_at.elapsed().as_secs_f64();
     println!(
@@ -299,6 +287,18 @@ fn invariants_hold_under_faults_and_every_operation_ends() {
     );
     for (label, count) in &counts {
         println!("{count:>9} {label}");
+    }
+
+    if let Some((seed, violation)) = failures.first_key_value() {
+        let all: Vec<_> = failures
+            .iter()
+            .map(|(seed, violation)| format!("{seed} {}", violation.name))
+            .collect();
+        panic!(
+            "{}\nall that failed: {}",
+            replay(*seed, violation),
+            all.join(", ")
+        );
     }
 
     if schedules >= SCHEDULES_FOR_COVERAGE {

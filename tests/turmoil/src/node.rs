@@ -66,8 +66,12 @@ impl Node {
     }
 
     /// Whether a test has marked the release's handler to fail in a reload on this node. Such a
-    /// release still passes the test in a scratch Kong, so it forces a rollback.
+    /// release still passes the test in a scratch Kong, so it forces a rollback. If Kong was down
+    /// meanwhile and has started with it, it loads like any other.
     fn is_poisoned(&self, plugin: &PluginName, digest: &Digest) -> bool {
+        if self.kong.loaded.get(plugin) == Some(&Some(*digest)) {
+            return false;
+        }
         let handler = fs::read_to_string(self.release_dir(plugin, digest).join("handler.lua"));
         handler.is_ok_and(|text| text.contains(&format!("poison for {}\n", self.name)))
     }

@@ -19,7 +19,7 @@ const DELETION: &str = "6";
 const UNDO_OF_NOTE: &str = "8";
 const SET_OF_SIZE: &str = "9";
 /// 0.5.0 offered an undo of these changes, although later ones are in its way.
-const EDITED_LATER: [u64; 4] = [1, 10, 11, 14];
+const EDITED_LATER: [u64; 4] = [1, 10, 11, 12];
 
 /// All configurations in a Kong, by names such as "delta on steps".
 #[derive(Debug, PartialEq)]

@@ -44,7 +44,7 @@ impl Question {
     /// Computes the answer from a snapshot of Kong, in the steps that the module describes.
     pub fn answer(mut self, kong: &KongSnapshot) -> Answer {
         let index = Index::new(&kong.objects);
-        let unwritten_ids = self.stored.changed.clone();
+        let unwritten_ids = &self.stored.changed & &self.stored.owned;
         self.align_with_kong(kong, &index);
         let configs_before_fit = self.fit_to_releases(kong);
 
@@ -57,8 +57,8 @@ impl Question {
         }
 
         let (mut unwritten, has_conflict) = self.find_unwritten(kong);
-        // The set has forgotten the ids that another tool has taken.
-        let follows_conflict = has_conflict || self.stored.changed != unwritten_ids;
+        // The set no longer owns the ids that another tool has taken.
+        let follows_conflict = has_conflict || !unwritten_ids.is_subset(&self.stored.owned);
         let real_kong = kong;
         let kong = &*match &unwritten[..] {
             [] => Cow::Borrowed(kong),
@@ -102,7 +102,7 @@ impl Question {
         set.carry_over(&configs_before_fit, kong);
         forget_orphans(&mut set, &entries, &skipped, kong);
         set.record_edits(&comparison.changes, kong, &live);
-        if !unwritten_ids.is_empty() {
+        if !unwritten_ids.is_empty() || !set.created.is_empty() {
             set.expect_rows_of(real_kong);
         }
         let mut meets_drift =

@@ -97,7 +97,9 @@ pub fn decide_arrival(
         return Arrival::Known;
     }
 
-    let facts = NodeFacts::from_report(record, kong);
+    // The facts of a former pod with this name say nothing about the new one's Kong.
+    let own_record = record.filter(|record| record.nonce == agent.start.nonce);
+    let facts = NodeFacts::from_report(own_record, kong);
     let change = EphemeralChange::Arrive {
         agent,
         facts,

@@ -157,8 +157,11 @@ fn grant_after_last_wave(operation: &Operation, node: &NodeId, record: &Node) ->
     }
     match operation.current_step() {
         // This install undoes a removal, and is re-creating entities that need the plugin. The node
-        // shares the grant of the *applier*, the node that writes the entities.
-        Some(step) if step.kind == StepKind::Attach => Some(operation.applier.as_ref()?.grant),
+        // shares the grant of the *applier*, the node that writes the entities, once there is one.
+        Some(step) if step.kind == StepKind::Attach => {
+            let applier = operation.applier.as_ref();
+            Some(applier.map_or(record.since, |applier| applier.grant))
+        }
         // All steps are over, so the group is about to have the release. An ephemeral node, such as
         // a pod, that arrives now must not drop it. Only such nodes have an `arrival_grant`.
         None if operation.phase == Phase::Progressing => record.arrival_grant(),

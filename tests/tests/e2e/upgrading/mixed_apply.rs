@@ -48,6 +48,9 @@ fn apply_works_under_either_leader_and_can_be_undone_after_the_upgrade() {
     pipeline.commit(1);
     pipeline.apply(&[]).ok();
 
+    let read_level = || cluster.try_json(&["status"])?["cluster"]["feature_level"].as_u64();
+    let has_history = read_level() >= Some(Level::SIX.0.into());
+
     let _new_member = replace_member(&cluster, NEW_MEMBER);
     for (commit, leader) in [(2, OLD_MEMBER), (3, NEW_MEMBER)] {
         make_leader(&cluster, leader);
@@ -56,14 +59,13 @@ fn apply_works_under_either_leader_and_can_be_undone_after_the_upgrade() {
         let document = parse_document(&pipeline.apply(&["-o", "json"]), exit_code::SUCCESS);
         assert_eq!(document["revision"], commit);
         assert_eq!(document["operations"].as_array().unwrap().len(), 3);
-        assert!(document["change"].is_null(), "{document:#}");
+        assert_eq!(!document["change"].is_null(), has_history, "{document:#}");
         pipeline.assert_deployed(commit);
     }
 
     let _other_members = [1, OLD_MEMBER].map(|id| replace_member(&cluster, id));
-    until("feature level 6", || {
-        let level = cluster.try_json(&["status"])?["cluster"]["feature_level"].as_u64()?;
-        (level >= u64::from(Level::SIX.0)).then_some(())
+    until("the feature level of this build", || {
+        (read_level()? == u64::from(Level::SUPPORTED.0)).then_some(())
     });
     wait_for_agent(&cluster);
     let history = cluster.json(&["history"]).to_string();
@@ -75,7 +77,7 @@ fn apply_works_under_either_leader_and_can_be_undone_after_the_upgrade() {
         assert_contains(&history, line);
     }
 
-    // Each step was a change of its own, and the removal was the last.
+    // Without a history, each step was a change of its own, and the removal was the last.
     cluster.kctl(&["undo", "--yes"]).ok();
     assert_eq!(cluster.loaded_versions("extra-2"), [Some("1.0.0".into())]);
 }

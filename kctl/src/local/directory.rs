@@ -13,6 +13,7 @@ use std::fs::{self, File, Permissions, TryLockError};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use kctl_conf_editor::dialect::Dialect;
 use kctl_conf_editor::kong_conf::is_usable_lua_dir;
@@ -23,6 +24,7 @@ use kctl_kong::conf::file::ConfFile;
 use kctl_net::tls::write_private;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::runtime::BlockingPoller;
 
 use crate::cli::{Command, ConfigCommand, FlowArgs, PluginCommand};
 
@@ -33,6 +35,9 @@ const HINT: &str =
 const MAX_LOG_BYTES: u64 = 4 << 20;
 const WRITABLE_BY_OTHERS: u32 = 0o022;
 const ROOT_UID: u32 = 0;
+/// How long a command may take to exit, on a busy machine, after it has freed the directory.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+const EXIT_POLL: Duration = Duration::from_millis(10);
 
 /// The directory, locked against other commands.
 #[derive(Debug)]
@@ -174,10 +179,23 @@ impl Directory {
             attempt = LockFile::take(root, keep_waiting);
         }
         let lock = attempt.map_err(|error| directory_error(root, io::Error::from(error)))?;
-        Ok(Self {
+        let directory = Self {
             root: root.to_owned(),
             _lock: lock,
-        })
+        };
+        directory.wait_for_former_member();
+        Ok(directory)
+    }
+
+    /// The former command's member ends with its process, a moment after that has freed the
+    /// directory. If it stays, opening its store reports that.
+    fn wait_for_former_member(&self) {
+        let stores = fs::read_dir(self.member()).into_iter().flatten().flatten();
+        for lock in stores.filter_map(|store| File::open(store.path().join("lock")).ok()) {
+            BlockingPoller::every(EXIT_POLL)
+                .for_at_most(EXIT_TIMEOUT)
+                .until(|| !matches!(lock.try_lock(), Err(TryLockError::WouldBlock)));
+        }
     }
 
     /// Checks that Kong can load from the path, that the user owns it, and that it is kctl's.

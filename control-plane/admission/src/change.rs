@@ -42,7 +42,7 @@ pub struct ChangePlan {
     /// For an undo: how many operations and revisions the undone change has.
     pub undone_parts: usize,
     pub warnings: Vec<String>,
-    /// The undo removes a plugin, and nobody has agreed to delete what other tools have configured.
+    /// The undo removes a plugin, and the user has not agreed to delete other tools' configurations.
     pub spares_foreign_configs: bool,
 }
 

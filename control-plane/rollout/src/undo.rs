@@ -57,7 +57,7 @@ pub struct UndoPlanner<'a> {
     pub changes: &'a [Change],
     /// Newest first.
     pub effects: Vec<Effect<'a>>,
-    /// Those that later changes have not cancelled.
+    /// The effects that later changes have not cancelled.
     lasting: Vec<Effect<'a>>,
 }
 

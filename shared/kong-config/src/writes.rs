@@ -48,7 +48,7 @@ pub struct Duty {
     pub former_schemas: BTreeMap<String, Schema>,
     /// Configurations that Kong has rejected for good, by id.
     pub refused: BTreeMap<String, Failure>,
-    /// Those that it has rejected a moment ago. They are not tried again yet.
+    /// Configurations that Kong has just rejected. The agent does not retry them yet.
     pub recently_refused: BTreeMap<String, Failure>,
 }
 

@@ -46,7 +46,8 @@ const KEPT_REVISIONS: usize = 20;
 /// Adds a revision, which becomes what Kong should have.
 ///
 /// # Errors
-/// `CONFIG_CHANGED` when `revision` was not planned for the newest one as it is now; `REQUEST_ID_REUSED`.
+/// `CONFIG_CHANGED` when the newest revision was replaced or concluded since `revision` was planned;
+/// `REQUEST_ID_REUSED`.
 pub(super) fn set(
     state: &mut ClusterState,
     at: LogStamp,

@@ -208,7 +208,7 @@ impl ConfigWorker {
         Ok(outcome)
     }
 
-    /// Makes the writes that are due, and adds those that Kong refuses to `diff`.
+    /// Makes the writes that are due, and adds Kong's refusals to `diff`.
     async fn write_due_changes(
         &self,
         task: &ConfigTask,

@@ -48,7 +48,7 @@ pub fn replay(edits: &[&ConfigEdit], live: Option<&Entry>, schema: Option<&Schem
     replay
 }
 
-/// Makes the edits whatever `live` has.
+/// Makes the edits in `live`, and overwrites conflicting values.
 pub fn force(
     edits: &[&ConfigEdit],
     live: Option<&Entry>,

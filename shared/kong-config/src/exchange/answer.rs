@@ -128,7 +128,7 @@ impl Question {
         }
     }
 
-    /// The ids that kctl owns, and those that the request adopts. A stored entry adopts nothing.
+    /// Lists the ids that kctl owns or the request adopts. A stored entry adopts nothing.
     fn list_writable_ids(&self, live: &LiveConfigs<'_>) -> BTreeSet<String> {
         let mut ids = self.stored.owned.clone();
         for entry in self.request.entries.iter().filter(|_| self.request.adopt) {

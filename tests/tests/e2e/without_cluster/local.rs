@@ -18,6 +18,7 @@ use kctl_tests::local_kong::{LocalKong, listening_ports, path_with_kong};
 use kctl_tests::output::assert_contains;
 use kctl_tests::process::{signal, stop};
 use kctl_tests::{DevNode, exit_code, plugins, until};
+use procfs::process::{FDTarget, Process};
 use serde_json::Value;
 
 const RESPONDS_200: &str = "function Handler:access() return kong.response.exit(200) end";
@@ -268,6 +269,27 @@ fn the_next_command_finishes_a_killed_one_and_a_repeat_does_nothing_twice() {
     kill_when_logged(&local_kong, &undo, "trying a scratch Kong without");
     assert_contains(&local_kong.kctl(&undo).ok(), "moody 1.0.0 removed");
     assert_eq!(revisions(&local_kong).len(), before + 2);
+}
+
+#[test]
+fn a_command_waits_until_the_former_one_has_closed_its_store() {
+    let local_kong = LocalKong::start();
+    local_kong.kctl(&["config", "set", "cors", "-y"]).ok();
+    let stores = fs::read_dir(local_kong.directory().join("state/member")).unwrap();
+    let mut locks = stores.map(|store| store.unwrap().path().join("lock"));
+    let path = locks.find(|path| path.exists()).unwrap();
+    let lock = fs::File::open(&path).unwrap();
+    lock.lock().unwrap();
+
+    let mut command = local_kong.command(&["history"]);
+    let mut child = command.stdout(Stdio::null()).spawn().unwrap();
+    let process = Process::new(child.id().cast_signed()).unwrap();
+    let target = FDTarget::Path(path);
+    until("the command's look at the lock", || {
+        process.fd().ok()?.flatten().find(|fd| fd.target == target)
+    });
+    drop(lock);
+    assert!(child.wait().unwrap().success());
 }
 
 #[test]

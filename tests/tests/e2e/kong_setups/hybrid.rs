@@ -92,18 +92,17 @@ pub fn make_data_plane(
     );
 }
 
-/// Restarts the node's Kong as a data plane whose control plane never answers.
-pub fn make_lone_data_plane(cluster: &Cluster, node: &DevNode) {
+/// Restarts every Kong as a data plane whose control plane never answers.
+pub fn make_lone_data_planes(cluster: &Cluster) {
     let absent_control_plane = DevNode {
         proxy: format!("http://127.0.0.1:{}", ports::reserve(1).unwrap()[0]),
         ..DevNode::default()
     };
-    make_data_plane(
-        node,
-        &absent_control_plane,
-        &generate_certificate(cluster, node),
-        &[],
-    );
+    let nodes = cluster.nodes();
+    let certificate = generate_certificate(cluster, &nodes[0]);
+    for node in &nodes {
+        make_data_plane(node, &absent_control_plane, &certificate, &[]);
+    }
 }
 
 pub fn wait_for_data_planes(control: &DevNode, count: usize) {
@@ -311,7 +310,7 @@ fn a_removal_from_data_planes_whose_control_plane_has_no_agent_needs_a_confirmat
     change("remove", &["--configs-gone"]).fails_with("leave --configs-gone out");
 
     // On a data plane alone, kctl cannot check. So every form of removal asks for the flag.
-    make_lone_data_plane(&cluster, &node);
+    make_lone_data_planes(&cluster);
     let command = "kctl plugin remove golden --all-nodes --configs-gone";
     until("the refusal", || {
         change("remove", &["--dry-run"])

@@ -9,10 +9,10 @@ use std::process::Command;
 
 use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
 use kctl_tests::output::assert_contains;
-use kctl_tests::{plugins, until};
+use kctl_tests::{exit_code, plugins, until};
 use serde_json::{Value, json};
 
-use super::hybrid::make_lone_data_plane;
+use super::hybrid::make_lone_data_planes;
 use mock::{Konnect, TOKEN};
 
 const HEADER: &str = "{ header = { type = 'string' } },";
@@ -44,8 +44,12 @@ struct Setup {
 
 impl Setup {
     fn start() -> Self {
-        let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
-        make_lone_data_plane(&cluster, &cluster.nodes()[0]);
+        Self::start_with(1)
+    }
+
+    fn start_with(data_planes: usize) -> Self {
+        let cluster = Cluster::start_with(1, data_planes, &["--no-restart"]);
+        make_lone_data_planes(&cluster);
         until("the advice for data planes", || {
             let output = cluster.kctl(&["config", "set", "cors", "--dry-run"]);
             output
@@ -173,6 +177,21 @@ fn a_removal_waits_for_all_workspaces_and_data_planes_and_its_undo_restores_the_
     setup.run("undo --yes").fails_with("KONNECT_DENIED");
     setup.run("undo --yes").ok();
     setup.assert_state(Some("1.0.0"), Some(HEADER));
+}
+
+#[test]
+fn the_undo_of_a_running_install_looks_for_configurations_too() {
+    let setup = Setup::start_with(2);
+    let source = write_release(setup.cluster.temp(), "1.0.0", HEADER);
+    let install =
+        format!("plugin install {source} --all-nodes --canary 1 --pause-after canary --timeout 1s");
+    assert_eq!(setup.run(&install).code, exit_code::IN_PROGRESS);
+
+    setup.konnect.state().config = Some(json!({}));
+    setup.run("undo 1 --yes").fails_with("KONNECT_IN_USE");
+    setup.konnect.state().config = None;
+    setup.run("undo 1 --yes").ok();
+    setup.assert_state(None, None);
 }
 
 #[test]

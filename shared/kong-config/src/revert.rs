@@ -104,7 +104,9 @@ pub fn return_to(
     // the target revision, it gets its original values instead of being deleted.
     let managed_ids = current.ids();
     for (id, before_adoption) in current.adopted {
-        if managed_ids.contains(&id) && !target_ids.contains(&id) {
+        let is_adopted_later =
+            !target_ids.contains(&id) && target.adopted.get(&id) != Some(&before_adoption);
+        if is_adopted_later && managed_ids.contains(&id) {
             target.entries.push(before_adoption);
         }
     }

@@ -384,3 +384,28 @@ fn only_the_same_value_repeats_an_edit() {
         assert_eq!(list_repeated(&planned, &harmful).len(), repeats);
     }
 }
+
+#[test]
+fn a_return_deletes_an_adopted_configuration_only_if_the_target_had_deleted_it() {
+    let mut gateway = Gateway {
+        entities: Gateway::with_config(json!({"a": 1})).entities,
+        ..Gateway::default()
+    };
+    gateway.change(Request {
+        adopt: true,
+        ..set("a", 2)
+    });
+    gateway.delete();
+    let after_deletion = gateway.newest.clone();
+    gateway.change(gateway.request_undo(2, false));
+
+    let before_adoption = ConfigSet::default();
+    for (target, action) in [
+        (before_adoption, Action::Update),
+        (after_deletion, Action::Delete),
+    ] {
+        let no_ids = BTreeSet::new();
+        let request = return_to(target, &no_ids, gateway.newest.clone(), &BTreeSet::new());
+        assert_eq!(gateway.ask(request).comparison.changes[0].action, action);
+    }
+}

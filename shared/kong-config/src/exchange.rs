@@ -215,6 +215,14 @@ impl Request {
             .collect()
     }
 
+    /// What messages call each of the `entries`.
+    pub fn list_subjects(&self) -> Vec<String> {
+        let entries = self.entries.iter();
+        entries
+            .map(|entry| entry.scope.subject(&entry.name))
+            .collect()
+    }
+
     /// The configurations that the request names. That of a patch has only the patch's values.
     pub fn list_named(&self) -> impl Iterator<Item = Cow<'_, Entry>> {
         let patched = self.patches.iter().map(|patch| {

@@ -91,9 +91,6 @@ impl Question {
             ignore_tag_changes(&mut comparison);
         }
         self.retain_requested_changes(&mut comparison, &entries, &index);
-        if !self.only_shown {
-            overwrites::mark(&mut comparison.changes, &self.stored, kong, &live);
-        }
 
         for (position, stored_version) in &expansion.stored_versions {
             entries[*position] = stored_version;
@@ -105,12 +102,14 @@ impl Question {
         if !unwritten_ids.is_empty() || !set.created.is_empty() {
             set.expect_rows_of(real_kong);
         }
-        let mut meets_drift =
-            overwrites::list_drifted_plugins(&comparison.changes, &self.stored, &set, kong, &live);
+        let mut meets_drift = if self.only_shown {
+            BTreeSet::new()
+        } else {
+            overwrites::mark(&mut comparison.changes, &self.stored, &set, kong, &live)
+        };
         meets_drift.extend(expansion.conflicts.iter().map(|one| one.plugin.clone()));
         self.show_repeated_changes(&mut comparison, unwritten);
 
-        let requested = self.request.entries.iter().filter(|_| is_derived);
         Answer {
             comparison,
             set,
@@ -122,16 +121,21 @@ impl Question {
             conflicts: expansion.conflicts,
             meets_drift,
             follows_conflict,
-            subjects: requested
-                .map(|entry| entry.scope.subject(&entry.name))
-                .collect(),
+            subjects: if is_derived {
+                self.request.list_subjects()
+            } else {
+                Vec::new()
+            },
         }
     }
 
     /// Lists the ids that kctl owns or the request adopts. A stored entry adopts nothing.
     fn list_writable_ids(&self, live: &LiveConfigs<'_>) -> BTreeSet<String> {
         let mut ids = self.stored.owned.clone();
-        for entry in self.request.entries.iter().filter(|_| self.request.adopt) {
+        if !self.request.adopt {
+            return ids;
+        }
+        for entry in &self.request.entries {
             let by_id = entry.id.as_deref().and_then(|id| live.by_id(id));
             let rows = by_id
                 .into_iter()

@@ -48,7 +48,7 @@ fn an_undo_keeps_other_fields_and_overwrites_only_on_request() {
     edit_by_hand(
         cluster,
         "cors",
-        json!({"enabled": false, "config": {"max_age": 9}}),
+        json!({"enabled": false, "tags": [], "config": {"max_age": 9}}),
     );
 
     for (line, hint) in [
@@ -62,6 +62,7 @@ fn an_undo_keeps_other_fields_and_overwrites_only_on_request() {
     }
     let undo = run(cluster, "undo 2 --overwrite");
     assert_contains(&undo.stderr, "9 → 1   ▲ overwrites");
+    assert_eq!(undo.stderr.matches("▲ overwrites").count(), 1, "{undo:?}");
     undo.ok();
     assert_eq!(entity(cluster, "cors")["enabled"], false);
 

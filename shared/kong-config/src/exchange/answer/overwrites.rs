@@ -9,56 +9,47 @@ use crate::exchange::pending::LiveConfigs;
 use crate::exchange::{ConfigSet, KongSnapshot};
 use crate::review::overlap;
 
-/// Fills in [`Change::overwrites`]. `stored` is kctl's version of the configurations before them.
+/// Fills in [`Change::overwrites`]. `stored` and `new` are kctl's configurations before and after the
+/// `changes`. Returns the plugins for [`crate::exchange::Answer::meets_drift`].
 pub(super) fn mark(
     changes: &mut [Change],
-    stored: &ConfigSet,
-    kong: &KongSnapshot,
-    live: &LiveConfigs<'_>,
-) {
-    let entries = stored.index_by_id();
-    for change in changes {
-        let entry = entries.get(change.id.as_str()).copied();
-        let drift = list_drift(&change.id, entry, stored, kong, live);
-        change.overwrites = match change.action {
-            _ if drift.is_empty() => continue,
-            Action::Create | Action::Delete => vec![String::new()],
-            Action::Update => {
-                let paths = change.fields.iter().map(|field| field.path.clone());
-                paths
-                    .filter(|path| drift.iter().any(|drifted| overlap(path, drifted)))
-                    .collect()
-            }
-        };
-    }
-}
-
-/// The plugins of the configurations that have drifted from `stored`, and that either the `changes`
-/// or the `new` set change.
-pub(super) fn list_drifted_plugins(
-    changes: &[Change],
     stored: &ConfigSet,
     new: &ConfigSet,
     kong: &KongSnapshot,
     live: &LiveConfigs<'_>,
 ) -> BTreeSet<String> {
     let old_entries = stored.index_by_id();
+    let drift_of = |id: &str| list_drift(id, old_entries.get(id).copied(), stored, kong, live);
+    let mut drifted_plugins = BTreeSet::new();
+    let mut compared_ids = BTreeSet::new();
+    for change in changes {
+        let drift = drift_of(&change.id);
+        if !drift.is_empty() {
+            change.overwrites = list_overwritten(change, &drift);
+            drifted_plugins.insert(change.plugin.clone());
+        }
+        compared_ids.insert(change.id.as_str());
+    }
+
+    // An entry changes without a write if another writer has set its new values already.
     let new_entries = new.index_by_id();
-    let entries = old_entries.iter().chain(&new_entries);
-    entries
-        .filter(|(id, _)| old_entries.get(*id) != new_entries.get(*id))
-        .map(|(id, entry)| (*id, &entry.name))
-        .chain(
-            changes
-                .iter()
-                .map(|change| (change.id.as_str(), &change.plugin)),
-        )
-        .collect::<BTreeSet<_>>()
-        .into_iter()
-        .filter(|(id, _)| {
-            !list_drift(id, old_entries.get(id).copied(), stored, kong, live).is_empty()
-        })
-        .map(|(_, plugin)| plugin.clone())
+    for (id, entry) in old_entries.iter().chain(&new_entries) {
+        let has_changed = old_entries.get(id) != new_entries.get(id);
+        if has_changed && compared_ids.insert(id) && !drift_of(id).is_empty() {
+            drifted_plugins.insert(entry.name.clone());
+        }
+    }
+    drifted_plugins
+}
+
+fn list_overwritten(change: &Change, drift: &[String]) -> Vec<String> {
+    if change.action != Action::Update {
+        return vec![String::new()];
+    }
+    let fields = change.fields.iter().filter(|field| !field.only_adds_tag());
+    fields
+        .map(|field| field.path.clone())
+        .filter(|path| drift.iter().any(|drifted| overlap(path, drifted)))
         .collect()
 }
 

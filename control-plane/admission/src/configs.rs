@@ -7,8 +7,7 @@
 use std::collections::BTreeSet;
 
 use kctl_core::state::configs::is_suspended;
-use kctl_core::state::model::Group;
-use kctl_core::state::model::{Node, Plugin};
+use kctl_core::state::model::{Group, Node, Plugin};
 use kctl_core::state::operation::Accepted;
 use kctl_core::state::rejections::unknown_group;
 use kctl_shared::attention::join_names;

@@ -104,8 +104,10 @@ impl<'a> UndoPlanner<'a> {
     pub fn is_certain(&self, change: &Change, plugins: &[String]) -> bool {
         let mut has_work = change.next_step().is_some();
         for effect in self.list_effects(change.number) {
+            if !plugins.is_empty() && !plugins.iter().any(|name| name == effect.plugin) {
+                continue;
+            }
             match self.judge(effect) {
-                _ if !plugins.is_empty() && !plugins.iter().any(|name| name == effect.plugin) => {}
                 Verdict::TakeBack => has_work = true,
                 Verdict::Nothing | Verdict::PluginRemoved => {}
                 Verdict::MayConflict | Verdict::Hindered | Verdict::Refused(_) => return false,

@@ -5,10 +5,9 @@
 //!
 //! [`compare`] has an agent compare a request with Kong, and [`apply`] turns the result into a
 //! revision. [`undo`] loads what an undo of configurations needs, and [`harm`] what was undone.
-//! [`forecast`] compares
-//! with Kong as it will be after planned installs. [`edits`] keeps what each revision changed.
-//! [`step`] and [`revert`] make the revisions of a change with several steps. [`rehearse`] tries
-//! a change on test requests before it is stored.
+//! [`forecast`] compares with Kong as it will be after planned installs. [`edits`] keeps what each
+//! revision changed. [`step`] and [`revert`] make the revisions of a change with several steps.
+//! [`rehearse`] tries a change on test requests before it is stored.
 
 mod accept;
 mod apply;

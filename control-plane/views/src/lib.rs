@@ -32,8 +32,7 @@ mod traffic;
 mod warnings;
 
 use kctl_core::state::changes::Change;
-use kctl_core::state::model::ClusterState;
-use kctl_core::state::model::Group;
+use kctl_core::state::model::{ClusterState, Group};
 use kctl_rollout::fleet::Fleet;
 use kctl_rollout::undo::UndoPlanner;
 use kctl_rollout::waiting::{WaitingOn, WaitingReport};

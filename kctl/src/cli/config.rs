@@ -146,7 +146,7 @@ pub struct ConfigSetArgs {
     /// Unique name for this configuration.
     #[arg(long, value_name = "NAME")]
     pub instance_name: Option<String>,
-    /// Give the configuration kctl's values again, after others have changed or deleted it.
+    /// Restore the values that kctl has stored, if another tool has changed or deleted them.
     #[arg(long, conflicts_with_all = ["values", "enabled", "instance_name"])]
     pub restore: bool,
     #[command(flatten)]

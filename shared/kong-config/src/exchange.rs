@@ -179,9 +179,9 @@ pub struct Request {
 pub struct Revert {
     /// The inverted edits of the revision.
     pub edits: Vec<ConfigEdit>,
-    /// The configurations among them that a later revision has deleted or created.
+    /// The ids of the edited configurations that a later revision has deleted or created anew.
     pub replaced_ids: BTreeSet<String>,
-    /// Make the edits that conflict too.
+    /// Also write the fields that others have changed since.
     pub overwrites: bool,
 }
 

@@ -36,7 +36,7 @@ pub fn parse_value(text: &str) -> Value {
 }
 
 impl Patch {
-    /// The configuration that the patch starts from if there is none yet.
+    /// A new configuration for the patch's plugin and scope, with all defaults.
     pub fn build_empty_entry(&self) -> Entry {
         Entry {
             name: self.plugin.clone(),

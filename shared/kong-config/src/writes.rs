@@ -113,7 +113,7 @@ pub fn plan(set: &ConfigSet, kong: &KongSnapshot, duty: &Duty) -> Writes {
         } else {
             duty.find_reason(&change, &set, &live)
         };
-        let recent_refusal = duty.recently_refused.get(id).filter(|_| reason.is_some());
+        let recent_refusal = reason.and(duty.recently_refused.get(id));
         if let Some(why) = recent_refusal.or(duty.refused.get(id)) {
             writes.refused.entry(id.clone()).or_insert(why.clone());
         }
@@ -201,7 +201,7 @@ impl Duty {
             || self.only_sets_new_fields(change)
         {
             // kctl's tag alone is no reason to write.
-            return Some(Reason::Requested).filter(|_| !change.only_adds_tag());
+            return (!change.only_adds_tag()).then_some(Reason::Requested);
         }
         let is_own = is_missing && !set.is_adopted(&change.id);
         let is_repaired =

@@ -293,10 +293,7 @@ impl Api {
             .and_then(|request| RehearsalResult::read(request, node, &answer));
         answer.conflicts.extend(conflicts);
         if answer.subjects.is_empty() && !answer.comparison.problems.is_empty() {
-            let entries = active_question.request.entries.iter();
-            answer.subjects = entries
-                .map(|entry| entry.scope.subject(&entry.name))
-                .collect();
+            answer.subjects = active_question.request.list_subjects();
         }
         add_suspended_deletions(
             &mut answer.comparison.changes,
@@ -328,6 +325,9 @@ impl Api {
         // Any agent can write a whole configuration that a newer one has planned.
         let needs_new_agents =
             request.revert.is_some() || (!request.patches.is_empty() && !request.only_restores());
+        if !needs_new_agents {
+            return Ok(Vec::new());
+        }
         let older_node = self.publisher.view(|sources| {
             let nodes = sources.state.staying_nodes_of(group);
             let mut writers = nodes
@@ -342,7 +342,7 @@ impl Api {
                 })
                 .cloned()
         });
-        let Some(node) = older_node.filter(|_| needs_new_agents) else {
+        let Some(node) = older_node else {
             return Ok(Vec::new());
         };
         let Some(revert) = question.request.revert.take() else {

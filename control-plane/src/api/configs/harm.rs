@@ -21,8 +21,11 @@ impl Api {
     ) -> Result<Vec<(String, TakenBack)>, Fault> {
         let ComparedRequest { group, answer, .. } = compared;
         let changes = &answer.comparison.changes;
+        if changes.is_empty() {
+            return Ok(Vec::new());
+        }
         let mut harmful = self.consensus.with_state(|state| {
-            let record = state.groups.get(group).filter(|_| !changes.is_empty());
+            let record = state.groups.get(group);
             record.map_or_else(Vec::new, |record| harm::list_revisions(state, record))
         });
         harmful.retain(|(_, plugin, _)| changes.iter().any(|change| change.plugin == *plugin));

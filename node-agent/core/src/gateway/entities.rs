@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::config_task::FileProgress;
 use async_trait::async_trait;
 use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
@@ -12,6 +11,8 @@ use kctl_kong_config::schema::Schema;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Entity, Failure, LatePlane};
+
+use crate::config_task::FileProgress;
 
 /// Name, for messages, of a declarative configuration that is in no file.
 pub const POSTED_CONFIG_NAME: &str = "the configuration that was posted to this node's /config";

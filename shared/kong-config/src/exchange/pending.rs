@@ -128,13 +128,9 @@ impl ConfigSet {
 
         let mut conflicts = Vec::new();
         let mut results = BTreeMap::new();
-        for (id, chain) in &chains {
+        for (id, chain) in chains.iter().filter(|(id, _)| self.owned.contains(**id)) {
             let plugin = &chain[0].entry.name;
-            let Some(schema) = kong
-                .schemas
-                .get(plugin)
-                .filter(|_| self.owned.contains(*id))
-            else {
+            let Some(schema) = kong.schemas.get(plugin) else {
                 continue;
             };
             let row = live.find(chain[0], &edited_ids);
@@ -143,7 +139,9 @@ impl ConfigSet {
             let outcome = replay(chain, present.as_ref(), Some(schema));
             conflicts.extend(outcome.conflicts);
             // Without an entity, there are no values to keep.
-            if let Some(result) = outcome.result.filter(|_| present.is_some()) {
+            if present.is_some()
+                && let Some(result) = outcome.result
+            {
                 results.insert(*id, (result, schema));
             }
         }

@@ -58,8 +58,8 @@ pub struct ConfigSet {
     /// made it; those also drop the next fields.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub edits: Option<Vec<ConfigEdit>>,
-    /// The edits to make before `edits`: those of revisions that Kong may still lack, and those that
-    /// only some nodes need.
+    /// An agent makes these before `edits`. They come from earlier revisions that Kong may still
+    /// lack, or from a node whose declarative file differs from the others.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub earlier_edits: Vec<ConfigEdit>,
     /// The newest revision that Kong had when this one was made.

@@ -38,12 +38,12 @@ pub fn derive_edits(
             });
         };
         let is_new_to_kong = after.created.contains(id) && !before.created.contains(id);
-        let old = old_entries.get(id.as_str()).copied();
-        let old = old.or_else(|| find_adopted(before, after, id));
-        match (
-            old.filter(|_| !is_new_to_kong),
-            new_entries.get(id.as_str()),
-        ) {
+        let old = match old_entries.get(id.as_str()) {
+            _ if is_new_to_kong => None,
+            None => find_adopted(before, after, id),
+            old => old.copied(),
+        };
+        match (old, new_entries.get(id.as_str())) {
             (Some(old), Some(new)) if is_same_scope(id, old, new, before, after) => {
                 let fields = derive_fields(old, new, written.get(id).copied());
                 if !fields.is_empty() {

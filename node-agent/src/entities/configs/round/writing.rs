@@ -47,7 +47,11 @@ impl ConfigWorker {
         let changes_entities = !writes.is_empty() && !task.held;
         // The file may need an edit although the running Kong has the right entities. Only a change
         // of those entities counts as `RoundOutcome::Wrote`.
-        let edit = diff.writes.file_edit.as_ref().filter(|_| !task.held);
+        let edit = if task.held {
+            None
+        } else {
+            diff.writes.file_edit.as_ref()
+        };
 
         // The *window* is the time in which this node may write. It closes for good if the lease
         // lapses, because another node may get the task then. Open it before the leader's

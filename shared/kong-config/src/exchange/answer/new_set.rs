@@ -105,9 +105,12 @@ impl ConfigSet {
         let former = self.edits.replace(edits);
         self.earlier_edits.extend(former.into_iter().flatten());
 
+        if kong.declarative {
+            return;
+        }
         let plugins = self.list_named().map(|entry| entry.name.clone());
         for plugin in BTreeSet::from_iter(plugins) {
-            if let Some(schema) = kong.schemas.get(&plugin).filter(|_| !kong.declarative) {
+            if let Some(schema) = kong.schemas.get(&plugin) {
                 self.defaults.insert(plugin, list_defaults(schema));
             }
         }

@@ -92,12 +92,13 @@ impl Question {
             let misspelt = patch.check_reset_fields(schema, position);
             expansion.problems.extend(misspelt);
             // An adoption accepts all that Kong has.
-            let for_set = stored
-                .filter(|_| !self.request.adopt)
-                .and_then(|stored| patch.apply_to(stored, Some(schema)).ok())
-                .filter(|entry| check(schema, &entry.config.unpack()).is_empty());
-            let for_set = for_set.map(|entry| (position, entry));
-            expansion.stored_versions.extend(for_set);
+            if !self.request.adopt
+                && let Some(stored) = stored
+                && let Ok(for_set) = patch.apply_to(stored, Some(schema))
+                && check(schema, &for_set.config.unpack()).is_empty()
+            {
+                expansion.stored_versions.insert(position, for_set);
+            }
         }
         self.request.entries.push(for_kong);
     }

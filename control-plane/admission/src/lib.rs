@@ -33,6 +33,7 @@ mod purpose;
 mod rehearsal;
 mod remove;
 pub mod request;
+pub mod revision;
 mod undo;
 
 use kctl_core::state::installed::InstalledRelease;

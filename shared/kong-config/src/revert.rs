@@ -67,6 +67,20 @@ pub fn take_back(undone: Undone<'_>, plugins: &BTreeSet<String>, overwrites: boo
     }
 }
 
+/// Shows the undo of `edit` where no Kong can compare it yet.
+pub fn invert_view(mut edit: ConfigChange) -> ConfigChange {
+    if edit.action == Action::Create {
+        edit.action = Action::Delete.into();
+    } else if edit.action == Action::Delete {
+        edit.action = Action::Create.into();
+    }
+    edit.overwrites.clear();
+    for field in &mut edit.fields {
+        std::mem::swap(&mut field.old, &mut field.new);
+    }
+    edit
+}
+
 /// Whether `change` has edited what `conflict` is about.
 pub fn explains(change: &ConfigChange, conflict: &Conflict) -> bool {
     let is_same_place = change.id == conflict.id

@@ -5,11 +5,12 @@
 //! form, and commits a revision that refers to it. Agents change Kong afterwards. If another
 //! request commits first, all this is retried, but not the rehearsal.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use futures_util::future::try_join;
 use kctl_admission::change::{ensure_no_second_effect, ensure_valid_retry};
 use kctl_admission::configs::refuse_harm;
+use kctl_admission::revision::{routes_of, separate_scopes};
 use kctl_core::state::changes::incomplete;
 use kctl_core::state::command::{Command, Event};
 use kctl_core::state::configs::{ConfigRevision, RevisionWatch};
@@ -23,21 +24,17 @@ use kctl_shared::level::Level;
 use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;
 use kctl_shared::rehearsal::IntendedEffects;
-use kctl_shared::routes::RouteScope;
 use kctl_shared::suggestion::SuggestedCommand;
 use kctl_shared::time::Timestamp;
 use kctl_views::configs::summarize;
 
 use super::compare::ComparedRequest;
-use super::edits::routes_of;
 use crate::api::Api;
 use crate::api::comparisons::sealing_context;
 
 /// How often a request is merged anew when others commit first. Among concurrent requests, the
 /// first attempt usually loses, because it includes the rehearsal.
 const MAX_ATTEMPTS: usize = 9;
-/// Agents report up to this many scopes of a revision separately. Each adds to every report.
-const MAX_SEPARATE_SCOPES: usize = 8;
 /// The revision in a response if nothing was stored. Real numbers begin at 1.
 pub(super) const NO_REVISION: u32 = 0;
 
@@ -250,9 +247,10 @@ impl Api {
         .await?;
         let watch = build_watch(level, &update, &compared.answer.comparison.changes);
         // A revert restores the former revision only if no other has come since.
-        let undo_to = update
-            .undo_to
-            .filter(|_| update.reverts.is_none_or(|number| number == compared.base));
+        let undo_to = match update.reverts {
+            Some(number) if number != compared.base => None,
+            _ => update.undo_to,
+        };
         let revision = ConfigRevision {
             number: compared.base + 1,
             set: sealed_set,
@@ -271,7 +269,11 @@ impl Api {
             applied: None,
             edits,
             // Older members would drop these fields.
-            reverts: update.reverts.filter(|_| level >= Level::SIX),
+            reverts: if level >= Level::SIX {
+                update.reverts
+            } else {
+                None
+            },
             is_rescue: update.is_rescue && level >= Level::SIX,
             intent: if level >= Level::SIX {
                 update.intent
@@ -350,19 +352,6 @@ fn build_watch(level: Level, update: &ConfigUpdate, changes: &[Change]) -> Optio
         }
     }
     Some(watch)
-}
-
-/// Empty if there is nothing to tell apart, or too much.
-fn separate_scopes(changes: &[Change]) -> BTreeMap<String, RouteScope> {
-    let scopes: BTreeMap<_, _> = changes
-        .iter()
-        .map(|change| (change.names.describe(), routes_of(change)))
-        .collect();
-    if (2..=MAX_SEPARATE_SCOPES).contains(&scopes.len()) {
-        scopes
-    } else {
-        BTreeMap::new()
-    }
 }
 
 /// Prefixes each problem with the configuration that it is about. An undo needs this, because the

@@ -5,21 +5,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_core::state::configs::{Configs, Edit, Edits, PluginEdits, is_outdated};
+use kctl_admission::revision::{NAMED_EDITS, record_edits};
+use kctl_core::state::configs::{Configs, Edits, is_outdated};
 use kctl_core::state::operation::{Operation, OperationKind, decode_place};
 use kctl_kong_config::Scope;
-use kctl_kong_config::compare::{Action, Change};
+use kctl_kong_config::compare::Action;
 use kctl_kong_config::edit::{ConfigEdit, Conflict};
 use kctl_kong_config::exchange::ConfigSet;
 use kctl_kong_config::{revert, variables};
-use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::configs::SecretFields;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1;
-use kctl_shared::routes::RouteScope;
 use kctl_views::configs::{change_view, field_view};
 use kctl_views::secret_fields::mask_fields;
 use prost::Message as _;
@@ -28,10 +27,6 @@ use super::ConfigUpdate;
 use super::compare::ComparedRequest;
 use crate::api::Api;
 
-/// The log names this many edits of each plugin, and counts the others.
-const NAMED_EDITS: usize = 10;
-/// The log lists the fields of an edit only up to this many.
-const LISTED_FIELDS: usize = 16;
 /// As many as the preview of a removal lists.
 const MAX_EDITS_OF_OPERATION: usize = 1_000;
 
@@ -66,29 +61,25 @@ impl Api {
             changes: changes.iter().map(change_view).collect(),
             ..Default::default()
         };
-        Ok(Some(Edits {
-            by_plugin: name_edits(changes),
-            only_adopts: !changes.is_empty() && changes.iter().all(Change::only_adds_tag),
+        let values = self
+            .vault
+            .seal_and_store(&sealing_context(group), &values.encode_to_vec())
+            .await?;
+        let mut edits = Edits {
             variable_fields,
-            is_repair: update.request.only_restores() && level >= Level::SEVEN,
-            kept: if update.command.is_none() && level >= Level::SEVEN {
+            ..record_edits(changes, values)
+        };
+        if level >= Level::SEVEN {
+            edits.is_repair = update.request.only_restores();
+            edits.completes = completes;
+            edits.meets_drift.clone_from(&answer.meets_drift);
+            edits.has_former_edits = !compared.stored.changed.is_empty();
+            if update.command.is_none() {
                 let conflicts = answer.conflicts.iter().take(NAMED_EDITS);
-                conflicts.map(Conflict::subject).collect()
-            } else {
-                Vec::new()
-            },
-            completes,
-            meets_drift: if level >= Level::SEVEN {
-                answer.meets_drift.clone()
-            } else {
-                BTreeSet::new()
-            },
-            has_former_edits: !compared.stored.changed.is_empty() && level >= Level::SEVEN,
-            values: self
-                .vault
-                .seal_and_store(&sealing_context(group), &values.encode_to_vec())
-                .await?,
-        }))
+                edits.kept = conflicts.map(Conflict::subject).collect();
+            }
+        }
+        Ok(Some(edits))
     }
 
     /// Masks the fields that had values from `DECK_` variables.
@@ -284,63 +275,6 @@ fn describe_place(place: &str) -> String {
     } else {
         targets.join(", ")
     }
-}
-
-fn name_edits(changes: &[Change]) -> BTreeMap<String, PluginEdits> {
-    let mut by_plugin = BTreeMap::<_, PluginEdits>::new();
-    for change in changes {
-        let edits = by_plugin.entry(change.plugin.clone()).or_default();
-        if edits.first.len() == NAMED_EDITS {
-            edits.more += 1;
-            continue;
-        }
-        let what = match change.action {
-            Action::Create => "created".to_owned(),
-            Action::Delete => "deleted".to_owned(),
-            Action::Update if change.only_adds_tag() => "adopted".to_owned(),
-            Action::Update => join_names(&Vec::from_iter(list_fields(change))),
-        };
-        edits.first.push(Edit {
-            scope: change.names.describe(),
-            routes: routes_of(change),
-            what,
-            fields: list_updated_fields(change),
-        });
-    }
-    by_plugin
-}
-
-pub(super) fn routes_of(change: &Change) -> RouteScope {
-    let names = &change.names;
-    RouteScope {
-        route: names.route.clone(),
-        service: names.service.clone(),
-        is_partial: names.consumer.is_some()
-            || names.consumer_group.is_some()
-            || change.is_conditional,
-    }
-}
-
-/// See [`Edit::fields`].
-fn list_updated_fields(change: &Change) -> BTreeSet<String> {
-    let fields = list_fields(change);
-    if !matches!(change.action, Action::Update)
-        || fields.contains("enabled")
-        || fields.len() > LISTED_FIELDS
-    {
-        return BTreeSet::new();
-    }
-    fields.into_iter().map(str::to_owned).collect()
-}
-
-/// Lists only the outermost fields. Deeper parts of a path can be keys of a map, which are values.
-fn list_fields(change: &Change) -> BTreeSet<&str> {
-    change
-        .fields
-        .iter()
-        .map(|field| field.path.strip_prefix("config.").unwrap_or(&field.path))
-        .filter_map(|path| path.split('.').next())
-        .collect()
 }
 
 fn edit_view(edit: &ConfigEdit) -> v1::ConfigChange {

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use kctl_admission::change::{conflict, repeat_undo};
+use kctl_admission::revision::list_lasting_revisions;
+use kctl_core::state::ClusterState;
 use kctl_core::state::changes::Change;
-use kctl_core::state::changes::effects::Part;
 use kctl_core::state::operation::TrafficCheck;
-use kctl_kong_config::compare::Action;
 use kctl_kong_config::edit::Conflict;
 use kctl_kong_config::exchange;
 use kctl_kong_config::revert::{self, Undone};
@@ -36,8 +36,11 @@ impl Api {
             return Err(Fault::new(Code::REVISION_NOT_FOUND, message)
                 .hint(SuggestedCommand::new("config history").group(group)));
         };
+        let lasting = self
+            .publisher
+            .view(|sources| list_lasting_revisions(sources, group, number, plugins));
         let mut later = Vec::new();
-        for revision in self.list_lasting_revisions(group, number, plugins) {
+        for revision in lasting {
             later.extend(self.load_edits(group, revision).await?);
         }
         let undone = Undone {
@@ -46,30 +49,6 @@ impl Api {
             later: &later,
         };
         Ok(revert::take_back(undone, plugins, overwrites))
-    }
-
-    /// The revisions after `number` whose edits of `plugins` are in effect.
-    fn list_lasting_revisions(
-        &self,
-        name: &GroupName,
-        number: u32,
-        plugins: &BTreeSet<String>,
-    ) -> BTreeSet<u32> {
-        self.publisher.view(|sources| {
-            let Some(group) = sources.state.groups.get(name) else {
-                return BTreeSet::new();
-            };
-            sources
-                .undo_planner(name, group, &group.changes)
-                .list_later_revisions(number)
-                .filter_map(|later| match later.part {
-                    Part::Configs(revision) if plugins.contains(later.plugin) => {
-                        Some(revision.number)
-                    }
-                    _ => None,
-                })
-                .collect()
-        })
     }
 
     /// What step `index` of `undo` would write; nothing if it reverts no revision.
@@ -95,7 +74,7 @@ impl Api {
         if follows_other_release {
             let mut written = self.load_edits(group, number).await?;
             written.retain(|edit| step.plugins.contains(&edit.plugin));
-            return Ok(written.into_iter().map(invert).collect());
+            return Ok(written.into_iter().map(revert::invert_view).collect());
         }
 
         let update = ConfigUpdate {
@@ -151,19 +130,10 @@ impl Api {
             base,
             check: choose_check(undo, index),
             max_watch_ms: options.max_watch_ms,
-            command: Some(self.consensus.with_state(|state| {
-                let undone = undo.undoes.unwrap_or_default();
-                let record = state
-                    .groups
-                    .get(group)
-                    .and_then(|record| record.change(undone));
-                let own = undo.list_plugins();
-                let is_whole = record.is_none_or(|undone| undone.list_plugins().is_subset(&own));
-                repeat_undo(
-                    undone,
-                    &Vec::from_iter(own.into_iter().filter(|_| !is_whole)),
-                )
-            })),
+            command: Some(
+                self.consensus
+                    .with_state(|state| suggest_repeat(state, group, undo)),
+            ),
             ..build_update(group, undo, index, request)
         })
     }
@@ -196,7 +166,9 @@ impl Api {
             let mut own = conflicts.iter().filter(|conflict| conflict.is_from_kctl);
             own.find(|conflict| revert::explains(change, conflict))
         };
-        let lasting = self.list_lasting_revisions(name, number, &plugins);
+        let lasting = self
+            .publisher
+            .view(|sources| list_lasting_revisions(sources, name, number, &plugins));
         let mut cause = self.find_edit(name, lasting, explains).await?;
         if cause.is_none() && conflicts.iter().any(|conflict| conflict.is_from_kctl) {
             let newest = self
@@ -235,6 +207,20 @@ impl Api {
     }
 }
 
+fn suggest_repeat(state: &ClusterState, name: &GroupName, undo: &Change) -> SuggestedCommand {
+    let number = undo.undoes.unwrap_or_default();
+    let undone = state
+        .groups
+        .get(name)
+        .and_then(|group| group.change(number));
+    let plugins = undo.list_plugins();
+    if undone.is_none_or(|undone| undone.list_plugins().is_subset(&plugins)) {
+        repeat_undo(number, &[])
+    } else {
+        repeat_undo(number, &Vec::from_iter(plugins))
+    }
+}
+
 /// Never `Enforce`: a rollback would bring back what the user wants to get rid of.
 fn choose_check(undo: &Change, index: usize) -> TrafficCheck {
     let is_last_step = index + 1 == undo.steps.len();
@@ -244,17 +230,4 @@ fn choose_check(undo: &Change, index: usize) -> TrafficCheck {
     } else {
         TrafficCheck::Report
     }
-}
-
-fn invert(mut edit: v1::ConfigChange) -> v1::ConfigChange {
-    if edit.action == Action::Create {
-        edit.action = Action::Delete.into();
-    } else if edit.action == Action::Delete {
-        edit.action = Action::Create.into();
-    }
-    edit.overwrites.clear();
-    for field in &mut edit.fields {
-        std::mem::swap(&mut field.old, &mut field.new);
-    }
-    edit
 }

@@ -5,9 +5,10 @@
 
 use kctl_admission::change::is_harm_seen;
 use kctl_admission::max_watch;
+use kctl_admission::revision::list_revertible_plugins;
 use kctl_core::state::ClusterState;
 use kctl_core::state::changes::effects::{self, Part, has_ended_harm};
-use kctl_core::state::configs::{ConfigRevision, is_outdated, is_suspended};
+use kctl_core::state::configs::{ConfigRevision, is_outdated};
 use kctl_core::state::model::Group;
 use kctl_core::state::operation::{RequestKey, TrafficCheck};
 use kctl_kong_config::{exchange, revert};
@@ -49,17 +50,9 @@ impl Api {
                 self.consensus
                     .with_state(|state| ensure_no_return_to_harm(state, &group, &key))?;
             }
-            let mut plugins = configs.list_edited_plugins(newest);
-            self.consensus.with_state(|state| {
-                let record = state.groups.get(&group);
-                plugins.retain(|plugin| {
-                    record.is_some_and(|record| {
-                        !is_suspended(state, record, plugin)
-                            && !is_outdated(record, plugin, newest.at)
-                    })
-                });
-            });
-            let plugins = plugins.into_iter().map(str::to_owned).collect();
+            let plugins = self
+                .consensus
+                .with_state(|state| list_revertible_plugins(state, &group, newest));
             let revert = self.request_revert(&group, newest.number, &plugins, request.overwrite);
             (newest.number - 1, Some(newest.number), revert.await?)
         } else {

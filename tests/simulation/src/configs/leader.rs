@@ -4,17 +4,15 @@
 //! and planner decide. An undo of a change is committed as one revision, without the change's
 //! steps.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use kctl_admission::change::plan_undo;
 use kctl_admission::configs::ensure_loaded_everywhere;
-use kctl_core::state::changes::effects::Part;
-use kctl_core::state::configs::{
-    ConfigRevision, Edit, Edits, PluginEdits, is_outdated, is_suspended,
-};
+use kctl_admission::revision::{list_lasting_revisions, list_revertible_plugins, record_edits};
+use kctl_core::state::configs::{ConfigRevision, Edits, is_outdated, is_suspended};
 use kctl_core::state::model::Group;
 use kctl_core::state::operation::RequestKey;
-use kctl_kong_config::compare::{Action, Change};
+use kctl_kong_config::compare::Change;
 use kctl_kong_config::edit::Conflict;
 use kctl_kong_config::exchange::{Answer, ConfigSet, Json as _, Question, Request};
 use kctl_kong_config::patch::Patch;
@@ -125,16 +123,10 @@ impl Plan {
                 _ => None,
             },
             edits: Some(Edits {
-                by_plugin: name_edits(&self.changes),
-                values: digest,
-                variable_fields: BTreeMap::new(),
-                only_adopts: !self.changes.is_empty()
-                    && self.changes.iter().all(Change::only_adds_tag),
                 is_repair: matches!(self.command, ConfigCommand::Restore(_)),
-                kept: Vec::new(),
-                completes: BTreeSet::new(),
                 meets_drift: self.meets_drift.clone(),
                 has_former_edits: self.has_former_edits,
+                ..record_edits(&self.changes, digest)
             }),
             reverts: self.reverts,
             is_rescue: false,
@@ -151,28 +143,6 @@ impl Plan {
             watch: None,
         }
     }
-}
-
-/// What the log keeps of `changes`. The status decides by it whether it offers an undo.
-fn name_edits(changes: &[Change]) -> BTreeMap<String, PluginEdits> {
-    let mut by_plugin = BTreeMap::<_, PluginEdits>::new();
-    for change in changes {
-        let paths = change.fields.iter().map(|field| field.path.as_str());
-        let mut fields: BTreeSet<_> = paths
-            .map(|path| path.trim_start_matches("config.").to_owned())
-            .collect();
-        if change.action != Action::Update || fields.contains(ENABLED) {
-            fields.clear();
-        }
-        let edits = by_plugin.entry(change.plugin.clone()).or_default();
-        edits.first.push(Edit {
-            scope: change.names.describe(),
-            routes: Default::default(),
-            what: String::new(),
-            fields,
-        });
-    }
-    by_plugin
 }
 
 impl World {
@@ -283,12 +253,8 @@ impl Planner<'_> {
             ConfigCommand::UndoNewest { overwrites } => {
                 let configs = &self.record.configs;
                 let newest = configs.newest().ok_or(Refusal::Unavailable)?;
-                let plugins = configs.list_edited_plugins(newest).into_iter();
-                let plugins = plugins
-                    .filter(|plugin| !self.is_suspended(plugin))
-                    .filter(|plugin| !is_outdated(self.record, plugin, newest.at))
-                    .map(str::to_owned);
-                let request = self.request_revert(newest.number, &plugins.collect(), *overwrites);
+                let plugins = list_revertible_plugins(self.sources.state, &group(), newest);
+                let request = self.request_revert(newest.number, &plugins, *overwrites);
                 return Ok((request, Some(newest.number)));
             }
             ConfigCommand::ReturnTo(number) => request = self.request_return(*number)?,
@@ -311,22 +277,13 @@ impl Planner<'_> {
     }
 
     fn request_revert(&self, number: u32, plugins: &BTreeSet<String>, overwrites: bool) -> Request {
-        let name = group();
-        let history = self
-            .sources
-            .undo_planner(&name, self.record, &self.record.changes);
-        let mut later_plans = BTreeMap::new();
-        for effect in history.list_later_revisions(number) {
-            if let Part::Configs(revision) = effect.part
-                && plugins.contains(effect.plugin)
-            {
-                later_plans.insert(revision.number, &self.store.plans[&revision.set]);
-            }
-        }
-        let later = later_plans.into_values().flat_map(|plan| &plan.changes);
-
-        let revision = self.record.configs.revision(number).unwrap();
-        let set = &self.store.plans[&revision.set].set;
+        let plan_of =
+            |number| &self.store.plans[&self.record.configs.revision(number).unwrap().set];
+        let lasting = list_lasting_revisions(self.sources, &group(), number, plugins);
+        let later = lasting
+            .into_iter()
+            .flat_map(|later| &plan_of(later).changes);
+        let set = &plan_of(number).set;
         let undone = Undone {
             edits: set.edits.as_ref().unwrap(),
             set,

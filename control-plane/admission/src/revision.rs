@@ -1,0 +1,145 @@
+//! Decides what the log keeps of a revision of plugin configurations, and what its undo covers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_core::state::changes::effects::Part;
+use kctl_core::state::configs::{
+    ConfigRevision, Edit, Edits, PluginEdits, is_outdated, is_suspended,
+};
+use kctl_core::state::model::ClusterState;
+use kctl_kong_config::compare::{Action, Change};
+use kctl_shared::attention::join_names;
+use kctl_shared::digest::Digest;
+use kctl_shared::name::GroupName;
+use kctl_shared::routes::RouteScope;
+use kctl_views::ViewSources;
+
+/// The log names this many edits of each plugin, and counts the others.
+pub const NAMED_EDITS: usize = 10;
+/// The log lists the fields of an edit only up to this many.
+const LISTED_FIELDS: usize = 16;
+/// Agents report up to this many scopes of a revision separately. Each adds to every report.
+const MAX_SEPARATE_SCOPES: usize = 8;
+
+/// The record of `changes`, without the fields of feature level 7. `values` is their sealed file.
+pub fn record_edits(changes: &[Change], values: Digest) -> Edits {
+    Edits {
+        by_plugin: name_edits(changes),
+        values,
+        variable_fields: BTreeMap::new(),
+        only_adopts: !changes.is_empty() && changes.iter().all(Change::only_adds_tag),
+        is_repair: false,
+        kept: Vec::new(),
+        completes: BTreeSet::new(),
+        meets_drift: BTreeSet::new(),
+        has_former_edits: false,
+    }
+}
+
+fn name_edits(changes: &[Change]) -> BTreeMap<String, PluginEdits> {
+    let mut by_plugin = BTreeMap::<_, PluginEdits>::new();
+    for change in changes {
+        let edits = by_plugin.entry(change.plugin.clone()).or_default();
+        if edits.first.len() == NAMED_EDITS {
+            edits.more += 1;
+            continue;
+        }
+        let what = match change.action {
+            Action::Create => "created".to_owned(),
+            Action::Delete => "deleted".to_owned(),
+            Action::Update if change.only_adds_tag() => "adopted".to_owned(),
+            Action::Update => join_names(&Vec::from_iter(list_fields(change))),
+        };
+        edits.first.push(Edit {
+            scope: change.names.describe(),
+            routes: routes_of(change),
+            what,
+            fields: list_updated_fields(change),
+        });
+    }
+    by_plugin
+}
+
+pub fn routes_of(change: &Change) -> RouteScope {
+    let names = &change.names;
+    RouteScope {
+        route: names.route.clone(),
+        service: names.service.clone(),
+        is_partial: names.consumer.is_some()
+            || names.consumer_group.is_some()
+            || change.is_conditional,
+    }
+}
+
+/// See [`Edit::fields`].
+fn list_updated_fields(change: &Change) -> BTreeSet<String> {
+    let fields = list_fields(change);
+    if !matches!(change.action, Action::Update)
+        || fields.contains("enabled")
+        || fields.len() > LISTED_FIELDS
+    {
+        return BTreeSet::new();
+    }
+    fields.into_iter().map(str::to_owned).collect()
+}
+
+/// Lists only the outermost fields. Deeper parts of a path can be keys of a map, which are values.
+fn list_fields(change: &Change) -> BTreeSet<&str> {
+    change
+        .fields
+        .iter()
+        .map(|field| field.path.strip_prefix("config.").unwrap_or(&field.path))
+        .filter_map(|path| path.split('.').next())
+        .collect()
+}
+
+/// Empty if there is nothing to tell apart, or too much.
+pub fn separate_scopes(changes: &[Change]) -> BTreeMap<String, RouteScope> {
+    let scopes: BTreeMap<_, _> = changes
+        .iter()
+        .map(|change| (change.names.describe(), routes_of(change)))
+        .collect();
+    if (2..=MAX_SEPARATE_SCOPES).contains(&scopes.len()) {
+        scopes
+    } else {
+        BTreeMap::new()
+    }
+}
+
+/// The plugins that `revision` has edited, except those whose configurations have gone with a removal.
+pub fn list_revertible_plugins(
+    state: &ClusterState,
+    name: &GroupName,
+    revision: &ConfigRevision,
+) -> BTreeSet<String> {
+    let Some(group) = state.groups.get(name) else {
+        return BTreeSet::new();
+    };
+    let plugins = group.configs.list_edited_plugins(revision).into_iter();
+    plugins
+        .filter(|plugin| {
+            !is_suspended(state, group, plugin) && !is_outdated(group, plugin, revision.at)
+        })
+        .map(str::to_owned)
+        .collect()
+}
+
+/// The revisions after `number` whose edits of `plugins` are in effect.
+pub fn list_lasting_revisions(
+    sources: ViewSources<'_>,
+    name: &GroupName,
+    number: u32,
+    plugins: &BTreeSet<String>,
+) -> BTreeSet<u32> {
+    let Some(group) = sources.state.groups.get(name) else {
+        return BTreeSet::new();
+    };
+    sources
+        .undo_planner(name, group, &group.changes)
+        .list_later_revisions(number)
+        .filter_map(|later| match later.part {
+            Part::Configs(revision) if plugins.contains(later.plugin) => Some(revision.number),
+            _ => None,
+        })
+        .collect()
+}

@@ -565,7 +565,7 @@ pub struct Healed {
 pub struct Drift {
     #[prost(string, tag = "1")]
     pub plugin: ::prost::alloc::string::String,
-    /// E.g. "route cart".
+    /// E.g. "route cart"; empty for any configuration of the plugin.
     #[prost(string, tag = "2")]
     pub scope: ::prost::alloc::string::String,
     /// The outermost fields, e.g. "config.minute"; empty for the whole configuration.
@@ -656,6 +656,9 @@ pub struct ConfigReport {
     /// The plugins of the configurations that have lost only kctl's tag.
     #[prost(string, repeated, tag = "14")]
     pub untagged: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What others have changed besides `drift`. An undo may meet it.
+    #[prost(message, repeated, tag = "15")]
+    pub other_edits: ::prost::alloc::vec::Vec<Drift>,
 }
 /// A data plane of Kong's hybrid mode that has not shown its control plane that it runs the present configuration.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

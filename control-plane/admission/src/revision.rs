@@ -33,6 +33,7 @@ pub fn record_edits(changes: &[Change], values: Digest) -> Edits {
         completes: BTreeSet::new(),
         meets_drift: BTreeSet::new(),
         has_former_edits: false,
+        lists_deleted: false,
     }
 }
 

@@ -40,8 +40,6 @@ pub(crate) fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Vec<C
     let mut commands = Vec::new();
     for (group, record) in &state.groups {
         let configs = &record.configs;
-        // `current()` is `newest()`, unless that revision is empty and Kong has it already. Nothing
-        // is left to write or compare then.
         if configs.current().is_none() {
             continue;
         }

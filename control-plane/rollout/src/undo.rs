@@ -185,7 +185,8 @@ impl<'a> UndoPlanner<'a> {
         // A configuration that Kong has refused is not among the drift.
         refused.is_some_and(|refused| !refused.is_empty())
             || list_reports(self.state, self.fleet, self.name, configs).any(|report| {
-                let mut drift = report.drift.iter().filter(|drift| drift.plugin == plugin);
+                let drift = report.drift.iter().chain(&report.other_edits);
+                let mut drift = drift.filter(|drift| drift.plugin == plugin);
                 !report.refused.is_empty()
                     || (has_whole_edit && report.untagged.contains(plugin))
                     || drift.any(|drift| own.is_none_or(|own| may_touch(own, drift)))
@@ -204,5 +205,7 @@ fn may_touch(edits: &PluginEdits, drift: &Drift) -> bool {
             })
     };
     let mut named = edits.first.iter();
-    edits.more > 0 || named.any(|edit| edit.scope == drift.scope && has_drifted_field(edit))
+    edits.more > 0
+        || drift.scope.is_empty()
+        || named.any(|edit| edit.scope == drift.scope && has_drifted_field(edit))
 }

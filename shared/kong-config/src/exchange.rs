@@ -43,7 +43,7 @@ pub use forecast::{Assumptions, Forecast, InheritedConfig};
 pub use json::Json;
 pub use misspelt::SuggestableNames;
 pub use rehearsal::{ComingRelease, RehearsalRequest};
-pub use set::{ConfigSet, Parents};
+pub use set::{ConfigSet, DeletedConfig, Parents};
 
 /// What a comparison needs from Kong besides its plugin entities.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

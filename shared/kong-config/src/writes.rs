@@ -64,6 +64,8 @@ pub struct Writes {
     pub drift: Vec<Drift>,
     /// The plugins of the entities that have lost only kctl's tag.
     pub untagged: BTreeSet<String>,
+    /// The configurations that kctl has deleted, and another tool has created again.
+    pub recreated: Vec<Drift>,
     /// The edit of the declarative file, if Kong has no database and there is anything to put there.
     pub file_edit: Option<Edit>,
 }
@@ -124,14 +126,16 @@ pub fn plan(set: &ConfigSet, kong: &KongSnapshot, duty: &Duty) -> Writes {
                 writes.untagged.insert(change.plugin);
             }
             Some(reason) => {
-                let repaired_id = (reason == Reason::Repair).then(|| id.clone());
-                writes.repaired_ids.extend(repaired_id);
+                if reason == Reason::Repair {
+                    writes.repaired_ids.insert(id.clone());
+                }
                 writes.due.push(change);
             }
             None => findings.add_change(&change),
         }
     }
     writes.drift = findings.finish();
+    writes.recreated = drift::list_recreated(&set, &live);
 
     if kong.declarative {
         let usable_ids: BTreeSet<&String> = comparison.ids.values().collect();

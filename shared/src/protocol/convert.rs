@@ -377,7 +377,7 @@ message! {
 message! {
     ConfigReport {
         grant, revision, scans, differing, pending, first, refused, waiting, except, late, lacking,
-        drift, untagged,
+        drift, untagged, other_edits,
     }
     to_wire(report) {
         healed: report.healed.as_ref().map(|heal| pb::Healed {

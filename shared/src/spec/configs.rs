@@ -88,13 +88,16 @@ pub struct ConfigReport {
     /// That is no drift, but no undo deletes them.
     #[serde(default)]
     pub untagged: BTreeSet<String>,
+    /// What others have changed besides `drift`. It is no problem of its own, but an undo may meet it.
+    #[serde(default)]
+    pub other_edits: Vec<Drift>,
 }
 
 /// A configuration that was changed without kctl.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drift {
     pub plugin: String,
-    /// Such as "route cart".
+    /// Such as "route cart". Empty for any configuration of the plugin.
     pub scope: String,
     /// The outermost fields, such as "config.minute". Empty for the whole configuration.
     pub fields: BTreeSet<String>,

@@ -71,6 +71,7 @@ fn write(world: &mut World, plugins: &[&str], service: &str, reverts: Option<u32
             completes: Default::default(),
             meets_drift: Default::default(),
             has_former_edits: false,
+            lists_deleted: false,
         }),
         reverts,
         ..plain

@@ -74,6 +74,7 @@ impl Api {
             edits.completes = completes;
             edits.meets_drift.clone_from(&answer.meets_drift);
             edits.has_former_edits = !compared.stored.changed.is_empty();
+            edits.lists_deleted = !answer.set.deleted.is_empty();
             if update.command.is_none() {
                 let conflicts = answer.conflicts.iter().take(NAMED_EDITS);
                 edits.kept = conflicts.map(Conflict::subject).collect();

@@ -69,6 +69,18 @@ pub struct ConfigSet {
     /// defaults of the running release.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub defaults: Defaults,
+    /// The last configurations that kctl has deleted, oldest first. If another tool creates one of
+    /// them again, the undo of its deletion conflicts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub deleted: Vec<DeletedConfig>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct DeletedConfig {
+    pub plugin: String,
+    /// Its objects by name, and by id.
+    pub names: Scope,
+    pub ids: Scope,
 }
 
 impl ConfigSet {

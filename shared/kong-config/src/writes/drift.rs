@@ -8,7 +8,7 @@ use kctl_shared::plural;
 
 use crate::compare::{Action, Change};
 use crate::exchange::pending::LiveConfigs;
-use crate::exchange::{ConfigSet, KongSnapshot};
+use crate::exchange::{ConfigSet, DeletedConfig, KongSnapshot};
 use crate::scope::Route;
 use crate::{Entry, Scope};
 
@@ -159,6 +159,22 @@ impl<'a> Findings<'a> {
         self.drift.sort_by_key(|drift| !drift.opens_routes);
         self.drift
     }
+}
+
+pub(super) fn list_recreated(set: &ConfigSet, live: &LiveConfigs<'_>) -> Vec<Drift> {
+    let is_recreated = |deleted: &&DeletedConfig| {
+        let scopes = [&deleted.ids, &deleted.names].into_iter();
+        let mut rows = scopes.filter_map(|scope| live.by_scope(&deleted.plugin, scope));
+        rows.any(|row| !set.owned.contains(&row.id))
+    };
+    let recreated = set.deleted.iter().filter(is_recreated);
+    recreated
+        .map(|deleted| Drift {
+            plugin: deleted.plugin.clone(),
+            scope: deleted.names.describe(),
+            ..Drift::default()
+        })
+        .collect()
 }
 
 fn join_routes(names: &[&str]) -> String {

@@ -202,6 +202,7 @@ impl Process {
         report.refused = refused;
         report.drift = round.writes.drift;
         report.untagged = round.writes.untagged;
+        report.other_edits = round.writes.recreated;
         report.waiting = None;
         report.except.clone_from(&task.except);
         report.scans += 1;

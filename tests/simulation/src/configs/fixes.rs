@@ -2,8 +2,8 @@
 //!
 //! There are three: the restore of a drift, the undo that the status offers, and the overwrite that
 //! an undo names at a conflict. The status learns of other writers only from an agent's drift
-//! report. So its fixes must hold where that report is current and covers the configuration, and
-//! wherever no other writer has been.
+//! report. So its fixes must hold where that report is current, and wherever no other writer has
+//! been.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use kctl_views::ViewSources;
 use rand::RngExt as _;
 
 use super::ConfigStore;
-use super::kong::{Place, Row};
+use super::kong::Place;
 use super::leader::{ConfigCommand, Plan, Refusal};
 use crate::control::group;
 use crate::invariants::{CheckResult, Violation, require};
@@ -37,11 +37,7 @@ impl World {
                 Err(Refusal::Conflicts(conflicts))
                     if !conflicts.iter().any(|one| self.can_know(one, is_current)) =>
                 {
-                    self.count(if is_current {
-                        "fix excused: conflict with an unmanaged row"
-                    } else {
-                        "fix excused: drift not reported yet"
-                    });
+                    self.count("fix excused: drift not reported yet");
                 }
                 Err(refusal) => return Err(build_violation(&command, &refusal)),
                 Ok(plan) if is_restore => {
@@ -100,14 +96,8 @@ impl World {
 
     /// Whether the leader has what it needs to foresee the conflict.
     fn can_know(&self, conflict: &Conflict, is_report_current: bool) -> bool {
-        let store = &self.config_store;
         let place = Place::of_scope(&conflict.plugin, &conflict.scope);
-        let configs = &self.members[self.leader].state.groups[&group()].configs;
-        let entries = &store.plans[&configs.newest().unwrap().set].set.entries;
-        let is_managed = entries
-            .iter()
-            .any(|entry| Row::of_entry(entry).place == place);
-        (is_report_current && is_managed) || !store.laws.is_disturbed_since(place, 0)
+        is_report_current || !self.config_store.laws.is_disturbed_since(place, 0)
     }
 }
 

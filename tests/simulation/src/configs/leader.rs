@@ -126,6 +126,7 @@ impl Plan {
                 is_repair: matches!(self.command, ConfigCommand::Restore(_)),
                 meets_drift: self.meets_drift.clone(),
                 has_former_edits: self.has_former_edits,
+                lists_deleted: !self.set.deleted.is_empty(),
                 ..record_edits(&self.changes, digest)
             }),
             reverts: self.reverts,

@@ -127,6 +127,55 @@ fn an_undo_deletes_no_configuration_of_others_unasked() {
 }
 
 #[test]
+fn no_undo_is_offered_once_another_tool_has_created_the_deleted_configuration_again() {
+    let cluster = &Cluster::start(1, 1);
+    run(cluster, "config set cors max_age=1 -y").ok();
+    run(cluster, "config delete cors -y").ok();
+    assert_eq!(run_json(cluster, "history 2")["undoable"], true);
+
+    create_entity(cluster, "/plugins", json!({"name": "cors"}));
+    until("the end of the offer", || {
+        (run_json(cluster, "history 2")["undoable"] == false).then_some(())
+    });
+    run(cluster, "undo 2").fails_with("UNDO_CONFLICT");
+    assert_eq!(
+        find_problem(&run_json(cluster, "status"), "CONFIG_DRIFT"),
+        None
+    );
+}
+
+#[test]
+fn offers_of_an_undo_respect_more_drift_than_a_report_describes() {
+    let cluster = &Cluster::start(1, 1);
+    let routes = Vec::from_iter((10..35).map(|number| format!("r{number}")));
+    for name in &routes {
+        create_entity(
+            cluster,
+            "/routes",
+            json!({"name": name, "paths": [format!("/{name}")]}),
+        );
+    }
+    let configs = routes
+        .iter()
+        .map(|route| json!({"name": "cors", "route": route}));
+    commit(cluster, &[], configs.collect());
+    run(cluster, "apply -f kong.json -y").ok();
+    run(cluster, "config set cors max_age=1 --route r34 -y").ok();
+    let node = &cluster.nodes()[0];
+    for entity in cluster.entities(node, "cors").unwrap() {
+        let url = format!("{}/plugins/{}", node.admin, str_field(&entity, "id"));
+        request(Method::PATCH, &url, Some(json!({"config": {"max_age": 9}}))).unwrap();
+    }
+
+    run(cluster, "config set cors credentials=true --route r10 -y").ok();
+    until("the drift", || {
+        find_problem(&run_json(cluster, "status"), "CONFIG_DRIFT")
+    });
+    assert_eq!(run_json(cluster, "history 2")["undoable"], false);
+    assert_eq!(run_json(cluster, "history 3")["undoable"], true);
+}
+
+#[test]
 fn a_deleted_authentication_is_an_error_whose_fix_restores_only_that() {
     let cluster = &Cluster::start(1, 1);
     create_entity(

@@ -119,6 +119,10 @@ pub struct Edits {
     /// of both.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_former_edits: bool,
+    /// The set lists configurations that kctl has deleted. Agents report if another tool creates
+    /// them again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lists_deleted: bool,
 }
 
 /// The configurations of one plugin that a revision creates, updates or deletes.
@@ -240,6 +244,7 @@ impl ConfigRevision {
                 || !edits.completes.is_empty()
                 || !edits.meets_drift.is_empty()
                 || edits.has_former_edits
+                || edits.lists_deleted
         })
     }
 
@@ -348,11 +353,16 @@ impl Configs {
             .as_mut()
     }
 
-    /// The newest revision, if Kong has to be compared with it. An empty set that Kong has needs no
-    /// more comparisons.
+    /// The newest revision, if Kong has to be compared with it. A set that names nothing needs no
+    /// more comparisons once Kong has it.
     pub fn current(&self) -> Option<&ConfigRevision> {
-        self.newest()
-            .filter(|revision| revision.count > 0 || revision.applied.is_none())
+        self.newest().filter(|revision| {
+            let lists_deleted = revision
+                .edits
+                .as_ref()
+                .is_some_and(|edits| edits.lists_deleted);
+            revision.count > 0 || lists_deleted || revision.applied.is_none()
+        })
     }
 
     /// Whether the audit log already has what `node` restored at `at`.

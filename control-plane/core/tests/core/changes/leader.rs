@@ -61,6 +61,7 @@ impl World {
             completes: Default::default(),
             meets_drift: Default::default(),
             has_former_edits: false,
+            lists_deleted: false,
         };
         ConfigRevision {
             edits: Some(edits),

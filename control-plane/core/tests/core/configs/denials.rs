@@ -83,6 +83,7 @@ fn edit(number: u32, configs: &[(&str, Option<RouteKey>)]) -> ConfigRevision {
             completes: Default::default(),
             meets_drift: Default::default(),
             has_former_edits: false,
+            lists_deleted: false,
         }),
         watch: Some(watch),
         ..revision(number)

@@ -4,16 +4,18 @@
 //! The leader's *task* names a *revision*, one version of the set. A difference that the revision
 //! did not cause is *drift*, and overwriting it is *healing*.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::exchange::ConfigSet;
 use kctl_kong_config::writes::{Tense, Writes, describe};
-use kctl_shared::configs::{ConfigReport, ConfigTask, HealReport};
+use kctl_shared::configs::{ConfigReport, ConfigTask, Drift, HealReport};
 use kctl_shared::spec::{Failure, NodeSpec};
 use kctl_shared::time::Timestamp;
 
 /// The most differences that a report describes.
 const MAX_DESCRIPTIONS: usize = 20;
+/// The most that it names besides. Of more, it names only the plugins.
+const MAX_NAMED: usize = 200;
 
 /// Reports the writes that Kong accepted, and that the revision did not ask for.
 pub(super) fn report_healed_drift(
@@ -53,6 +55,7 @@ pub(super) fn report_differences(
         refused,
         mut drift,
         untagged,
+        recreated,
         ..
     } = writes;
     let unwritten = due
@@ -62,7 +65,8 @@ pub(super) fn report_differences(
     report.differing = u32::try_from(differing).unwrap_or(u32::MAX);
 
     // All differences are counted above, but only the first few are described.
-    drift.truncate(MAX_DESCRIPTIONS);
+    let undescribed = drift.split_off(drift.len().min(MAX_DESCRIPTIONS));
+    report.other_edits = [recreated, shorten(undescribed)].concat();
     let texts = drift.iter().map(|drift| drift.text.clone());
     report.first = texts
         .chain(unwritten.map(|change| describe(change, Tense::Present)))
@@ -76,6 +80,23 @@ pub(super) fn report_differences(
     // Tell the leader which plugins this comparison has left out.
     report.except.clone_from(&task.except);
     report.scans += 1;
+}
+
+/// Keeps only what tells whether an undo meets the drift.
+fn shorten(mut drift: Vec<Drift>) -> Vec<Drift> {
+    if drift.len() > MAX_NAMED {
+        let plugins: BTreeSet<_> = drift.into_iter().map(|drift| drift.plugin).collect();
+        let whole_plugin = |plugin| Drift {
+            plugin,
+            ..Drift::default()
+        };
+        return plugins.into_iter().map(whole_plugin).collect();
+    }
+    for drift in &mut drift {
+        drift.text.clear();
+        drift.restore.clear();
+    }
+    drift
 }
 
 /// Finds the configurations that Kong has just refused while an operation on their plugin, such as

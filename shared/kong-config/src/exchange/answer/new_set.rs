@@ -14,13 +14,15 @@ use crate::compare::{Action, Change, Comparison, Row, TAG, has_tag};
 use crate::defaults::list_defaults;
 use crate::entry::Entry;
 use crate::exchange::pending::LiveConfigs;
-use crate::exchange::{ConfigSet, KongSnapshot, Listing, Question};
+use crate::exchange::{ConfigSet, DeletedConfig, KongSnapshot, Listing, Question};
 use crate::scope::Index;
 use crate::secret::contains_mask;
 use crate::{PackedJson, unknown_fields};
 
 /// Beyond this many deleted entities with unknown fields, the next deletion forgets the earlier ones.
 const MAX_DELETED_WITH_UNKNOWN_FIELDS: usize = 1_000;
+/// Every revision stores [`ConfigSet::deleted`], so it must stay small.
+const MAX_DELETED: usize = 200;
 
 impl Question {
     /// Replaces the entries of the `stored` set by `entries`. Each gets the id that the comparison
@@ -52,6 +54,7 @@ impl Question {
             set.trim_unknown_fields();
         }
         set.record_changes(&comparison.changes, &live_rows);
+        set.record_deletions(&comparison.changes);
 
         for (position, entry) in entries.iter().enumerate() {
             let mut entry = Entry::clone(entry);
@@ -149,6 +152,19 @@ impl ConfigSet {
                 self.created.insert(id.clone());
             }
         }
+    }
+
+    fn record_deletions(&mut self, changes: &[Change]) {
+        let deletions = changes
+            .iter()
+            .filter(|change| change.action == Action::Delete);
+        self.deleted.extend(deletions.map(|change| DeletedConfig {
+            plugin: change.plugin.clone(),
+            names: change.names.clone(),
+            ids: change.scope.clone(),
+        }));
+        self.deleted
+            .drain(..self.deleted.len().saturating_sub(MAX_DELETED));
     }
 
     fn trim_unknown_fields(&mut self) {

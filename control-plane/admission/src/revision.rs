@@ -3,9 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_core::state::changes::effects::Part;
-use kctl_core::state::configs::{
-    ConfigRevision, Edit, Edits, PluginEdits, is_outdated, is_suspended,
-};
+use kctl_core::state::configs::{ConfigRevision, Edit, Edits, PluginEdits, has_lost_configs};
 use kctl_core::state::model::ClusterState;
 use kctl_kong_config::compare::{Action, Change};
 use kctl_shared::attention::join_names;
@@ -118,9 +116,7 @@ pub fn list_revertible_plugins(
     };
     let plugins = group.configs.list_edited_plugins(revision).into_iter();
     plugins
-        .filter(|plugin| {
-            !is_suspended(state, group, plugin) && !is_outdated(group, plugin, revision.at)
-        })
+        .filter(|plugin| !has_lost_configs(state, group, plugin, revision.at))
         .map(str::to_owned)
         .collect()
 }

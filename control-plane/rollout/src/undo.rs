@@ -7,7 +7,7 @@ mod releases;
 
 use kctl_core::state::changes::Change;
 use kctl_core::state::changes::effects::{self, Effect, Part};
-use kctl_core::state::configs::{ConfigRevision, Edit, PluginEdits, is_outdated, is_suspended};
+use kctl_core::state::configs::{ConfigRevision, Edit, PluginEdits, has_lost_configs};
 use kctl_core::state::model::{ClusterState, Group};
 use kctl_shared::configs::Drift;
 use kctl_shared::name::GroupName;
@@ -129,9 +129,7 @@ impl<'a> UndoPlanner<'a> {
 
     fn judge_configs(&self, effect: &Effect<'_>, revision: &ConfigRevision) -> Verdict<'a> {
         let plugin = effect.plugin;
-        if is_suspended(self.state, self.group, plugin)
-            || is_outdated(self.group, plugin, revision.at)
-        {
+        if has_lost_configs(self.state, self.group, plugin, revision.at) {
             return Verdict::PluginRemoved;
         }
         let configs = &self.group.configs;

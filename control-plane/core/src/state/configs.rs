@@ -37,7 +37,7 @@ pub use super::stored::configs::{
     ConfigRevision, Configs, Denials, Edit, Edits, PluginEdits, RevisionWatch, WatchOutcome,
 };
 pub(super) use operations::{begin_finishing, end_operation, has_managed_configs};
-pub use operations::{is_outdated, is_suspended, suspended_plugins};
+pub use operations::{has_lost_configs, is_outdated, is_suspended, suspended_plugins};
 
 /// Revisions that a group keeps, unless its kept changes need more. Each one holds a complete set,
 /// so the number limits the disk that they take.

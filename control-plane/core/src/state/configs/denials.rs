@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::name::GroupName;
 
-use super::{ConfigRevision, Denials, Edit, is_outdated, is_suspended};
+use super::{ConfigRevision, Denials, Edit, has_lost_configs};
 use crate::state::changes::effects::{self, Effect, Part};
 use crate::state::command::{Event, Rejection};
 use crate::state::model::{ClusterState, Group};
@@ -116,9 +116,7 @@ impl<'a> History<'a> {
         plugin: &str,
         edit: &Edit,
     ) -> Option<Vec<&'a Edit>> {
-        if is_suspended(self.state, self.group, plugin)
-            || is_outdated(self.group, plugin, revision.at)
-        {
+        if has_lost_configs(self.state, self.group, plugin, revision.at) {
             return None;
         }
         let mut later_edits = Vec::new();

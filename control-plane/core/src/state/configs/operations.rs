@@ -32,11 +32,14 @@ pub fn suspended_plugins(state: &ClusterState, group: &Group) -> BTreeSet<String
     newest
         .plugins
         .iter()
-        .filter(|plugin| {
-            is_suspended(state, group, plugin) || is_outdated(group, plugin, newest.at)
-        })
+        .filter(|plugin| has_lost_configs(state, group, plugin, newest.at))
         .cloned()
         .collect()
+}
+
+/// Whether the configurations that a revision from `at` gave `plugin` are suspended or outdated.
+pub fn has_lost_configs(state: &ClusterState, group: &Group, plugin: &str, at: Timestamp) -> bool {
+    is_suspended(state, group, plugin) || is_outdated(group, plugin, at)
 }
 
 /// Whether a revision of configurations from `at` no longer applies to `plugin`, because the plugin

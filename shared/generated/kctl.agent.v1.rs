@@ -656,7 +656,7 @@ pub struct ConfigReport {
     /// The plugins of the configurations that have lost only kctl's tag.
     #[prost(string, repeated, tag = "14")]
     pub untagged: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// What others have changed besides `drift`. An undo may meet it.
+    /// Other tools made these edits, which `drift` omits. The leader offers no undo that conflicts with one.
     #[prost(message, repeated, tag = "15")]
     pub other_edits: ::prost::alloc::vec::Vec<Drift>,
 }

@@ -88,7 +88,8 @@ pub struct ConfigReport {
     /// That is no drift, but no undo deletes them.
     #[serde(default)]
     pub untagged: BTreeSet<String>,
-    /// What others have changed besides `drift`. It is no problem of its own, but an undo may meet it.
+    /// Other tools made these edits, which `drift` omits. The status does not show them, but offers
+    /// no undo that conflicts with one.
     #[serde(default)]
     pub other_edits: Vec<Drift>,
 }

@@ -87,6 +87,26 @@ pub struct Listen {
     pub raft: SocketAddr,
 }
 
+/// A member has a user of its own, who cannot read a file that root has copied into place.
+fn read_error(path: &Path, error: &std::io::Error) -> Fault {
+    let path = path.display();
+    let fault = invalid(format!("cannot read {path}: {error}"));
+    if error.kind() != std::io::ErrorKind::PermissionDenied {
+        return fault;
+    }
+    match ask_id("-un").zip(ask_id("-gn")) {
+        Some((user, group)) => fault.hint(format!(
+            "the member runs as the user {user}; as root: chgrp {group} {path}; chmod g+r {path}"
+        )),
+        None => fault,
+    }
+}
+
+fn ask_id(option: &str) -> Option<String> {
+    let output = std::process::Command::new("id").arg(option).output().ok()?;
+    Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
+}
+
 pub(crate) fn invalid(message: impl Into<String>) -> Fault {
     Fault::new(Code::CONFIG_INVALID, message).hint("see deploy/member.example.toml")
 }
@@ -113,8 +133,7 @@ impl Config {
     /// # Errors
     /// `CONFIG_INVALID`, `INSECURE_ADDRESS`, `ADDRESS_INVALID`.
     pub fn load(path: &Path) -> Result<Self, Fault> {
-        let text = std::fs::read_to_string(path)
-            .map_err(|e| invalid(format!("cannot read {}: {e}", path.display())))?;
+        let text = std::fs::read_to_string(path).map_err(|e| read_error(path, &e))?;
         let mut config: Self = toml::from_str(&text).map_err(|e| syntax_error(path, &text, e))?;
 
         // A join token names the members to ask, so it stands in for `join`. A file with several

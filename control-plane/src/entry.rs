@@ -15,7 +15,8 @@ pub const DAEMON: Daemon = Daemon {
     name: "kctl-control-plane",
     about: "One member of kctl's control plane",
     config_env: "KCTL_MEMBER_CONFIG",
-    log: "info,openraft=warn,sled=warn,h2=warn,tower=warn",
+    // openraft warns of every message that an absent member misses; `absences` logs that once.
+    log: "info,openraft=error,openraft::replication::snapshot_transmitter=off,sled=warn,h2=warn,tower=warn",
     threads: 2,
 };
 

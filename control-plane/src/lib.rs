@@ -19,6 +19,7 @@
 //! May use: `kctl-shared`, `kctl-kong-config`, `kctl-package`, `kctl-net`, `kctl-core`,
 //! `kctl-rollout`, `kctl-views`, `kctl-admission`, `kctl-inventory`, `kctl-raft`, `kctl-storage`.
 
+mod absences;
 pub mod access;
 pub mod api;
 pub mod config;

@@ -370,6 +370,7 @@ fn spawn_cancellable_tasks(
     let orchestrator = orchestrator::run(consensus.clone(), api.inventory.clone(), senders.report);
     tasks.spawn_cancellable(orchestrator.map(Ok));
     tasks.spawn_cancellable(publisher.clone().run(senders.views).map(Ok));
+    tasks.spawn_cancellable(crate::absences::keep_logging(publisher.clone()).map(Ok));
     tasks.spawn_cancellable(api.clone().undo_harmful_revisions().map(Ok));
     tasks.spawn_cancellable(api.clone().drive_changes().map(Ok));
     let metrics = counters.clone().run(consensus.clone(), api.views.clone());

@@ -1,5 +1,7 @@
 //! How a command fails: the error message and the exit code.
 
+use std::fmt::Display;
+
 use kctl_shared::codes::{Class, Code};
 use kctl_shared::fault::Fault;
 use kctl_source::FetchError;
@@ -25,6 +27,9 @@ pub enum CliError {
 }
 
 pub type Outcome<T = ()> = Result<T, CliError>;
+
+/// The exit code if no member answers, or the cluster has no leader.
+const NO_MEMBERS: u8 = 7;
 
 /// Every exit code with its meaning, for `docs/reference/cli.md`.
 pub const EXIT_CODES: [(u8, &str); 12] = [
@@ -101,6 +106,20 @@ impl CliError {
         Self::Usage(Fault::new(code, message).hint(hint))
     }
 
+    /// For an error while a change is followed. If the members are lost, the hint says that the
+    /// change goes on, and that `command` follows it.
+    #[must_use]
+    pub fn while_following(self, command: impl Display) -> Self {
+        match self {
+            Self::Fault(fault) if exit_code(&fault) == NO_MEMBERS => {
+                Self::Fault(fault.hint(format!(
+                    "the change continues once a majority of members runs; to follow it: {command}"
+                )))
+            }
+            other => other,
+        }
+    }
+
     /// The exit code; [`EXIT_CODES`] has the meaning of each.
     pub fn exit_code(&self) -> u8 {
         match self {
@@ -121,7 +140,7 @@ fn exit_code(fault: &Fault) -> u8 {
     match (&fault.code, fault.code.class()) {
         (Code::TARGET_REQUIRED, _) => 64,
         // Of the temporary failures, only this one means that no member answered.
-        (Code::UNREACHABLE, _) | (_, Class::Unavailable) => 7,
+        (Code::UNREACHABLE, _) | (_, Class::Unavailable) => NO_MEMBERS,
         (_, Class::NotFound) => 5,
         (_, Class::Conflict) => 6,
         (_, Class::Denied | Class::Unauthenticated) => 4,

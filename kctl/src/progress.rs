@@ -197,7 +197,7 @@ async fn watch_all<'a>(
     // A watch has no state, so dropping it midway loses nothing.
     tokio::select! {
         views = try_join_all(watches) => {
-            let views = views?;
+            let views = views.map_err(|error| error.while_following(suggest_watch_commands(operations)))?;
             // Warn of configured values that an upgrade has dropped. The warning is plain text, so
             // it must not go between the lines of `--progress json`.
             if !matches!(style, ProgressStyle::Json) {

@@ -44,6 +44,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::artifact_source::ArtifactSource;
 use crate::boot_gate::fallback;
+use crate::entities::lease::Lease;
 use crate::ledger::Ledger;
 use crate::packages::Packages;
 use crate::traffic::Monitor;
@@ -123,6 +124,8 @@ pub struct Agent {
     pub balancer: Balancer,
     /// Measures Kong's traffic while the loop runs, and adds the figures to the status.
     pub monitor: Arc<Monitor>,
+    /// Lasts while a leader answers.
+    pub lease: Lease,
     /// The directories whose free disk space the status reports.
     pub directories: Vec<PathBuf>,
     /// Passes the spec in the ledger on to the agent's other tasks.
@@ -343,6 +346,7 @@ impl Agent {
             drain_state: record.traffic,
             hook_failure: self.balancer.failure(),
             repairs_stopped: None,
+            unattended_harm: self.find_unattended_harm(),
         };
         // These two fields are computed from the others, and have only placeholders above.
         observed.repairs_stopped = state.repairs.update(
@@ -356,6 +360,18 @@ impl Agent {
             .idle_link_dirs(&link_dirs_in_use(&observed))
             .is_empty();
         observed
+    }
+
+    /// While a leader answers, it alone decides on harm, because it can compare nodes.
+    fn find_unattended_harm(&self) -> Option<Failure> {
+        let has_leader = self
+            .lease
+            .borrow()
+            .is_some_and(|until| Instant::now() < until);
+        let record = self.ledger.record();
+        let spec = record.spec.as_ref().filter(|_| !has_leader)?;
+        self.monitor
+            .find_total_failure(spec, record.last_reload.unwrap_or_default())
     }
 
     /// Publishes the node's status. `current_step` tells which plugins the agent works on, and how.
@@ -379,7 +395,10 @@ impl Agent {
 
 /// Whether the action returns the node to a state in which it has served clients.
 fn restores_service(action: &Action) -> bool {
-    matches!(action, Action::RollBack | Action::Undrain)
+    matches!(
+        action,
+        Action::Abandon { .. } | Action::RollBack | Action::Undrain
+    )
 }
 
 /// Whether the action only downloads files, or tests them in a temporary Kong.

@@ -23,6 +23,7 @@ use kctl_net::daemon::Daemon;
 use kctl_net::network::{Network, Tcp, dialer};
 use kctl_shared::fault::Fault;
 use kctl_shared::spec::NodeStatus;
+use kctl_shared::time::Timestamp;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -37,6 +38,7 @@ use crate::ledger::Ledger;
 use crate::members::Members;
 use crate::packages::Packages;
 use crate::session::{Downloads, Identity, Session};
+use crate::traffic::Monitor;
 use crate::{DAEMON, boot_gate, container};
 
 /// Capacity for specs between the stream and the loop. Only the newest matters.
@@ -202,7 +204,7 @@ async fn run_agent(config: Config, ports: Ports, shutdown: CancellationToken) ->
         packages.clone(),
         config.signed_by.clone(),
     );
-    let traffic_monitor = Arc::default();
+    let traffic_monitor = Arc::new(Monitor::new(Timestamp::now()));
     let session = Session {
         identity,
         members: Members::open(control_plane, &config.state_dir, dialer.clone()),
@@ -238,7 +240,7 @@ async fn run_agent(config: Config, ports: Ports, shutdown: CancellationToken) ->
         gateway.clone(),
         leader,
         accepted_spec_rx,
-        lease_rx,
+        lease_rx.clone(),
         entity_report_tx,
         shutdown.clone(),
     ));
@@ -259,6 +261,7 @@ async fn run_agent(config: Config, ports: Ports, shutdown: CancellationToken) ->
         signers: config.signed_by.clone(),
         balancer: Balancer::new(config.hooks.clone()),
         monitor: traffic_monitor,
+        lease: lease_rx,
     };
     tokio::select! {
         // An action in progress may be dropped: every durable step can be repeated.

@@ -39,7 +39,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::probe::Probe;
 use kctl_shared::routes::RouteWatches;
-use kctl_shared::spec::{NodeSpec, NodeStatus, ReleaseRef};
+use kctl_shared::spec::{Failure, NodeSpec, NodeStatus, ReleaseRef};
 use kctl_shared::time::Timestamp;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -84,6 +84,13 @@ fn gauge_interval(pace: Pace) -> Duration {
 }
 
 impl Monitor {
+    pub fn new(started_at: Timestamp) -> Self {
+        Self {
+            recorder: Mutex::new(Recorder::new(started_at)),
+            ..Self::default()
+        }
+    }
+
     /// Samples, and puts each report that is due into `status`. Runs until it is dropped.
     pub async fn run(&self, gateway: &dyn Traffic, status: &watch::Sender<NodeStatus>) {
         join3(
@@ -224,6 +231,13 @@ impl Monitor {
         self.change_began.notify_waiters();
     }
 
+    /// See [`Recorder::find_total_failure`].
+    pub fn find_total_failure(&self, spec: &NodeSpec, loaded_at: Timestamp) -> Option<Failure> {
+        self.recorder
+            .lock()
+            .find_total_failure(spec, loaded_at, Timestamp::now())
+    }
+
     /// Puts the traffic report into `status`. Also updates its condition about the database,
     /// because an outage may begin and end while the main loop is busy.
     pub fn add_to(&self, status: &mut NodeStatus) {
@@ -258,7 +272,10 @@ impl Monitor {
     /// Takes a sample, and checks Kong's database if the sample has errors. Plugins throw errors as
     /// soon as the database is gone. Without this check, the new release would be blamed for them.
     async fn take_sample(&self, gateway: &dyn Traffic) -> Option<TrafficSample> {
-        let sample = gateway.sample_traffic()?;
+        let Some(sample) = gateway.sample_traffic() else {
+            self.recorder.lock().note_missing_sample();
+            return None;
+        };
         if self.suggests_outage(&sample) && gateway.database_outage().is_none() {
             gateway.check_database().await;
         }

@@ -514,6 +514,12 @@ pub struct NodeSpec {
     /// The tasks of other operations, to work on together with `task`. From feature level 6.
     #[prost(message, repeated, tag = "19")]
     pub more_tasks: ::prost::alloc::vec::Vec<EntityTask>,
+    /// The watched plugins that the agent rolls back by itself if they fail every request and no leader answers. Not part of the hash.
+    #[prost(string, repeated, tag = "20")]
+    pub may_roll_back: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The plugins whose grant is that of a wave which loads a release. That ends a hold after a restore. Not part of the hash.
+    #[prost(string, repeated, tag = "21")]
+    pub enabling: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Once the plugin's enabled release is proven: send the probes, then count requests and errors.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -824,6 +830,12 @@ pub struct TrafficReport {
     /// The agent watches the routes of a change after its end.
     #[prost(bool, tag = "14")]
     pub watches_later: bool,
+    /// The counts have no gap from this time on, by the node's clock.
+    #[prost(uint64, tag = "15")]
+    pub complete_since_ms: u64,
+    /// The fault that hides Kong's logs now, such as a full disk.
+    #[prost(string, optional, tag = "16")]
+    pub log_fault: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// What the agent cannot see of requests. Each field has the cause.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -79,6 +79,10 @@ mutants! {
     HarmIgnored,
     /// A release is blamed for what unchanged nodes show too.
     PeersIgnored,
+    /// After a restart, the release's own errors count as the node's past.
+    RestartForgetsChange,
+    /// A wave passes although a fault hides its nodes' logs.
+    BlindWavePasses,
     /// A removal goes on although workers crash without the plugin.
     HarmfulRemovalGoesOn,
     /// A rollback waits until few old workers are left, like any other reload.

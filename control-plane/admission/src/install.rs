@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 
 use kctl_core::state::installed::InstalledRelease;
 use kctl_core::state::model::{ClusterState, Plugin, Release};
-use kctl_core::state::operation::{Operation, OperationKind};
+use kctl_core::state::operation::{OnFailure, Operation, OperationKind};
 use kctl_core::state::target::Target;
 use kctl_core::state::{ensure_not_pinned, ensure_same_content, ensure_signed};
 use kctl_rollout::runbook;
@@ -19,7 +19,7 @@ use kctl_shared::level::Level;
 use kctl_shared::method::Method;
 use kctl_shared::name::PluginName;
 use kctl_shared::proto::v1;
-use kctl_shared::spec::Architecture;
+use kctl_shared::spec::{Architecture, StepWord};
 use kctl_shared::version;
 use kctl_views::ViewSources;
 
@@ -81,7 +81,8 @@ pub(super) fn install_revision(
     };
 
     let has_same_target = plugin_record.is_some_and(|plugin| plugin.target == change.target);
-    if previous == Some(wanted) && has_same_target {
+    let is_installed = previous == Some(wanted) && has_same_target;
+    if is_installed && !is_held_after_restore(sources, &change) {
         // An invalid target is an error even if nothing would change.
         request::resolve_target(state, &change.group, &change.target)?;
         return Ok(Decision::Satisfied);
@@ -106,7 +107,21 @@ pub(super) fn install_revision(
         })?;
     operation.undo_to = undo_to;
     complete_operation(sources, request, &architectures, &mut operation)?;
+    // The restored cluster lacks the release that the nodes have, so it cannot roll back to it.
+    if is_installed && operation.policy.on_failure == OnFailure::Rollback {
+        operation.policy.on_failure = OnFailure::Pause;
+    }
     Ok(Decision::Start(operation))
+}
+
+/// Whether a node keeps another release than the backup's, and would give it up for an install.
+fn is_held_after_restore(sources: ViewSources<'_>, change: &OperationRequest) -> bool {
+    sources.state.nodes_of(&change.group).any(|(node, _)| {
+        let status = sources.fleet.status(node);
+        let plugin = status.and_then(|status| status.plugins.get(&change.plugin));
+        plugin.is_some_and(|plugin| plugin.word == StepWord::Held)
+            && sources.fleet.level(node) >= Some(Level::SEVEN)
+    })
 }
 
 /// Applies the request's remaining options, checks the target nodes, and plans the rehearsal.

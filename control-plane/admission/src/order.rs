@@ -16,7 +16,8 @@ pub(super) fn canaries_first(sources: ViewSources<'_>, nodes: &[NodeId]) -> Vec<
         let is_unavailable = is_down || sources.fleet.liveness(node, sources.now) == Liveness::Lost;
         let is_traffic_unreadable = status
             .and_then(|status| status.traffic.as_ref()?.unreadable.as_ref())
-            .is_some();
+            .is_some()
+            || traffic::find_log_fault(sources.fleet, node).is_some();
         // `false` sorts first.
         (
             is_unavailable,

@@ -154,9 +154,9 @@ fn add_plugin(
     };
 
     if let Some(operation) = operation {
-        if is_checked_on_traffic(operation, node, plugin_spec.grant) {
-            spec.watch
-                .insert(name.clone(), operation.policy.probes.clone());
+        let mut waves = operation.steps_of(StepKind::Enable);
+        if waves.any(|wave| wave.grant_of(node) == Some(plugin_spec.grant)) {
+            add_wave(operation, spec);
         }
         if let Some(task) = rehearsal_task(operation, node, plugin_spec.grant) {
             spec.rehearsals.insert(name.clone(), task);
@@ -259,12 +259,16 @@ fn purpose_on(operation: &Operation, node: &NodeId) -> Purpose {
     }
 }
 
-/// Whether `grant` lets the node enable a release that the operation watches on traffic.
-fn is_checked_on_traffic(operation: &Operation, node: &NodeId, grant: Grant) -> bool {
-    operation.policy.is_watched()
-        && operation
-            .steps_of(StepKind::Enable)
-            .any(|wave| wave.grant_of(node) == Some(grant))
+/// Adds what the node does in the wave in which it loads the operation's release.
+fn add_wave(operation: &Operation, spec: &mut NodeSpec) {
+    let Operation { plugin, policy, .. } = operation;
+    spec.enabling.insert(plugin.clone());
+    if policy.is_watched() {
+        spec.watch.insert(plugin.clone(), policy.probes.clone());
+    }
+    if policy.rolls_back_harm() {
+        spec.may_roll_back.insert(plugin.clone());
+    }
 }
 
 /// The task to *rehearse* the upgrade, that is, to compare both releases on test requests. Only one

@@ -113,7 +113,9 @@ fn can_go_on_without(
         return false;
     }
     let awaits_start = !joined.is_ephemeral()
-        && answer.is_some_and(|answer| next_start::is_deferred(round, step, answer, dispatched_at));
+        && answer.is_some_and(|answer| {
+            next_start::is_deferred(round, step, joined.node, answer, dispatched_at)
+        });
     awaits_start || rescue::can_leave_files_behind(round, step, joined.node, answer, dispatched_at)
 }
 

@@ -39,19 +39,9 @@ pub(crate) fn evaluate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
     }
 
     if needs_health_check(operation, step) {
-        let WaveHealth {
-            failures,
-            mut waits,
-        } = assess_wave(round, step);
-        // A removal must succeed on every node, so it waits instead of failing one.
-        if !failures.is_empty() && step.kind == StepKind::Enable {
-            let fail_nodes = round.fail_verified_nodes_command(failures);
-            return WaveGate::Propose(fail_nodes);
-        }
-        waits.extend(check_bake(round, step));
-        if !waits.is_empty() {
-            round.waiting.extend(waits);
-            return WaveGate::Wait;
+        let health = check_health(round, step);
+        if !matches!(health, WaveGate::Pass) {
+            return health;
         }
     }
 
@@ -62,6 +52,24 @@ pub(crate) fn evaluate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
         return WaveGate::Propose(round.pause_command(cause, failed_node));
     }
     WaveGate::Pass
+}
+
+/// Waits for the wave's unhealthy nodes and for its bake. Fails the nodes that do not recover.
+pub(crate) fn check_health(round: &mut PlanningRound<'_>, wave: &Step) -> WaveGate {
+    let WaveHealth {
+        failures,
+        mut waits,
+    } = assess_wave(round, wave);
+    // A removal must succeed on every node, so it waits instead of failing one.
+    if !failures.is_empty() && wave.kind == StepKind::Enable {
+        return WaveGate::Propose(round.fail_verified_nodes_command(failures));
+    }
+    waits.extend(check_bake(round, wave));
+    if waits.is_empty() {
+        return WaveGate::Pass;
+    }
+    round.waiting.extend(waits);
+    WaveGate::Wait
 }
 
 fn needs_health_check(operation: &Operation, wave: &Step) -> bool {
@@ -250,6 +258,14 @@ pub(crate) fn describe_pause(operation: &Operation, pause: &OperationPause) -> W
             format!(
                 "the removal stops after {kind}, as requested; to finish it and delete the files: \
                  kctl operation resume {id}; to undo it: kctl operation abort {id}"
+            ),
+        ),
+        PauseCause::Failure(failure) if failure.code == Code::TRAFFIC_UNSEEN => (
+            Code::TRAFFIC_UNSEEN,
+            format!(
+                "paused, because {}; mend that, or accept it, then: kctl operation resume {id}; \
+                 to undo it: kctl operation abort {id}",
+                failure.message
             ),
         ),
         PauseCause::Failure(failure) => (

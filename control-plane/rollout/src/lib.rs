@@ -309,6 +309,11 @@ impl<'a> PlanningRound<'a> {
             return self.wait(waiting);
         }
 
+        match traffic::wave::evaluate_gate(self, step) {
+            WaveGate::Pass => {}
+            WaveGate::Wait => return None,
+            WaveGate::Propose(command) => return Some(command),
+        }
         match rehearsal::evaluate_gate(self, step) {
             WaveGate::Pass => {}
             WaveGate::Wait => return None,

@@ -4,13 +4,18 @@
 //! The release may be the fix for what took Kong down. Waiting would keep it from the later waves,
 //! and the deadline would roll it back. The node counts as excused, so the operation ends as
 //! partial. Its agent proves the release when Kong runs.
+//!
+//! A Kong that went down during the first wave with traffic is different: the release may be the
+//! cause. The wave then waits for it until the node deadline.
 
 use kctl_core::state::operation::{OperationKind, Step, StepKind, Verdict};
 use kctl_shared::codes::Code;
+use kctl_shared::name::NodeId;
 use kctl_shared::spec::PluginStatus;
 use kctl_shared::time::Timestamp;
 
 use super::round::PlanningRound;
+use super::traffic;
 
 /// How long an operation waits for the first such Kong, which its supervisor may be restarting.
 const RESTART_MS: u64 = 5_000;
@@ -19,6 +24,7 @@ const RESTART_MS: u64 = 5_000;
 pub(crate) fn is_deferred(
     round: &PlanningRound<'_>,
     step: &Step,
+    node: &NodeId,
     answer: &PluginStatus,
     dispatched_at: Timestamp,
 ) -> bool {
@@ -31,6 +37,9 @@ pub(crate) fn is_deferred(
     };
 
     match (step.kind, &waiting.code) {
+        (StepKind::Enable, Code::AWAITS_START) if is_needed_as_canary(round, step, node) => {
+            round.now.since(dispatched_at) > operation.policy.node_deadline_ms
+        }
         (StepKind::Enable, Code::AWAITS_START) => {
             // Once the operation has gone on without one node, it waits for no further restart.
             let mut entries = operation.steps.iter().flat_map(Step::entries);
@@ -41,4 +50,14 @@ pub(crate) fn is_deferred(
         (StepKind::Restore | StepKind::Unstage, Code::AWAITS_START | Code::FIX_KEPT) => true,
         _ => false,
     }
+}
+
+fn is_needed_as_canary(round: &PlanningRound<'_>, wave: &Step, node: &NodeId) -> bool {
+    let operation = round.operation;
+    let down_since = round
+        .current_report(node)
+        .and_then(|report| report.unhealthy_since);
+    down_since.is_some_and(|since| since > operation.created_at)
+        && operation.policy.purpose.is_change()
+        && traffic::wave::needs_evidence(round, wave)
 }

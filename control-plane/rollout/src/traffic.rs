@@ -8,6 +8,7 @@
 //! - `node_traffic`: one node's report, on the leader's clock
 //! - [`verdict`]: the statistics, which turn timelines into *findings* of harm
 //! - `judged_node`: a node with its findings
+//! - `total_failure`: requests of which none succeeds
 //! - `reverts`: earlier changes that were rolled back or undone
 //! - `lua_errors`: which change an uncaught error belongs to
 //! - [`ongoing`]: which uncaught errors still occur
@@ -33,6 +34,7 @@ pub(super) mod removal;
 mod reverts;
 pub(super) mod revision;
 pub mod summary;
+mod total_failure;
 pub mod verdict;
 pub mod watch;
 pub(super) mod wave;
@@ -68,6 +70,11 @@ pub fn is_harmed(
 /// Whether requests arrive at the node.
 pub fn is_busy(fleet: &Fleet, node: &NodeId) -> bool {
     traffic_report(fleet, node).is_some_and(|report| report.busy)
+}
+
+/// The fault that hides the node's logs, if any.
+pub fn find_log_fault<'a>(fleet: &'a Fleet, node: &NodeId) -> Option<&'a str> {
+    traffic_report(fleet, node)?.log_fault.as_deref()
 }
 
 /// Whether the node may reload at once, beyond the limits on parallel reloads, because the step

@@ -64,6 +64,8 @@ pub(super) fn list_views(status: &NodeStatus) -> Vec<v1::BlindSpotView> {
     status
         .traffic
         .iter()
+        // Other settings do not mend a fault, which has a condition of its own.
+        .filter(|report| report.log_fault.is_none())
         .flat_map(|report| blind_spots::list(&report.blind_spots))
         .map(|(unseen, cause)| v1::BlindSpotView {
             unseen: unseen.into(),

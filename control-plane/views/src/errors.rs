@@ -105,17 +105,21 @@ fn warn_of_unreadable_log(status: &NodeStatus, view: &mut v1::NodeView) {
     if status.plugins.is_empty() {
         return;
     }
-    if let Some(traffic) = &status.traffic
-        && let Some(why) = &traffic.unreadable
-    {
-        let message =
-            format!("kctl cannot read the error log, so it sees no errors of plugins: {why}");
-        view.conditions.push(v1::Condition {
-            code: Code::ERROR_LOG_UNREADABLE.into(),
-            message,
-            facts: None,
-        });
-    }
+    let Some(traffic) = &status.traffic else {
+        return;
+    };
+    let failure = match (&traffic.log_fault, &traffic.unreadable) {
+        (Some(fault), _) => Failure::new(
+            Code::TRAFFIC_UNSEEN,
+            format!("kctl may miss failed requests and errors of plugins: {fault}"),
+        ),
+        (None, Some(why)) => Failure::new(
+            Code::ERROR_LOG_UNREADABLE,
+            format!("kctl cannot read the error log, so it sees no errors of plugins: {why}"),
+        ),
+        (None, None) => return,
+    };
+    view.conditions.push(failure.into());
 }
 
 /// Shows an ongoing error as a condition of the node and as the state of its plugin.

@@ -64,6 +64,12 @@ impl ViewSources<'_> {
 && can_excuse(operation, node)
             {
                 let excuse = suggest_excuse(&operation.id, node.as_str());
+                if operation
+                    .dispatched_nodes(&[StepKind::Enable])
+                    .contains(node)
+                {
+                    view.message += "; it may still serve the release";
+                }
                 view.message += &format!("; to go on without it: {excuse}");
                 break;
             }

@@ -80,6 +80,9 @@ impl Traffic for Kong {
             sample.history = Some(self.read_history(sampler, &prepared, &tree, &mut sample));
         }
         let master = tree.master.pid;
+        if sampler.has_regained_access_log(master) {
+            sampler.open_logs(self.prefix(), &prepared, master);
+        }
         let log_inputs =
             sampler.read_into(&mut sample, &prepared, master, &mut self.traffic.routes());
 

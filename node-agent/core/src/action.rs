@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Grant, Placement, ReleaseRef};
+use kctl_shared::spec::{Failure, Grant, Placement, ReleaseRef};
 
 use crate::gateway::Preflight;
 use crate::wanted::WantedPlugins;
@@ -50,6 +50,13 @@ pub enum Action {
     },
     /// Bring the node back into its load balancer.
     Undrain,
+    /// Give up the releases of `plugins`, which harm clients, and make `wanted` the target of a
+    /// rollback.
+    Abandon {
+        plugins: BTreeMap<PluginName, Grant>,
+        wanted: WantedPlugins,
+        failure: Failure,
+    },
     /// Continue to restore the last proven configuration.
     RollBack,
     /// Remove a placement of a release, by its method.
@@ -92,6 +99,7 @@ impl fmt::Display for Action {
             Self::Confirm => f.write_str("Kong has started with the arranged plugins"),
             Self::Drain { .. } => f.write_str("draining the node"),
             Self::Undrain => f.write_str("bringing the node back into its load balancer"),
+            Self::Abandon { failure, .. } => f.write_str(&failure.message),
             Self::RollBack => f.write_str("rolling back to the last proven configuration"),
             Self::Delete { plugin, placement } => {
                 write!(

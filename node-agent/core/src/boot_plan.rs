@@ -23,8 +23,8 @@ pub struct BootPlan {
     pub notes: Vec<String>,
 }
 
-/// Follows the spec. Plugins that the spec does not name, and those that failed on this node, keep
-/// their last proven release. `conf_plugins` is the `plugins` setting of kong.conf.
+/// Follows the spec. Plugins that the spec does not name, that are held after a restore, or that
+/// failed on this node, keep their last proven release. `conf_plugins` is the `plugins` setting of kong.conf.
 pub fn plan(spec: &NodeSpec, ledger: &LedgerState, conf_plugins: &[String]) -> BootPlan {
     let mut plan = BootPlan::default();
     for (plugin, release) in &ledger.proven.listed {
@@ -63,6 +63,15 @@ fn choose_release<'a>(
     ledger: &'a LedgerState,
     notes: &mut Vec<String>,
 ) -> Option<&'a ReleaseRef> {
+    if ledger.held.get(plugin) == Some(&plugin_spec.enabled) {
+        let proven = ledger.proven.listed.get(plugin);
+        if proven != plugin_spec.enabled.as_ref() {
+            notes.push(format!(
+                "{plugin} differs from the restored control plane, so it stays as it was"
+            ));
+        }
+        return proven;
+    }
     // A grant identifies one request of the control plane, so older failures do not count.
     let failure = ledger.attempts.failure(plugin, plugin_spec.grant);
     match (&plugin_spec.enabled, failure) {
@@ -116,10 +125,10 @@ pub fn record_arranged(
 pub fn for_container(spec: &NodeSpec, ledger: &LedgerState) -> BootPlan {
     // With no names from kong.conf, no plugin counts as the user's.
     let mut plan = plan(spec, ledger, &[]);
-    // A decommissioned (`released`) node keeps all its plugins.
-    plan.wanted
-        .listed
-        .retain(|plugin, _| spec.released || spec.plugins.contains_key(plugin));
+    // A decommissioned (`released`) node keeps all its plugins, and so does a node after a restore.
+    plan.wanted.listed.retain(|plugin, _| {
+        spec.released || spec.plugins.contains_key(plugin) || ledger.held.contains_key(plugin)
+    });
     plan
 }
 
@@ -162,6 +171,42 @@ mod tests {
 
     fn release(version: &str) -> ReleaseRef {
         ReleaseRef::new(version, Digest::of(version.as_bytes()))
+    }
+
+    #[test]
+    fn after_a_restore_host_and_container_start_with_what_they_had() {
+        let spec_of = |epoch, plugins: &[(&str, &str)]| {
+            let plugins = plugins.iter().map(|(plugin, version)| {
+                let spec = PluginSpec {
+                    enabled: Some(release(version)),
+                    ..PluginSpec::default()
+                };
+                (name(plugin), spec)
+            });
+            NodeSpec {
+                epoch,
+                plugins: plugins.collect(),
+                ..crate::test_spec::empty()
+            }
+        };
+        let mut ledger = LedgerState::default();
+        ledger.follow(spec_of(1, &[("upgraded", "2"), ("added", "1")]));
+        ledger.proven.listed = [
+            (name("upgraded"), release("2")),
+            (name("added"), release("1")),
+        ]
+        .into();
+        let restored = spec_of(2, &[("upgraded", "1"), ("removed", "1")]);
+        ledger.follow(restored.clone());
+
+        assert_eq!(
+            plan(&restored, &ledger, &[]).wanted.listed,
+            ledger.proven.listed
+        );
+        assert_eq!(
+            for_container(&restored, &ledger).wanted.listed,
+            ledger.proven.listed
+        );
     }
 
     #[test]

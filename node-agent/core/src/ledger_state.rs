@@ -12,7 +12,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::spec::{NodeSpec, ReleaseRef};
+use kctl_shared::spec::{Failure, Grant, NodeSpec, ReleaseRef};
 use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -124,6 +124,20 @@ impl LedgerState {
         self.tainted = former.tainted;
     }
 
+    /// Records that the releases of `plugins` have failed, and that Kong has to return to `former`.
+    pub fn abandon(
+        &mut self,
+        plugins: &BTreeMap<PluginName, Grant>,
+        former: WantedPlugins,
+        failure: &Failure,
+    ) {
+        for (plugin, grant) in plugins {
+            self.attempts.fail(plugin, *grant, failure.clone());
+        }
+        self.proven = former;
+        self.rollback_due = true;
+    }
+
     /// Whether the agent should switch to `spec`; false if it follows the same one already.
     ///
     /// # Errors
@@ -189,10 +203,12 @@ impl LedgerState {
         self.spec = Some(spec);
     }
 
-    /// A plugin is no longer held once the cluster wants something else for it.
+    /// A plugin is no longer held once the cluster wants something else for it, or an operation
+    /// enables the same release again.
     fn end_superseded_holds(&mut self, spec: &NodeSpec) {
         self.held
             .retain(|plugin, enabled_when_held| match spec.plugins.get(plugin) {
+                Some(_) if spec.enabling.contains(plugin) => false,
                 Some(plugin_spec) => plugin_spec.enabled == *enabled_when_held,
                 // The cluster has made no decision about this plugin.
                 None => true,

@@ -29,6 +29,7 @@
 //! - A *rescue* is the rollback of a change that harms clients. It comes first, and shares no
 //!   reload with other changes.
 
+mod abandon;
 mod companions;
 mod drain;
 mod observation;
@@ -121,6 +122,9 @@ fn plan_actions(
 
     if has_started_with_arranged_list(observed) {
         return vec![Action::Confirm];
+    }
+    if let Some(action) = abandon::plan(spec, observed, attempts, now) {
+        return vec![action];
     }
 
     if passive::must_leave_kong_alone(spec, observed) {
@@ -230,7 +234,7 @@ fn can_delete_idle_link_dirs(observed: &NodeObservation) -> bool {
 /// possible. Only a rollback, a rescue and the confirmation of a start come before them.
 fn rank(action: &Action, has_rescue: bool) -> u8 {
     match action {
-        Action::RollBack | Action::Confirm => 0,
+        Action::Abandon { .. } | Action::RollBack | Action::Confirm => 0,
         Action::Drain { .. } | Action::Enact { .. } if has_rescue => 0,
         Action::Fetch { .. } => 1,
         Action::Preflight { .. } => 2,

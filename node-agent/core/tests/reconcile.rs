@@ -351,6 +351,7 @@ impl Node {
                 assert!(self.observed.proof_holds, "confirms without a proof");
             }
             Action::RollBack => assert!(self.observed.rollback_due),
+            Action::Abandon { .. } => panic!("gives up a release without harm"),
             Action::Drain { .. } => {
                 assert_ne!(self.observed.drain_state, DrainState::Out, "drains twice")
             }
@@ -552,6 +553,7 @@ impl Node {
                 self.observed.rollback_due = false;
             }
             Action::Confirm => self.observed.next_start.confirm(),
+            Action::Abandon { .. } => unreachable!("this node has no traffic"),
             Action::RollBack if fails => {}
             Action::RollBack => self.roll_back(),
             Action::Delete { plugin, placement } => {

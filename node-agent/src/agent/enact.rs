@@ -113,6 +113,23 @@ impl Agent {
         });
     }
 
+    /// Gives up the releases of `plugins`. The next turn of the loop rolls Kong back to `former`.
+    pub(super) async fn abandon(
+        &mut self,
+        plugins: &BTreeMap<PluginName, Grant>,
+        former: WantedPlugins,
+        failure: &Failure,
+        spec: Option<&NodeSpec>,
+        observed: &NodeObservation,
+    ) {
+        match self.place_files(former, spec, observed).await {
+            Ok(former) => self.ledger.update("ledger.put-back-due", |record| {
+                record.abandon(plugins, former, failure)
+            }),
+            Err(error) => self.record_error(plugins, error),
+        }
+    }
+
     /// Records why the change of `plugins` did not succeed, and whether it will be retried.
     fn record_error(&mut self, plugins: &BTreeMap<PluginName, Grant>, error: EnactError) {
         match error {

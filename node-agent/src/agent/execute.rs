@@ -63,6 +63,14 @@ impl Agent {
                 self.drain(&plugins).await;
             }
             Action::Undrain => self.undrain().await,
+            Action::Abandon {
+                plugins,
+                wanted,
+                failure,
+            } => {
+                self.abandon(&plugins, wanted, &failure, spec, observed)
+                    .await;
+            }
             Action::RollBack => self.roll_back(spec, observed).await,
             Action::Delete { plugin, placement } => {
                 self.delete(&plugin, &placement, spec, observed).await;
@@ -98,7 +106,11 @@ impl Agent {
             Action::Arrange { plugin, .. } => publish_one(plugin, StepWord::Configuring),
             Action::Drain { plugins } => publish_all(plugins, StepWord::Draining),
             Action::Delete { plugin, .. } => publish_one(plugin, StepWord::Purging),
-            Action::Confirm | Action::Undrain | Action::RollBack | Action::DeleteIdleLinkDirs => {}
+            Action::Abandon { .. }
+            | Action::Confirm
+            | Action::Undrain
+            | Action::RollBack
+            | Action::DeleteIdleLinkDirs => {}
         }
     }
 

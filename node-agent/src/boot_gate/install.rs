@@ -252,8 +252,15 @@ fn describe_outcome(
     has_conf_changed: bool,
 ) -> String {
     let names = format_releases(&wanted.listed);
+    let differs_from_spec = spec.is_some_and(|spec| {
+        let mut plugins = spec.plugins.iter();
+        plugins.any(|(name, plugin)| plugin.enabled.as_ref() != wanted.listed.get(name))
+    });
     let source = match (spec.map(|spec| spec.generation), no_spec_reason) {
         (None, _) => "without a spec".to_owned(),
+        (Some(generation), None) if differs_from_spec && missing_releases.is_empty() => {
+            format!("which differs from the control plane (generation {generation})")
+        }
         (Some(generation), None) => {
             format!("as the control plane requires (generation {generation})")
         }

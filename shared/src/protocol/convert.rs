@@ -161,7 +161,7 @@ impl Wire<pb::NginxSetting> for NginxSetting {
 message! {
     NodeSpec {
         plugins, task, node, epoch, supersedes, generation, configs, secrets, watch, released,
-        purposes, finishing, rehearsals, may_drop_values, more_tasks,
+        purposes, finishing, rehearsals, may_drop_values, more_tasks, may_roll_back, enabling,
     }
     to_wire(spec) {
         hash: spec.hash(),

@@ -79,6 +79,14 @@ pub struct NodeSpec {
     /// is added with the grant of its preflight.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub may_drop_values: BTreeSet<PluginName>,
+    /// Watched plugins that the agent rolls back by itself if they fail every request and no leader
+    /// answers. Not hashed; it changes only with a grant.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub may_roll_back: BTreeSet<PluginName>,
+    /// Plugins whose grant is that of a wave which loads a release. That ends a hold after a restore,
+    /// even for the backup's own release. Not hashed; it changes only with a grant.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub enabling: BTreeSet<PluginName>,
 }
 
 /// Who may sign releases, and the signatures of those that the spec names.
@@ -144,6 +152,8 @@ impl NodeSpec {
             released: false,
             purposes: BTreeMap::new(),
             may_drop_values: BTreeSet::new(),
+            may_roll_back: BTreeSet::new(),
+            enabling: BTreeSet::new(),
             finishing: BTreeMap::new(),
             rehearsals: BTreeMap::new(),
         }

@@ -66,6 +66,13 @@ pub struct TrafficReport {
     /// The agent watches the routes of a change after its end. Not so with `--local`, or before 0.5.0.
     #[serde(default)]
     pub watches_later: bool,
+    /// The counts have no gap from this time on, by the node's clock. Earlier, the agent or Kong did
+    /// not run, or a fault hid the logs. Zero from agents before 0.6.0.
+    #[serde(default)]
+    pub complete_since: Timestamp,
+    /// The fault that hides Kong's logs now, such as a full disk. Kong's settings are no fault.
+    #[serde(default)]
+    pub log_fault: Option<String>,
 }
 
 /// What the agent cannot see of requests. Each field has the cause, such as "the access log has no

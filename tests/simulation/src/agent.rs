@@ -15,6 +15,7 @@
 //! that the agent last verified in Kong is the *proven* one.
 
 mod change;
+mod monitor;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
@@ -35,6 +36,7 @@ use super::applier::TaskWork;
 use super::configs::{ConfigStore, ConfigWork, Write};
 use super::machine::{Machine, Workers};
 use change::{Change, ChangeStep};
+pub use monitor::Monitor;
 
 /// While faults happen: the chance that an action fails.
 const FAILURE_CHANCE: f64 = 0.1;
@@ -87,6 +89,8 @@ pub enum AgentEvent {
     /// Two specs of one generation differ.
     SpecConflict(String),
     RolledBack,
+    /// The agent gave a harmful release up, because it had no leader.
+    Abandoned,
     SpecRefused,
     Fetched(PluginName),
     /// The agent began something although its node is held.
@@ -122,6 +126,8 @@ pub struct Process {
     pub tasks: Vec<TaskWork>,
     pub configs: ConfigWork,
     pub lease_until: Timestamp,
+    /// Runs while the node has clients.
+    pub monitor: Option<Monitor>,
     /// A new status that was not sent to the control plane yet.
     pub status: Option<NodeStatus>,
     /// The status that was sent last.
@@ -193,7 +199,7 @@ impl Agent {
         let has_new_specs = !process.inbox.is_empty();
         process.accept_specs(env);
         process.is_status_stale |= has_new_specs || did_entity_work;
-        let observed = process.observe(machine, &plugins_in_use(env.entities));
+        let observed = process.observe(machine, &plugins_in_use(env.entities), env.now);
         process.update_status(&observed, machine, env.now);
 
         let action = process.next_action(&observed, env);
@@ -258,12 +264,10 @@ impl Process {
     }
 
     /// Composes the status if anything in it may have changed, and queues it if it has.
-    fn update_status(&mut self, observed: &NodeObservation, machine: &mut Machine, now: Timestamp) {
+    fn update_status(&mut self, observed: &NodeObservation, machine: &Machine, now: Timestamp) {
         let spec = self.ledger.spec.as_ref();
-        let traffic = machine
-            .clients
-            .as_mut()
-            .map(|clients| clients.measure(now, &machine.kong.loaded, spec));
+        let monitor = self.monitor.as_mut();
+        let traffic = monitor.and_then(|monitor| monitor.on_turn(spec, observed, machine, now));
         let is_unchanged = !self.is_status_stale
             && traffic.is_none()
             && self.last_observation.as_ref() == Some(observed);
@@ -299,7 +303,25 @@ impl Process {
         Some(action)
     }
 
-    fn observe(&self, machine: &Machine, in_use: &BTreeSet<PluginName>) -> NodeObservation {
+    fn find_unattended_harm(&self, now: Timestamp) -> Option<Failure> {
+        let spec = self
+            .ledger
+            .spec
+            .as_ref()
+            .filter(|_| now >= self.lease_until)?;
+        let loaded_at = self.ledger.last_reload.unwrap_or_default();
+        self.monitor
+            .as_ref()?
+            .recorder
+            .find_total_failure(spec, loaded_at, now)
+    }
+
+    fn observe(
+        &self,
+        machine: &Machine,
+        in_use: &BTreeSet<PluginName>,
+        now: Timestamp,
+    ) -> NodeObservation {
         let ledger = &self.ledger;
         let used = machine.used_link_dirs(&ledger.proven);
         NodeObservation {
@@ -319,6 +341,7 @@ impl Process {
                 ..AgentPolicy::default()
             },
             drain_state: ledger.traffic,
+            unattended_harm: self.find_unattended_harm(now),
             ..NodeObservation::default()
         }
     }
@@ -403,6 +426,15 @@ impl Process {
                 wanted,
             } => self.arrange_next_start(plugin, grant, wanted, machine),
             Action::Confirm => self.ledger.next_start.confirm(),
+            Action::Abandon {
+                plugins,
+                mut wanted,
+                failure,
+            } => {
+                wanted.link_dir = self.find_or_create_link_dir(&wanted, observed, machine);
+                self.ledger.abandon(&plugins, wanted, &failure);
+                env.events.push(AgentEvent::Abandoned);
+            }
             Action::RollBack => {
                 self.change = Some(Change {
                     plugins: BTreeMap::new(),

@@ -163,7 +163,7 @@ pub const REQUIRED_FAULTS: [&str; 49] = [
 
 /// How a leader loses its role.
 #[derive(Clone, Copy)]
-enum LeaderLoss {
+pub enum LeaderLoss {
     Crashed,
     /// It keeps acting as the leader for a while.
     Deposed,
@@ -521,7 +521,7 @@ impl World {
     }
 
     /// Makes another member the leader. Checks invariant I10: the same log gives the same state.
-    fn elect(&mut self, loss: LeaderLoss) -> Result<(), Violation> {
+    pub fn elect(&mut self, loss: LeaderLoss) -> Result<(), Violation> {
         let former = self.leader;
         match loss {
             LeaderLoss::Crashed => {

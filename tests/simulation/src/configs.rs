@@ -18,6 +18,7 @@
 //! - **C6** Every fix that kctl prints is accepted on the state that it was printed for.
 
 mod agent;
+mod checked;
 mod fixes;
 mod kong;
 mod laws;

@@ -13,8 +13,9 @@ use kctl_kong_model::{KongModel, UNMANAGED_PLUGIN, WorkerSet};
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{KongFacts, Placement, ReleaseRef};
+use kctl_shared::time::Timestamp;
 
-use super::traffic::Clients;
+use super::clients::Clients;
 
 /// The plugins that a set of workers has loaded, with the placement of those that kctl manages.
 pub type Workers = WorkerSet<Placement>;
@@ -37,6 +38,10 @@ pub struct Machine {
     /// Its agent has commands that take it out of a load balancer.
     pub drains: bool,
     pub clients: Option<Clients>,
+    /// The pid of the worker that serves them.
+    pub worker: i32,
+    /// Nothing starts Kong before this time.
+    pub stopped_until: Timestamp,
     /// Clients keep a websocket to every set of workers.
     pub has_websockets: bool,
     /// How many sets at the beginning of `kong.old_workers` such websockets keep alive.
@@ -53,6 +58,8 @@ impl Machine {
             broken: BTreeSet::new(),
             is_unaccepted: false,
             clients: None,
+            worker: 0,
+            stopped_until: Timestamp(0),
             has_websockets: false,
             long_lived_sets: 0,
             may_have_stale_plugins: false,
@@ -92,6 +99,7 @@ impl Machine {
             return false;
         };
         self.kong.reload(new, None);
+        self.worker += 1;
         self.long_lived_sets += usize::from(self.has_websockets);
         true
     }
@@ -105,6 +113,7 @@ impl Machine {
     pub fn start(&mut self, in_use: &BTreeSet<PluginName>) {
         if let Some(loaded) = self.load_plugins(in_use) {
             self.kong.start(loaded);
+            self.worker += 1;
         }
     }
 

@@ -5,6 +5,8 @@
 //! A run, or *schedule*, has a phase of random events and faults ([`chaos`]), and then one in which
 //! the cluster must recover ([`recovery`]). [`invariants`] checks every event of both.
 //!
+//! A *trial* is a shorter run, with one change under traffic and faults ([`harm`]).
+//!
 //! `KCTL_SIM_SEED=N` runs only that seed and prints its last events. `KCTL_SIM_SCHEDULES=N` sets
 //! the number of seeds, and `KCTL_SIM_FROM=N` the first one.
 //!
@@ -17,8 +19,10 @@ mod agent;
 mod applier;
 mod chaos;
 mod churn;
+mod clients;
 mod configs;
 mod control;
+mod harm;
 mod invariants;
 mod machine;
 mod maintenance;
@@ -45,6 +49,7 @@ use kctl_shared::codes::Code;
 use rand::RngExt as _;
 
 use invariants::Violation;
+use pods::Pods;
 use world::{Tracing, World};
 
 /// The runs allocate and free millions of small objects.
@@ -68,6 +73,13 @@ const TRAFFIC_SEED_INTERVAL: u64 = 16;
 const CHAOS_EVENTS: std::ops::Range<u64> = 250..700;
 /// With at least so many schedules, every kind of fault must have happened.
 const SCHEDULES_FOR_COVERAGE: u64 = 500;
+
+/// What a run does with its seed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Play {
+    Schedule,
+    Trial,
+}
 
 /// The result of one schedule.
 struct Run {
@@ -107,8 +119,12 @@ impl Totals {
 }
 
 /// Runs the schedule of one seed. A panic counts as a violation.
-fn run(seed: u64, tracing: Tracing) -> Run {
-    let mut world = match World::new(seed, tracing) {
+fn run(play: Play, seed: u64, tracing: Tracing) -> Run {
+    let pods = match play {
+        Play::Schedule => Pods::of(seed),
+        Play::Trial => Pods::default(),
+    };
+    let mut world = match World::new(seed, pods, tracing) {
         Ok(world) => world,
         Err(violation) => {
             return Run {
@@ -119,7 +135,10 @@ fn run(seed: u64, tracing: Tracing) -> Run {
             };
         }
     };
-    let outcome = panic::catch_unwind(AssertUnwindSafe(|| play_schedule(&mut world, seed)));
+    let outcome = panic::catch_unwind(AssertUnwindSafe(|| match play {
+        Play::Schedule => play_schedule(&mut world, seed),
+        Play::Trial => world.try_harm_with_faults(),
+    }));
     let violation = outcome
         .unwrap_or_else(|payload| Err(Violation::new("goes on", panic_message(&*payload))))
         .err();
@@ -211,8 +230,8 @@ fn replay_command(seed: u64) -> String {
 }
 
 /// Runs a failed seed again, and returns a report with its last events.
-fn replay(seed: u64, violation: &Violation) -> String {
-    let trace = run(seed, Tracing::On).trace.join("\n");
+fn replay(play: Play, seed: u64, violation: &Violation) -> String {
+    let trace = run(play, seed, Tracing::On).trace.join("\n");
     format!(
         "{trace}\n\nseed {seed} violates {}: {}\nagain: {}",
         violation.name,
@@ -237,7 +256,7 @@ fn selected_seeds() -> Vec<u64> {
 }
 
 /// Runs the seeds in parallel, until all are done or [`MAX_FAILURES`] have failed.
-fn run_all(seeds: &[u64], started_at: Instant) -> Totals {
+fn run_all(play: Play, seeds: &[u64], started_at: Instant) -> Totals {
     let next = AtomicUsize::new(0);
     let totals = Mutex::new(Totals::default());
     on_all_processors(|| {
@@ -253,7 +272,7 @@ fn run_all(seeds: &[u64], started_at: Instant) -> Totals {
                 );
             }
 
-            let run = run(seed, Tracing::Off);
+            let run = run(play, seed, Tracing::Off);
             let mut totals = totals.lock().unwrap();
             totals.add(seed, run);
             if totals.failures.len() >= MAX_FAILURES {
@@ -267,6 +286,22 @@ fn run_all(seeds: &[u64], started_at: Instant) -> Totals {
 
 #[test]
 fn invariants_hold_under_faults_and_every_operation_ends() {
+    let required = [
+        &chaos::REQUIRED_FAULTS[..],
+        &pods::REQUIRED_FAULTS,
+        &configs::REQUIRED_FAULTS,
+        &["changes under traffic"],
+    ];
+    check_seeds(Play::Schedule, &required.concat());
+}
+
+#[test]
+fn no_fault_lets_a_harmful_change_succeed_or_a_healthy_one_fail() {
+    check_seeds(Play::Trial, &harm::REQUIRED_FAULTS);
+}
+
+/// Runs the selected seeds. If they are many, each of the `required` counters must be raised.
+fn check_seeds(play: Play, required: &[&str]) {
     let seeds = selected_seeds();
     let schedules = seeds.len() as u64;
     let started_at = Instant::now();
@@ -275,7 +310,7 @@ fn invariants_hold_under_faults_and_every_operation_ends() {
         fewest_events,
         counts,
         failures,
-    } = run_all(&seeds, started_at);
+    } = run_all(play, &seeds, started_at);
 
     let least = fewest_events.unwrap_or_default();
     let seconds = started_at.elapsed().as_secs_f64();
@@ -296,18 +331,14 @@ fn invariants_hold_under_faults_and_every_operation_ends() {
             .collect();
         panic!(
             "{}\nall that failed: {}",
-            replay(*seed, violation),
+            replay(play, *seed, violation),
             all.join(", ")
         );
     }
 
     if schedules >= SCHEDULES_FOR_COVERAGE {
-        let required = chaos::REQUIRED_FAULTS
-            .iter()
-            .chain(&pods::REQUIRED_FAULTS)
-            .chain(&configs::REQUIRED_FAULTS)
-            .chain(&["changes under traffic"]);
         let missing: Vec<_> = required
+            .iter()
             .filter(|label| !counts.contains_key(*label))
             .collect();
         assert!(missing.is_empty(), "never happened: {missing:?}");

@@ -8,7 +8,7 @@ use kctl_shared::mutant::Mutant;
 
 use super::invariants::Violation;
 use super::world::Tracing;
-use super::{env_number, on_all_processors, replay_command, run};
+use super::{Play, env_number, on_all_processors, replay_command, run};
 
 /// Each bug must be caught within so many schedules; most need only a few.
 const MAX_SCHEDULES: u64 = 8_000;
@@ -32,7 +32,11 @@ fn find_violation(mutant: Mutant, from: u64) -> Option<(u64, Violation)> {
         .filter(|(known, _)| *known == mutant)
         .map(|(_, seed)| *seed);
     let mut seeds = known_seeds.chain(from..from + MAX_SCHEDULES);
-    mutant.plant(|| seeds.find_map(|seed| Some((seed, run(seed, Tracing::Off).violation?))))
+    let play = match mutant {
+        Mutant::RestartForgetsChange | Mutant::BlindWavePasses => Play::Trial,
+        _ => Play::Schedule,
+    };
+    mutant.plant(|| seeds.find_map(|seed| Some((seed, run(play, seed, Tracing::Off).violation?))))
 }
 
 #[test]

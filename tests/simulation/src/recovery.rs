@@ -28,7 +28,6 @@ const CLEANUP_INTERVAL: usize = 100;
 /// Rounds between two times that the operator helps waiting nodes.
 const OPERATOR_INTERVAL: usize = 10;
 pub const ROUND_MS: u64 = 500;
-const AGENT_STEPS_PER_ROUND: usize = 16;
 const PLANS_PER_ROUND: usize = 8;
 /// The index of the oldest message or proposal in its queue. Without faults, they keep their order.
 const OLDEST: usize = 0;
@@ -219,6 +218,7 @@ impl World {
             self.update_pods();
         }
 
+        self.serve_clients();
         let agents_worked = self.run_agents()?;
         let leader_worked = self.run_control_plane()?;
         Ok(agents_worked || leader_worked)
@@ -244,11 +244,14 @@ impl World {
         let ids: Vec<_> = self.nodes.keys().cloned().collect();
         for id in &ids {
             self.node_mut(id).machine.end_short_requests();
-            self.start_kong_if_down(id, &used);
-            if self.nodes[id].session.is_none() {
+            if self.now >= self.nodes[id].machine.stopped_until {
+                self.start_kong_if_down(id, &used);
+            }
+            let is_cut_off = self.partitions.contains(&(id.clone(), self.leader));
+            if self.nodes[id].session.is_none() && !is_cut_off {
                 self.connect(id, self.leader);
             }
-            for _ in 0..AGENT_STEPS_PER_ROUND {
+            for _ in 0..self.agent_steps_per_round {
                 if !self.step_agent(id)? {
                     break;
                 }

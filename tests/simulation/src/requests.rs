@@ -174,6 +174,18 @@ fn abort_command(state: &ClusterState, operation: &Operation, request_id: String
     }
 }
 
+pub fn resume(operation: &OperationId, serial: u64) -> Command {
+    Command::Intervene {
+        operation: operation.clone(),
+        request: RequestKey {
+            id: format!("request-{serial}"),
+            body: BODY_HASH.into(),
+        },
+        reason: String::new(),
+        what: Intervention::Resume,
+    }
+}
+
 /// The id and the rollout policy that a user gives an operation.
 pub struct RequestOptions {
     pub id: OperationId,

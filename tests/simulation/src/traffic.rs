@@ -4,32 +4,21 @@
 //! stop it (I22). The rollback must not wait for old workers (I24). These numbers name invariants
 //! in ARCHITECTURE.md. An operation is *watched* if the leader judges it by the nodes' traffic.
 
-use std::collections::BTreeMap;
-
 use kctl_agent_core::reconcile::AgentPolicy;
 use kctl_core::state::operation::{Phase, StepKind};
 use kctl_kong_model::OldWorkers;
-use kctl_shared::name::PluginName;
+use kctl_rollout::route_watches;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::v1;
-use kctl_shared::spec::{NodeSpec, Purpose};
-use kctl_shared::time::Timestamp;
-use kctl_shared::timeline::{Counts, Slice, Timeline};
-use kctl_shared::traffic::{TrafficReport, WATCH_MS, Watch};
+use kctl_shared::spec::Purpose;
 
+use super::agent::Monitor;
+use super::clients::{Clients, GOOD_VERSION, HARMFUL_VERSION, Server, TESTED_PLUGIN};
 use super::invariants::Violation;
-use super::machine::Workers;
 use super::recovery::ROUND_MS;
-use super::requests::{self, RequestOptions, digest, plugin};
+use super::requests::{self, RequestOptions, plugin};
 use super::world::World;
 
-/// The number of the plugin that all these operations change.
-const TESTED_PLUGIN: usize = 0;
-/// Versions that no other request has.
-const GOOD_VERSION: u32 = 101;
-const HARMFUL_VERSION: u32 = 102;
-/// Milliseconds between two requests to a node.
-const REQUEST_INTERVAL_MS: u64 = 50;
 /// Rounds of traffic before each change.
 const BASELINE_ROUNDS: usize = 12;
 /// Enough rounds for a first wave to load a release, and for its harm to become clear.
@@ -40,106 +29,49 @@ const LONG_BAKE_MS: u64 = 3_600_000;
 const ROUNDS_UNTIL_OUTAGE: u64 = 4;
 
 #[derive(Clone, Copy, Debug)]
-enum Change {
+pub enum Change {
     UpgradeTo(u32),
     Remove,
     Undo,
 }
 
-/// The clients of a node, and what its agent measures.
-#[derive(Clone, Debug, Default)]
-pub struct Clients {
-    timeline: Timeline,
-    workers: Workers,
-    /// Every request gets a 5xx from then on.
-    outage: Option<Timestamp>,
-    /// Workers crash without this plugin.
-    required_plugin: Option<PluginName>,
-}
-
-impl Clients {
-    /// Serves the requests up to `now`. From then on `workers` serve them.
-    pub fn measure(
-        &mut self,
-        now: Timestamp,
-        workers: &Workers,
-        spec: Option<&NodeSpec>,
-    ) -> TrafficReport {
-        self.serve_requests(now);
-        if self.workers != *workers {
-            self.workers.clone_from(workers);
-            let reload = Slice {
-                is_reload: true,
-                ..Slice::default()
+impl World {
+    /// Lets the clients of each node send their requests, and its agent measure them.
+    pub fn serve_clients(&mut self) {
+        let has_harmful_value = self.config_store.has_harmful_value();
+        let leader = &self.members[self.leader];
+        for (id, node) in &mut self.nodes {
+            let machine = &mut node.machine;
+            let Some(clients) = &mut machine.clients else {
+                continue;
             };
-            self.timeline.push(reload, now);
-        }
-        self.report(now, spec)
-    }
+            let server = Server {
+                plugins: &machine.kong.loaded,
+                worker: machine.worker,
+                has_harmful_value,
+            };
+            clients.send_requests(machine.kong.is_up.then_some(server), self.now);
 
-    /// Adds the requests since the last measurement to the timeline.
-    fn serve_requests(&mut self, now: Timestamp) {
-        let is_first_measurement = self.timeline.slices.is_empty();
-        let requests = if is_first_measurement {
-            0
-        } else {
-            now.since(self.timeline.until) / REQUEST_INTERVAL_MS
-        };
-        let harmful = digest(&plugin(TESTED_PLUGIN), HARMFUL_VERSION);
-        let fails = self.outage.is_some_and(|from| now > from)
-            || self
-                .workers
-                .values()
-                .flatten()
-                .any(|placement| placement.digest == harmful);
-        let crashes = self
-            .required_plugin
-            .as_ref()
-            .is_some_and(|needed| !self.workers.contains_key(needed));
-        let counts = Counts {
-            requests,
-            successes: if fails { 0 } else { requests },
-            server_errors: if fails { requests } else { 0 },
-            crashes: u64::from(crashes && requests > 0),
-            ..Counts::default()
-        };
-        self.timeline.push(
-            Slice {
-                counts,
-                ..Slice::default()
-            },
-            now,
-        );
-    }
-
-    /// The agent's report, with a watch since the last reload for each plugin that the spec
-    /// watches.
-    fn report(&self, now: Timestamp, spec: Option<&NodeSpec>) -> TrafficReport {
-        let history = self.timeline.ending_at(now);
-        let reloaded_at = history.reloads().next().unwrap_or(now);
-        let mut watches = BTreeMap::new();
-        if let Some(spec) = spec {
-            for plugin in spec.watch.keys() {
-                let watch = Watch {
-                    grant: spec.plugins[plugin].grant,
-                    configured: true,
-                    watched_ms: Some(now.since(reloaded_at).min(WATCH_MS)),
-                    requests: Some(history.since(reloaded_at).requests),
-                    ..Watch::default()
-                };
-                watches.insert(plugin.clone(), watch);
+            let Some(process) = &mut node.agent.process else {
+                continue;
+            };
+            let monitor = process
+                .monitor
+                .get_or_insert_with(|| Monitor::new(self.now));
+            monitor.record_sample(machine, self.now);
+            if node.session.is_some() {
+                let watches = leader.view(self.now, |sources| {
+                    let changes = route_watches::list_changes(sources.state, sources.fleet, id);
+                    changes
+                        .iter()
+                        .map(|change| (change.key.clone(), change.build_selector()))
+                        .collect()
+                });
+                monitor.watch_routes(watches, self.now);
             }
         }
-        TrafficReport {
-            busy: true,
-            watches,
-            timeline: self.timeline.clone(),
-            ..TrafficReport::default()
-        }
     }
-}
 
-impl World {
     /// Runs several operations in a row, and checks how each ends.
     pub fn change_under_traffic(&mut self) -> Result<(), Violation> {
         // Telling an outage from a harmful change takes a second node to compare with.
@@ -285,17 +217,17 @@ impl World {
     }
 
     /// Gives every node these clients, and lets their traffic build a baseline.
-    fn serve(&mut self, clients: &Clients) -> Result<(), Violation> {
+    pub fn serve(&mut self, clients: &Clients) -> Result<(), Violation> {
         for node in self.nodes.values_mut() {
-            node.machine.clients = Some(Clients {
-                workers: node.machine.kong.loaded.clone(),
-                ..clients.clone()
-            });
+            node.machine.clients = Some(clients.clone());
+            if let Some(process) = &mut node.agent.process {
+                process.monitor = None;
+            }
         }
         self.run_rounds(BASELINE_ROUNDS)
     }
 
-    fn run_rounds(&mut self, rounds: usize) -> Result<(), Violation> {
+    pub fn run_rounds(&mut self, rounds: usize) -> Result<(), Violation> {
         for _ in 0..rounds {
             self.run_round()?;
         }
@@ -303,7 +235,7 @@ impl World {
     }
 
     /// Sends the request to the leader, which must accept it.
-    fn begin(
+    pub fn begin(
         &mut self,
         change: Change,
         policy: v1::RolloutPolicy,
@@ -341,7 +273,7 @@ impl World {
 }
 
 /// One node at a time, of which the first is a wave of its own.
-fn watched_policy() -> v1::RolloutPolicy {
+pub fn watched_policy() -> v1::RolloutPolicy {
     v1::RolloutPolicy {
         waves: vec!["1".into()],
         max_parallel: "1".into(),
@@ -350,7 +282,7 @@ fn watched_policy() -> v1::RolloutPolicy {
     }
 }
 
-fn unchecked_policy() -> v1::RolloutPolicy {
+pub fn unchecked_policy() -> v1::RolloutPolicy {
     v1::RolloutPolicy {
         no_traffic_check: true,
         ..watched_policy()

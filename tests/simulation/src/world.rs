@@ -32,6 +32,8 @@ pub const MEMBERS: usize = 3;
 /// Random events add no node beyond this number.
 pub const MAX_NODES: usize = 4;
 const START_TIME: Timestamp = Timestamp(1_000_000);
+/// Enough for a whole change of Kong.
+const AGENT_STEPS_PER_ROUND: usize = 16;
 /// A trace keeps about so many of the latest lines.
 const TRACE_LINES: usize = 120;
 /// A command in a trace is cut after so many characters.
@@ -126,6 +128,8 @@ pub struct World {
     pub chaos: bool,
     /// Users abort removals without a reason.
     pub users_abort: bool,
+    /// The most steps that an agent takes in one round.
+    pub agent_steps_per_round: usize,
 
     pub log: Vec<Entry>,
     /// The state after the whole log.
@@ -171,12 +175,13 @@ pub struct World {
 
 impl World {
     /// A running cluster with two or three nodes. In most runs, it has completed one request.
-    pub fn new(seed: u64, tracing: Tracing) -> Result<Self, Violation> {
+    pub fn new(seed: u64, pods: Pods, tracing: Tracing) -> Result<Self, Violation> {
         let mut world = Self {
             rng: SmallRng::seed_from_u64(seed),
             now: START_TIME,
             chaos: true,
             users_abort: false,
+            agent_steps_per_round: AGENT_STEPS_PER_ROUND,
             log: Vec::new(),
             cluster: ClusterState::at_supported_level(),
             members: (0..MEMBERS).map(|_| Member::new()).collect(),
@@ -192,7 +197,7 @@ impl World {
             configures: seed % 4 == 3 && !super::REGRESSION_SEEDS.contains(&seed),
             is_regression: super::REGRESSION_SEEDS.contains(&seed),
             config_rng: SmallRng::seed_from_u64(!seed),
-            pods: Pods::of(seed),
+            pods,
             streams: BTreeMap::new(),
             to_agents: Vec::new(),
             partitions: BTreeSet::new(),
@@ -352,6 +357,7 @@ impl World {
         for event in events {
             match &event {
                 AgentEvent::RolledBack => self.count("rolled back on a node"),
+                AgentEvent::Abandoned => self.count("rolled back without a leader"),
                 AgentEvent::SpecRefused => self.count("stale spec refused"),
                 AgentEvent::Reloaded(reload) => self.add_trace(|| {
                     let before = plugin_names(&reload.before);

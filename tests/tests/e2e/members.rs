@@ -1,6 +1,7 @@
 //! The control plane: membership, backups and the audit log (docs/reference/members-and-backup.md), and its
 //! gRPC endpoint (docs/reference/api.md).
 
+mod absence;
 mod audit;
 mod grpc;
 mod membership;

@@ -7,6 +7,7 @@ mod client_text;
 mod database_outage;
 mod denials;
 mod everyday;
+mod faults;
 mod groupwide;
 mod lua_errors;
 mod rehearsal;

@@ -5,9 +5,11 @@
 //! *watch* is the time for which the leader observes traffic before it accepts a change.
 
 use kctl_core::state::model::ClusterState;
+use kctl_shared::mutant::Mutant;
 use kctl_shared::routes::{RouteKey, RouteTraffic};
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::MemoryGrowth;
+use kctl_shared::traffic::WATCH_MS;
 
 use super::node_traffic::NodeTraffic;
 use super::verdict::finding::{Finding, Harm};
@@ -70,6 +72,19 @@ impl<'a> JudgedNode<'a> {
                 predict_requests(routes, &route.series, self.changed_at, ms) >= STEADY_REQUESTS
             })
         })
+    }
+
+    /// Whether a watch that has started again after a gap needs more requests. The node may have
+    /// lost the past that tells which requests to expect, and its clients may take time to return.
+    pub fn needs_requests_after_gap(&self, time: WatchTime) -> bool {
+        let traffic = self.traffic;
+        let gap_end = traffic.complete_since();
+        if gap_end <= self.changed_at || Mutant::RestartForgetsChange.is_planted() {
+            return false;
+        }
+        let has_had_requests = traffic.history.since(Timestamp(0)).requests > 0;
+        let has_success = traffic.history.since(gap_end.max(self.served_at)).successes > 0;
+        time.watched_ms() < WATCH_MS || (has_had_requests && !has_success)
     }
 
     /// Whether a busy node's agent may still be looking up the routes of the change.

@@ -13,13 +13,15 @@
 mod memory;
 mod side_effects;
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use kctl_core::state::model::ClusterState;
+use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::routes::WatchedRoutes;
 use kctl_shared::time::Timestamp;
-use kctl_shared::timeline::History;
+use kctl_shared::timeline::{Counts, History};
 use kctl_shared::traffic::TrafficReport;
 
 use super::judged_node::JudgedNode;
@@ -27,11 +29,13 @@ use super::reverts;
 use super::verdict;
 use super::verdict::change::Change;
 use super::verdict::finding::{self, Certainty, Finding, Harm};
-use super::verdict::routes::{NodeRoutes, RouteChange, convert_to_node_time, judge_routes};
+use super::verdict::routes::{
+    NodeRoutes, RouteChange, Subject, convert_to_node_time, judge_routes,
+};
 use crate::fleet::Fleet;
 
 /// A node with traffic reports more often than this.
-const MAX_REPORT_AGE_MS: u64 = 4_500;
+pub(super) const MAX_REPORT_AGE_MS: u64 = 4_500;
 /// A peer must have had a request within this time.
 const MAX_PEER_IDLE_MS: u64 = 30_000;
 /// More peers add nothing to a comparison.
@@ -119,13 +123,46 @@ impl<'a> NodeTraffic<'a> {
         now.since(self.history.until) < MAX_REPORT_AGE_MS
     }
 
+    /// When the last gap in the counts ended, on the leader's clock.
+    pub fn complete_since(&self) -> Timestamp {
+        self.leader_time(self.report.complete_since)
+    }
+
+    /// Whether the agent has seen all that happened since `time`.
+    pub fn covers(&self, time: Timestamp) -> bool {
+        let is_complete = self.complete_since() <= time && self.report.log_fault.is_none();
+        is_complete || Mutant::RestartForgetsChange.is_planted()
+    }
+
+    /// Sums the answers within `times`: of the whole node, and then of each subject that the report
+    /// has for the change `key`.
+    pub(super) fn count_by_subject(
+        &self,
+        key: &str,
+        times: Range<Timestamp>,
+    ) -> BTreeMap<Subject, Counts> {
+        let on_node = self.history.up_to(times.end).since(times.start);
+        let mut counts = BTreeMap::from([(Subject::Node, on_node)]);
+        if let Some(watched) = self.routes(key) {
+            let times = self.node_time(times.start)..self.node_time(times.end);
+            counts.insert(Subject::Total, watched.total.between(times.clone()).into());
+            for (key, route) in &watched.listed {
+                counts.insert(
+                    Subject::Route(*key),
+                    route.series.between(times.clone()).into(),
+                );
+            }
+        }
+        counts
+    }
+
     /// Whether the node has traffic by which to judge a change. Traffic just before the change
     /// counts too, because a harmful change may keep requests from ending.
     pub fn is_busy(&self, changed_at: Timestamp, now: Timestamp) -> bool {
         self.is_fresh(now) && (self.report.busy || self.had_steady_traffic(changed_at))
     }
 
-    fn had_steady_traffic(&self, at: Timestamp) -> bool {
+    pub(super) fn had_steady_traffic(&self, at: Timestamp) -> bool {
         let end = at.min(self.history.until);
         let middle = end.minus_ms(STEADY_WINDOW_MS);
         let start = middle.minus_ms(STEADY_WINDOW_MS);

@@ -20,7 +20,8 @@ use kctl_shared::traffic::WATCH_MS;
 
 use super::judged_node::JudgedNode;
 use super::node_traffic::{NodeChange, NodeTraffic};
-use super::verdict::finding::{Certainty, Finding, Harm};
+use super::total_failure;
+use super::verdict::finding::{Certainty, Finding, Harm, sort_findings};
 use super::watch::{PeerCandidates, WatchedNode};
 use crate::fleet::Fleet;
 use crate::round::PlanningRound;
@@ -39,7 +40,11 @@ pub struct ReleaseTraffic<'a> {
 #[derive(Clone, Copy, Debug)]
 pub struct ChangedNode<'a> {
     pub traffic: NodeTraffic<'a>,
+    /// The node's past ends here.
     pub loaded_at: Timestamp,
+    /// From when all new requests meet the release. It is later than `loaded_at` only if the agent
+    /// may have missed the reload.
+    pub served_at: Timestamp,
 }
 
 impl<'a> ChangedNode<'a> {
@@ -53,11 +58,30 @@ impl<'a> ChangedNode<'a> {
             .reloads()
             .take_while(|at| *at >= dispatched_at)
             .last();
+        // If the timeline shows no reload, the time of the node's verdict stands in for it.
+        let seen_at = first_reload.or(entry.finished_at)?;
+        if traffic.covers(dispatched_at) {
+            return Some(Self {
+                traffic,
+                loaded_at: seen_at,
+                served_at: seen_at,
+            });
+        }
+        // In the gap, Kong may have loaded the release at any time since the dispatch.
         Some(Self {
             traffic,
-            // If the timeline shows no reload, the time of the node's verdict stands in for it.
-            loaded_at: first_reload.or(entry.finished_at)?,
+            loaded_at: dispatched_at,
+            served_at: entry.finished_at.unwrap_or(seen_at),
         })
+    }
+
+    fn describe<'k>(&self, operation: &'k Operation, key: &'k str) -> NodeChange<'k> {
+        NodeChange {
+            group: &operation.group,
+            key,
+            changed_at: self.loaded_at,
+            served_at: self.served_at,
+        }
     }
 }
 
@@ -69,18 +93,27 @@ impl<'a> ReleaseTraffic<'a> {
         now: Timestamp,
     ) -> Self {
         let dispatches = find_first_dispatches(operation);
-        let changed = dispatches
+        let changed: BTreeMap<_, _> = dispatches
             .iter()
             .filter_map(|(node, entry)| Some((*node, ChangedNode::new(fleet, node, entry)?)))
             .collect();
 
-        let group_nodes = || state.nodes_of(&operation.group).map(|(node, _)| node);
-        let unchanged = group_nodes().filter(|node| !dispatches.contains_key(node));
-        let of_earlier_waves = group_nodes().filter(|node| {
-            dispatches.contains_key(node)
-                && operation
-                    .current_step()
-                    .is_some_and(|step| !step.nodes.contains_key(*node))
+        let group_nodes = state.nodes_of(&operation.group).map(|(node, _)| node);
+        let unchanged = group_nodes.filter(|node| !dispatches.contains_key(node));
+        // An earlier wave has the release too, so errors that it already had excuse nothing.
+        let key = route_watches::operation_key(operation);
+        let of_earlier_waves = changed.iter().filter_map(|(node, changed)| {
+            let wave = operation
+                .current_step()
+                .filter(|wave| !wave.nodes.contains_key(*node))?;
+            let change = changed.describe(operation, &key);
+            let is_comparable = Mutant::RestartForgetsChange.is_planted()
+                || total_failure::has_served_well(
+                    &changed.traffic,
+                    change,
+                    wave.started_at.unwrap_or(now),
+                );
+            is_comparable.then_some(*node)
         });
         let peer_candidates = PeerCandidates {
             unchanged: NodeTraffic::select_peers(fleet, unchanged, now),
@@ -101,16 +134,15 @@ impl<'a> ReleaseTraffic<'a> {
     /// Finds what is or may be worse on the node since it loaded the release, gravest first. The
     /// release's own Lua errors are not included: [`super::wave`] checks those separately.
     pub(super) fn judge(&self, node: &NodeId) -> Option<JudgedNode<'a>> {
-        let ChangedNode { traffic, loaded_at } = self.changed.get(node)?;
-        let change = NodeChange {
-            group: &self.operation.group,
-            key: &route_watches::operation_key(self.operation),
-            changed_at: *loaded_at,
-            // A reload takes effect at once: from then on, all new requests meet the release.
-            served_at: *loaded_at,
-        };
+        let changed = self.changed.get(node)?;
+        let key = route_watches::operation_key(self.operation);
+        let change = changed.describe(self.operation, &key);
         let peers = self.peers_of(node);
-        let mut judged = traffic.judge(self.state, change, peers);
+        let mut judged = changed.traffic.judge(self.state, change, peers);
+        judged
+            .findings
+            .extend(total_failure::find(&changed.traffic, change, peers));
+        sort_findings(&mut judged.findings);
 
         // Without peers, an upstream's outage looks like harm. So a rise over its own baseline
         // alone does not fail a node that has passed its wave.
@@ -130,11 +162,11 @@ impl<'a> ReleaseTraffic<'a> {
         self.changed
             .iter()
             .filter(|(node, _)| !self.is_in_current_wave(node))
-            .filter_map(|(_, ChangedNode { traffic, loaded_at })| {
+            .filter_map(|(_, changed)| {
                 Some(WatchedNode {
-                    routes: traffic.select_routes(&key)?,
-                    changed_at: *loaded_at,
-                    served_at: *loaded_at,
+                    routes: changed.traffic.select_routes(&key)?,
+                    changed_at: changed.loaded_at,
+                    served_at: changed.served_at,
                     // A watch does not read the past of these nodes.
                     reverted: Vec::new(),
                 })
@@ -182,7 +214,7 @@ impl<'a> ReleaseTraffic<'a> {
         let Some(changed) = self.changed.get(node) else {
             return false;
         };
-        let watch_end = changed.loaded_at.plus_ms(WATCH_MS);
+        let watch_end = changed.served_at.plus_ms(WATCH_MS);
         self.peers_of(node)
             .iter()
             .any(|peer| peer.history.until < watch_end)

@@ -15,6 +15,7 @@
 //! *clear* if the change has caused it, and *suspected* while it takes more requests to tell.
 
 mod denials;
+mod unseen;
 mod waits;
 
 use kctl_core::state::changes::progress::is_watched_by_next_step;
@@ -28,10 +29,10 @@ use kctl_shared::time::Timestamp;
 
 use super::judged_node::JudgedNode;
 use super::node_traffic::{NodeChange, NodeTraffic};
-use super::summary;
 use super::verdict::change::Change;
 use super::verdict::finding::{self, Finding, Harm};
 use super::verdict::{self};
+use super::{summary, total_failure};
 use crate::fleet::Fleet;
 use crate::route_watches;
 use crate::waiting::WaitingOn;
@@ -118,6 +119,9 @@ pub(crate) fn evaluate_watch(
     if needs_traffic || suspects_harm_to_undo(&judged_nodes) {
         waiting = waiting.or_else(|| watch.check_traffic(&judged_nodes));
     }
+    if needs_traffic {
+        waiting = waiting.or_else(|| watch.check_unseen(&judged_nodes));
+    }
     Some(match waiting {
         Some(waiting) => Progress::Open(waiting),
         None => Progress::Over(WatchOutcome {
@@ -186,6 +190,7 @@ impl<'a> OpenWatch<'a> {
         }));
 
         let mut findings = std::mem::take(&mut judged.findings);
+        findings.extend(total_failure::find(&traffic, change, &[]));
         for finding in &mut findings {
             finding.lockout = finding.lockout.filter(|lockout| {
                 self.checks_denials
@@ -275,6 +280,10 @@ fn drop_superseded_findings(findings: &mut Vec<Finding>) {
 /// reload forces a boundary between slices, and a revision needs none. So the change falls inside a
 /// slice, and a baseline that ended at `changed_at` would lose all of that slice.
 fn find_baseline_end(traffic: &NodeTraffic<'_>, changed_at: Timestamp) -> Timestamp {
+    // An agent that started later has merged the change's errors into that slice.
+    if !traffic.covers(changed_at) {
+        return changed_at;
+    }
     // The slices come newest first.
     for (span, _) in traffic.history.spans() {
         if span.start < changed_at {

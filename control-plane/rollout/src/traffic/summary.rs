@@ -166,7 +166,12 @@ fn describe_rollback(round: &PlanningRound<'_>) -> Option<String> {
     let mut total = Counts::default();
     let mut release_errors = 0;
     let mut longest_ms = 0;
-    for ChangedNode { traffic, loaded_at } in changed_nodes.values() {
+    let mut has_gap = false;
+    for ChangedNode {
+        traffic, loaded_at, ..
+    } in changed_nodes.values()
+    {
+        has_gap |= !traffic.covers(*loaded_at);
         total += traffic.history.since(*loaded_at);
         release_errors += traffic
             .report
@@ -189,11 +194,13 @@ fn describe_rollback(round: &PlanningRound<'_>) -> Option<String> {
     } else {
         ""
     };
-    Some(format!(
-        "{harm} in {} on {}{scope}",
-        format_latency(longest_ms),
-        join_names(&nodes)
-    ))
+    let nodes = join_names(&nodes);
+    // After a gap, neither all of the harm nor its start is known.
+    Some(if has_gap {
+        format!("at least {harm} on {nodes}{scope}")
+    } else {
+        format!("{harm} in {} on {nodes}{scope}", format_latency(longest_ms))
+    })
 }
 
 /// Words the amount of the harm that has this `code`. Returns `None` for any other failure.

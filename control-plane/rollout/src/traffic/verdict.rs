@@ -31,7 +31,7 @@ pub mod change;
 mod crashes;
 pub mod finding;
 pub mod routes;
-mod shares;
+pub(super) mod shares;
 mod time;
 
 use kctl_shared::time::Timestamp;

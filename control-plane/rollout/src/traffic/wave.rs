@@ -3,6 +3,7 @@
 //! - [`plan_stop`] fails the nodes on which the release does harm, or a probe has failed. Nodes
 //!   stay watched until the operation ends, so harm in an earlier wave stops a later one.
 //! - [`check_watches`] delays a wave until each of its nodes was watched for long enough.
+//! - [`evaluate_gate`] stops a first wave that faults have kept from being watched.
 //!
 //! A *wave* is a batch of nodes that load the release together. A node's *watch* is what its agent
 //! has counted since then: requests, Lua errors, and the user's test requests (*probes*).
@@ -19,6 +20,7 @@
 mod failures;
 mod judged;
 mod plugin_use;
+mod unseen;
 
 use kctl_core::state::batch;
 use kctl_core::state::operation::{
@@ -30,18 +32,19 @@ use kctl_shared::time::Timestamp;
 use kctl_shared::traffic::{WATCH_MS, Watch};
 
 use super::judged_node::{JudgedNode, find_need_on_routes};
+use super::node_traffic::NodeTraffic;
 use super::release::ReleaseTraffic;
-use super::removal;
 use super::verdict::finding::Harm;
 use super::watch::{Need, WatchLength, WatchProgress, WatchTime};
+use super::{find_log_fault, removal};
 use crate::batch::waiting_on_batch;
-use crate::fleet::Liveness;
 use crate::round::PlanningRound;
 use crate::waiting::WaitingOn;
 
 pub(crate) use self::failures::plan_stop;
 pub(crate) use self::judged::JudgedWaves;
 pub(super) use self::plugin_use::is_plugin_in_use;
+pub(crate) use self::unseen::{evaluate_gate, needs_evidence};
 
 /// Returns why the barrier after `step` waits for traffic, if it does.
 pub(crate) fn check_watches(
@@ -98,8 +101,7 @@ fn check_own_watches<'a>(
 ) -> Option<WaitingOn> {
     let operation = round.operation;
     // A user can end the wait with `kctl operation promote`.
-    let is_promoted = operation.interventions.promoted == Some(operation.cursor);
-    if operation.policy.traffic == TrafficCheck::Off || is_promoted {
+    if operation.policy.traffic == TrafficCheck::Off || is_promoted(operation) {
         return None;
     }
 
@@ -115,11 +117,11 @@ fn check_own_watches<'a>(
     let mut judged_nodes = Vec::new();
     let mut last_start = None;
     for (node, entry) in wave.verified_nodes() {
-        if round.fleet.liveness(node, round.now) == Liveness::Lost {
+        if unseen::is_away(round, node) {
             continue;
         }
         let started_at = find_watch_start(round, node, entry);
-        let time = WatchTime::of_operation(round, started_at);
+        let time = measure_watch(round, node, started_at);
         // If harm is only reported, the node has not been judged yet.
         let judged = nodes
             .remove(node)
@@ -132,7 +134,7 @@ fn check_own_watches<'a>(
     }
 
     let (started_at, last_node) = last_start?;
-    let time = WatchTime::of_operation(round, started_at);
+    let time = measure_watch(round, last_node, started_at);
     if let Some(need) = wave_watch.find_need_on_routes(&judged_nodes, time) {
         waits.push((need, last_node, time));
     }
@@ -140,12 +142,24 @@ fn check_own_watches<'a>(
     Some(time.wait_for(need, Some(node)))
 }
 
-/// A watch starts when the node is verified, and again after an outage of Kong's database.
+/// A watch starts when the node is verified. It starts again after an outage of Kong's database, and
+/// after a gap in the node's counts.
 fn find_watch_start(round: &PlanningRound<'_>, node: &NodeId, entry: &NodeStep) -> Timestamp {
     let verified_at = entry.finished_at.unwrap_or(round.now);
-    round.current_report(node).map_or(verified_at, |report| {
-        verified_at.max(report.database_changed_at)
-    })
+    let Some(report) = round.current_report(node) else {
+        return verified_at;
+    };
+    let gap_end = NodeTraffic::of(round.fleet, node)
+        .filter(|_| !Mutant::RestartForgetsChange.is_planted())
+        .map(|traffic| traffic.complete_since());
+    verified_at
+        .max(report.database_changed_at)
+        .max(gap_end.unwrap_or_default())
+}
+
+/// The time in which a node is silent does not count as watched.
+fn measure_watch(round: &PlanningRound<'_>, node: &NodeId, started_at: Timestamp) -> WatchTime {
+    WatchTime::of_operation(round, started_at).up_to(round.fleet.last_seen(node))
 }
 
 /// Only the first wave with traffic needs a full watch. Later ones look for faults of single nodes.
@@ -153,6 +167,7 @@ fn find_watch_start(round: &PlanningRound<'_>, node: &NodeId, entry: &NodeStep) 
 fn choose_watch_length(round: &PlanningRound<'_>) -> WatchLength {
     let mut earlier_watches = passed_waves(round.operation)
         .flat_map(Step::verified_nodes)
+        .filter(|(node, _)| find_log_fault(round.fleet, node).is_none())
         .filter_map(|(node, entry)| reported_watch(round, node, entry));
     // `requests` is `None` if the agent cannot count them.
     let may_have_had_requests = |watch: &Watch| watch.requests != Some(0);
@@ -193,11 +208,15 @@ impl WaveWatch<'_> {
                 .is_some_and(|grant| round.answer(node, grant).is_none());
             return (self.is_plugin_in_use && is_report_pending).then_some(Need::Requests);
         };
-        // The agent reports no time for a node that it knows to be idle. No traffic will come.
-        let watched_ms = watch.watched_ms?;
         if time.is_over() {
             return None;
         }
+        let is_first_watch = self.length == WatchLength::Full && self.is_plugin_in_use;
+        if is_first_watch && judged.is_some_and(|judged| judged.needs_requests_after_gap(time)) {
+            return Some(Need::Requests);
+        }
+        // The agent reports no time for a node that it knows to be idle. No traffic will come.
+        let watched_ms = watch.watched_ms?;
         let progress = WatchProgress {
             length: self.length,
             counts_by_route: judged.is_some_and(JudgedNode::counts_by_route),
@@ -233,6 +252,10 @@ fn is_watched_wave(round: &PlanningRound<'_>, step: &Step) -> bool {
     step.kind == StepKind::Enable
         && round.operation.phase == Phase::Progressing
         && round.operation.policy.is_watched()
+}
+
+fn is_promoted(operation: &Operation) -> bool {
+    operation.interventions.promoted == Some(operation.cursor)
 }
 
 /// Whether harm fails nodes, rather than being only reported.

@@ -160,6 +160,7 @@ async fn wait_for_newest_revision(
 ) -> Outcome<Vec<ConfigRevisionView>> {
     let start = Instant::now();
     let deadline = flow.timeout.map(|timeout| start + timeout);
+    let history = SuggestedCommand::new("config history").group(group);
     let mut progress = WaitPrinter {
         style: flow.progress,
         throttle: WaitThrottle::without_bars(flow.timeout),
@@ -174,7 +175,8 @@ async fn wait_for_newest_revision(
         let revisions = ctx
             .client
             .unary(ConfigApi::history, request)
-            .await?
+            .await
+            .map_err(|fault| CliError::from(fault).while_following(&history))?
             .revisions;
         let newest = revisions.last().cloned().unwrap_or_default();
         // The watch for denials goes on after a newer revision has come.
@@ -188,7 +190,6 @@ async fn wait_for_newest_revision(
         progress.print_wait_of(ctx, &newest).await;
 
         if deadline.is_some_and(|deadline| Instant::now() > deadline) {
-            let history = SuggestedCommand::new("config history").group(group);
             note!("still in progress; to see the state: {history}");
             return Err(CliError::Unfinished);
         }

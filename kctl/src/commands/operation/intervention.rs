@@ -2,7 +2,7 @@
 //! leader, then follows the operation or prints the next command. The id may also name a batch, the
 //! operations that one command started together.
 
-use kctl_shared::operation::Phase;
+use kctl_shared::operation::{NodeResult, Phase, StepKind};
 use kctl_shared::proto::v1::{ExcuseRequest, OperationView, RetryRequest, StepInRequest};
 
 use super::{batches, describe};
@@ -11,6 +11,7 @@ use crate::client::OperationApi;
 use crate::command_context::CommandContext;
 use crate::commands::plugin::change::choose_request_id;
 use crate::fail::Outcome;
+use crate::output::warn;
 use crate::progress::{self, verdict};
 
 /// An intervention after which kctl follows the operation.
@@ -50,6 +51,13 @@ pub(crate) async fn excuse(ctx: &CommandContext, args: InterventionArgs, node: S
         node: node.clone(),
     };
     let view = ctx.client.unary(OperationApi::excuse, message).await?;
+    if may_serve_release(&view, &node) {
+        warn([format!(
+            "{node} may still serve {} {}; if that harms clients, take the node out of its load balancer",
+            view.plugins.join(", "),
+            view.version
+        )]);
+    }
     let next = if view.phase == Phase::Paused {
         format!("; continue: kctl operation resume {}", args.id)
     } else {
@@ -61,6 +69,21 @@ pub(crate) async fn excuse(ctx: &CommandContext, args: InterventionArgs, node: S
         &args,
         &format!("continues without {node}{next}"),
     )
+}
+
+/// Whether the node was told to load the release, and has not been seen to roll it back.
+fn may_serve_release(view: &OperationView, node: &str) -> bool {
+    let entries_of = |kind: StepKind| {
+        let steps = view
+            .steps
+            .iter()
+            .filter(move |step| step.name == kind.as_str());
+        steps
+            .flat_map(|step| &step.nodes)
+            .filter(|entry| entry.node == node)
+    };
+    entries_of(StepKind::Enable).any(|entry| entry.started_at.is_some())
+        && !entries_of(StepKind::Restore).any(|entry| entry.status == NodeResult::Verified)
 }
 
 /// The user named a batch, and `view` is the first of its operations.

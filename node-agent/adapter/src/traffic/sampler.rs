@@ -47,6 +47,8 @@ pub(super) struct Sampler {
     pub(super) worker_set: Option<WorkerSet>,
     pub(super) error_logs: Vec<LogFile>,
     pub(super) access_log: Option<AccessLog>,
+    /// The access log of the settings, while the agent cannot read what Kong writes there.
+    unreadable_access_log: Option<LogFile>,
     pub(super) stream_proxy: Option<StreamProxy>,
     /// The test requests that the agent has sent through the proxy.
     pub(super) probes: SentProbes,
@@ -111,8 +113,19 @@ impl Sampler {
             let sharing = Sharing::of(&file, chosen, &self.error_logs, locate);
             self.access_log = Some(AccessLog::new(file, chosen.clone(), sharing));
         }
+        self.unreadable_access_log = match &choice {
+            Err(NoLog::Unreadable(name)) => Some(LogFile::near_end(&locate(name), 0)),
+            _ => None,
+        };
         self.sources.set_log(choice);
         self.open_stream_log(prefix, prepared, master, history_bytes);
+    }
+
+    /// Whether an unreadable access log has become readable. nginx can reopen its logs without new
+    /// workers.
+    pub(super) fn has_regained_access_log(&self, master: i32) -> bool {
+        let log = self.unreadable_access_log.as_ref();
+        log.is_some_and(|log| is_live_log(log.path(), &[], master))
     }
 
     fn open_stream_log(
@@ -183,11 +196,17 @@ impl Sampler {
         sample.exits = self.read_exits(prepared);
 
         sample.unreadable = self.find_error_log_problem(prepared, master);
+        let is_error_log_unreadable = sample.unreadable.is_some();
+        sample.log_fault = self.find_fault(is_error_log_unreadable, master);
+        if sample.unreadable.is_none() && self.error_logs.iter().any(LogFile::is_disk_full) {
+            sample.unreadable = Some("its disk is full".to_owned());
+        }
         if sample.unreadable.is_none() && totals.skipped_bytes > 0 {
             sample.unreadable = Some("it grows too fast to read all of it".to_owned());
         }
         Inputs {
             lines,
+            is_disk_full: self.access_log.iter().any(|log| log.file.is_disk_full()),
             connections,
             // If the error log was not read in full, the failures are unknown rather than zero.
             failures: sample
@@ -275,6 +294,22 @@ impl Sampler {
             }
         }
         new_exits
+    }
+
+    /// Finds a fault that hides a log which Kong's settings would let the agent read.
+    fn find_fault(&self, is_error_log_unreadable: bool, master: i32) -> Option<String> {
+        let access_log = self.access_log.iter().map(|log| &log.file);
+        if let Some(log) = access_log
+            .chain(&self.error_logs)
+            .find(|log| log.is_disk_full())
+        {
+            return Some(format!("the disk of {} is full", log.path().display()));
+        }
+        let error_log = self.error_logs.first().filter(|_| is_error_log_unreadable);
+        let mut unreadable_logs = self.unreadable_access_log.iter().chain(error_log);
+        let log =
+            unreadable_logs.find(|log| !log.is_written_by(master) && log.is_lost_to(master))?;
+        Some(format!("{} was deleted or replaced", log.path().display()))
     }
 
     /// Explains why the agent cannot see the errors of plugins in the error log; `None` if it can.

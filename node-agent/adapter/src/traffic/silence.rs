@@ -31,7 +31,6 @@ pub(super) enum Doubt {
     OtherFormat,
     /// A part of nginx's configuration logs elsewhere, or not at all.
     Bypassed,
-    DiskFull,
     NeverWritten,
 }
 
@@ -43,7 +42,6 @@ impl Doubt {
         match self {
             Self::OtherFormat => format!("kctl cannot read the lines of log_format {format_name}"),
             Self::Bypassed => format!("the access log {name} lacks most requests"),
-            Self::DiskFull => format!("the disk of the access log {name} is full"),
             Self::NeverWritten => {
                 format!("the access log {name} stays empty while Kong counts requests")
             }
@@ -53,7 +51,6 @@ impl Doubt {
 
 /// Facts that cost something to find out, so they are asked for only if lines are missing.
 pub(super) trait Witness {
-    fn is_disk_full(&self) -> bool;
     fn list_clients(&self) -> Clients;
 }
 
@@ -165,7 +162,7 @@ impl Silence {
         if self.window.logged >= needed_lines {
             return State::Trusted;
         }
-        let Some(doubt) = self.find_doubt(log, witness) else {
+        let Some(doubt) = self.find_doubt(log) else {
             return State::Trusted;
         };
         // A log that is already silent keeps its first cause, and needs no new check of clients.
@@ -187,13 +184,11 @@ impl Silence {
         }
     }
 
-    fn find_doubt(&self, log: &ChosenLog, witness: &impl Witness) -> Option<Doubt> {
+    fn find_doubt(&self, log: &ChosenLog) -> Option<Doubt> {
         if 2 * self.window.unreadable > self.window.counted {
             Some(Doubt::OtherFormat)
         } else if log.is_bypassed {
             Some(Doubt::Bypassed)
-        } else if witness.is_disk_full() {
-            Some(Doubt::DiskFull)
         } else if !self.has_had_lines {
             Some(Doubt::NeverWritten)
         } else {

@@ -47,6 +47,8 @@ pub(super) trait RouteLookup {
 #[derive(Debug, Default)]
 pub(super) struct Inputs {
     pub lines: Lines,
+    /// The access log's disk is full, so `lines` may lack requests.
+    pub is_disk_full: bool,
     pub connections: Connections,
     /// `None` without a complete error log.
     pub failures: Option<FailureCounts>,
@@ -72,6 +74,7 @@ pub(super) struct Sources {
     /// When Kong has reloaded, which tells the responses of old and new workers apart.
     reloads: Reloads,
     silence: Silence,
+    is_disk_full: bool,
     counter: RequestCounter,
     metrics: Metrics,
     /// Chooses the routes that the metrics count, because the log lacks their hosts.
@@ -93,6 +96,7 @@ impl Default for Sources {
             buffering: Buffering::None,
             reloads: Reloads::default(),
             silence: Silence::default(),
+            is_disk_full: false,
             counter: RequestCounter::default(),
             metrics: Metrics::default(),
             handover: Handover::default(),
@@ -139,7 +143,7 @@ impl Sources {
     }
 
     /// Adds the requests and responses to `sample`. Returns what to ask Kong's APIs for until the
-    /// next sample. If the log lacks lines, `witness` is asked for causes, such as a full disk.
+    /// next sample. If the log lacks lines, `witness` is asked whether clients are connected.
     pub fn combine(
         &mut self,
         mut inputs: Inputs,
@@ -148,6 +152,7 @@ impl Sources {
         sample: &mut TrafficSample,
         now: Timestamp,
     ) -> Demand {
+        self.is_disk_full = inputs.is_disk_full;
         self.reloads.follow(sample, now);
         self.follow_log(&inputs, sample, witness, now);
 
@@ -198,7 +203,8 @@ impl Sources {
         let has_nginx_counter = inputs.counted.is_some();
         // This includes lines that cannot be parsed, and so give no status.
         let are_all_proxy_lines_counted = inputs.lines.is_complete;
-        has_nginx_counter || are_all_proxy_lines_counted || self.log_gives_statuses()
+        let can_count_lines = are_all_proxy_lines_counted || self.log_gives_statuses();
+        has_nginx_counter || (can_count_lines && !self.is_disk_full)
     }
 
     fn choose_demand(&self, lack: Lack, now: Timestamp) -> Demand {
@@ -223,6 +229,9 @@ impl Sources {
     /// Why the access log lacks the statuses of some requests; `None` if it has them all.
     fn describe_status_gap(&self) -> Option<String> {
         match &self.log {
+            Ok(log) if self.is_disk_full => {
+                Some(format!("the disk of the access log {} is full", log.name))
+            }
             Ok(log) => log
                 .describe_status_gap()
                 .or_else(|| Some(self.silence.cause()?.describe(log))),

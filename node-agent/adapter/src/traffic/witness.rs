@@ -12,13 +12,6 @@ pub(super) struct System<'a> {
 }
 
 impl Witness for System<'_> {
-    fn is_disk_full(&self) -> bool {
-        let disk = self
-            .log
-            .and_then(|log| rustix::fs::statvfs(log.file.path()).ok());
-        disk.is_some_and(|disk| disk.f_blocks > 0 && disk.f_bavail == 0)
-    }
-
     fn list_clients(&self) -> Clients {
         let mut clients = Clients::default();
         // The master's tables are those of Kong's network namespace.

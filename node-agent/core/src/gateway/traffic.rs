@@ -45,6 +45,8 @@ pub struct TrafficSample {
     pub history: Option<LogHistory>,
     /// Why an error log cannot be read, so that `errors` may be incomplete.
     pub unreadable: Option<String>,
+    /// A fault that hides one of Kong's logs, such as a full disk.
+    pub log_fault: Option<String>,
     /// This Kong loads a change by a restart instead of a reload.
     pub restarts: bool,
     /// How long workers may still use an entity after it has changed in the database.

@@ -63,6 +63,8 @@ pub struct NodeObservation {
     pub held: BTreeMap<PluginName, Option<ReleaseRef>>,
     /// Why the agent no longer reloads Kong to *repair* it: to make it match `proven` again.
     pub repairs_stopped: Option<Failure>,
+    /// Set while a watched release fails all its requests, and no leader answers.
+    pub unattended_harm: Option<Failure>,
 }
 
 impl NodeObservation {

@@ -86,11 +86,19 @@ impl PluginReport<'_> {
 
     fn show_held_after_restore(&self, status: &mut PluginStatus) {
         let plugin = self.plugin;
-        let message = format!(
-            "{plugin} on this node differs from the restored control plane; kctl changes \
-             nothing until you decide which one is right"
-        );
-        status.waiting = Some(Failure::new(Code::HELD_AFTER_RESTORE, message));
+        let [own, restored] = [
+            self.observed.proven.listed.get(plugin),
+            self.spec.enabled.as_ref(),
+        ]
+        .map(|release| release.map_or("no release", |release| &release.version));
+        let difference = if own == restored {
+            format!("this node has other files of {own} than the backup")
+        } else {
+            format!("this node has {own}, and the backup has {restored}")
+        };
+        let message = format!("{difference}; kctl changes nothing until you decide");
+        let failure = Failure::new(Code::HELD_AFTER_RESTORE, message);
+        status.waiting = Some(failure.with_plugins([plugin.as_str()]));
         status.word = StepWord::Held;
     }
 

@@ -30,6 +30,13 @@ impl Activity {
         }
     }
 
+    /// Leaves out a time in which no request could arrive, so that it does not count as silence.
+    pub fn skip(&mut self, ms: u64) {
+        for time in self.bursts.iter_mut().chain([&mut self.last_request]) {
+            *time = time.plus_ms(ms);
+        }
+    }
+
     fn begins_burst(&self, now: Timestamp) -> bool {
         let Some(&latest) = self.bursts.back() else {
             return true;

@@ -17,12 +17,16 @@
 //!
 //! While Kong lacks its database, errors, statuses and latency say nothing about a release. They
 //! are left out, and watches begin anew afterwards. Crashes still count.
+//!
+//! Watches also begin anew after a *gap*, a time in which Kong did not run or a fault hid its logs.
 
+mod gaps;
 mod history;
 mod outage;
 mod pace;
 mod report;
 mod samples;
+mod total_failure;
 mod watches;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,6 +61,8 @@ pub struct Recorder {
     /// Errors that plugins have logged themselves. They are kept only while they still occur.
     logged: Tally,
     pub routes: RouteRecorder,
+    /// Kong has not run at some time since the last sample.
+    has_missed_sample: bool,
 
     // The watches, and what the next one starts with.
     watches: BTreeMap<PluginName, ActiveWatch>,
@@ -94,9 +100,17 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Whether the next turn needs a fresh sample: the first turn, and the one after a reload.
+    /// The first sample reads Kong's logs, so the counts are complete from the agent's start.
+    pub fn new(started_at: Timestamp) -> Self {
+        let mut recorder = Self::default();
+        recorder.draft.complete_since = started_at;
+        recorder
+    }
+
+    /// Whether the next turn needs a fresh sample: the first turn, and the one after a reload. The
+    /// leader must also learn of a gap no later than of Kong's return.
     pub fn needs_sample(&self) -> bool {
-        self.is_first_turn() || self.has_reloaded
+        self.is_first_turn() || self.has_reloaded || self.has_missed_sample
     }
 
     pub fn is_first_turn(&self) -> bool {
@@ -142,6 +156,9 @@ impl Recorder {
         sample: Option<TrafficSample>,
         now: Timestamp,
     ) -> Vec<(&'a PluginName, &'a [Probe])> {
+        if let Some(spec) = spec.filter(|_| self.is_first_turn()) {
+            self.routes.resume_watches(spec, now);
+        }
         self.record_and_switch_releases(observed, sample, now);
 
         if self.has_reloaded {

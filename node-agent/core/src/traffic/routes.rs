@@ -18,8 +18,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use kctl_shared::routes::{
-    ROUTE_WATCH_MS, RouteLedger, RouteReport, RouteSet, RouteWatches, WatchedRoutes,
+    ROUTE_WATCH_MS, RouteLedger, RouteReport, RouteSelector, RouteSet, RouteWatches, WatchedRoutes,
 };
+use kctl_shared::spec::NodeSpec;
 use kctl_shared::time::Timestamp;
 
 use crate::gateway::{Answers, RouteSets};
@@ -143,6 +144,22 @@ impl RouteRecorder {
             self.watches.insert(key.clone(), watch);
         }
         self.selectors = selectors;
+    }
+
+    /// Watches the routes of the releases that the agent may roll back. After a restart, there may
+    /// be no leader to ask for that.
+    pub fn resume_watches(&mut self, spec: &NodeSpec, now: Timestamp) {
+        if !self.selectors.is_empty() {
+            return;
+        }
+        let selectors = spec.may_roll_back.iter().filter_map(|plugin| {
+            let selector = RouteSelector {
+                plugin: Some(plugin.to_string()),
+                ..RouteSelector::default()
+            };
+            Some((spec.plugins.get(plugin)?.operation.to_string(), selector))
+        });
+        self.watch(selectors.collect(), now);
     }
 
     /// Keeps the answers up to `at` apart from later ones.

@@ -5,14 +5,19 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use kctl_host::guarded::{self, Place};
+use rustix::fs::fstatvfs;
 use serde::{Deserialize, Serialize};
 
 use crate::process::ProcessTree;
 use crate::process::supervised::{self, Stream};
+
+/// Some file systems reject writes while they still report this much free space.
+const UNUSABLE_BYTES: u64 = 64 << 10;
 
 /// The device and the inode of a file.
 pub type FileId = (u64, u64);
@@ -96,16 +101,42 @@ impl LogFile {
         if supervised::is_copy(&self.path) {
             return true;
         }
-        let descriptors = fs::read_dir(format!("/proc/{master}/fd"))
-            .into_iter()
-            .flatten()
-            .flatten();
-        let open: BTreeSet<_> = descriptors
-            .filter_map(|descriptor| file_id(&descriptor.path()))
+        let open: BTreeSet<_> = list_descriptors(master)
+            .filter_map(|descriptor| file_id(&descriptor))
             .collect();
         // Without the right to see the master's files, trust the settings.
         let are_files_hidden = open.is_empty();
         self.ids().any(|id| are_files_hidden || open.contains(&id))
+    }
+
+    /// For a log that is not [written by](Self::is_written_by) `master`: whether that is because the
+    /// file was deleted or replaced. Otherwise the settings or the agent's rights are the cause.
+    pub fn is_lost_to(&self, master: i32) -> bool {
+        let directory = self.path.parent().and_then(|dir| dir.canonicalize().ok());
+        let Some((directory, name)) = directory.zip(self.path.file_name()) else {
+            return false;
+        };
+        let path = directory.join(name);
+        let was_readable = self.current.is_some();
+        list_descriptors(master)
+            .filter_map(|descriptor| fs::read_link(descriptor).ok())
+            // The link ends in " (deleted)", or in the suffix of a rotation.
+            .filter(|target| {
+                target
+                    .as_os_str()
+                    .as_bytes()
+                    .starts_with(path.as_os_str().as_bytes())
+            })
+            .any(|target| target != path || was_readable)
+    }
+
+    pub fn is_disk_full(&self) -> bool {
+        let Some(Ok(disk)) = self.current.as_ref().map(|log| fstatvfs(&log.file)) else {
+            return false;
+        };
+        let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
+        let is_mostly_used = disk.f_bavail < disk.f_blocks / 2;
+        free_bytes < UNUSABLE_BYTES && is_mostly_used
     }
 
     /// The next whole lines, at most `limit` bytes of each file.
@@ -202,6 +233,11 @@ pub fn locate_for(master: i32, prefix: &Path, name: &str) -> PathBuf {
     stream
         .copy_path()
         .unwrap_or_else(|| format!("/proc/{master}/fd/{descriptor}").into())
+}
+
+fn list_descriptors(process: i32) -> impl Iterator<Item = PathBuf> {
+    let entries = fs::read_dir(format!("/proc/{process}/fd")).into_iter();
+    entries.flatten().flatten().map(|entry| entry.path())
 }
 
 /// Identifies the file at `path`. Follows links.

@@ -243,6 +243,7 @@ fn severity_of(code: &Code) -> Severity {
             | Code::LEFT_OVER
             | Code::VERSION_SKEW
             | Code::ERROR_LOG_UNREADABLE
+            | Code::TRAFFIC_UNSEEN
             | Code::MEMORY_GROWS
             | Code::RENEWAL_FAILED
             | Code::SEALING_KEY_PENDING

@@ -88,7 +88,7 @@ pub fn for_wait(reason: &Code, operation: &str) -> Remedy {
             "kctl operation promote {operation}, or roll back: kctl operation abort {operation}"
         )
         .into(),
-        Code::PAUSED | Code::STEP_DONE => format!(
+        Code::PAUSED | Code::STEP_DONE | Code::TRAFFIC_UNSEEN => format!(
             "kctl operation resume {operation}, or roll back: kctl operation abort {operation}"
         )
         .into(),
@@ -137,6 +137,9 @@ pub fn for_condition(
         {
             for_plugin_of_control_plane(plugins, node, &facts.plugins)
         }
+        Code::HELD_AFTER_RESTORE => for_restore(plugins, node, &facts.plugins)
+            .unwrap_or_else(|| code.todo().into())
+            .into(),
         Code::KONG_DOWN if node.ephemeral => REPLACE_CONTAINER.into(),
         Code::KONG_DOWN => START_KONG.into(),
         Code::RESTART_WOULD_FAIL | Code::VERSION_SKEW => {
@@ -159,6 +162,34 @@ pub fn for_condition(
         _ if node.ephemeral => REPLACE_CONTAINER.into(),
         _ => RUN_DOCTOR.into(),
     }
+}
+
+/// The commands that keep the node's release of the `held` plugin, and that take the backup's.
+fn for_restore(plugins: &[PluginView], node: &NodeView, held: &[String]) -> Option<String> {
+    let name = held.first()?;
+    let own = node.plugins.iter().find(|plugin| plugin.name == *name)?;
+    let restored = plugins
+        .iter()
+        .find(|plugin| plugin.name == *name && plugin.group == node.group)?;
+    let install = |version: &str| {
+        let directory = format!("DIRECTORY-OF-{name}-{version}");
+        SuggestedCommand::new("plugin install")
+            .arg(directory)
+            .all_nodes()
+            .group(&node.group)
+    };
+    let keep = if own.version.is_empty() {
+        SuggestedCommand::new("plugin remove")
+            .arg(name)
+            .all_nodes()
+            .group(&node.group)
+    } else {
+        install(&own.version)
+    };
+    Some(format!(
+        "to keep the node's state: {keep}; to take the backup's: {}",
+        install(&restored.version)
+    ))
 }
 
 /// The fix for the configuration that `arguments` name, or the command that lists all drift.
@@ -185,6 +216,7 @@ fn has_fix_in_catalogue(code: &Code) -> bool {
                 | Code::DATA_PLANE_REJECTS_CONFIG
                 | Code::DISK_FULL
                 | Code::ERROR_LOG_UNREADABLE
+                | Code::TRAFFIC_UNSEEN
                 | Code::RENEWAL_FAILED
                 | Code::CERTIFICATE_EXPIRING
                 | Code::PLUGIN_SERVER_DOWN

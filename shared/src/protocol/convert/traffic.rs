@@ -69,10 +69,15 @@ entry!(WatchTask { plugin: PluginName, probes: Vec<Probe> });
 message! {
     TrafficReport {
         busy, interrupts, unreadable, errors, watches, logged, last_crash, config_delay_ms, routes,
-        blind_spots, are_statuses_delayed, watches_later,
+        blind_spots, are_statuses_delayed, watches_later, log_fault,
     }
-    to_wire(report) { until_ms: report.timeline.until.0, slices: report.timeline.slices.to_wire() }
+    to_wire(report) {
+        until_ms: report.timeline.until.0,
+        slices: report.timeline.slices.to_wire(),
+        complete_since_ms: report.complete_since.0,
+    }
     from_wire(proto) {
+        complete_since: Timestamp(proto.complete_since_ms),
         timeline: Timeline {
             until: Timestamp(proto.until_ms),
             slices: Wire::from_wire(newest_slices(&proto.slices))?,

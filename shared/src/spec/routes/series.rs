@@ -12,6 +12,8 @@
 //! A *change* is a rollout whose effect on traffic is watched. It always ends a cell, so that the
 //! answers before it can be compared with those after it.
 
+use std::ops::Range;
+
 use serde::{Deserialize, Serialize};
 
 use super::RouteCounts;
@@ -67,6 +69,13 @@ impl Series {
     /// Sums the spans that began after `time`.
     pub fn since(&self, time: Timestamp) -> RouteCounts {
         self.split_at(time).1.iter().map(|span| span.counts).sum()
+    }
+
+    /// Sums the spans that lie wholly within `times`.
+    pub fn between(&self, times: Range<Timestamp>) -> RouteCounts {
+        let spans = self.split_at(times.start).1.iter();
+        let within = spans.filter(|span| span.last <= times.end);
+        within.map(|span| span.counts).sum()
     }
 
     /// Adds a span of any age. It merges into the span of the cell in which it ends, if that cell

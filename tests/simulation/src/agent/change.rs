@@ -145,6 +145,12 @@ impl Process {
             return None;
         }
         if !machine.kong.matches(&change.wanted) {
+            if let Some(monitor) = &mut self.monitor {
+                let spec = self.ledger.spec.as_ref();
+                monitor
+                    .recorder
+                    .announce_reload(&change.wanted.listed, spec, env.now);
+            }
             self.reload(machine, env);
         }
         Some(ChangeStep::Prove)

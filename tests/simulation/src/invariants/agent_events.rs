@@ -74,6 +74,7 @@ impl Checker {
             AgentEvent::RolledBack
             | AgentEvent::SpecRefused
             | AgentEvent::Fetched(_)
+            | AgentEvent::Abandoned
             | AgentEvent::BegunWhileHeld(_) => {}
         }
         Ok(())

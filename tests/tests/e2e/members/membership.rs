@@ -7,6 +7,9 @@ use std::path::{Path, PathBuf};
 
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::daemon::{Daemon, MemberFile};
+use kctl_tests::extra_nodes::agent_config;
+use kctl_tests::kong_nodes::{restart_with_settings, stop_kong};
+use kctl_tests::output::assert_contains;
 use kctl_tests::process::{kill, stop};
 use kctl_tests::{exit_code, plugins, until};
 use serde_json::Value;
@@ -291,6 +294,70 @@ fn restoring_an_older_backup_does_not_change_the_nodes() {
         vec![Some("2.0.0".to_owned()); 2]
     );
     assert_eq!(cluster.loaded_versions("kept"), vec![None; 2]);
+}
+
+#[test]
+fn after_a_restore_kong_starts_as_it_was_until_a_person_installs_the_backups_release() {
+    let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
+    let write_release = |version| plugins::working(cluster.temp(), "moved", version);
+    cluster.install(&write_release("1.0.0")).ok();
+    let backup = cluster.temp().join("backup.tar");
+    cluster
+        .kctl(&["cluster", "backup", backup.to_str().unwrap()])
+        .ok();
+    cluster.install(&write_release("2.0.0")).ok();
+    let _member = Daemon::member(&kill_member_and_restore(&cluster, &backup));
+    wait_until_nodes_are_rejected(&cluster);
+    cluster.kctl(&["node", "approve", "--all-nodes"]).ok();
+    let wait_until_held = || {
+        for node in cluster.nodes() {
+            until("the node to hold its release", || {
+                let status = get_node(&cluster, &node.id)?;
+                (status["state"] == "Live" && status["plugins"][0]["state"] == "held").then_some(())
+            });
+        }
+    };
+    wait_until_held();
+    let status = cluster.kctl(&["status"]).stdout;
+    assert_contains(&status, "this node has 2.0.0, and the backup has 1.0.0");
+    assert_contains(
+        &status,
+        "kctl plugin install DIRECTORY-OF-moved-2.0.0 --all-nodes",
+    );
+    assert_contains(
+        &status,
+        "kctl plugin install DIRECTORY-OF-moved-1.0.0 --all-nodes",
+    );
+
+    // The boot gate runs as it does for `systemctl restart kong`.
+    let node = &cluster.nodes()[0];
+    let config = agent_config(node);
+    kill(&node.agent_pid);
+    stop_kong(node);
+    let gate = cluster.kctl(&[
+        "node-agent",
+        "sync",
+        "--once",
+        "--config",
+        config.to_str().unwrap(),
+    ]);
+    assert_contains(
+        &gate.ok(),
+        "moved 2.0.0, which differs from the control plane",
+    );
+    restart_with_settings(node, &[]);
+    let _agent = Daemon::agent(&config);
+    wait_until_held();
+    assert_eq!(
+        cluster.loaded_versions("moved"),
+        vec![Some("2.0.0".to_owned()); 2]
+    );
+
+    cluster.install(&write_release("1.0.0")).ok();
+    assert_eq!(
+        cluster.loaded_versions("moved"),
+        vec![Some("1.0.0".to_owned()); 2]
+    );
 }
 
 fn take_backup(cluster: &Cluster, file: &Path) {

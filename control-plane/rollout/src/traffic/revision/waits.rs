@@ -20,8 +20,8 @@ use crate::traffic::verdict::finding::{Finding, Harm};
 use crate::traffic::watch::{BRIEF_WATCH_MS, Need, WatchLength, WatchTime};
 use crate::waiting::WaitingOn;
 
-/// A watch waits at most this long for a node's database.
-const MAX_OUTAGE_MS: u64 = 300_000;
+/// A watch waits at most this long for a node or its database.
+pub(super) const MAX_OUTAGE_MS: u64 = 300_000;
 /// Errors have ended after this long without one.
 const ERROR_FREE_MS: u64 = 1_000;
 

@@ -92,6 +92,12 @@ fn find_gaps<'a>(node: &JudgedNode<'a>) -> Vec<Gap<'a>> {
             cause: "the database was unreachable",
         });
     }
+    if node.traffic.complete_since() > node.changed_at {
+        gaps.push(Gap {
+            effect: "some requests not checked",
+            cause: "a restart or a fault of the logs",
+        });
+    }
     if !node.has_statuses() {
         gaps.push(Gap {
             effect: "status codes not measured",

@@ -7,7 +7,7 @@ use kctl_shared::timeline::{Counts, History, JUST_BEFORE_MS};
 use super::shares;
 
 /// How far back a baseline reaches.
-pub(super) const BASELINE_MS: u64 = 60_000;
+pub(in crate::traffic) const BASELINE_MS: u64 = 60_000;
 
 /// A baseline with this many requests need not reach across an earlier reload or earlier trouble.
 const SUFFICIENT_BASELINE_REQUESTS: u64 = 20;

@@ -288,7 +288,12 @@ pub(super) fn is_shared_by_peers(rise: f64, before: Share, since: Share, margin:
 
 /// For example: "45 of 46 answers were 5xx since the change, 0 of 178 before, 0 of 137 on other
 /// nodes".
-pub(super) fn describe_rise(kind: &str, since: Share, own_baseline: Share, peers: Share) -> String {
+pub(in crate::traffic) fn describe_rise(
+    kind: &str,
+    since: Share,
+    own_baseline: Share,
+    peers: Share,
+) -> String {
     let answers = plural::count(since.total, "answer");
     let were = plural::verb(since.hits, "were");
     let mut figures = format!("{} of {answers} {were} {kind} since the change", since.hits);

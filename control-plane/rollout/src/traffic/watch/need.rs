@@ -62,6 +62,14 @@ impl WatchTime {
         )
     }
 
+    /// Stops the clock at `time`, as when a node has been silent since then.
+    pub fn up_to(self, time: Timestamp) -> Self {
+        Self {
+            now: self.now.min(time),
+            ..self
+        }
+    }
+
     pub fn watched_ms(self) -> u64 {
         self.now.since(self.started_at)
     }

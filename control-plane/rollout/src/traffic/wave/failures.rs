@@ -129,8 +129,8 @@ fn find_failure(
     let watch = reported_watch(round, node, entry);
     if is_enforced(round) {
         // On a verified node, every kind of harm counts.
-        let harm = watch
-            .and_then(|watch| find_new_error(round, watch))
+        let harm = find_own_rollback(round, node, entry)
+            .or_else(|| find_new_error(round, watch?))
             .or_else(|| judged.find_failure(node, |_| true));
         if harm.is_some() {
             return harm;
@@ -140,6 +140,16 @@ fn find_failure(
     // A failed probe counts even if the policy only reports harm.
     let probe_failure = watch?.probe_failure.clone()?;
     Some(Failure::new(Code::PROBE_FAILED, probe_failure))
+}
+
+/// Finds the harm for which the agent has rolled the release back while it had no leader.
+fn find_own_rollback(
+    round: &PlanningRound<'_>,
+    node: &NodeId,
+    entry: &NodeStep,
+) -> Option<Failure> {
+    let failure = round.answer(node, entry.grant?)?.failure.as_ref()?;
+    (failure.code == Code::ERRORS_ROSE).then(|| failure.clone())
 }
 
 /// Finds the release's most frequent error that the former release did not have. Skips errors that

@@ -6,6 +6,7 @@ use kctl_shared::change::ChangeStepState;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ChangeView, ConfigChange, GetChangeRequest, OperationAccepted};
 use kctl_shared::runtime::Poller;
+use kctl_shared::suggestion::SuggestedCommand;
 use tokio::time::Instant;
 
 use crate::cli::{FlowArgs, ProgressStyle};
@@ -60,7 +61,8 @@ pub(crate) async fn wait_for_step(
         // An `apply` masks them like its plan, which follows `--show-env-values`.
         with_variable_values: true,
     };
-    let all_steps = ctx.client.unary(ChangeApi::get, request).await?.steps;
+    let answer = ctx.client.unary(ChangeApi::get, request).await;
+    let all_steps = answer.map_err(|fault| explain_loss(fault, change))?.steps;
     let details = all_steps.into_iter().nth(index).unwrap_or_default();
     Ok(Some(StartedStep {
         operations: details.operations,
@@ -93,7 +95,8 @@ async fn poll_while(
     let start = Instant::now();
     let mut may_print = matches!(flow.progress, ProgressStyle::Auto | ProgressStyle::Plain);
     loop {
-        *change = fetch_change(&ctx.client, &change.group, change.id).await?;
+        let latest = fetch_change(&ctx.client, &change.group, change.id).await;
+        *change = latest.map_err(|fault| explain_loss(fault, change))?;
         if !must_wait(change) {
             return Ok(());
         }
@@ -103,6 +106,13 @@ async fn poll_while(
         }
         poller.pause().await.map_err(|_| CliError::Unfinished)?;
     }
+}
+
+fn explain_loss(fault: Fault, change: &ChangeView) -> CliError {
+    let history = SuggestedCommand::new("history")
+        .arg(change.id)
+        .group(&change.group);
+    CliError::from(fault).while_following(history)
 }
 
 fn print_wait(change: &ChangeView) {

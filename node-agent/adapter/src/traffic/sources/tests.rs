@@ -57,10 +57,6 @@ impl RouteLookup for World {
 }
 
 impl Witness for World {
-    fn is_disk_full(&self) -> bool {
-        false
-    }
-
     fn list_clients(&self) -> Clients {
         Clients {
             is_any_open: self.has_clients,
@@ -155,6 +151,7 @@ impl Node {
             }
         });
         let inputs = Inputs {
+            is_disk_full: false,
             lines: lines.unwrap_or_default(),
             connections: self
                 .stream_proxy

@@ -38,11 +38,7 @@ impl Recorder {
         self.lacks_database = true;
         self.last_outage = Some(outage);
         // Keep the watches at their beginning until the database is back.
-        for active in self.watches.values_mut() {
-            active.started_at = now;
-            // `None` tells the leader that the agent cannot count requests.
-            active.watch.requests = self.can_count_requests.then_some(0);
-        }
+        self.restart_watches(now);
         if is_new_outage {
             self.is_report_urgent = true;
             self.mark_unnoticed_outage(now);

@@ -20,6 +20,7 @@ impl Recorder {
         let is_reload = self.workers.update(&sample, now);
         let is_first_sample = self.draft.timeline.slices.is_empty();
         self.routes.advance(now);
+        self.close_gap(&sample, now);
         // The first sample also has the `history`: what Kong logged before the agent's start.
         if let Some(history) = &sample.history {
             self.record_log_history(history, now);

@@ -174,6 +174,14 @@ impl Recorder {
         }
     }
 
+    pub(super) fn restart_watches(&mut self, now: Timestamp) {
+        for active in self.watches.values_mut() {
+            active.started_at = now;
+            // `None` tells the leader that the agent cannot count requests.
+            active.watch.requests = self.can_count_requests.then_some(0);
+        }
+    }
+
     /// Adds the requests of a sample to every watch.
     pub(super) fn count_watched_requests(&mut self, requests: u64) {
         for active in self.watches.values_mut() {

@@ -78,6 +78,11 @@ impl Policy {
     pub fn is_watched(&self) -> bool {
         self.traffic != TrafficCheck::Off || !self.probes.is_empty()
     }
+
+    /// Whether a release that harms clients is rolled back without a person's decision.
+    pub fn rolls_back_harm(&self) -> bool {
+        self.traffic == TrafficCheck::Enforce && self.on_failure == OnFailure::Rollback
+    }
 }
 
 word_enum! {

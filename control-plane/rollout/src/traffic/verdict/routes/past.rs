@@ -64,8 +64,14 @@ pub(super) fn collect(
     let mut past = Vec::new();
     let mut total = Stretch::default();
     for span in node.spans(subject).iter().rev() {
-        // A span that contains the change belongs to the side that has most of its time.
-        if find_middle(span) > change_on_node_clock {
+        // A span that contains the change belongs to the side that has most of its time. But an
+        // agent that started later has not kept the change's errors apart, so they may be in it.
+        let end = if node.report.complete_since > change_on_node_clock {
+            span.last
+        } else {
+            find_middle(span)
+        };
+        if end > change_on_node_clock {
             continue;
         }
         // A stretch includes the idle time up to the next span.

@@ -1,0 +1,153 @@
+//! Finds requests of which none has succeeded since a change: on a whole node, on the routes of the
+//! change, or on one of them.
+//!
+//! The other tests look for a rise over the node's past, which a restart may have lost. This one
+//! needs no past. The failure is the change's if the same requests succeed on the *peers*, the nodes
+//! without the change. It is also the change's if the past is lost and no peer gets such requests.
+
+use std::collections::BTreeMap;
+
+use kctl_shared::mutant::Mutant;
+use kctl_shared::statistics::{Share, Significance};
+use kctl_shared::time::Timestamp;
+use kctl_shared::timeline::Counts;
+
+use super::node_traffic::{NodeChange, NodeTraffic};
+use super::verdict::change::{BASELINE_MS, MIN_BASELINE_ANSWERS};
+use super::verdict::finding::{Certainty, Finding, Harm, Patience};
+use super::verdict::routes::{DRASTIC, Subject};
+use super::verdict::shares::describe_rise;
+
+/// Fewer errors prove nothing.
+const MIN_ERRORS: u64 = 5;
+/// A Kong that has just started or reloaded may fail requests for a moment.
+const MIN_DURATION_MS: u64 = 3_000;
+/// The peers' first answers after the change may precede an outage that all nodes share.
+const PEER_DELAY_MS: u64 = 1_000;
+
+pub(super) fn find(
+    node: &NodeTraffic<'_>,
+    change: NodeChange<'_>,
+    peers: &[NodeTraffic<'_>],
+) -> Vec<Finding> {
+    let until = node.history.until;
+    let mut failing = node.count_by_subject(change.key, change.served_at..until);
+    failing.retain(|_, since| since.successes == 0 && since.server_errors > 0);
+    if failing.is_empty() || Mutant::RestartForgetsChange.is_planted() {
+        return Vec::new();
+    }
+
+    let past = node.count_by_subject(
+        change.key,
+        change.changed_at.minus_ms(BASELINE_MS)..change.changed_at,
+    );
+    let mut on_peers = BTreeMap::<Subject, Counts>::new();
+    for peer in peers {
+        let times = change.served_at.plus_ms(PEER_DELAY_MS)..peer.history.until;
+        for (subject, counts) in peer.count_by_subject(change.key, times) {
+            *on_peers.entry(subject).or_default() += counts;
+        }
+    }
+    // A peer's next report may show the same failure.
+    let compared_until = peers
+        .iter()
+        .map(|peer| peer.history.until)
+        .fold(until, Timestamp::min);
+    let compared_ms = compared_until.since(change.served_at.max(node.complete_since()));
+
+    // Single routes come first, because they say where the harm is.
+    let findings = failing.into_iter().filter_map(|(subject, since)| {
+        let evidence = Evidence {
+            since,
+            past: past.get(&subject).copied().unwrap_or_default(),
+            on_peers: on_peers.get(&subject).copied().unwrap_or_default(),
+            may_have_lost_past: !node.covers(change.changed_at),
+            is_lasting: compared_ms >= MIN_DURATION_MS,
+        };
+        evidence.judge(&name_place(node, change.key, subject))
+    });
+    findings.collect()
+}
+
+/// Whether a node of an earlier wave has served its clients as well as before, from its change to
+/// `until`. Only then do its later errors suggest an outage rather than a fault of the release.
+pub(super) fn has_served_well(
+    node: &NodeTraffic<'_>,
+    change: NodeChange<'_>,
+    until: Timestamp,
+) -> bool {
+    let past = node.count_by_subject(
+        change.key,
+        change.changed_at.minus_ms(BASELINE_MS)..change.changed_at,
+    );
+    let since = node.count_by_subject(change.key, change.served_at..until);
+    since.into_iter().all(|(subject, since)| {
+        let past = past.get(&subject).copied().unwrap_or_default();
+        let is_untried = subject == Subject::Node && since.successes == 0;
+        let has_begun_to_fail =
+            since.successes == 0 && since.server_errors > 0 && past.server_errors == 0;
+        let has_risen = error_share(since).exceeds(error_share(past), 0.0, Significance::Weak);
+        !is_untried && !has_begun_to_fail && !has_risen
+    })
+}
+
+/// The answers of one subject that has had 5xx and no success.
+struct Evidence {
+    since: Counts,
+    past: Counts,
+    on_peers: Counts,
+    may_have_lost_past: bool,
+    is_lasting: bool,
+}
+
+impl Evidence {
+    fn judge(&self, place: &str) -> Option<Finding> {
+        let has_past = self.past.answers() >= MIN_BASELINE_ANSWERS;
+        let is_mostly_upstream = 2 * self.since.upstream_errors >= self.since.server_errors;
+        let do_peers_fail = error_share(self.on_peers).ratio() >= DRASTIC;
+        // One node may have lacked its upstream for long. With a past, the other tests decide that.
+        if do_peers_fail || (is_mostly_upstream && has_past) {
+            return None;
+        }
+        let do_peers_succeed = self.on_peers.successes >= MIN_BASELINE_ANSWERS;
+        let is_unexcused = do_peers_succeed || (self.may_have_lost_past && !has_past);
+        let certainty = if is_unexcused && self.is_lasting && self.since.server_errors >= MIN_ERRORS
+        {
+            Certainty::Clear
+        } else if is_unexcused || !has_past {
+            Certainty::Suspected
+        } else {
+            return None;
+        };
+        let [since, past, on_peers] = [self.since, self.past, self.on_peers].map(error_share);
+        Some(Finding {
+            harm: if is_mostly_upstream {
+                Harm::UpstreamErrors
+            } else {
+                Harm::ServerErrors
+            },
+            certainty,
+            patience: Patience::OfRoute,
+            lockout: None,
+            figures: format!("{place}{}", describe_rise("5xx", since, past, on_peers)),
+        })
+    }
+}
+
+fn error_share(counts: Counts) -> Share {
+    Share::new(counts.server_errors, counts.answers())
+}
+
+/// The beginning of a finding's sentence; empty for the whole node.
+fn name_place(node: &NodeTraffic<'_>, key: &str, subject: Subject) -> String {
+    let route = match subject {
+        Subject::Node => return String::new(),
+        Subject::Route(route) => node
+            .routes(key)
+            .and_then(|routes| routes.listed.get(&route)),
+        Subject::Pool(_) | Subject::Total => None,
+    };
+    route.map_or("on its routes, ".to_owned(), |route| {
+        format!("on route {}, ", route.label.name)
+    })
+}

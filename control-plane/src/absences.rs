@@ -1,0 +1,76 @@
+//! Logs that a member or the leader is absent: once, then as a rare reminder, and when it is back.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kctl_shared::member_state::MemberState;
+use kctl_shared::proto::v1::ClusterView;
+use tokio::time::{Instant, sleep};
+
+use crate::status_publisher::StatusPublisher;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// An election or a restart takes less.
+const GRACE: Duration = Duration::from_secs(3);
+const REMINDER_INTERVAL: Duration = Duration::from_secs(3_600);
+
+struct Absence {
+    since: Instant,
+    logged_at: Option<Instant>,
+}
+
+/// Runs until it is dropped.
+pub(crate) async fn keep_logging(publisher: StatusPublisher) {
+    let mut absences = BTreeMap::<String, Absence>::new();
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let presence = check_presence(&publisher.cluster());
+        absences.retain(|name, _| presence.contains_key(name));
+        for (name, is_present) in presence {
+            if !is_present {
+                let new = Absence {
+                    since: Instant::now(),
+                    logged_at: None,
+                };
+                absences
+                    .entry(name.clone())
+                    .or_insert(new)
+                    .log_if_due(&name);
+            } else if absences
+                .remove(&name)
+                .is_some_and(|absence| absence.logged_at.is_some())
+            {
+                tracing::info!("{name} answers again");
+            }
+        }
+    }
+}
+
+/// Tells by name who answers. Only the leader knows that of the other members.
+fn check_presence(cluster: &ClusterView) -> BTreeMap<String, bool> {
+    let known = cluster
+        .members
+        .iter()
+        .filter(|member| member.state != MemberState::Unknown);
+    let members = known.map(|member| {
+        let name = format!("member {} ({})", member.id, member.address);
+        (name, member.state != MemberState::Unreachable)
+    });
+    members
+        .chain([("the leader".to_owned(), cluster.leader.is_some())])
+        .collect()
+}
+
+impl Absence {
+    fn log_if_due(&mut self, name: &str) {
+        let is_due = match self.logged_at {
+            Some(at) => at.elapsed() >= REMINDER_INTERVAL,
+            None => self.since.elapsed() >= GRACE,
+        };
+        if is_due {
+            self.logged_at = Some(Instant::now());
+            let seconds = self.since.elapsed().as_secs();
+            tracing::warn!("{name} has not answered for {seconds} s");
+        }
+    }
+}

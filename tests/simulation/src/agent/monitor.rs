@@ -1,0 +1,88 @@
+//! Measures a simulated node's traffic with the product's recorder, as the agent's monitor does.
+
+use std::sync::Arc;
+
+use kctl_agent_core::gateway::TrafficSample;
+use kctl_agent_core::reconcile::NodeObservation;
+use kctl_agent_core::traffic::recorder::Recorder;
+use kctl_shared::routes::{RouteSet, RouteWatches};
+use kctl_shared::spec::NodeSpec;
+use kctl_shared::time::Timestamp;
+use kctl_shared::traffic::TrafficReport;
+
+use crate::clients::list_changed_routes;
+use crate::machine::Machine;
+
+#[derive(Debug)]
+pub struct Monitor {
+    pub recorder: Recorder,
+    routes: Arc<RouteSet>,
+    /// What the leader has asked for.
+    route_watches: RouteWatches,
+    /// How far the log was read; `None` before the first sample.
+    position: Option<usize>,
+}
+
+impl Monitor {
+    pub fn new(now: Timestamp) -> Self {
+        Self {
+            recorder: Recorder::new(now),
+            routes: Arc::new(list_changed_routes()),
+            route_watches: RouteWatches::new(),
+            position: None,
+        }
+    }
+
+    pub fn watch_routes(&mut self, watches: RouteWatches, now: Timestamp) {
+        if self.route_watches != watches {
+            self.route_watches.clone_from(&watches);
+            self.recorder.routes.watch(watches, now);
+        }
+    }
+
+    /// Runs beside the agent's loop, once that has had its first turn.
+    pub fn record_sample(&mut self, machine: &Machine, now: Timestamp) {
+        if !self.recorder.is_first_turn()
+            && let Some(sample) = self.take_sample(machine)
+        {
+            self.recorder.record(sample, now);
+        }
+    }
+
+    /// Returns the report for the leader.
+    pub fn on_turn(
+        &mut self,
+        spec: Option<&NodeSpec>,
+        observed: &NodeObservation,
+        machine: &Machine,
+        now: Timestamp,
+    ) -> Option<TrafficReport> {
+        let needs_sample = self.recorder.needs_sample();
+        let sample = needs_sample.then(|| self.take_sample(machine)).flatten();
+        self.recorder.on_turn(spec, observed, sample, now);
+        let watches = self.recorder.routes.list_wanted().into_keys();
+        let sets = watches.map(|key| (key, Ok(self.routes.clone())));
+        self.recorder.routes.set_routes(sets.collect());
+        self.recorder.update_report(now);
+
+        let mut report = self.recorder.report()?;
+        // The clients' requests run the plugin, whichever entities Kong has.
+        for watch in report.watches.values_mut() {
+            watch.configured = true;
+        }
+        Some(report)
+    }
+
+    fn take_sample(&mut self, machine: &Machine) -> Option<TrafficSample> {
+        if !machine.kong.is_up {
+            self.recorder.note_missing_sample();
+            return None;
+        }
+        Some(
+            machine
+                .clients
+                .as_ref()?
+                .take_sample(&mut self.position, machine.worker),
+        )
+    }
+}

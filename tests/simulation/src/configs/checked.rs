@@ -1,0 +1,53 @@
+//! Sets a value whose effect on clients the leader watches.
+
+use kctl_core::state::Command;
+use kctl_core::state::configs::RevisionWatch;
+use kctl_core::state::operation::TrafficCheck;
+use kctl_shared::routes::RouteScope;
+use serde_json::json;
+
+use super::ConfigStore;
+use super::kong::{LIMIT, PLACES};
+use super::leader::ConfigCommand;
+use crate::control::group;
+use crate::world::World;
+
+/// Values that no random command has.
+const GOOD_LIMIT: u64 = 101;
+const HARMFUL_LIMIT: u64 = 102;
+/// A place of the bundled plugin, which every node has.
+const TESTED_PLACE: usize = 2;
+
+impl ConfigStore {
+    pub fn has_harmful_value(&self) -> bool {
+        let row = self.kong.find(PLACES[TESTED_PLACE]);
+        row.is_some_and(|(_, row)| row.values[LIMIT] == HARMFUL_LIMIT)
+    }
+}
+
+impl World {
+    /// Returns the number of the revision.
+    pub fn set_checked_value(&mut self, is_harmful: bool) -> u32 {
+        let limit = if is_harmful {
+            HARMFUL_LIMIT
+        } else {
+            GOOD_LIMIT
+        };
+        let command = ConfigCommand::Set(PLACES[TESTED_PLACE], LIMIT, json!(limit));
+        let plan = self.plan_command(command).unwrap();
+        let mut revision = Box::new(plan.build_revision(self.next_serial()));
+        revision.watch = Some(RevisionWatch {
+            check: TrafficCheck::Enforce,
+            scopes: [RouteScope::default()].into(),
+            ..RevisionWatch::default()
+        });
+        let number = revision.number;
+        self.config_store.plans.insert(revision.set, plan);
+        let command = Command::SetConfigs {
+            group: group(),
+            revision,
+        };
+        self.propose(self.leader, vec![command], None);
+        number
+    }
+}

@@ -14,9 +14,11 @@ use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::v1;
+use kctl_shared::spec::NodeStatus;
 use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 
+use super::agent::plugins_in_use;
 use super::chaos::LeaderLoss;
 use super::clients::{Clients, GOOD_VERSION, HARMFUL_VERSION, Harm, TESTED_PLUGIN};
 use super::control::group;
@@ -217,7 +219,7 @@ impl World {
             if round == fault.rounds.start {
                 self.begin_fault(fault, id);
             } else if round == fault.rounds.end {
-                self.end_fault(fault.kind, id);
+                self.end_fault(fault.kind, id)?;
             }
         }
         Ok(())
@@ -256,16 +258,32 @@ impl World {
         }
     }
 
-    fn end_fault(&mut self, kind: FaultKind, id: &NodeId) {
+    fn end_fault(&mut self, kind: FaultKind, id: &NodeId) -> CheckResult {
         match kind {
             FaultKind::AgentRestart | FaultKind::MachineRestart | FaultKind::LostLogs => {
-                self.disconnect(id);
-                self.node_mut(id).agent.start();
+                return self.start_agent(id);
             }
             FaultKind::Partition => self.partitions.retain(|(node, _)| node != id),
             FaultKind::FullLogs => self.clients_of(id).is_disk_full = false,
             FaultKind::KongRestart | FaultKind::LeaderRestart => {}
         }
+        Ok(())
+    }
+
+    /// An agent connects before its first turn, so the leader plans with nothing but Kong's facts.
+    fn start_agent(&mut self, id: &NodeId) -> CheckResult {
+        self.disconnect(id);
+        let in_use = plugins_in_use(&self.entities);
+        let node = self.node_mut(id);
+        node.agent.start();
+        node.agent.process.as_mut().unwrap().status = Some(NodeStatus {
+            kong: node.machine.observe(&in_use).facts,
+            ..NodeStatus::default()
+        });
+        if !self.partitions.contains(&(id.clone(), self.leader)) {
+            self.connect(id, self.leader);
+        }
+        self.run_control_plane().map(drop)
     }
 
     fn stop_agent(&mut self, id: &NodeId) {

@@ -278,7 +278,7 @@ fn resuming_accepts_the_harm_with_and_without_the_fields_of_level_five() {
 }
 
 #[test]
-fn a_node_that_is_lost_during_its_watch_does_not_count_as_checked() {
+fn the_only_wave_waits_for_a_node_that_is_lost_during_its_watch() {
     let mut world = World::new(1, 1);
     world.policy = Policy {
         traffic: TrafficCheck::Enforce,
@@ -288,11 +288,10 @@ fn a_node_that_is_lost_during_its_watch_does_not_count_as_checked() {
     world.install("1.0.0");
     world.run_until("the watch", |world| world.is_waiting_for(WATCHING));
     world.freeze(0);
-    world.run_until("the end", |world| world.phase().has_ended());
-    assert_eq!(
-        summary::latest(world.operation()),
-        "not checked on n0 (no report from the agent)"
-    );
+    world.run_until("the wait for its agent", |world| {
+        assert!(!world.phase().has_ended());
+        world.is_waiting_for("AGENT_UNREACHABLE")
+    });
 }
 
 #[test]

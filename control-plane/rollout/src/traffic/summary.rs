@@ -171,7 +171,9 @@ fn describe_rollback(round: &PlanningRound<'_>) -> Option<String> {
         traffic, loaded_at, ..
     } in changed_nodes.values()
     {
-        has_gap |= !traffic.covers(*loaded_at);
+        // The last report of an excused node may be from long before its rollback.
+        let is_excused = operation.interventions.excused.contains_key(traffic.node);
+        has_gap |= is_excused || !traffic.covers(*loaded_at);
         total += traffic.history.since(*loaded_at);
         release_errors += traffic
             .report
@@ -185,7 +187,7 @@ fn describe_rollback(round: &PlanningRound<'_>) -> Option<String> {
         longest_ms = longest_ms.max(restored_at.since(*loaded_at));
     }
 
-    let harm = quantify_harm(code, total, release_errors)?;
+    let harm = quantify_harm(code, total, release_errors, has_gap)?;
     let nodes: Vec<_> = changed_nodes.keys().map(|node| node.as_str()).collect();
     // Statuses are counted for whole nodes, so they include the usual errors of other routes.
     let counts_statuses = [Harm::ServerErrors.code(), Harm::Rejections.code()].contains(code);
@@ -194,17 +196,19 @@ fn describe_rollback(round: &PlanningRound<'_>) -> Option<String> {
     } else {
         ""
     };
-    let nodes = join_names(&nodes);
-    // After a gap, neither all of the harm nor its start is known.
-    Some(if has_gap {
-        format!("at least {harm} on {nodes}{scope}")
+    // After a gap, it is unknown when the harm began.
+    let duration = if has_gap {
+        String::new()
     } else {
-        format!("{harm} in {} on {nodes}{scope}", format_latency(longest_ms))
-    })
+        format!(" in {}", format_latency(longest_ms))
+    };
+    Some(format!("{harm}{duration} on {}{scope}", join_names(&nodes)))
 }
 
 /// Words the amount of the harm that has this `code`. Returns `None` for any other failure.
-fn quantify_harm(code: &Code, total: Counts, release_errors: u64) -> Option<String> {
+fn quantify_harm(code: &Code, total: Counts, release_errors: u64, has_gap: bool) -> Option<String> {
+    let bound = if has_gap { "at least " } else { "" };
+    let count = |number: u64, noun: &str| format!("{bound}{}", count(number, noun));
     let harm = if *code == Harm::Throws.code() {
         // A release without errors of its own has made other plugins throw.
         let errors = if release_errors > 0 {

@@ -119,7 +119,9 @@ impl Evidence {
         } else {
             return None;
         };
-        let [since, past, on_peers] = [self.since, self.past, self.on_peers].map(error_share);
+        // The past is no part of this verdict, so the figures omit it.
+        let [since, past, on_peers] =
+            [self.since, Counts::default(), self.on_peers].map(error_share);
         Some(Finding {
             harm: if is_mostly_upstream {
                 Harm::UpstreamErrors

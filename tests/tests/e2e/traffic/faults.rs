@@ -169,9 +169,10 @@ fn with_full_log_disks_a_rollout_pauses_unless_a_probe_passes() {
     wait_until_all_are_blind(cluster);
     let id = start_upgrade(cluster, "3.0.0", "", &[]);
     cluster.wait_for_reason(&id, "TRAFFIC_UNSEEN");
-    let resumed = cluster.kctl(&["operation", "resume", &id]).ok();
-    assert_contains(&resumed, "cannot read the error log");
-    assert!(!resumed.contains("no Lua errors"), "{resumed}");
+    let resumed = cluster.kctl(&["operation", "resume", &id]);
+    assert_eq!(resumed.code, exit_code::SUCCESS, "{resumed:?}");
+    assert_contains(&resumed.stderr, "cannot read the error log");
+    assert!(!resumed.stderr.contains("no Lua errors"), "{resumed:?}");
 
     let probed = install(cluster, "4.0.0", "", &["--probe", "GET /r"]).ok();
     assert_contains(&probed, "2 probes passed");

@@ -112,8 +112,8 @@ impl OpenWatch<'_> {
         // A busy node reports often, so its silence shows sooner than in its liveness.
         let is_overdue =
             traffic.is_some_and(|traffic| traffic.report.busy && !traffic.is_fresh(self.now));
-        // A Kong that has just started has no figures yet.
-        let is_starting = report.status.traffic.is_some() && traffic.is_none();
+        // An agent connects before it has looked at its spec, or at any traffic.
+        let is_starting = report.status.spec_hash.is_empty();
         (is_overdue || is_starting || !self.fleet.is_kong_running(node, self.now))
             .then(|| report.unhealthy_since.unwrap_or(last_seen))
     }

@@ -38,7 +38,9 @@ fn shows_configurations(status: &NodeStatus, operation: &Operation) -> bool {
 /// while Kong runs: the agent reads the version of a stopped Kong from the disk.
 fn has_admin_api_answered(status: &NodeStatus) -> bool {
     let kong = &status.kong;
-    kong.state == KongState::Running && kong.has_admin_api && !kong.version.is_empty()
+    let has_answered = kong.has_admin_api && !kong.version.is_empty();
+    // After a restart, a Kong may still wait for its configuration to be posted.
+    kong.state == KongState::Running && has_answered && !kong.awaits_config()
 }
 
 /// The statuses of all nodes in the group's hybrid Kong cluster, if it has one. The configurations

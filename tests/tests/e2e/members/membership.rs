@@ -6,6 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use kctl_tests::cluster::{Cluster, KctlOutput};
+use kctl_tests::container::Pod;
 use kctl_tests::daemon::{Daemon, MemberFile};
 use kctl_tests::extra_nodes::agent_config;
 use kctl_tests::kong_nodes::{restart_with_settings, stop_kong};
@@ -358,6 +359,37 @@ fn after_a_restore_kong_starts_as_it_was_until_a_person_installs_the_backups_rel
         cluster.loaded_versions("moved"),
         vec![Some("1.0.0".to_owned()); 2]
     );
+}
+
+#[test]
+fn after_a_restore_a_restarted_container_keeps_its_plugins() {
+    let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
+    let install = |name, version| cluster.install(&plugins::working(cluster.temp(), name, version));
+    let pod = Pod::new(&cluster, "pod");
+    let container = pod.start(&cluster);
+    install("moved", "1.0.0").ok();
+    let backup = cluster.temp().join("backup.tar");
+    cluster
+        .kctl(&["cluster", "backup", backup.to_str().unwrap()])
+        .ok();
+    install("moved", "2.0.0").ok();
+    install("later", "1.0.0").ok();
+
+    let _member = Daemon::member(&kill_member_and_restore(&cluster, &backup));
+    until("the pod to hold its release", || {
+        cluster.kctl(&["node", "approve", "--all-nodes"]);
+        let plugins = get_node(&cluster, "pod")?["plugins"].to_string();
+        plugins.contains("HELD_AFTER_RESTORE").then_some(())
+    });
+
+    drop(container);
+    let _container = pod.start(&cluster);
+    for (name, version) in [("moved", "2.0.0"), ("later", "1.0.0")] {
+        assert_eq!(
+            cluster.loaded_version(&pod.node, name).as_deref(),
+            Some(version)
+        );
+    }
 }
 
 fn take_backup(cluster: &Cluster, file: &Path) {

@@ -928,6 +928,9 @@ pub struct TrafficView {
     /// The last 30 seconds in steps of 3 seconds, oldest first.
     #[prost(message, repeated, tag = "9")]
     pub steps: ::prost::alloc::vec::Vec<TrafficStep>,
+    /// There may have been more errors and crashes, because an error log is unreadable, or the counts have a gap.
+    #[prost(bool, tag = "10")]
+    pub incomplete: bool,
 }
 /// The routes for which Kong has an enabled configuration of a plugin.
 #[derive(serde::Serialize, serde::Deserialize)]

@@ -263,7 +263,7 @@ pub(crate) fn describe_pause(operation: &Operation, pause: &OperationPause) -> W
         PauseCause::Failure(failure) if failure.code == Code::TRAFFIC_UNSEEN => (
             Code::TRAFFIC_UNSEEN,
             format!(
-                "paused, because {}; mend that, or accept it, then: kctl operation resume {id}; \
+                "paused, because {}; mend that, then: kctl operation resume {id}; \
                  to undo it: kctl operation abort {id}",
                 failure.message
             ),

@@ -48,6 +48,10 @@ impl Sample<'_> {
         self.history.since(self.from)
     }
 
+    fn may_lack_errors(&self) -> bool {
+        self.traffic.report.unreadable.is_some() || !self.traffic.covers(self.from)
+    }
+
     /// Sums the spans of one of the node's series that began in this sample's time. Agents end a
     /// span at their own reload, so none mixes the two releases.
     fn sum(&self, series: &Series) -> RouteCounts {
@@ -147,6 +151,7 @@ fn build_side(samples: &[Sample<'_>], now: Timestamp) -> v1::TrafficView {
         errors: total.lua_errors,
         crashes: total.crashes,
         steps: build_chart(samples, now),
+        incomplete: samples.iter().any(Sample::may_lack_errors),
     }
 }
 

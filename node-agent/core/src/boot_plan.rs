@@ -24,7 +24,8 @@ pub struct BootPlan {
 }
 
 /// Follows the spec. Plugins that the spec does not name, that are held after a restore, or that
-/// failed on this node, keep their last proven release. `conf_plugins` is the `plugins` setting of kong.conf.
+/// failed on this node, keep their last proven release. `conf_plugins` is the `plugins` setting of
+/// kong.conf.
 pub fn plan(spec: &NodeSpec, ledger: &LedgerState, conf_plugins: &[String]) -> BootPlan {
     let mut plan = BootPlan::default();
     for (plugin, release) in &ledger.proven.listed {

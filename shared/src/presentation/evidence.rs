@@ -62,13 +62,21 @@ fn build_row(title: String, traffic: &TrafficView) -> TrafficRow<'_> {
         format_share(traffic.client_errors, traffic),
         format_share(traffic.server_errors, traffic),
         latency,
-        traffic.errors.to_string(),
-        traffic.crashes.to_string(),
+        format_count(traffic.errors, traffic),
+        format_count(traffic.crashes, traffic),
     ];
     TrafficRow {
         title,
         figures,
         traffic,
+    }
+}
+
+fn format_count(count: u64, traffic: &TrafficView) -> String {
+    match (traffic.incomplete, count) {
+        (false, _) => count.to_string(),
+        (true, 0) => UNKNOWN.to_owned(),
+        (true, _) => format!("at least {count}"),
     }
 }
 

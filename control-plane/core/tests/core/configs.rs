@@ -126,6 +126,7 @@ impl Cluster {
             ..AgentReport::default()
         };
         report.lease_until = self.now.plus_ms(LEASE_MS);
+        report.status.spec_hash = "followed".to_owned();
         report.status.configures = true;
         report.status.configs = configs;
         report.status.kong.state = KongState::Running;

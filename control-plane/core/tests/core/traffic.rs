@@ -403,6 +403,42 @@ fn suspected_harm_extends_the_watch_until_a_silent_peer_drops_out() {
 }
 
 #[test]
+fn an_earlier_wave_excuses_the_last_one_only_with_an_outage_of_the_upstream() {
+    let outage = Counts {
+        upstream_errors: 10,
+        ..server_errors(10)
+    };
+    for (answers, phase) in [
+        (server_errors(10), Phase::Failed),
+        (outage, Phase::Succeeded),
+    ] {
+        let mut world = World::new(1, 2);
+        world.policy = Policy {
+            traffic: TrafficCheck::Enforce,
+            ..Policy::default()
+        };
+        for n in 0..2 {
+            world.set_watch(n, watch_with_requests(5));
+            world.set_answers(n, successes(10), successes(10));
+        }
+        world.install("1.0.0");
+        world.run_until("the watch", |world| world.is_waiting_for(WATCHING));
+        world.run(20);
+        let canary = usize::from(world.has_loaded(1));
+        world.set_watch(canary, complete_watch());
+        world.run_until("the last wave", |world| world.has_loaded(1 - canary));
+
+        for n in 0..2 {
+            world.set_answers(n, answers, answers);
+        }
+        world.run(20);
+        world.set_watch(1 - canary, complete_watch());
+        world.run_until("the end", |world| world.phase().has_ended());
+        assert_eq!(world.phase(), phase);
+    }
+}
+
+#[test]
 fn a_retry_compares_with_the_time_before_the_release() {
     let mut world = install_with_answers(
         server_errors(10),

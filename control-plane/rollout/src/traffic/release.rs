@@ -100,7 +100,7 @@ impl<'a> ReleaseTraffic<'a> {
 
         let group_nodes = state.nodes_of(&operation.group).map(|(node, _)| node);
         let unchanged = group_nodes.filter(|node| !dispatches.contains_key(node));
-        // An earlier wave has the release too, so errors that it already had excuse nothing.
+        // An earlier wave has the release too, so its errors excuse nothing.
         let key = route_watches::operation_key(operation);
         let of_earlier_waves = changed.iter().filter_map(|(node, changed)| {
             let wave = operation

@@ -69,25 +69,28 @@ pub(super) fn find(
     findings.collect()
 }
 
-/// Whether a node of an earlier wave has served its clients as well as before, from its change to
-/// `until`. Only then do its later errors suggest an outage rather than a fault of the release.
+/// Whether a node of an earlier wave has served its clients as well as before its change. Its only
+/// new 5xx may be an outage: errors that the logs blame on an upstream, from `wave_start` on.
 pub(super) fn has_served_well(
     node: &NodeTraffic<'_>,
     change: NodeChange<'_>,
-    until: Timestamp,
+    wave_start: Timestamp,
 ) -> bool {
-    let past = node.count_by_subject(
-        change.key,
-        change.changed_at.minus_ms(BASELINE_MS)..change.changed_at,
-    );
-    let since = node.count_by_subject(change.key, change.served_at..until);
-    since.into_iter().all(|(subject, since)| {
-        let past = past.get(&subject).copied().unwrap_or_default();
-        let is_untried = subject == Subject::Node && since.successes == 0;
-        let has_begun_to_fail =
-            since.successes == 0 && since.server_errors > 0 && past.server_errors == 0;
-        let has_risen = error_share(since).exceeds(error_share(past), 0.0, Significance::Weak);
-        !is_untried && !has_begun_to_fail && !has_risen
+    let count = |times| node.count_by_subject(change.key, times);
+    let past = count(change.changed_at.minus_ms(BASELINE_MS)..change.changed_at);
+    let before_wave = count(change.served_at..wave_start);
+    let mut subjects = count(change.served_at..node.history.until).into_iter();
+    subjects.all(|(subject, mut since)| {
+        let [past, before_wave] =
+            [&past, &before_wave].map(|counts| counts.get(&subject).copied().unwrap_or_default());
+        // Where the release has never succeeded, it may be what keeps the upstream from answering.
+        let is_untried = before_wave.successes == 0
+            && (subject == Subject::Node || since.server_errors > 0 && past.server_errors == 0);
+        let outage = since
+            .upstream_errors
+            .saturating_sub(before_wave.upstream_errors);
+        since.server_errors = since.server_errors.saturating_sub(outage);
+        !is_untried && !error_share(since).exceeds(error_share(past), 0.0, Significance::Weak)
     })
 }
 

@@ -160,6 +160,7 @@ fn with_full_log_disks_a_rollout_pauses_unless_a_probe_passes() {
         &paused["waiting_on"].to_string(),
         &format!("kctl operation resume {id}"),
     );
+    assert_eq!(paused["new_traffic"]["incomplete"], true, "{paused:#}");
     fs::remove_file(ballast).unwrap();
     cluster.kctl(&["operation", "resume", &id, "--detach"]).ok();
     assert_stopped_at_canary(cluster, &id);

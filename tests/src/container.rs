@@ -14,7 +14,7 @@ use serde_json::Value;
 use crate::cluster::{Cluster, get, kctl_binary, print_log_tail};
 use crate::dev_node::DevNode;
 use crate::kong_nodes::str_field;
-use crate::process::signal;
+use crate::process::{signal, wait_for_exit};
 use crate::until;
 
 /// How many lines of the log a failed test prints.
@@ -256,12 +256,14 @@ impl Drop for Container {
             print_log_tail(&self.log, &self.read_log(), LOG_TAIL_LINES);
         }
         if self.is_running() {
-            let pids = [self.child.id()]
-                .into_iter()
-                .chain(self.descendants())
-                .map(|pid| pid.to_string());
-            let _ = Command::new("kill").arg("-KILL").args(pids).output();
+            let pids = [vec![self.child.id()], self.descendants()].concat();
+            let words = pids.iter().map(ToString::to_string);
+            let _ = Command::new("kill").arg("-KILL").args(words).output();
             let _ = self.child.wait();
+            // A runtime restarts a container only when all its processes have ended.
+            if !std::thread::panicking() {
+                pids.into_iter().for_each(|pid| wait_for_exit(&pid.into()));
+            }
         }
     }
 }

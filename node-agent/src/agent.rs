@@ -368,8 +368,11 @@ impl Agent {
             .lease
             .borrow()
             .is_some_and(|until| Instant::now() < until);
+        if has_leader {
+            return None;
+        }
         let record = self.ledger.record();
-        let spec = record.spec.as_ref().filter(|_| !has_leader)?;
+        let spec = record.spec.as_ref()?;
         self.monitor
             .find_total_failure(spec, record.last_reload.unwrap_or_default())
     }

@@ -304,11 +304,10 @@ impl Process {
     }
 
     fn find_unattended_harm(&self, now: Timestamp) -> Option<Failure> {
-        let spec = self
-            .ledger
-            .spec
-            .as_ref()
-            .filter(|_| now >= self.lease_until)?;
+        if now < self.lease_until {
+            return None;
+        }
+        let spec = self.ledger.spec.as_ref()?;
         let loaded_at = self.ledger.last_reload.unwrap_or_default();
         self.monitor
             .as_ref()?

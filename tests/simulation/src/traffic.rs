@@ -227,7 +227,7 @@ impl World {
         self.run_rounds(BASELINE_ROUNDS)
     }
 
-    pub fn run_rounds(&mut self, rounds: usize) -> Result<(), Violation> {
+    fn run_rounds(&mut self, rounds: usize) -> Result<(), Violation> {
         for _ in 0..rounds {
             self.run_round()?;
         }

@@ -37,10 +37,7 @@ pub(super) fn find(
         return Vec::new();
     }
 
-    let past = node.count_by_subject(
-        change.key,
-        change.changed_at.minus_ms(BASELINE_MS)..change.changed_at,
-    );
+    let past = count_past(node, change);
     let mut on_peers = BTreeMap::<Subject, Counts>::new();
     for peer in peers {
         let times = change.served_at.plus_ms(PEER_DELAY_MS)..peer.history.until;
@@ -77,21 +74,27 @@ pub(super) fn has_served_well(
     wave_start: Timestamp,
 ) -> bool {
     let count = |times| node.count_by_subject(change.key, times);
-    let past = count(change.changed_at.minus_ms(BASELINE_MS)..change.changed_at);
+    let past = count_past(node, change);
     let before_wave = count(change.served_at..wave_start);
     let mut subjects = count(change.served_at..node.history.until).into_iter();
     subjects.all(|(subject, mut since)| {
-        let [past, before_wave] =
-            [&past, &before_wave].map(|counts| counts.get(&subject).copied().unwrap_or_default());
+        let past = past.get(&subject).copied().unwrap_or_default();
+        let before_wave = before_wave.get(&subject).copied().unwrap_or_default();
+        let has_begun_to_fail = since.server_errors > 0 && past.server_errors == 0;
         // Where the release has never succeeded, it may be what keeps the upstream from answering.
-        let is_untried = before_wave.successes == 0
-            && (subject == Subject::Node || since.server_errors > 0 && past.server_errors == 0);
+        let is_untried =
+            before_wave.successes == 0 && (subject == Subject::Node || has_begun_to_fail);
         let outage = since
             .upstream_errors
             .saturating_sub(before_wave.upstream_errors);
         since.server_errors = since.server_errors.saturating_sub(outage);
         !is_untried && !error_share(since).exceeds(error_share(past), 0.0, Significance::Weak)
     })
+}
+
+fn count_past(node: &NodeTraffic<'_>, change: NodeChange<'_>) -> BTreeMap<Subject, Counts> {
+    let start = change.changed_at.minus_ms(BASELINE_MS);
+    node.count_by_subject(change.key, start..change.changed_at)
 }
 
 /// The answers of one subject that has had 5xx and no success.
@@ -123,8 +126,12 @@ impl Evidence {
             return None;
         };
         // The past is no part of this verdict, so the figures omit it.
-        let [since, past, on_peers] =
-            [self.since, Counts::default(), self.on_peers].map(error_share);
+        let rise = describe_rise(
+            "5xx",
+            error_share(self.since),
+            Share::new(0, 0),
+            error_share(self.on_peers),
+        );
         Some(Finding {
             harm: if is_mostly_upstream {
                 Harm::UpstreamErrors
@@ -134,7 +141,7 @@ impl Evidence {
             certainty,
             patience: Patience::OfRoute,
             lockout: None,
-            figures: format!("{place}{}", describe_rise("5xx", since, past, on_peers)),
+            figures: format!("{place}{rise}"),
         })
     }
 }

@@ -149,12 +149,11 @@ fn find_watch_start(round: &PlanningRound<'_>, node: &NodeId, entry: &NodeStep) 
     let Some(report) = round.current_report(node) else {
         return verified_at;
     };
-    let gap_end = NodeTraffic::of(round.fleet, node)
-        .filter(|_| !Mutant::RestartForgetsChange.is_planted())
-        .map(|traffic| traffic.complete_since());
-    verified_at
-        .max(report.database_changed_at)
-        .max(gap_end.unwrap_or_default())
+    let start = verified_at.max(report.database_changed_at);
+    if Mutant::RestartForgetsChange.is_planted() {
+        return start;
+    }
+    NodeTraffic::of(round.fleet, node).map_or(start, |traffic| start.max(traffic.complete_since()))
 }
 
 /// The time in which a node is silent does not count as watched.

@@ -305,10 +305,13 @@ impl Sampler {
         {
             return Some(format!("the disk of {} is full", log.path().display()));
         }
-        let error_log = self.error_logs.first().filter(|_| is_error_log_unreadable);
-        let mut unreadable_logs = self.unreadable_access_log.iter().chain(error_log);
-        let log =
-            unreadable_logs.find(|log| !log.is_written_by(master) && log.is_lost_to(master))?;
+        let mut unreadable_logs = Vec::from_iter(&self.unreadable_access_log);
+        if is_error_log_unreadable {
+            unreadable_logs.extend(self.error_logs.first());
+        }
+        let log = unreadable_logs
+            .into_iter()
+            .find(|log| !log.is_written_by(master) && log.is_lost_to(master))?;
         Some(format!("{} was deleted or replaced", log.path().display()))
     }
 

@@ -156,7 +156,9 @@ impl Recorder {
         sample: Option<TrafficSample>,
         now: Timestamp,
     ) -> Vec<(&'a PluginName, &'a [Probe])> {
-        if let Some(spec) = spec.filter(|_| self.is_first_turn()) {
+        if self.is_first_turn()
+            && let Some(spec) = spec
+        {
             self.routes.resume_watches(spec, now);
         }
         self.record_and_switch_releases(observed, sample, now);

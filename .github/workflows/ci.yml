@@ -36,19 +36,19 @@ jobs:
 
   # `.ci/run` uses the stand-in. This job runs the container tests on Kong's own image.
   kong-image:
-    # The executable runs in other images, whose C library must not be older than the runner's.
-    runs-on: ubuntu-22.04
+    runs-on: ubuntu-24.04
     timeout-minutes: 60
     env:
       KONG_IMAGE: kong:3.9.1
       BASE: debian:bookworm-slim
-      BINARY: target/debug/kctl
+      BINARY: target/x86_64-unknown-linux-gnu/kctl
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
-      - run: cargo build --locked --workspace --bin kctl
+      # The executable runs in images with an older C library than the runner's, so build it as for a release.
+      - run: deploy/package --arch amd64
       - run: docker pull "$BASE"
       - run: tests/scripts/compose kong
       - run: tests/scripts/image "$KONG_IMAGE"

@@ -63,8 +63,17 @@ fn check_sources(package: &Package) -> Vec<RawFinding> {
     }
     match package.file(SCHEMA).map(std::str::from_utf8) {
         Some(Ok(text)) => found.extend(check_schema_text(text)),
+        _ if !package.runtime().is_lua() => {
+            let message = "for a plugin in Go, write a schema.lua with the same fields, and \
+                           upload it to Konnect yourself once all nodes run the release";
+            found.push(RawFinding::new(
+                Code::KONNECT_DOUBTFUL,
+                "",
+                message.to_owned(),
+            ));
+        }
         _ => {
-            let message = "Konnect needs a schema.lua in UTF-8, and supports no plugins in Go";
+            let message = "Konnect needs a schema.lua in UTF-8";
             found.push(RawFinding::new(
                 Code::KONNECT_SCHEMA_UNUSABLE,
                 "",

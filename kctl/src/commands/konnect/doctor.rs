@@ -15,8 +15,8 @@ use crate::cli::ProgressStyle;
 use crate::client::Client;
 use crate::commands::plugin::release::download;
 
-/// The text of `schema.lua`, by plugin.
-type Schemas = BTreeMap<String, String>;
+/// The text of `schema.lua`, by plugin; `None` for a plugin in Go, whose schema the user uploads.
+type Schemas = BTreeMap<String, Option<String>>;
 
 #[derive(Default)]
 pub struct Comparison {
@@ -47,10 +47,15 @@ pub(crate) async fn compare_cluster(client: &Client, status: &StatusView) -> Com
     for view in &status.plugins {
         // During an operation, either schema may be right.
         if view.group == group && view.operation.is_empty() {
-            match download(client, &view.digest, &view.version).await {
-                Ok(package) => schemas.insert(view.name.clone(), schema_text(&package).to_owned()),
+            let package = match download(client, &view.digest, &view.version).await {
+                Ok(package) => package,
                 Err(fault) => return fault.into(),
             };
+            let is_lua = package.runtime().is_lua();
+            schemas.insert(
+                view.name.clone(),
+                is_lua.then(|| schema_text(&package).to_owned()),
+            );
         }
     }
     let add_target = |command: SuggestedCommand| command.all_nodes().group(&group);
@@ -70,7 +75,7 @@ pub(crate) async fn compare_local(facts: &Facts) -> Comparison {
             && path.is_file()
             && let Ok(text) = std::fs::read_to_string(path)
         {
-            schemas.insert(plugin.clone(), text);
+            schemas.insert(plugin.clone(), Some(text));
         }
     }
     compare(&schemas, SuggestedCommand::local)
@@ -86,7 +91,7 @@ async fn compare(
     let mut findings = Vec::new();
     for (plugin, text) in schemas {
         let finding = match konnect.find_schema(plugin).await? {
-            Some(stored) if stored.equals(text) => continue,
+            Some(stored) if text.as_ref().is_none_or(|text| stored.equals(text)) => continue,
             Some(_) => Finding::error(
                 Code::KONNECT_SCHEMA_DIFFERS,
                 format!("Konnect's schema of {plugin} differs from that of the release"),
@@ -96,13 +101,16 @@ async fn compare(
                 format!("Konnect has no schema of {plugin}, so it cannot be configured"),
             ),
         };
-        let upload = add_target(SuggestedCommand::new("plugin enable").arg(plugin));
+        let fix = match text {
+            Some(_) => add_target(SuggestedCommand::new("plugin enable").arg(plugin)).to_string(),
+            None => "write a schema.lua with the plugin's fields, and upload it".to_owned(),
+        };
         findings.push(Finding {
             subject: Some(plugin.clone()),
-            ..finding.fix(upload.to_string())
+            ..finding.fix(fix)
         });
     }
-    let plugins = plural::count(schemas.len(), "plugin");
+    let plugins = plural::count(schemas.values().flatten().count(), "plugin");
     let passed = findings
         .is_empty()
         .then(|| format!("Konnect has the release's schema for {plugins}"));

@@ -112,6 +112,9 @@ async fn plan_release(
     checks: Checks<'_>,
 ) -> Outcome<Vec<Step>> {
     session.lint(wanted, checks.lint)?;
+    if !wanted.runtime().is_lua() {
+        return Ok(vec![Step::ChangeNodes]);
+    }
     let plugin = wanted.plugin.as_str();
     let schema = session.compare_schema(wanted).await?;
     let running = download_running(session, plugin).await?;
@@ -207,7 +210,7 @@ fn show(session: &Session<'_>, plugins: &[PluginSteps]) -> Outcome {
     for PluginSteps { plugin, steps, .. } in plugins {
         entries.push(json!({"plugin": plugin, "steps": steps}));
         if matches!(steps[..], [] | [Step::ChangeNodes]) {
-            text += &format!("Konnect needs no change for {plugin}.\n");
+            text += &format!("kctl changes nothing in Konnect for {plugin}.\n");
             continue;
         }
         text += &format!("With Konnect, the steps for {plugin} are:\n");

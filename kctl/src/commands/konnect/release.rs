@@ -18,7 +18,7 @@ pub(super) struct Misfit {
     pub line: String,
 }
 
-/// Empty for a release that the linter reports as `KONNECT_SCHEMA_UNUSABLE`.
+/// Empty for a release in Go, and for one that the linter reports as `KONNECT_SCHEMA_UNUSABLE`.
 pub(super) fn schema_text(package: &Package) -> &str {
     std::str::from_utf8(package.file("schema.lua").unwrap_or_default()).unwrap_or_default()
 }

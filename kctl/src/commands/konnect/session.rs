@@ -124,7 +124,11 @@ impl<'a> Session<'a> {
             .group(&self.group)
     }
 
+    /// The user uploads the schema of a plugin in Go, so kctl has nothing to change there.
     pub async fn compare_schema(&self, package: &Package) -> Result<SchemaState, Fault> {
+        if !package.runtime().is_lua() {
+            return Ok(SchemaState::Same);
+        }
         Ok(
             match self
                 .konnect()

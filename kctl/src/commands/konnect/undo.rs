@@ -236,6 +236,9 @@ async fn is_unfinished_undo(session: &Session<'_>, change: &ChangeView) -> Outco
             continue;
         }
         let running = session.download(&view).await?;
+        if !running.runtime().is_lua() {
+            continue;
+        }
         if !release.from_digest.is_empty()
             && let Ok(former) = download(
                 &session.ctx.client,

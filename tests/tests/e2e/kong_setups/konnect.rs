@@ -9,14 +9,15 @@ use std::process::Command;
 
 use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
 use kctl_tests::output::assert_contains;
-use kctl_tests::{exit_code, plugins, until};
+use kctl_tests::{exit_code, go, plugins, until};
 use serde_json::{Value, json};
 
 use super::hybrid::make_lone_data_planes;
 use mock::{Konnect, TOKEN};
 
 const HEADER: &str = "{ header = { type = 'string' } },";
-const TTL: &str = "{ header = { type = 'string' } }, { ttl = { type = 'integer', default = 5 } },";
+const TTL: &str = "{ header = { type = 'string' } }, \
+                   { ttl = { type = 'integer', default = 5, required = true } },";
 const REQUIRED: &str =
     "{ header = { type = 'string' } }, { key = { type = 'string', required = true } },";
 const UNDO: &str = "plugin undo golden --all-nodes";
@@ -192,6 +193,26 @@ fn the_undo_of_a_running_install_looks_for_configurations_too() {
     setup.konnect.state().config = None;
     setup.run("undo 1 --yes").ok();
     setup.assert_state(None, None);
+}
+
+#[test]
+fn a_plugin_in_go_reaches_the_nodes_and_the_user_uploads_its_schema() {
+    if !go::can_build() {
+        return;
+    }
+    let setup = Setup::start();
+    let executable = go::build(setup.cluster.temp(), "1.0.0", go::Mode::Good);
+    let install = format!(
+        "plugin install {} --name golden --all-nodes",
+        executable.display()
+    );
+    assert_contains(&setup.run(&install).stderr, "upload it to Konnect yourself");
+    setup.assert_state(Some("1.0.0"), None);
+    assert_contains(&setup.run("doctor").stdout, "write a schema.lua");
+
+    setup.konnect.state().schema = Some(schema_with(HEADER));
+    let report = setup.run("doctor").stdout;
+    assert!(!report.contains("KONNECT_SCHEMA_DIFFERS"), "{report}");
 }
 
 #[test]

@@ -13,16 +13,16 @@ mod sockets;
 
 use std::fs::File;
 use std::io::{self, PipeReader, PipeWriter, Write as _};
-use std::os::fd::{AsRawFd as _, OwnedFd, RawFd};
+use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd, RawFd};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 
 use landlock::{
-    ABI, Access as _, AccessFs, Ruleset, RulesetAttr as _, RulesetCreatedAttr as _, RulesetError,
-    Scope, path_beneath_rules,
+    ABI, Access as _, AccessFs, BitFlags, Ruleset, RulesetAttr as _, RulesetCreatedAttr as _,
+    RulesetError, Scope, path_beneath_rules,
 };
-use rustix::io::FdFlags;
+use rustix::io::{FdFlags, fcntl_setfd};
 use tokio::process::{Child, Command};
 
 use self::sockets::SocketFilter;
@@ -67,13 +67,7 @@ impl Seal {
     /// # Errors
     /// Says what the kernel or the container lacks.
     pub fn new(directory: &Path, refusals: File) -> io::Result<Self> {
-        let ruleset = create_ruleset(directory).map_err(io::Error::other)?;
-        let ruleset = ruleset.ok_or_else(|| io::Error::other("the kernel offers no Landlock"))?;
-        // Test that seccomp works. A filter cannot be removed, so use a throwaway thread.
-        let trial = std::thread::Builder::new().spawn(SocketFilter::install)?;
-        if let Ok(Err(error)) = trial.join() {
-            return Err(io::Error::other(format!("seccomp fails: {error}")));
-        }
+        let ruleset = create_tested_ruleset(directory)?;
         let (alive, keep_alive) = io::pipe()?;
         Ok(Self {
             ruleset,
@@ -81,6 +75,14 @@ impl Seal {
             alive,
             _keep_alive: keep_alive,
         })
+    }
+
+    /// Tries whether this machine can seal a process.
+    ///
+    /// # Errors
+    /// As [`Self::new`].
+    pub fn check_support() -> io::Result<()> {
+        create_tested_ruleset(Path::new("/")).map(drop)
     }
 
     pub fn ruleset(&self) -> RawFd {
@@ -138,22 +140,12 @@ impl Seal {
     fn limit_files(&self, command: &mut Command, limit: FileLimit) {
         let ruleset = self.ruleset();
         let apply = move || {
-            // SAFETY: Neither call takes a pointer. The ruleset is open until `spawn` returns.
-            let result = unsafe {
-                match limit {
-                    FileLimit::AtOnce => {
-                        libc::syscall(libc::SYS_landlock_restrict_self, ruleset, 0)
-                    }
-                    // Clear close-on-exec, so that the program inherits the ruleset.
-                    FileLimit::Deferred => {
-                        libc::fcntl(ruleset, libc::F_SETFD, FdFlags::empty().bits()).into()
-                    }
-                }
-            };
-            if result == 0 {
-                Ok(())
-            } else {
-                Err(io::Error::last_os_error())
+            // SAFETY: The ruleset is open until `spawn` returns.
+            let ruleset = unsafe { BorrowedFd::borrow_raw(ruleset) };
+            match limit {
+                FileLimit::AtOnce => restrict_thread(ruleset),
+                // Clear close-on-exec, so that the program inherits the ruleset.
+                FileLimit::Deferred => Ok(fcntl_setfd(ruleset, FdFlags::empty())?),
             }
         };
         // SAFETY: `apply` only makes a system call. It allocates nothing and takes no lock.
@@ -161,18 +153,51 @@ impl Seal {
     }
 }
 
+#[expect(
+    unsafe_code,
+    reason = "the crate `landlock` cannot apply a bare descriptor"
+)]
+fn restrict_thread(ruleset: BorrowedFd<'_>) -> io::Result<()> {
+    // SAFETY: The call takes no pointer.
+    match unsafe { libc::syscall(libc::SYS_landlock_restrict_self, ruleset.as_raw_fd(), 0) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
+/// Creates the strictest ruleset that the kernel accepts, and tries it together with seccomp.
+fn create_tested_ruleset(directory: &Path) -> io::Result<OwnedFd> {
+    // Some kernels of RHEL 9 report a version of Landlock whose scopes they reject.
+    let ruleset = create_ruleset(directory, Scope::from_all(LANDLOCK_ABI))
+        .or_else(|_| create_ruleset(directory, Scope::AbstractUnixSocket.into()))
+        .or_else(|_| create_ruleset(directory, BitFlags::EMPTY))
+        .map_err(io::Error::other)?
+        .ok_or_else(|| io::Error::other("the kernel offers no Landlock"))?;
+
+    // Neither limit can be removed, so use a throwaway thread.
+    let trial = std::thread::Builder::new().spawn(move || {
+        let explain = |name, error| io::Error::other(format!("{name} fails: {error}"));
+        SocketFilter::install().map_err(|error| explain("seccomp", error))?;
+        restrict_thread(ruleset.as_fd()).map_err(|error| explain("Landlock", error))?;
+        Ok(ruleset)
+    })?;
+    trial
+        .join()
+        .unwrap_or_else(|_| Err(io::ErrorKind::Other.into()))
+}
+
 /// `None` if the kernel has no Landlock.
-fn create_ruleset(directory: &Path) -> Result<Option<OwnedFd>, RulesetError> {
+fn create_ruleset(
+    directory: &Path,
+    scopes: BitFlags<Scope>,
+) -> Result<Option<OwnedFd>, RulesetError> {
     let write = AccessFs::from_write(LANDLOCK_ABI);
-    let ruleset = Ruleset::default()
-        .handle_access(write)?
-        .scope(Scope::from_all(LANDLOCK_ABI))?
-        .create()?
-        .add_rules(path_beneath_rules(
-            [directory, Path::new("/dev/null")],
-            write,
-        ))?;
-    Ok(ruleset.into())
+    let mut ruleset = Ruleset::default().handle_access(write)?;
+    if !scopes.is_empty() {
+        ruleset = ruleset.scope(scopes)?;
+    }
+    let writable = path_beneath_rules([directory, Path::new("/dev/null")], write);
+    Ok(ruleset.create()?.add_rules(writable)?.into())
 }
 
 #[cfg(test)]

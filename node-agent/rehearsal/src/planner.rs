@@ -42,6 +42,7 @@ use crate::plan::{ChangedConfigs, Coverage, Origin, Plan, Request, Sample, Subje
 use crate::stubs::StubAnswers;
 use catalog::Catalog;
 use document::Contents;
+pub use document::id_of_copy;
 use gaps::{Gaps, Reason};
 use login::{Attempt, Logins};
 use lookup::Lookup;

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 pub struct Run {
     /// In the order in which Kong calls them.
     pub plugins: Vec<LoadedPlugin>,
-    /// Plugins that this Kong lacked, because kctl did not start their servers.
+    /// Plugins that this Kong lacked, because it had neither their files nor their servers.
     pub unserved_plugins: BTreeSet<String>,
     /// Calls outside of requests: `init_worker`, `configure` and their timers.
     pub background: Vec<Call>,

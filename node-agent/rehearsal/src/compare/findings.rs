@@ -112,6 +112,15 @@ pub(super) struct Finding {
 }
 
 impl Finding {
+    /// The position of the request, if this is about its error, crash or hang.
+    fn find_faulty_request(&self) -> Option<usize> {
+        if self.change.is_fault() {
+            self.position
+        } else {
+            None
+        }
+    }
+
     pub fn find_request<'a>(&self, plan: &'a Plan) -> Option<&'a Request> {
         plan.requests.get(self.position?)
     }
@@ -157,14 +166,22 @@ impl Findings {
     }
 
     /// Turns each failure into a warning, unless `other_run` has a failure with the same cause. That
-    /// may be for another request, because a fault can strike at random.
+    /// may be for another request, because a fault can strike at random. Any two faults of the same
+    /// request confirm each other too: a lack of memory may end as a hang, an error or a crash.
     pub fn demote_unconfirmed_failures(mut self, mut other_run: Self) -> Self {
         let confirmed: BTreeSet<Cause> = other_run
             .failures()
             .map(|finding| finding.change.cause.clone())
             .collect();
+        let faulty_requests: BTreeSet<usize> = other_run
+            .failures()
+            .filter_map(|finding| finding.find_faulty_request())
+            .collect();
         for finding in self.failures() {
-            if !confirmed.contains(&finding.change.cause) {
+            let has_broken_down_twice = finding
+                .find_faulty_request()
+                .is_some_and(|position| faulty_requests.contains(&position));
+            if !confirmed.contains(&finding.change.cause) && !has_broken_down_twice {
                 finding.change.severity = Severity::Warning;
                 finding.is_unconfirmed = true;
             }

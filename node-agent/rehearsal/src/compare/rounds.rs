@@ -14,6 +14,13 @@ use super::upgrade::{Case, Round};
 use super::{configs, details, errors, severity};
 use crate::run::{Answer, Exchange, Need};
 
+/// The words of LuaJIT, nginx and Go for an allocation that has failed.
+const OUT_OF_MEMORY: [&str; 3] = [
+    "not enough memory",
+    "memory allocation error",
+    "runtime: out of memory",
+];
+
 pub(super) fn compare(case: &Case<'_>, history: &mut History) -> Vec<Change> {
     history.record(case);
     let mut changes = Vec::new();
@@ -167,6 +174,14 @@ pub(super) fn build_change(
 }
 
 fn quote_error(case: &Case<'_>, exchange: &Exchange) -> Option<Quote> {
+    // nginx aborts a worker that lacks memory, so the observer records no error.
+    if exchange.answer == Answer::Crashed
+        && OUT_OF_MEMORY
+            .iter()
+            .any(|words| exchange.log.contains(words))
+    {
+        return Some(Quote::Panic("out of memory".to_owned()));
+    }
     // After a panic in Go, Kong's own error only says that the connection broke.
     if exchange.answer == Answer::Crashed
         && let Some(panic) = exchange

@@ -223,7 +223,7 @@ fn write_plugin(config: &Config, route: &Route) -> Value {
     row
 }
 
-fn id_of_copy(config_id: &str) -> String {
+pub fn id_of_copy(config_id: &str) -> String {
     named_id("copies", config_id)
 }
 

@@ -77,6 +77,17 @@ fn the_error_of_a_timer_is_new_only_if_no_former_request_has_it() {
 }
 
 #[test]
+fn a_hang_and_a_crash_of_one_request_confirm_each_other() {
+    let ending_as = |end| Exchange {
+        answer: end,
+        ..answer(200)
+    };
+    let mut scene = Scene::of(generated(), answer(200), ending_as(Answer::TimedOut));
+    scene.new.push(run(0, [ending_as(Answer::Crashed)]));
+    assert!(scene.stops());
+}
+
+#[test]
 fn a_failure_that_does_not_repeat_only_warns() {
     let mut scene = Scene::of(generated(), answer(200), answer(500));
     scene.new.push(run(0, [answer(200)]));

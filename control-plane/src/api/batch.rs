@@ -112,7 +112,9 @@ impl Api {
         })?;
         let mut warnings = Vec::new();
         for (decision, part) in decisions.iter_mut().zip(&parts) {
-            warnings.push(self.plan_install_migrations(decision, part).await?);
+            let mut of_part = self.plan_install_migrations(decision, part).await?;
+            of_part.extend(self.warn_of_declared_release(part, decision));
+            warnings.push(of_part);
         }
         // Releases may fail only in combination, so a dry run rehearses all parts on one node.
         self.publisher

@@ -4,7 +4,7 @@
 //! does not wait for the rollout.
 
 use kctl_admission::change::advise_revert_of_commit;
-use kctl_admission::{Decision, hybrid};
+use kctl_admission::{Decision, declared, hybrid};
 use kctl_core::state::command::{Command, Event};
 use kctl_core::state::ensure_signed;
 use kctl_core::state::operation::Operation;
@@ -28,9 +28,8 @@ impl Api {
         let mut decision = self
             .publisher
             .view(|sources| kctl_admission::install(sources, request))?;
-        let migration_warnings = self.plan_install_migrations(&mut decision, request).await?;
-
-        let warning = self.warn_of_go_plugin(request, &decision);
+        let mut warnings = self.plan_install_migrations(&mut decision, request).await?;
+        warnings.extend(self.warn_of_declared_release(request, &decision));
 
         // A rehearsal sends test requests through the release on a node. That needs a real
         // operation even in a dry run, though it installs nothing.
@@ -43,12 +42,7 @@ impl Api {
                 .await?;
         }
         let mut accepted = self.execute_decision(decision, only_plans).await?;
-        accepted.warnings.extend(migration_warnings);
-        if let Some(warning) = warning
-            && !accepted.warnings.contains(&warning)
-        {
-            accepted.warnings.push(warning);
-        }
+        accepted.warnings.extend(warnings);
         Ok(accepted)
     }
 
@@ -146,23 +140,30 @@ impl Api {
         })
     }
 
-    /// Warns of nodes whose Kong would skip a plugin in Go while its plugin server is down.
-    ///
-    /// A response usually derives this from the stored release. A dry run may not have uploaded
-    /// one, so this reads the request instead.
-    fn warn_of_go_plugin(
+    /// The warnings that a response derives from the stored release. A dry run may not have
+    /// uploaded one, so this reads the request instead.
+    pub(super) fn warn_of_declared_release(
         &self,
         request: &v1::InstallRequest,
         decision: &Decision,
-    ) -> Option<String> {
-        // Only a plugin in Go is built for CPU architectures.
-        let is_in_go = !request.architectures.is_empty();
-        match decision {
-            Decision::Start(plan) if is_in_go => self
-                .publisher
-                .view(|sources| sources.warn_of_skipped_plugin(plan, Runtime::Go)),
-            _ => None,
-        }
+    ) -> Vec<String> {
+        let Decision::Start(plan) = decision else {
+            return Vec::new();
+        };
+        self.publisher.view(|sources| {
+            let mut warnings = Vec::new();
+            if sources.state.releases.contains_key(&plan.release) {
+                return warnings;
+            }
+            // Only a plugin in Go is built for CPU architectures.
+            if !request.architectures.is_empty() {
+                warnings.extend(sources.warn_of_skipped_plugin(plan, Runtime::Go));
+            }
+            if let Ok(Some(release)) = declared::read_release(request) {
+                warnings.extend(sources.warn_of_stale_controller(plan, &release));
+            }
+            warnings
+        })
     }
 
     /// What the user has to do after the operation has succeeded.

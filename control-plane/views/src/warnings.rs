@@ -6,14 +6,16 @@ use std::collections::BTreeSet;
 use kctl_core::state::changes::harm::{self, TakenBack};
 use kctl_core::state::configs::is_outdated;
 use kctl_core::state::intervene::suggest_excuse;
+use kctl_core::state::model::Release;
 use kctl_core::state::operation::{Operation, OperationKind};
 use kctl_rollout::clones;
 use kctl_rollout::fleet::Liveness;
 use kctl_shared::attention::join_names;
+use kctl_shared::digest::FileEntry;
 use kctl_shared::level::Level;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
-use kctl_shared::spec::{KongRole, KongState, Runtime};
+use kctl_shared::spec::{DUMP_FILE, KongRole, KongState, Runtime};
 use kctl_shared::suggestion::SuggestedCommand;
 
 use crate::ViewSources;
@@ -28,6 +30,7 @@ impl ViewSources<'_> {
         warnings.extend(self.warn_of_unchecked_configs(operation, &nodes));
         if let Some(release) = self.state.releases.get(&operation.release) {
             warnings.extend(self.warn_of_skipped_plugin(operation, release.runtime()));
+            warnings.extend(self.warn_of_stale_controller(operation, release));
         }
         warnings.extend(self.warn_of_replaced_servers(operation, &nodes));
         warnings.extend(self.warn_of_unrestored_configs(operation));
@@ -240,6 +243,28 @@ impl ViewSources<'_> {
         })
     }
 
+    /// Warns if `release` changes the schema of a plugin that the ingress controller configures.
+    /// The controller reads a schema once, and writes all its fields into every later post.
+    pub fn warn_of_stale_controller(
+        &self,
+        operation: &Operation,
+        release: &Release,
+    ) -> Option<String> {
+        let former = self.state.releases.get(operation.previous.as_ref()?)?;
+        let plugin = &operation.plugin;
+        let has_controller = list_awaited_nodes(operation)
+            .iter()
+            .filter_map(|node| self.fleet.status(node)?.kong.posted.as_ref())
+            .any(|posted| posted.advice.contains_key(plugin.as_str()));
+        if !has_controller || list_schema_files(former) == list_schema_files(release) {
+            return None;
+        }
+        Some(format!(
+            "the schema of {plugin} changes, so restart the ingress controller afterwards. \
+             Until then it posts the former fields, and Kong rejects each post if one is gone"
+        ))
+    }
+
     /// Warns if no node can check the plugin's configurations against the new schema. Agents read
     /// them from a database through the Admin API of a running Kong.
     fn warn_of_unchecked_configs(
@@ -268,6 +293,12 @@ impl ViewSources<'_> {
             operation.plugin
         ))
     }
+}
+
+/// The leader runs no Lua, so it knows the files of a schema only by their names.
+fn list_schema_files(release: &Release) -> Vec<&FileEntry> {
+    let defines_schema = |file: &&FileEntry| file.path.contains("schema") || file.path == DUMP_FILE;
+    release.files.iter().filter(defines_schema).collect()
 }
 
 /// The nodes that the operation may still wait for. To *excuse* a node is to go on without it.

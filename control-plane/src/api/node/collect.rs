@@ -90,12 +90,21 @@ impl Api {
             return Err(Fault::new(Code::NOTHING_TO_ADOPT, message)
                 .hint("if it is in Go: kctl plugin install ./EXECUTABLE --replace --all-nodes"));
         }
+        if copy.dir.is_empty() && copy.digest.is_none() {
+            let message = format!("{plugin} has no handler.lua on the Lua path of node {node}");
+            return Err(
+                Fault::new(Code::PATH_NOT_FOUND, message).hint("on that node: kctl doctor --local")
+            );
+        }
         let Some(digest) = copy.digest else {
-            return Err(Fault::new(
-                Code::PATH_NOT_FOUND,
-                format!("cannot find the files of {plugin} on node {node}"),
-            )
-            .hint(SuggestedCommand::new("doctor").node(node)));
+            let message = format!(
+                "kctl cannot read or pack the files of {plugin} in {} on node {node}",
+                copy.dir
+            );
+            let lint = SuggestedCommand::new("plugin lint").arg(&copy.dir);
+            return Err(
+                Fault::new(Code::PATH_NOT_FOUND, message).hint(format!("on that node: {lint}"))
+            );
         };
         Ok((copy, digest))
     }

@@ -2,9 +2,10 @@
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::name::PluginName;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{
-    CollectRequest, CollectResponse, InstallRequest, OperationAccepted, Target,
+    CollectRequest, CollectResponse, InstallRequest, NodeView, OperationAccepted, Target,
 };
 
 use crate::cli::{AdoptArgs, FlowArgs};
@@ -13,6 +14,7 @@ use crate::command_context::CommandContext;
 use crate::commands::plugin::change::{build_install_request, finish};
 use crate::commands::plugin::summary::describe_duration;
 use crate::fail::Outcome;
+use crate::output::note;
 use crate::query::get_node;
 
 pub(crate) async fn run(ctx: &CommandContext, args: AdoptArgs) -> Outcome {
@@ -20,26 +22,56 @@ pub(crate) async fn run(ctx: &CommandContext, args: AdoptArgs) -> Outcome {
     let node = get_node(ctx, &id).await?;
     let mut plugins = args.plugins.clone();
     if plugins.is_empty() {
-        // Adopt every plugin whose files the agent has found.
-        plugins.extend(
-            node.found
-                .iter()
-                .filter(|f| !f.digest.is_empty())
-                .map(|f| f.name.clone()),
-        );
+        plugins = list_adoptable_plugins(&ctx.client, &node).await;
     }
     if plugins.is_empty() {
-        return Err(Fault::new(
-            Code::NOTHING_TO_ADOPT,
-            format!("{id} has no plugin that was installed by hand"),
-        )
-        .hint(format!("kctl node get {id}"))
-        .into());
+        let message = if node.found.is_empty() {
+            format!("{id} has no plugin that was installed by hand")
+        } else {
+            format!("kctl can adopt none of the plugins of {id}")
+        };
+        return Err(Fault::new(Code::NOTHING_TO_ADOPT, message)
+            .hint(format!("kctl node get {id}"))
+            .into());
     }
     for plugin in plugins {
         adopt(ctx, &args, plugin).await?;
     }
     Ok(())
+}
+
+/// The plugins whose files the agent has found. Warns of each other one.
+async fn list_adoptable_plugins(client: &Client, node: &NodeView) -> Vec<String> {
+    // The agent reports no plugin whose name kctl cannot manage.
+    for name in node.plugins_setting.split(',').map(str::trim) {
+        if let Err(fault) = PluginName::parse(name)
+            && fault.code == Code::NAME_INVALID
+            && !name.is_empty()
+        {
+            note!("▲ skipped    {}", fault.message);
+        }
+    }
+
+    let mut plugins = Vec::new();
+    for found in &node.found {
+        // The leader rejects a plugin without a digest, and knows why.
+        if found.digest.is_empty()
+            && let Err(fault) = collect(client, &node.id, &found.name).await
+        {
+            note!("▲ skipped    {}\n  {}", fault.message, fault.hint);
+        } else {
+            plugins.push(found.name.clone());
+        }
+    }
+    plugins
+}
+
+async fn collect(client: &Client, node: &str, plugin: &str) -> Result<CollectResponse, Fault> {
+    let request = CollectRequest {
+        node: node.to_owned(),
+        plugin: plugin.to_owned(),
+    };
+    client.unary(NodeApi::collect, request).await
 }
 
 async fn adopt(ctx: &CommandContext, args: &AdoptArgs, plugin: String) -> Outcome {
@@ -72,11 +104,7 @@ pub(crate) async fn start(
     plugin: &str,
     flow: &FlowArgs,
 ) -> Outcome<(CollectResponse, OperationAccepted)> {
-    let request = CollectRequest {
-        node: node.to_owned(),
-        plugin: plugin.to_owned(),
-    };
-    let response = client.unary(NodeApi::collect, request).await?;
+    let response = collect(client, node, plugin).await?;
 
     let count = plural::count(response.nodes.len(), "node");
     let version = &response.version;

@@ -296,7 +296,7 @@ impl<'a> Planner<'a> {
     fn explain_nothing_to_undo(&self) -> Fault {
         let number = self.undone.number;
         let view = self.sources.change(self.name, number).unwrap_or_default();
-        let message = match (view.undone_by.last(), view.error) {
+        let message = match (view.undone_by.last(), &view.error) {
             (Some(undo), _) => format!("change {undo} has undone change {number} already"),
             (None, Some(error)) if error.code != Code::ABORTED => format!(
                 "change {number} failed with {}, and nothing of it is in effect",
@@ -312,9 +312,19 @@ impl<'a> Planner<'a> {
             }
             (None, _) => format!("nothing of change {number} is in effect"),
         };
+        let fault = Fault::new(Code::NOTHING_TO_UNDO, message);
+        // A user who repeats a failed `kctl undo` means the change that it was about.
+        if let Some(target) = self.undone.undoes
+            && view.error.is_some()
+        {
+            let mut retry = self.suggest("undo", target);
+            if self.request.force_config {
+                retry = retry.arg("--force-config");
+            }
+            return fault.hint(format!("to try that undo again: {retry}"));
+        }
         let history = SuggestedCommand::new("history").group(self.name);
-        Fault::new(Code::NOTHING_TO_UNDO, message)
-            .hint(format!("to find another change: {history}"))
+        fault.hint(format!("to find another change: {history}"))
     }
 
     fn explain_forgotten(&self, subject: &str) -> Fault {

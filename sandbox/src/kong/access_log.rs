@@ -1,6 +1,7 @@
 //! Writes the access logs of the proxy, as the rendered nginx configuration declares them.
 //!
 //! It imitates `access_log` with a format, `buffer=` and `flush=`, but not `if=`, `gzip` or syslog.
+//! The log of the Admin API gets only posts.
 
 mod declarations;
 mod format;
@@ -113,6 +114,16 @@ pub fn write(request: &LoggedRequest) {
             }
         }
     });
+}
+
+/// Logs one request to the Admin API, without a buffer.
+pub fn write_for_admin_api(conf: &Conf, request: &LoggedRequest) {
+    let name = conf.text("admin_access_log").to_owned();
+    if name != "off"
+        && let Some(mut log) = AccessLog::open(&conf.prefix(), &[name], &Declarations::default())
+    {
+        log.append(request);
+    }
 }
 
 /// Writes all buffers, as a worker does when it exits.

@@ -52,6 +52,7 @@ pub mod export;
 #[cfg(test)]
 mod fake;
 pub mod fit;
+pub mod late_defaults;
 pub mod message;
 pub mod order;
 pub mod ordering;

@@ -17,6 +17,7 @@ use tokio::task::JoinSet;
 use super::binds::{BoundSocket, Server};
 use super::draining::{DrainingListener, Peer};
 use super::tls::Transport;
+use crate::kong::access_log::{self, LoggedRequest};
 use crate::kong::exchange::{Incoming, Reply};
 use crate::kong::node::Node;
 use crate::kong::{api, proxy};
@@ -84,7 +85,16 @@ pub fn start(
 async fn run_job(node: Rc<Node>, job: Job) {
     node.shared.begin_request();
     let answer = match job.server {
-        Server::Admin => Reply::Response(api::serve_admin(&node, job.incoming).await),
+        Server::Admin => {
+            let mut log_entry = LoggedRequest::begin(&job.incoming);
+            let is_post = job.incoming.parts.method == http::Method::POST;
+            let response = api::serve_admin(&node, job.incoming).await;
+            log_entry.status = response.status().as_u16();
+            if is_post {
+                access_log::write_for_admin_api(&node.engine.host().conf, &log_entry);
+            }
+            Reply::Response(response)
+        }
         Server::Status => Reply::Response(api::serve_status(&node, job.incoming)),
         Server::Proxy => proxy::handle(&node, job.incoming).await,
         Server::Cluster => Reply::Response(api::serve_cluster(&node, &job.incoming)),

@@ -10,6 +10,9 @@ local M = {}
 -- The schemas of the loaded plugins by name.
 local plugins = {}
 
+-- Whether the entities are in LMDB, and not in a database.
+local is_cached = host.configuration().database == "off"
+
 -- Most processes use few of the schemas, so each is prepared at its first use.
 function M.load(schemas)
   local function prepare(_, name)
@@ -163,7 +166,9 @@ end
 function M.read(kind, row, bare)
   local own = kind ~= "plugins" or plugins[row.name]
   if not own or host.version_num < 1000000 then return row end
-  return (records.complete(schema_for(kind, row), row, "select", bare))
+  local schema = schema_for(kind, row)
+  if kind == "plugins" and is_cached then row = records.unset_optional(schema, records.copy(row)) end
+  return (records.complete(schema, row, "select", bare))
 end
 
 function M.read_all(kind, rows)

@@ -201,6 +201,22 @@ function M.complete(schema, given, context, bare)
   return record
 end
 
+-- Sets the absent optional fields of `record` to null, as Kong does when it reads from LMDB. They then get no default.
+function M.unset_optional(schema, record)
+  for _, entry in ipairs(schema.fields or {}) do
+    local name, field = next(entry)
+    local value, inner = record[name], field.values or field.elements
+    if value == nil and field.required ~= true and not field.nilable then
+      record[name] = null
+    elseif type(value) == "table" and field.type == "record" then
+      M.unset_optional(field, value)
+    elseif type(value) == "table" and inner and inner.type == "record" then
+      for _, element in pairs(value) do M.unset_optional(inner, element) end
+    end
+  end
+  return record
+end
+
 -- `top` laid over `bottom`: records are merged, everything else is replaced.
 function M.merge(schema, top, bottom)
   local out = overlay(bottom ~= null and bottom or {}, top)

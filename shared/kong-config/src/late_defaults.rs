@@ -1,0 +1,181 @@
+//! Finds the defaults that a *cached* configuration lacks: one that Kong keeps in LMDB across a
+//! reload, because it was posted to `/config` or came from a control plane.
+//!
+//! Kong fills in defaults when it stores such a configuration. When it reads one, it fills in only
+//! those of required fields. So the default of a new optional field is *late*: the plugin reads
+//! `nil` there until Kong receives its next configuration.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Map, Value};
+
+use crate::canonical::{canonical_field, default_value};
+use crate::schema::{Field, Kind, Record, Schema};
+
+/// The paths of the defaults that the `coming` release would miss in `config`, which Kong has
+/// stored under the `running` release. In a path, `*` stands for any element of a list or map.
+pub fn find(
+    running: Option<&Schema>,
+    coming: &Schema,
+    config: &Map<String, Value>,
+) -> BTreeSet<String> {
+    let running = running.map(|schema| &schema.config);
+    unset_in_record(running, &coming.config, &mut config.clone(), "config")
+}
+
+/// Rewrites `config`, so that parsing it yields the values that reading it from the cache yields.
+pub fn unset(schema: &Schema, config: &mut Map<String, Value>) {
+    unset_in_record(None, &schema.config, config, "config");
+}
+
+fn unset_in_record(
+    running: Option<&Record>,
+    coming: &Record,
+    given: &mut Map<String, Value>,
+    path: &str,
+) -> BTreeSet<String> {
+    let mut late = BTreeSet::new();
+    for (name, field) in &coming.fields {
+        let path = format!("{path}.{name}");
+        let former = running.and_then(|record| record.fields.get(name));
+        if let Some(value) = given.get_mut(name).filter(|value| !value.is_null()) {
+            late.extend(unset_in_value(former, field, value, &path));
+            continue;
+        }
+        // The cache has no nulls. If the field had a default already, the user has unset it.
+        let was_unset_by_user = former.is_some_and(|former| former.default.is_some());
+        if !was_unset_by_user && let Some(value) = read_in_place_of_default(field) {
+            given.insert(name.clone(), value);
+            late.insert(path);
+        }
+    }
+    late
+}
+
+fn unset_in_value(
+    former: Option<&Field>,
+    field: &Field,
+    value: &mut Value,
+    path: &str,
+) -> BTreeSet<String> {
+    let former = former.map(|former| &former.kind);
+    let (element, values): (_, Vec<_>) = match (&field.kind, value) {
+        (Kind::Record(record), Value::Object(given)) => {
+            let running = match former {
+                Some(Kind::Record(record)) => Some(record),
+                _ => None,
+            };
+            return unset_in_record(running, record, given, path);
+        }
+        (Kind::Map(element), Value::Object(map)) => (element, map.values_mut().collect()),
+        (Kind::Array(element) | Kind::Set(element), Value::Array(list)) => {
+            (element, list.iter_mut().collect())
+        }
+        _ => return BTreeSet::new(),
+    };
+    let former_element = match former {
+        Some(Kind::Array(element) | Kind::Set(element) | Kind::Map(element)) => Some(&**element),
+        _ => None,
+    };
+    let path = format!("{path}.*");
+    values
+        .into_iter()
+        .flat_map(|value| unset_in_value(former_element, element, value, &path))
+        .collect()
+}
+
+/// What Kong reads for a field that the cache lacks, unless that is the field's default.
+fn read_in_place_of_default(field: &Field) -> Option<Value> {
+    field.default.as_ref()?;
+    if !field.required {
+        return Some(Value::Null);
+    }
+    // A required record gets the defaults of its fields, but not its own default.
+    let empty = Value::Object(Map::new());
+    let is_record = matches!(field.kind, Kind::Record(_));
+    (is_record && canonical_field(field, &empty) != default_value(field)).then_some(empty)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn schema(fields: Value) -> Schema {
+        Schema::parse(&json!({"fields": [{"config": {"type": "record", "fields": fields}}]}))
+            .unwrap()
+    }
+
+    fn find_paths(running: Value, coming: Value, config: Value) -> Vec<String> {
+        let config = config.as_object().unwrap();
+        Vec::from_iter(find(Some(&schema(running)), &schema(coming), config))
+    }
+
+    #[test]
+    fn only_the_default_of_an_optional_field_is_late() {
+        let coming = json!({
+            "optional": {"type": "boolean", "default": false},
+            "required": {"type": "string", "default": "a", "required": true},
+            "plain": {"type": "string"},
+        });
+        assert_eq!(
+            find_paths(json!({}), coming, json!({})),
+            ["config.optional"]
+        );
+    }
+
+    #[test]
+    fn a_kept_value_and_a_users_null_are_not_late() {
+        let with_default = json!({"suffix": {"type": "string", "default": "a"}});
+        let kept = json!({"suffix": "a"});
+        assert!(find_paths(json!({}), with_default.clone(), kept).is_empty());
+        assert!(find_paths(with_default.clone(), with_default, json!({})).is_empty());
+    }
+
+    #[test]
+    fn a_first_default_of_an_existing_field_is_late() {
+        let running = json!({"suffix": {"type": "string"}});
+        let coming = json!({"suffix": {"type": "string", "default": "a"}});
+        assert_eq!(
+            find_paths(running, coming, json!({"suffix": null})),
+            ["config.suffix"]
+        );
+    }
+
+    #[test]
+    fn a_default_is_late_in_each_stored_record_but_not_in_a_new_one() {
+        let record = json!({"type": "record", "required": true, "fields": {
+            "port": {"type": "integer", "default": 1},
+        }});
+        let coming = json!({
+            "stored": record,
+            "new": record,
+            "list": {"type": "array", "elements": record},
+            "map": {"type": "map", "values": record},
+            "empty": {"type": "array", "elements": record},
+        });
+        let config = json!({"stored": {}, "list": [{}, {}], "map": {"a": {}}, "empty": []});
+        assert_eq!(
+            find_paths(json!({}), coming, config),
+            [
+                "config.list.*.port",
+                "config.map.*.port",
+                "config.stored.port"
+            ]
+        );
+    }
+
+    #[test]
+    fn an_unset_configuration_has_what_kong_reads_from_its_cache() {
+        let coming = schema(json!({
+            "suffix": {"type": "string", "default": "a"},
+            "redis": {"type": "record", "required": true, "default": {"port": 2}, "fields": {
+                "port": {"type": "integer"},
+            }},
+        }));
+        let mut config = Map::new();
+        unset(&coming, &mut config);
+        assert_eq!(Value::from(config), json!({"suffix": null, "redis": {}}));
+    }
+}

@@ -22,6 +22,7 @@ mod database;
 mod dropped_values;
 mod enact;
 mod fast_prepare;
+mod late_defaults;
 mod migrate;
 mod next_start;
 mod nginx_test;

@@ -28,6 +28,10 @@ impl Notices {
         *self.start_obstacle.lock() = obstacle;
     }
 
+    pub fn skipped_checks(&self) -> Option<Failure> {
+        self.skipped_checks.lock().clone()
+    }
+
     pub fn set_skipped_checks(&self, warning: Option<Failure>) {
         *self.skipped_checks.lock() = warning;
     }
@@ -39,11 +43,10 @@ impl Notices {
     /// The obstacle to Kong's start, the skipped checks, and a reverted file.
     pub fn warnings(&self) -> impl Iterator<Item = Failure> {
         let start_obstacle = self.start_obstacle.lock().clone();
-        let skipped_checks = self.skipped_checks.lock().clone();
         let reverted_file = self.reverted_file.lock().clone();
         start_obstacle
             .into_iter()
-            .chain(skipped_checks)
+            .chain(self.skipped_checks())
             .chain(reverted_file)
     }
 

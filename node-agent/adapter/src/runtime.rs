@@ -1,6 +1,7 @@
 //! Observes the node's Kong without changing it.
 
 mod observe;
+mod post_watch;
 mod rejection_watch;
 mod servers;
 pub(crate) mod state;

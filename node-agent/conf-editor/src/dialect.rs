@@ -86,7 +86,13 @@ pub struct Dialect {
     /// The plugins that `bundled` stands for: those of open-source Kong, until the node's Kong has
     /// named its own.
     pub bundled: Arc<BTreeSet<String>>,
+    /// Where Lua searches besides `lua_package_path`: [`ROCKS_LUA_PATH`], until the node's Kong has
+    /// named its own entries.
+    pub default_lua_path: Arc<str>,
 }
+
+/// LuaRocks installs modules there by default, and every LuaJIT searches there.
+const ROCKS_LUA_PATH: &str = "/usr/local/share/lua/5.1/?.lua;/usr/local/share/lua/5.1/?/init.lua";
 
 impl Default for Dialect {
     /// The newest known version, for a node whose version is not known yet.
@@ -133,6 +139,16 @@ impl Dialect {
         self.bundled.contains(plugin)
     }
 
+    /// All entries that Lua searches with this `lua_package_path`, each once. `;;` stands for the
+    /// default ones.
+    pub fn expand_lua_path(&self, lua_package_path: &str) -> String {
+        let defaults = format!(";{};", self.default_lua_path);
+        let expanded = lua_package_path.replace(";;", &defaults) + &defaults;
+        let mut seen = BTreeSet::from([""]);
+        let entries = expanded.split(';').filter(|entry| seen.insert(entry));
+        Vec::from_iter(entries).join(";")
+    }
+
     /// A list with `bundled` replaced by the names of the plugins that come with this Kong.
     pub fn expand_bundled(&self, names: &[String]) -> BTreeSet<String> {
         let mut plugins: BTreeSet<String> = names.iter().cloned().collect();
@@ -165,6 +181,7 @@ impl Dialect {
         Self {
             version,
             bundled: Arc::new(bundled.map(|(name, _)| (*name).to_owned()).collect()),
+            default_lua_path: ROCKS_LUA_PATH.into(),
             grammar: grammar(version),
             reload_method: if since(0, 11, 0) {
                 ReloadMethod::Reload

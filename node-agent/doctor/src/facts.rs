@@ -58,6 +58,8 @@ pub struct Facts {
     pub log: LogMessages,
     /// `None` unless Kong runs and has `nginx_*` settings.
     pub access_log: Option<AccessLog>,
+    /// Why this machine cannot seal a rehearsal.
+    pub seal_failure: Option<Failure>,
     /// By plugin.
     pub lua_errors: BTreeMap<String, RecentLuaErrors>,
     /// Workers that ended abnormally in the last minute.

@@ -30,6 +30,7 @@ use kctl_kong::admin_api::AdminApi;
 use kctl_kong::conf::file::ConfFile;
 use kctl_kong::conf::kong_env::{self, KongEnv};
 use kctl_kong::process::{self, ProcessTree, start_environment, working_directory};
+use kctl_kong::scratch::rehearsal::find_seal_failure;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{ConfigHome, Failure};
 
@@ -97,7 +98,7 @@ pub async fn gather(location: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -
 
     progress("the plugins' files");
     facts.servers = servers::gather(&facts, env, tree.as_ref()).await;
-    plugins::gather(&mut facts, &location.bin, &worker_user);
+    plugins::gather(&mut facts, &worker_user);
     overridden_paths::gather(&mut facts);
 
     let has_admin_api_answered = facts.root().is_some();
@@ -122,6 +123,7 @@ async fn identify_kong(location: &KongLocation) -> Facts {
         prefix: location.prefix(dialect.grammar),
         dialect,
         version: Some(version),
+        seal_failure: find_seal_failure(),
         ..Facts::default()
     }
 }

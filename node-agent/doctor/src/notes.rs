@@ -2,7 +2,8 @@
 //! it, such as statuses or hosts. It also gives the *cure*: the settings that remove them.
 //!
 //! Kong works without that cure, and its default log lacks hosts and times. So this is a *note*:
-//! unlike a finding, it changes no exit code, and `--fix` leaves it alone.
+//! unlike a finding, it changes no exit code, and `--fix` leaves it alone. A machine that cannot
+//! seal a rehearsal gets a note too.
 #![deny(clippy::disallowed_methods)]
 
 pub(crate) mod cure;
@@ -32,6 +33,28 @@ pub struct Note {
     pub fix: String,
     /// Lines of kong.conf, and `KONG_…` variables in a shell's notation.
     pub settings: Vec<String>,
+}
+
+impl Note {
+    /// A note with the advice of `kctl explain`.
+    pub fn of(code: Code, message: &str) -> Self {
+        Self {
+            nodes: Vec::new(),
+            message: message.to_owned(),
+            details: Vec::new(),
+            fix: code.todo().to_owned(),
+            settings: Vec::new(),
+            code,
+        }
+    }
+}
+
+pub fn list_notes(facts: &Facts) -> Vec<Note> {
+    let mut notes = Vec::from_iter(check_access_log(facts));
+    if let Some(failure) = &facts.seal_failure {
+        notes.push(Note::of(failure.code.clone(), &failure.message));
+    }
+    notes
 }
 
 /// `None` if there is nothing to advise.

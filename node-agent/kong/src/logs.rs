@@ -6,6 +6,7 @@ pub mod error_log;
 pub mod kong_messages;
 pub mod load_errors;
 pub mod log_file;
+pub mod posts;
 pub mod rejections;
 pub mod subject;
 pub mod uncaught;

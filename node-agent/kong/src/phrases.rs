@@ -25,6 +25,7 @@ pub const PLUGIN_MODULE_DOES_NOT_LOAD: &str = "error loading module 'kong.plugin
 pub const MODULE_FAILED_BEFORE: &str = "loop or previous error";
 /// Lua finds a module but cannot read it, for example because it is a folder.
 pub const MODULE_UNREADABLE: &str = "cannot read";
+pub const OUT_OF_MEMORY: &str = "not enough memory";
 pub const NO_HANDLER: &str = "plugin is enabled but not installed";
 pub const LEGACY_NO_HANDLER: &str =
     "enabled in the configuration but it is not installed on the system";

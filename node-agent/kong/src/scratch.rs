@@ -6,6 +6,7 @@
 //! workers can enter it. Dropping it deletes it and ends every process in it.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+pub mod cpu;
 mod directory;
 mod isolation;
 mod kong;
@@ -16,6 +17,7 @@ pub mod preflight;
 pub mod reaper;
 pub mod rehearsal;
 mod settings;
+pub mod share;
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::fs::{MetadataExt as _, symlink};

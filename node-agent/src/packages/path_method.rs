@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use kctl_kong::installation::resolve::BUILTIN_LUA_PATH;
 use kctl_package::{Package, hash_release, hash_tree};
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
@@ -55,7 +54,6 @@ fn find_on_lua_path(plugin: &PluginName, lua_path: Option<&str>) -> Result<PathB
     let module = format!("kong/plugins/{plugin}/handler");
     let entries = lua_path
         .split(';')
-        .chain(BUILTIN_LUA_PATH.split(';'))
         // A relative entry starts in Kong's working directory, not in the agent's.
         .filter(|e| e.starts_with('/'));
     for entry in entries {

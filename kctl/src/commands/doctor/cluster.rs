@@ -130,26 +130,36 @@ fn check_cluster(view: &StatusView, selected_nodes: &[String]) -> Result<Report,
     })
 }
 
-/// Notes on blind spots: details of Kong's traffic that an agent cannot observe. Nodes with the
-/// same causes share a note.
+/// Nodes with the same causes share a note.
 fn list_notes(nodes: &[&NodeView]) -> Vec<Note> {
     let mut notes: Vec<Note> = Vec::new();
-    for item in nodes
-        .iter()
-        .copied()
-        .filter_map(attention::find_blind_spots)
-    {
-        match notes.iter_mut().find(|note| note.message == item.message) {
-            Some(note) => note.nodes.extend(item.node),
-            None => notes.push(Note {
-                code: item.code,
-                nodes: Vec::from_iter(item.node),
-                message: item.message,
-                details: item.details,
-                fix: item.remedy.text,
-                settings: Vec::new(),
-            }),
+    for node in nodes {
+        for mut note in list_notes_of(node) {
+            match notes.iter_mut().find(|other| other.message == note.message) {
+                Some(other) => other.nodes.push(node.id.clone()),
+                None => {
+                    note.nodes.push(node.id.clone());
+                    notes.push(note);
+                }
+            }
         }
+    }
+    notes
+}
+
+/// What the agent cannot observe of Kong's traffic, and whether it cannot rehearse.
+fn list_notes_of(node: &NodeView) -> Vec<Note> {
+    let mut notes = Vec::new();
+    if let Some(item) = attention::find_blind_spots(node) {
+        notes.push(Note {
+            details: item.details,
+            fix: item.remedy.text,
+            ..Note::of(item.code, &item.message)
+        });
+    }
+    let mut conditions = node.conditions.iter();
+    if let Some(condition) = conditions.find(|condition| condition.code == Code::NO_SEAL) {
+        notes.push(Note::of(Code::NO_SEAL, &condition.message));
     }
     notes
 }

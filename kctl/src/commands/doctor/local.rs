@@ -11,7 +11,7 @@ use std::time::Duration;
 use kctl_doctor::bug_report::BugReport;
 use kctl_doctor::gather::{KongLocation, gather, try_abilities};
 use kctl_doctor::repair::repair;
-use kctl_doctor::{Facts, Finding, Note, Repair, check_access_log, diagnose, list_passed_checks};
+use kctl_doctor::{Facts, Finding, Note, Repair, diagnose, list_notes, list_passed_checks};
 use kctl_kong::admin_api::Credentials;
 use kctl_shared::codes::Code;
 use serde::Serialize;
@@ -104,7 +104,7 @@ pub(crate) async fn run(printer: &Printer, args: &DoctorArgs) -> Outcome {
         status: overall_status(&findings),
         conf: location.conf.clone(),
         prefix: facts.prefix.clone(),
-        notes: Vec::from_iter(check_access_log(&facts)),
+        notes: list_notes(&facts),
         passed,
         fixed,
         not_fixed: repairs.failure,

@@ -91,6 +91,14 @@ impl Kong {
             self.restore_files(plan).await;
             return Err(Waiting(failure));
         }
+        let recheck = self.recheck_defaults(plan.wanted, plan.before, &plan.prepared);
+        // A rescue ends certain harm, so a missing default must not hold it up.
+        if plan.purpose != Purpose::Rescue
+            && let Err(failure) = Box::pin(recheck).await
+        {
+            self.restore_files(plan).await;
+            return Err(Refused(failure));
+        }
 
         match self.reload_until_proven_or_given_up(plan, progress).await {
             Ok(()) => Ok(()),

@@ -47,9 +47,20 @@ const MAX_ANSWERS: usize = 8;
 const ROUNDING_TICKS: u64 = 2;
 
 impl Kong {
-    /// The Lua path of the running Kong.
-    pub(super) fn running_lua_path(&self, prepared: &KongEnv) -> String {
-        kong_env::rendered_lua_path(self.prefix()).unwrap_or_else(|| prepared.lua_path().to_owned())
+    /// The whole Lua path of the running Kong, with Lua's default entries.
+    pub(crate) fn running_lua_path(&self, prepared: &KongEnv) -> String {
+        let rendered = kong_env::rendered_lua_path(self.prefix());
+        let configured = rendered.as_deref().unwrap_or(prepared.lua_path());
+        prepared.dialect.expand_lua_path(configured)
+    }
+
+    /// That path without kctl's entries, and with no relative one.
+    pub(crate) fn users_lua_path(&self, prepared: &KongEnv) -> String {
+        let lua_path = self.running_lua_path(prepared);
+        resolve::absolute(
+            &self.managed_path.strip_from(&lua_path),
+            &self.working_dir(),
+        )
     }
 
     /// Asks several workers of the running Kong which plugins they have loaded.

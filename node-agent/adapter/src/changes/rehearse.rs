@@ -16,8 +16,8 @@ mod sides;
 
 use kctl_agent_core::gateway::{ConfigChecks, Preflight, Rehearsal, RehearsalReports};
 use kctl_agent_core::wanted::WantedPlugins;
-use kctl_kong::scratch::memory;
 use kctl_kong::scratch::rehearsal::Setup;
+use kctl_kong::scratch::share;
 use kctl_rehearsal::compare::compare;
 use kctl_rehearsal::plan::Plan;
 use kctl_rehearsal::planner::{Tasks, rewrite_configs};
@@ -29,9 +29,6 @@ use tokio::sync::Notify;
 use self::obstacle::{Obstacle, explain_failed_start};
 use self::setup::{fit_to_schemas, list_plugins_in_use, list_tested_modules};
 use crate::Kong;
-
-/// The preflight and the rehearsal each run up to two Kongs.
-const KONGS_AT_ONCE: u64 = 4;
 
 impl Kong {
     pub(super) async fn run_preflight_and_rehearsal(
@@ -53,12 +50,7 @@ impl Kong {
         let rehearse = Box::pin(self.rehearse(wanted, rehearsal, &preflight_ended));
         let rehearse = cancel.run_until_cancelled(rehearse);
 
-        let memory_per_kong = memory::available() / KONGS_AT_ONCE;
-        let (check, reports) = if memory_per_kong > self.limits.scratch_memory {
-            tokio::join!(preflight, rehearse)
-        } else {
-            (preflight.await, rehearse.await)
-        };
+        let (check, reports) = share::run_both(Box::pin(preflight), rehearse).await;
         // A cancelled rehearsal has no reports.
         Ok((check?, reports.unwrap_or_default()))
     }
@@ -80,10 +72,11 @@ impl Kong {
 
         let first_document = self.fit_document(plan.new_document(), wanted);
         let mut result = self.compare_releases(&plan, wanted, rehearsal).await;
-        // The new release fails to start if the document has values for which it has no field.
-        // `fit_document` drops those only once it knows the release's schema. So learn the schema,
-        // and retry if the document then changes.
-        if let Err(Obstacle::NewRelease(_)) = result {
+        // The new release fails to start if the document has values for which it has no field. And
+        // it may have got defaults that a cached configuration lacks. `fit_document` mends both
+        // once it knows the release's schema. So learn that, and retry if the document changes.
+        let has_failed_to_start = matches!(result, Err(Obstacle::NewRelease(_)));
+        if has_failed_to_start || self.read_prepared_if_cached().is_some() {
             // The preflight usually learns it. Only otherwise does another scratch Kong boot.
             preflight_ended.notified().await;
             self.boot_to_learn_schemas(&[wanted]).await;
@@ -144,9 +137,12 @@ impl Kong {
         })
     }
 
-    /// The document without the values for which these releases have no field.
+    /// The document with the values that these releases would get on this node.
     fn fit_document(&self, document: &Value, plugins: &WantedPlugins) -> Value {
-        fit_to_schemas(document, &self.schemas().of(plugins))
+        let schemas = self.schemas().of(plugins);
+        let mut document = document.clone();
+        self.imitate_cache(&mut document, &schemas);
+        fit_to_schemas(&document, &schemas)
     }
 }
 

@@ -117,6 +117,7 @@ impl Kong {
         for paths in configs.hidden.values_mut() {
             paths.retain(|path| !running_schema.has_field(path));
         }
+        self.forget_uncached_fields(&mut configs.hidden);
     }
 
     /// The ids of the entries that kctl has written into the declarative file. It changes no

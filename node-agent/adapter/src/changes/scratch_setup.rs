@@ -4,7 +4,7 @@
 //!
 //! The work has three layers, each of which calls the next:
 //!
-//! 1. [`Kong::run_preflight`] repeats the test if it lacked a schema that may change the result.
+//! 1. [`Kong::test_with_schemas`] repeats the test if it lacked a schema that may change the result.
 //! 2. [`Kong::test_with_existing_configs`] reads the configurations of the plugins that change.
 //! 3. [`Kong::test_in_scratch`] checks that a reload would keep the node's other settings, and then
 //!    tests the edited kong.conf in a scratch prefix.
@@ -30,12 +30,22 @@ use crate::Kong;
 
 impl Kong {
     /// Tests the plugins of `wanted`, and the existing configurations of those in `checks`.
-    ///
+    pub(super) async fn run_preflight(
+        &self,
+        wanted: &WantedPlugins,
+        mode: Preflight,
+        checks: &ConfigChecks,
+    ) -> Result<PreflightCheck, Failure> {
+        let check = self.test_with_schemas(wanted, mode, checks).await?;
+        Box::pin(self.check_defaults(wanted, checks)).await?;
+        Ok(check)
+    }
+
     /// The test uses copies of the configurations, without the values that the new release has no
     /// field for and is allowed to drop. Finding these values needs the releases' schemas, which
     /// only a started Kong can provide. So if the first result may be due to a missing schema, this
     /// starts a scratch Kong to learn the schema, and tests again.
-    pub(super) async fn run_preflight(
+    async fn test_with_schemas(
         &self,
         wanted: &WantedPlugins,
         mode: Preflight,
@@ -81,8 +91,13 @@ impl Kong {
     pub(super) async fn boot_to_learn_schemas(&self, plugin_lists: &[&WantedPlugins]) {
         for plugins in plugin_lists {
             if self.schemas().count_unknown(plugins) > 0 {
-                // The boot check saves the schemas. Its verdict does not matter here.
+                // The boot check saves the schemas. Its verdict does not matter here, and it makes
+                // up for no check that the preflight has skipped.
+                let skipped = self.notices.skipped_checks();
                 let _verdict = self.test_in_scratch(plugins, Preflight::Boot, &[]).await;
+                if skipped.is_some() {
+                    self.notices.set_skipped_checks(skipped);
+                }
             }
         }
     }

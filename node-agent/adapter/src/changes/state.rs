@@ -26,6 +26,8 @@ pub(crate) struct ChangeState {
     passed_nginx_test: Mutex<Option<PassedTest>>,
     reloads: AtomicU64,
     migration_facts: Mutex<MigrationFacts>,
+    /// The releases for which the last preflight has found no late default.
+    with_checked_defaults: Mutex<BTreeMap<PluginName, Digest>>,
     /// Which plugin servers were moved into the control groups (cgroups) of Kong's master.
     server_groups: Mutex<ServerGroups>,
 }
@@ -90,6 +92,10 @@ impl ChangeState {
 
     pub(super) fn migration_facts(&self) -> MutexGuard<'_, MigrationFacts> {
         self.migration_facts.lock()
+    }
+
+    pub(super) fn with_checked_defaults(&self) -> MutexGuard<'_, BTreeMap<PluginName, Digest>> {
+        self.with_checked_defaults.lock()
     }
 
     pub(super) fn server_groups(&self) -> MutexGuard<'_, ServerGroups> {

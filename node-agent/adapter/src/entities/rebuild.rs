@@ -72,12 +72,12 @@ impl Kong {
         let Ok(prepared) = self.read_prepared_cached() else {
             return true;
         };
-        let lua_path = prepared.lua_path();
+        let lua_path = self.running_lua_path(&prepared);
         let directory = self.working_dir();
         let mut custom_plugins = prepared.plugins().unwrap_or_default();
         custom_plugins.retain(|name| name != "bundled" && !prepared.dialect.bundles(name));
         custom_plugins.iter().any(|name| {
-            let Some(handler) = find_handler(lua_path, &directory, name) else {
+            let Some(handler) = find_handler(&lua_path, &directory, name) else {
                 return true;
             };
             match guarded::read_to_string(handler) {

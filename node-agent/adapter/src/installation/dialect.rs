@@ -94,7 +94,7 @@ impl Kong {
             answer.shipped = None;
         }
         if let Some(distribution) = &answer.distribution {
-            answer.dialect.bundled = distribution.value.bundled.clone();
+            distribution.value.apply_to(&mut answer.dialect);
         }
     }
 
@@ -149,7 +149,7 @@ impl Kong {
         if let (Some(answer), Some(distribution)) =
             (&mut *self.installation.version_answer(), distribution)
         {
-            answer.dialect.bundled = distribution.bundled.clone();
+            distribution.apply_to(&mut answer.dialect);
             answer.stamp = Some(stamp);
             answer.distribution = Some(Stamped {
                 stamp: stamp.files,

@@ -25,7 +25,6 @@ use kctl_conf_editor::dialect::KongVersion;
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_kong::admin_api::listen::{Listener, Server};
 use kctl_kong::conf::kong_env::KongEnv;
-use kctl_kong::installation::resolve;
 use kctl_kong::process::{ProcessTree, plugin_servers, private_memory, supervised};
 use kctl_kong::scratch::memory;
 use kctl_shared::codes::Code;
@@ -234,6 +233,10 @@ impl Kong {
                 .check(self.prefix(), prepared, tree);
             observation.warnings.extend(rejection);
         }
+        if observation.facts.posted.is_some() {
+            let rejection = self.runtime.posts().check(self.prefix(), prepared, tree);
+            observation.warnings.extend(rejection);
+        }
     }
 
     /// Warns about plugin servers that are down, unusable for the workers, or at risk.
@@ -300,10 +303,7 @@ impl Kong {
         observation.prepared_link_dir = prepared.conf.link_dir(&self.managed_path);
         observation.prepared_nginx = prepared.conf.nginx();
         observation.has_plugin_servers = !plugin_servers::of(prepared).is_empty();
-        observation.lua_path = Some(resolve::absolute(
-            &prepared.conf.users_lua_path(&self.managed_path),
-            &self.working_dir(),
-        ));
+        observation.lua_path = Some(self.users_lua_path(prepared));
 
         let listener = prepared.listener(Server::Admin);
         let facts = &mut observation.facts;

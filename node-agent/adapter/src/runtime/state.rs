@@ -11,6 +11,7 @@ use kctl_shared::spec::{Failure, FoundServer};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
+use super::post_watch::PostWatch;
 use super::rejection_watch::RejectionWatch;
 use super::upgrade_watch::UpgradeWatch;
 
@@ -24,6 +25,7 @@ pub(crate) struct RuntimeState {
     /// Whether another version of Kong was installed while this one runs.
     upgrade: Mutex<UpgradeWatch>,
     rejections: Mutex<RejectionWatch>,
+    posts: Mutex<PostWatch>,
 }
 
 /// The last check for plugin servers that are down.
@@ -79,6 +81,10 @@ impl RuntimeState {
 
     pub(super) fn rejections(&self) -> MutexGuard<'_, RejectionWatch> {
         self.rejections.lock()
+    }
+
+    pub(super) fn posts(&self) -> MutexGuard<'_, PostWatch> {
+        self.posts.lock()
     }
 
     pub(super) fn upgrade(&self) -> MutexGuard<'_, UpgradeWatch> {

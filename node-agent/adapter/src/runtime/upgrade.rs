@@ -225,13 +225,14 @@ impl Kong {
             return stamp;
         };
         let directory = self.working_dir();
+        let lua_path = self.running_lua_path(&prepared);
         for plugin in prepared
             .plugins()
             .iter()
             .flatten()
             .filter_map(|name| PluginName::parse(name).ok())
         {
-            let changed = resolve::plugin_changed_at(prepared.lua_path(), &directory, &plugin);
+            let changed = resolve::plugin_changed_at(&lua_path, &directory, &plugin);
             let since_epoch = changed.and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok());
             stamp = stamp.wrapping_add(since_epoch.unwrap_or_default().as_secs());
         }

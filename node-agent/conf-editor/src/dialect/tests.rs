@@ -70,3 +70,17 @@ fn versions_map_to_their_features() {
         assert_eq!(dialect.prepared_file, prepared_file, "{answer}");
     }
 }
+
+#[test]
+fn the_default_lua_path_takes_the_place_of_two_semicolons_or_comes_last() {
+    let dialect = Dialect {
+        default_lua_path: "/default/?.lua".into(),
+        ..Dialect::default()
+    };
+    for (configured, expected) in [
+        ("/a/?.lua;;/b/?.lua;;;", "/a/?.lua;/default/?.lua;/b/?.lua"),
+        ("/a/?.lua", "/a/?.lua;/default/?.lua"),
+    ] {
+        assert_eq!(dialect.expand_lua_path(configured), expected);
+    }
+}

@@ -161,14 +161,18 @@ fn check_relative_entries(facts: &Facts) -> Option<Finding> {
     let (names, entries): (Vec<&str>, Vec<&String>) = relative_plugins.unzip();
     let entry = entries.first()?;
     let directory = facts.working_dir.display();
-    let absolute_path =
-        kctl_kong::installation::resolve::absolute(lua_path(facts), &facts.working_dir);
+    let mut configured = lua_path(facts).to_owned();
+    let mut origin = describe_setting(facts);
+    if !configured.contains(*entry) {
+        configured += &format!(";{entry}");
+        origin = "Lua's default path".to_owned();
+    }
+    let absolute_path = kctl_kong::installation::resolve::absolute(&configured, &facts.working_dir);
     let message = format!(
-        "{} {} found only from {directory}, {}: `{entry}` of {} is relative to it",
+        "{} {} found only from {directory}, {}: `{entry}` of {origin} is relative to it",
         names.join(", "),
         plural::verb(names.len(), "are"),
-        describe_working_dir(facts),
-        describe_setting(facts)
+        describe_working_dir(facts)
     );
     Some(
         Finding::warning(Code::LUA_PATH_RELATIVE, message)

@@ -76,8 +76,8 @@ pub fn has_permission(user: u32, needed: u32, path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|metadata| resolve::permits(&metadata, needed, &identity))
 }
 
-/// Fills in the facts about files. `bin` is Kong's executable, and `reader` the workers' user.
-pub fn gather(facts: &mut Facts, bin: &Path, reader: &WorkerUser) {
+/// Fills in the facts about files. `reader` is the workers' user.
+pub fn gather(facts: &mut Facts, reader: &WorkerUser) {
     // Lua searches the user's own path, then entries that have leaked from the `LUA_PATH` of a
     // shell, and then the default places.
     let configured_path = lua_path(facts).to_owned();
@@ -85,7 +85,9 @@ pub fn gather(facts: &mut Facts, bin: &Path, reader: &WorkerUser) {
         .prepared()
         .map(|prepared| prepared.leaked_lua_path.join(";"))
         .unwrap_or_default();
-    let full_path = format!("{configured_path};{leaked};{}", default_lua_path(bin));
+    let full_path = facts
+        .dialect
+        .expand_lua_path(&format!("{configured_path};{leaked}"));
     let search = LuaSearch {
         path: &full_path,
         directory: &facts.working_dir,
@@ -209,37 +211,6 @@ fn is_in_kongs_own_tree(handler: &Path) -> bool {
         return false;
     };
     kong_dir.join("init.lua").is_file() && kong_dir.join("cmd").is_dir()
-}
-
-/// The default places of Kong's packages and LuaRocks for Lua files, which `;;` appends to the
-/// path.
-fn default_lua_path(bin: &Path) -> String {
-    // For `/usr/local/bin/kong`, the root is `/usr/local`.
-    let root = fs::canonicalize(bin)
-        .ok()
-        .and_then(|bin| Some(bin.parent()?.parent()?.to_path_buf()));
-    let beside_kong = root.into_iter().flat_map(|root| {
-        [
-            root.join("share/lua/5.1"),
-            root.join("openresty/luajit/share/lua/5.1"),
-        ]
-    });
-    let fixed = [
-        "/usr/local/openresty/luajit/share/lua/5.1",
-        "/usr/local/share/lua/5.1",
-        "/usr/share/lua/5.1",
-    ];
-    let mut places: Vec<PathBuf> = Vec::new();
-    for place in beside_kong.chain(fixed.map(PathBuf::from)) {
-        if !places.contains(&place) {
-            places.push(place);
-        }
-    }
-    places
-        .iter()
-        .map(|p| format!("{0}/?.lua;{0}/?/init.lua", p.display()))
-        .collect::<Vec<_>>()
-        .join(";")
 }
 
 /// Where Lua searches, and the user that must be able to read the files.

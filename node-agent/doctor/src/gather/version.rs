@@ -30,7 +30,7 @@ pub async fn read_version(location: &KongLocation) -> Result<(String, Dialect), 
         ));
     }
 
-    // Prefer the installation's own list of bundled plugins to the one that kctl knows.
+    // Prefer the installation's own bundled plugins and Lua path to those that kctl knows.
     let mut dialect = Dialect::of(&output.stdout)?;
     if let Some(distribution) = Distribution::ask(
         &cli,
@@ -40,7 +40,7 @@ pub async fn read_version(location: &KongLocation) -> Result<(String, Dialect), 
     )
     .await
     {
-        dialect.bundled = distribution.bundled;
+        distribution.apply_to(&mut dialect);
     }
 
     Ok((extract_version(&output.stdout).to_owned(), dialect))

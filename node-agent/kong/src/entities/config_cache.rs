@@ -91,6 +91,16 @@ pub fn entities(prefix: &Path, prepared: &KongEnv, plugin: &str) -> Vec<Entity> 
         .collect()
 }
 
+/// All plugin entities of a Kong without a database, by id, as they are stored. The Admin API hides
+/// the values that the running release has no field for. `None` if the cache is not readable.
+pub fn read_stored(prefix: &Path, prepared: &KongEnv) -> Option<BTreeMap<String, Value>> {
+    let path = locate_lmdb(prefix, prepared)?;
+    // Every configuration has a workspace, so a cache that shows none is encrypted.
+    let (_, workspaces) = read_table(&path, "workspaces")?;
+    let (_, rows) = read_rows(&path)?;
+    (!workspaces.is_empty()).then_some(rows)
+}
+
 /// `None` if the node is no data plane, or has no readable cache.
 pub fn read_version(prefix: &Path, prepared: &KongEnv) -> Option<Version> {
     Some(Snapshot::open(&lmdb_path(prefix, prepared)?)?.version)
@@ -106,15 +116,23 @@ fn lmdb_path(prefix: &Path, prepared: &KongEnv) -> Option<PathBuf> {
     if prepared.role() != KongRole::DataPlane {
         return None;
     }
+    locate_lmdb(prefix, prepared)
+}
+
+fn locate_lmdb(prefix: &Path, prepared: &KongEnv) -> Option<PathBuf> {
     let directory = prepared.get("lmdb_environment_path")?;
     Some(prefix.join(directory).join("data.mdb"))
 }
 
 /// All plugin entities, by id.
 fn read_rows(path: &Path) -> Option<(Version, BTreeMap<String, Value>)> {
+    read_table(path, "plugins")
+}
+
+fn read_table(path: &Path, table: &str) -> Option<(Version, BTreeMap<String, Value>)> {
     read_consistently(path, |snapshot| {
         let mut rows = BTreeMap::new();
-        for prefix in key_prefixes("plugins") {
+        for prefix in key_prefixes(table) {
             snapshot.for_each_value(DATABASE, &prefix, &mut |value| {
                 rows.extend(decode_row(value))
             })?;

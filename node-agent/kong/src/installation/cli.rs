@@ -25,6 +25,7 @@ use crate::identity::Identity;
 use crate::logs::kong_messages;
 use crate::process::start_command::TEMPLATE_OPTION;
 use crate::process::{ProcessTree, supervised};
+use crate::scratch::{cpu, share};
 
 /// Bytes that are kept of each output stream; the rest is read and dropped.
 const MAX_OUTPUT: u64 = 256 << 10;
@@ -61,7 +62,7 @@ pub struct Cli {
     pub node_prefix: Option<PathBuf>,
     /// Commands run at a lower priority.
     pub has_low_priority: bool,
-    /// If memory runs out, the kernel kills its commands and their Kongs first.
+    /// Its commands and their Kongs have a limit on memory, and the kernel kills them first.
     pub is_expendable: bool,
     /// If set, commands have no network, and a Kong that they start cannot write the node's files.
     pub seal: Option<Arc<Seal>>,
@@ -175,6 +176,9 @@ impl Cli {
     ) -> Result<CommandOutput, Failure> {
         let mut command = self.set_up_command(&self.bin, directory)?;
         command.args(args).envs(environment);
+        if self.is_expendable {
+            share::limit_memory(&mut command);
+        }
         let renders_nginx_conf = args
             .first()
             .is_some_and(|verb| RENDERING_COMMANDS.contains(verb));
@@ -191,6 +195,7 @@ impl Cli {
         if self.has_low_priority {
             group.lower_priority();
         }
+        let limit = cpu::stretch(limit);
         match tokio::time::timeout(limit, wait(child)).await {
             Ok(Ok(output)) => {
                 // The command has ended, so its process group need not be killed. A Kong that it
@@ -201,7 +206,7 @@ impl Cli {
             Ok(Err(error)) => Err(self.spawn_failure(&error)),
             Err(_) => {
                 let message = format!(
-                    "`kong {}` did not end within {limit:?} and was stopped",
+                    "`kong {}` did not end within {limit:.0?} and was stopped",
                     args.first().unwrap_or(&"")
                 );
                 Err(Failure::new(Code::KONG_HANGS, message))
@@ -223,7 +228,7 @@ impl Cli {
     /// Whether the nginx of `tree` accepts the files in `prefix`. This is the test with which
     /// `kong prepare` ends.
     pub async fn nginx_accepts(&self, tree: &ProcessTree, prefix: &Path, limit: Duration) -> bool {
-        match tokio::time::timeout(limit, self.run_nginx_test(tree, prefix)).await {
+        match tokio::time::timeout(cpu::stretch(limit), self.run_nginx_test(tree, prefix)).await {
             Ok(Some(output)) => output.succeeded(),
             Ok(None) | Err(_) => false,
         }

@@ -37,6 +37,14 @@ pub struct Distribution {
 }
 
 impl Distribution {
+    /// Replaces what `dialect` has assumed from the version.
+    pub fn apply_to(&self, dialect: &mut Dialect) {
+        dialect.bundled = self.bundled.clone();
+        let mut for_lua = self.search_path.clone();
+        for_lua.retain(|template| !template.ends_with(".so"));
+        dialect.default_lua_path = for_lua.join(";").into();
+    }
+
     /// `None` if Kong is too old for the question or does not answer it. `prefix` is that of the
     /// node.
     pub async fn ask(

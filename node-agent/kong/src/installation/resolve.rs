@@ -20,11 +20,6 @@ use kctl_shared::spec::{Failure, ReleaseRef};
 
 use crate::environment::Environment;
 
-/// Default entries that LuaJIT appends to `lua_package_path`. LuaRocks installs modules there by
-/// default.
-pub const BUILTIN_LUA_PATH: &str =
-    "/usr/local/share/lua/5.1/?.lua;/usr/local/share/lua/5.1/?/init.lua";
-
 /// The errors of [`check_plugin_files`].
 pub const FAILURES: [Code; 4] = [
     Code::FILES_MISSING,
@@ -54,11 +49,10 @@ pub fn resolve(lua_path: &str, directory: &Path, module: &str) -> Option<PathBuf
         .find(|path| path.is_file())
 }
 
-/// The handler that Kong loads for `plugin` with this `lua_package_path`.
-pub fn find_handler(lua_package_path: &str, directory: &Path, plugin: &str) -> Option<PathBuf> {
-    let lua_path = format!("{lua_package_path};{BUILTIN_LUA_PATH}");
+/// The handler that Kong loads for `plugin`. `lua_path` includes Lua's default entries.
+pub fn find_handler(lua_path: &str, directory: &Path, plugin: &str) -> Option<PathBuf> {
     resolve(
-        &lua_path,
+        lua_path,
         directory,
         &format!("kong.plugins.{plugin}.handler"),
     )
@@ -89,9 +83,14 @@ pub fn with_absolute_lua_path(
     if directory == Path::new("/") {
         return environment;
     }
-    if let Some(lua_path) = find_effective_lua_path(&environment, conf, grammar)
-        && has_relative_entry(&lua_path)
-    {
+    let Some(mut lua_path) = find_effective_lua_path(&environment, conf, grammar) else {
+        return environment;
+    };
+    // Lua's default path has this entry too.
+    if directory.join("kong/plugins").is_dir() && !lua_path.contains("./?.lua") {
+        lua_path += ";./?.lua";
+    }
+    if has_relative_entry(&lua_path) {
         environment.insert(LUA_PATH_VARIABLE.to_owned(), absolute(&lua_path, directory));
     }
     environment

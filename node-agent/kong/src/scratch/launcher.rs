@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use kctl_conf_editor::dialect::Dialect;
 
+use super::cpu;
 use crate::environment::Environment;
 use crate::installation::cli::Cli;
 
@@ -32,6 +33,7 @@ impl Launcher<'_> {
         Cli {
             variables: Environment::new(),
             is_expendable: true,
+            has_low_priority: cpu::read_quota().is_some(),
             ..self.cli.clone()
         }
     }

@@ -50,7 +50,7 @@ pub fn available_to(pid: i32) -> u64 {
 }
 
 /// The directories of a process's cgroups, and of those above them.
-fn cgroups_of(pid: i32) -> Vec<PathBuf> {
+pub(super) fn cgroups_of(pid: i32) -> Vec<PathBuf> {
     let read =
         Process::myself().and_then(|me| Ok((Process::new(pid)?.cgroups()?, me.mountinfo()?)));
     let Ok((cgroups, mounts)) = read else {

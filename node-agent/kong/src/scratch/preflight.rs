@@ -30,9 +30,8 @@ use kctl_shared::spec::{Failure, PreflightCheck};
 pub use self::existing_configs::{ExistingConfigs, HiddenFields};
 use super::launcher::Launcher;
 use super::settings::Settings;
+use super::share::{MIB, describe_reached_limit, has_reached_limit};
 use crate::entities::schemas::SchemaStore;
-
-const MIB: u64 = 1 << 20;
 
 /// Bytes that a scratch Kong and the command that starts it take at their peak.
 pub const SCRATCH_KONG_MEMORY: u64 = 160 * MIB;
@@ -147,12 +146,16 @@ impl<'a> PreflightRunner<'a> {
     /// is not blamed for a node that was broken before.
     ///
     /// # Errors
-    /// `NODE_ALREADY_BROKEN` if both fail, and otherwise the failure of `edited`.
+    /// `NODE_ALREADY_BROKEN` if both fail, `NO_PREFLIGHT` if both lack memory, and otherwise the
+    /// failure of `edited`.
     pub async fn test_change(&self, edited: &[u8], current: &[u8]) -> Result<Checked, Failure> {
         let failure = match self.test_conf(edited).await {
             Ok(checked) => return Ok(checked),
             Err(failure) => failure,
         };
+        if has_reached_limit(&failure) {
+            return Err(self.explain_lack_of_memory(&failure, current).await);
+        }
         // Testing `current` helps only if a plugin has failed to load. So skip it if only
         // configurations were rejected, or if the test itself could not run.
         if is_about_configs(&failure.code) || is_inconclusive(&failure.code) {
@@ -171,6 +174,16 @@ impl<'a> PreflightRunner<'a> {
             return Err(Failure::new(Code::NODE_ALREADY_BROKEN, message));
         }
         Err(failure)
+    }
+
+    /// A large declarative file may reach the limit whatever the plugins are.
+    async fn explain_lack_of_memory(&self, failure: &Failure, current: &[u8]) -> Failure {
+        let existing_failure = self.find_existing_failure(current).await;
+        if existing_failure.is_some_and(|failure| has_reached_limit(&failure)) {
+            describe_reached_limit(Code::NO_PREFLIGHT, "even the present gateway", failure)
+        } else {
+            describe_reached_limit(Code::PREFLIGHT_FAILED, "the change", failure)
+        }
     }
 
     /// A shortcut for releases that need no other plugin. It skips the bundled plugins and the

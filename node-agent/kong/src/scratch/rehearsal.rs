@@ -27,9 +27,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::path::PathBuf;
 
+use kctl_host::seal::Seal;
 use kctl_rehearsal::compare::{ROUNDS, Verdict, compare};
 use kctl_rehearsal::plan::Plan;
 use kctl_rehearsal::run::{Need, Run};
+use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::rehearsal::{RehearsalReport, RehearsalTask};
 use kctl_shared::spec::Failure;
@@ -41,6 +43,7 @@ use self::recorder::Recorder;
 use self::rounds::Schedule;
 use super::launcher::Launcher;
 use super::memory;
+use super::share::run_both;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Confinement {
@@ -92,6 +95,13 @@ pub enum StartError {
     /// Its message may quote secrets.
     #[error("{}", .0.message)]
     Failed(#[from] Failure),
+}
+
+/// Tries the seal, and says why it does not work on this machine.
+pub fn find_seal_failure() -> Option<Failure> {
+    let error = Seal::check_support().err()?;
+    let message = format!("changes are not rehearsed here, because {error}");
+    Some(Failure::new(Code::NO_SEAL, message))
 }
 
 /// The gateway before or after the change.
@@ -156,7 +166,7 @@ impl Rehearser<'_> {
         let rerun_former = self.rerun_and_stop(&mut first.former, former, &with_repeats);
         if first_verdict.has_failures() {
             let rerun_new = self.rerun_and_stop(&mut first.new, new, &schedule);
-            let (former_result, new_result) = self.run_both(rerun_former, rerun_new).await;
+            let (former_result, new_result) = run_both(rerun_former, rerun_new).await;
             former_runs.push(former_result.map_err(blame_former)?.run);
             new_runs.push(new_result.map_err(blame_new)?.run);
         } else {
@@ -169,15 +179,6 @@ impl Rehearser<'_> {
 
     fn has_room_for_two(&self) -> bool {
         memory::available() / 2 > self.launcher.required_memory
-    }
-
-    /// Runs two Kongs at the same time if there is memory for both, and otherwise in this order.
-    async fn run_both<A: Future, B: Future>(&self, first: A, second: B) -> (A::Output, B::Output) {
-        if self.has_room_for_two() {
-            tokio::join!(first, second)
-        } else {
-            (first.await, second.await)
-        }
     }
 
     /// Starts a Kong, sends the requests, and leaves it running.
@@ -201,7 +202,7 @@ impl Rehearser<'_> {
     ) -> Result<(Recorder, Recorder), (Side, StartError)> {
         let start_former = Box::pin(RehearsalKong::start(self, former));
         let start_new = Box::pin(RehearsalKong::start(self, new));
-        let (former_result, new_result) = tokio::join!(start_former, start_new);
+        let (former_result, new_result) = run_both(start_former, start_new).await;
         let record_former = Box::pin(record(former_result.map_err(blame_former)?, schedule));
         let record_new = Box::pin(record(new_result.map_err(blame_new)?, schedule));
         Ok(tokio::join!(record_former, record_new))

@@ -12,7 +12,7 @@
 mod variables;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use kctl_conf_editor::dialect::{Dialect, PreflightSupport};
 use kctl_conf_editor::node_conf::NodeConf;
@@ -49,7 +49,9 @@ const SWITCHED_OFF: [&str; 12] = [
 const AUTHORITIES_KEY: &str = "lua_ssl_trusted_certificate";
 
 /// Settings that keep a started scratch Kong small, and its errors in one file.
-const PROCESS_SETTINGS: [(&str, &str); 9] = [
+const PROCESS_SETTINGS: [(&str, &str); 10] = [
+    // No limit of a process covers shared memory.
+    ("mem_cache_size", "16m"),
     ("nginx_worker_processes", "1"),
     ("nginx_main_worker_processes", "1"),
     ("nginx_daemon", "on"),
@@ -81,6 +83,7 @@ pub(super) struct Settings {
     uses_agents_environment: bool,
     /// The node has *plugin servers*, programs beside Kong that run plugins in other languages.
     has_plugin_servers: bool,
+    files: LuaFiles,
     /// Those of `plugins` that are written in Lua.
     lua_plugins: Vec<String>,
     /// The names in the setting `plugins`.
@@ -132,11 +135,15 @@ impl Settings {
                 .map(|name| name.trim().to_owned()),
         );
         let has_plugin_servers = !servers.is_empty();
-        let lua_plugins = if has_plugin_servers {
-            find_lua_plugins(&plugins, setting("lua_package_path"), directory, dialect)
-        } else {
-            plugins.clone()
+        let files = LuaFiles {
+            dialect: dialect.clone(),
+            lua_path: dialect.expand_lua_path(setting("lua_package_path")),
+            directory: directory.to_owned(),
         };
+        let mut lua_plugins = plugins.clone();
+        if has_plugin_servers {
+            lua_plugins.retain(|name| files.has_plugin(name));
+        }
         Ok(Self {
             dropped_variables: list_dropped_variables(launcher, variables, &inherited),
             inherited,
@@ -152,6 +159,7 @@ impl Settings {
                 .cloned(),
             uses_agents_environment: uses_agents_environment(&launcher.cli.identity),
             has_plugin_servers,
+            files,
             lua_plugins,
             plugins,
             has_default_authorities: matches!(setting(AUTHORITIES_KEY), "" | "system"),
@@ -273,7 +281,7 @@ impl Settings {
         self.prepend_lua_path(&mut settings, first_lua_path);
         settings.replace_servers(servers);
 
-        let unserved = self.find_unserved_plugins(servers);
+        let unserved = self.find_unserved_plugins(plugins_in_use, servers);
         let mut plugins = BTreeSet::from_iter(self.plugins.clone());
         // Kong starts sooner if it loads only the bundled plugins in use. `None` keeps them all.
         if let Some(plugins_in_use) = plugins_in_use
@@ -288,12 +296,24 @@ impl Settings {
         settings
     }
 
-    /// The listed plugins that need a plugin server, but are not those of `servers`.
-    pub fn find_unserved_plugins(&self, servers: &[PluginServer]) -> Vec<String> {
+    /// The plugins that a rehearsal cannot load: they have no files in Lua, and are not those of
+    /// `servers`. They need another plugin server, or an entity of Kong Enterprise defines them, as
+    /// for a clone.
+    pub fn find_unserved_plugins(
+        &self,
+        plugins_in_use: Option<&BTreeSet<String>>,
+        servers: &[PluginServer],
+    ) -> Vec<String> {
         let mut unserved = self.plugins.clone();
-        unserved.retain(|name| {
-            !self.lua_plugins.contains(name) && servers.iter().all(|server| server.name != *name)
-        });
+        unserved.retain(|name| !self.lua_plugins.contains(name));
+        let in_use = plugins_in_use.into_iter().flatten();
+        let unlisted = in_use.filter(|name| !self.plugins.contains(name));
+        unserved.extend(
+            unlisted
+                .filter(|name| !self.files.has_plugin(name))
+                .cloned(),
+        );
+        unserved.retain(|name| servers.iter().all(|server| server.name != *name));
         unserved
     }
 
@@ -337,19 +357,22 @@ fn choose_datastore(dialect: &Dialect) -> Datastore {
     }
 }
 
-/// The names in the list `plugins` that come with Kong or have a handler on the Lua path.
-fn find_lua_plugins(
-    plugins: &[String],
-    lua_path: &str,
-    directory: &Path,
-    dialect: &Dialect,
-) -> Vec<String> {
-    let has_handler = |name: &str| resolve::find_handler(lua_path, directory, name).is_some();
-    plugins
-        .iter()
-        .filter(|name| *name == "bundled" || dialect.bundles(name) || has_handler(name))
-        .cloned()
-        .collect()
+/// Where the node's Kong finds plugins in Lua.
+#[derive(Debug)]
+struct LuaFiles {
+    dialect: Dialect,
+    /// With Lua's default entries.
+    lua_path: String,
+    directory: PathBuf,
+}
+
+impl LuaFiles {
+    /// Whether this name for the list `plugins` comes with Kong, or has a handler on the Lua path.
+    fn has_plugin(&self, name: &str) -> bool {
+        name == "bundled"
+            || self.dialect.bundles(name)
+            || resolve::find_handler(&self.lua_path, &self.directory, name).is_some()
+    }
 }
 
 #[cfg(test)]

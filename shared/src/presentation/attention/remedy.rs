@@ -216,6 +216,7 @@ fn has_fix_in_catalogue(code: &Code) -> bool {
                 | Code::DATA_PLANE_REJECTS_CONFIG
                 | Code::DISK_FULL
                 | Code::ERROR_LOG_UNREADABLE
+                | Code::POST_REJECTED
                 | Code::TRAFFIC_UNSEEN
                 | Code::RENEWAL_FAILED
                 | Code::CERTIFICATE_EXPIRING

@@ -158,6 +158,7 @@ fixed_seeds! {
     seed_3_keeps_the_invariants: 3,
     seed_4_keeps_the_invariants: 4,
     seed_5_keeps_the_invariants: 5,
+    seed_12_keeps_the_invariants: 12,
 }
 
 /// Each install leaves a set of old nginx workers, which a websocket keeps alive. The throwing
@@ -196,6 +197,16 @@ fn a_value_that_an_undo_drops_returns_with_its_field() {
         assert_passes(&Script::parse(&format!(
             "{store} cluster lua few-routes short-requests
              install set-key change-schema set-extra undo set-key restart undo reset-extra"
+        )));
+    }
+}
+
+#[test]
+fn no_release_misses_a_default_in_a_cached_configuration() {
+    for store in ["posted", "hybrid"] {
+        assert_passes(&Script::parse(&format!(
+            "{store} cluster lua few-routes short-requests
+             install configure-by-hand add-optional-default change-schema change-schema undo"
         )));
     }
 }

@@ -2,10 +2,13 @@
 //! upgrades and removes them like any other plugin.
 
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use kctl_tests::cluster::Cluster;
 use kctl_tests::kong_nodes::reload_by_hand;
+use kctl_tests::output::assert_contains;
 use kctl_tests::{DevNode, plugins, until};
 use serde_json::Value;
 
@@ -159,4 +162,33 @@ fn a_plugin_that_differs_between_nodes_is_replaced_not_adopted() {
     assert!(plugin_dirs.iter().all(|p| p.join("handler.lua").is_file()));
     cluster.remove("handmade").ok();
     assert_eq!(cluster.loaded_versions("handmade"), vec![None; 2]);
+}
+
+#[test]
+fn a_plugin_on_luas_default_path_is_adopted_and_a_skipped_one_is_named() {
+    let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
+    let node = cluster.node("kong-1");
+    let working_dir = plugins::working(cluster.temp(), "handmade", "1.0.0");
+    let other_root = plugins::working(cluster.temp(), "odd", "1.0.0");
+    symlink("/nowhere", other_root.join("kong/plugins/odd/link.lua")).unwrap();
+
+    // Of Lua's default path, only `./?.lua` leads to a directory that a test may write.
+    let text = fs::read_to_string(&node.conf).unwrap();
+    let lua_path = format!("lua_package_path = {}/?.lua", other_root.display());
+    let plugins = "plugins = bundled,handmade,odd";
+    fs::write(&node.conf, format!("{text}\n{plugins}\n{lua_path}\n")).unwrap();
+    let mut restart = Command::new(&node.kong);
+    restart.args(["restart", "-c", &node.conf, "-p", &node.prefix]);
+    let restarted = restart.current_dir(working_dir).output().unwrap();
+    assert!(restarted.status.success(), "{restarted:?}");
+    until("the agent to find the files", || {
+        let found = &unmanaged_plugins(&cluster, "kong-1")[0];
+        (found["loaded"] == true && found["dir"] != "").then_some(())
+    });
+
+    let reloads = cluster.sighup_count(&node);
+    let output = cluster.kctl(&["node", "adopt", "kong-1", "--yes"]);
+    assert_contains(&output.stderr, "cannot read or pack the files of odd");
+    assert_contains(&output.ok(), "kctl manages handmade 1.0.0");
+    assert_eq!(cluster.sighup_count(&node), reloads);
 }

@@ -5,6 +5,7 @@
 //! the `kubectl` command, and waits until the posted configuration no longer uses the plugin.
 
 mod controller;
+mod schemas;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -3,6 +3,7 @@
 mod configs;
 mod exploration;
 mod gateway;
+mod limits;
 
 use kctl_tests::cluster::Cluster;
 use kctl_tests::go::{self, Mode};

@@ -9,6 +9,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
+use kctl_conf_editor::dialect::Dialect;
 use kctl_conf_editor::kong_conf::KongConf;
 use kctl_conf_editor::kong_conf::servers::{self, NAMES, split_names};
 use kctl_kong::conf::inheritance::key_of;
@@ -100,12 +101,16 @@ impl BaseImage {
         path.strip_prefix(';').unwrap_or(path)
     }
 
+    fn expand_lua_path(&self) -> String {
+        Dialect::default().expand_lua_path(self.get(LUA_PATH).unwrap_or_default())
+    }
+
     /// The file that the image's Kong loads for a module.
     pub fn find_module(&self, module: &str) -> Option<PathBuf> {
         let directory = env::current_dir().unwrap_or_default();
+        let lua_path = self.expand_lua_path();
         let paths = [
-            self.get(LUA_PATH),
-            Some(resolve::BUILTIN_LUA_PATH),
+            Some(lua_path.as_str()),
             self.get(C_PATH),
             Some(BUILTIN_C_PATH),
         ];
@@ -138,8 +143,7 @@ impl BaseImage {
     /// The directory of a plugin in Lua that the image has.
     pub fn find_plugin(&self, plugin: &str) -> Option<PathBuf> {
         let directory = env::current_dir().unwrap_or_default();
-        let handler =
-            resolve::find_handler(self.get(LUA_PATH).unwrap_or_default(), &directory, plugin)?;
+        let handler = resolve::find_handler(&self.expand_lua_path(), &directory, plugin)?;
         handler.parent().map(Path::to_owned)
     }
 

@@ -19,6 +19,7 @@ use kctl_kong::logs::kong_messages::quote;
 use kctl_kong::logs::load_errors::{find_init_failure, find_runtime_error};
 use kctl_kong::phrases;
 use kctl_kong::process::{self, ProcessId, ProcessTree, event_broker};
+use kctl_kong::scratch::cpu;
 use kctl_kong::servers::Server;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, KongRole};
@@ -166,7 +167,7 @@ impl Kong {
         wanted: &WantedPlugins,
         baseline: &mut ReloadBaseline,
     ) -> Result<(), Failure> {
-        let mut state = ProofState::new(baseline, self.limits.proof);
+        let mut state = ProofState::new(baseline, cpu::stretch(self.limits.proof));
         loop {
             let tree = self.running_processes();
             let master = tree.as_ref().unwrap_or(&baseline.tree).master.pid;

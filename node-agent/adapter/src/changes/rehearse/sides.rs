@@ -10,7 +10,6 @@ use kctl_agent_core::gateway::ChangeRehearsal;
 use kctl_agent_core::wanted::{PreviewedPlugins, ProvenPlugins, WantedPlugins};
 use kctl_conf_editor::kong_conf::{ConfChange, KongConf, ManagedLuaPath};
 use kctl_kong::conf::kong_env::KongEnv;
-use kctl_kong::installation::resolve;
 use kctl_kong::scratch::rehearsal::Setup;
 use kctl_rehearsal::plan::Plan;
 use kctl_shared::spec::Failure;
@@ -42,10 +41,9 @@ impl Kong {
         if plugins.link_dir != self.managed_path.link_dir_in(prepared.lua_path()) {
             return None;
         }
-        let users_lua_path = self.managed_path.strip_from(prepared.lua_path());
         Some(ProvenPlugins {
             plugins,
-            users_lua_path: resolve::absolute(&users_lua_path, &self.working_dir()),
+            users_lua_path: self.users_lua_path(&prepared),
         })
     }
 

@@ -113,11 +113,9 @@ impl Kong {
     fn check_not_shadowed(&self, server: &Server, lua_path: &str) -> Result<(), Failure> {
         let plugin = &server.plugin;
         // Search the Lua path without kctl's own entries.
-        let path = format!(
-            "{};{}",
-            self.managed_path.strip_from(lua_path),
-            resolve::BUILTIN_LUA_PATH
-        );
+        let path = self
+            .dialect()
+            .expand_lua_path(&self.managed_path.strip_from(lua_path));
         let find = |part| {
             resolve::resolve(
                 &path,

@@ -1,14 +1,20 @@
 //! Builds the warnings in a node's status that need no request to Kong: what its version cannot do,
 //! what earlier changes have found, and what may override kong.conf at its next start.
 
+use std::sync::LazyLock;
+
 use kctl_agent_core::gateway::KongObservation;
 use kctl_conf_editor::dialect::{Dialect, PreflightSupport};
 use kctl_kong::process::{ProcessTree, start_command, supervised};
+use kctl_kong::scratch::rehearsal::find_seal_failure;
 use kctl_shared::attention::{MAX_NAMED, join_names};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, KongState};
 
 use crate::Kong;
+
+/// The kernel does not change while the agent runs.
+static SEAL_FAILURE: LazyLock<Option<Failure>> = LazyLock::new(find_seal_failure);
 
 /// Warnings about what this Kong cannot do. `restarts` says whether it restarts for every change.
 pub(super) fn list_limitations(dialect: &Dialect, restarts: bool) -> Vec<Failure> {
@@ -43,6 +49,7 @@ impl Kong {
             warnings.extend(self.unfinished_migrations());
         }
         warnings.extend(self.notices.warnings());
+        warnings.extend(SEAL_FAILURE.clone());
     }
 
     /// Records whether to warn that Kong's start command is not visible. Only the first change on a

@@ -25,10 +25,10 @@ use crate::logs::kong_messages::quote;
 use crate::logs::load_errors::{find_init_failure, find_runtime_error};
 use crate::phrases;
 use crate::process::ProcessTree;
-use crate::scratch::Scratch;
 use crate::scratch::kong::ScratchKong;
 use crate::scratch::listeners::{Entrance, Listeners};
 use crate::scratch::settings::Settings;
+use crate::scratch::{Scratch, cpu};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A port that was free may be taken a moment later, so a start is retried with other ports.
@@ -94,7 +94,8 @@ impl PreflightRunner<'_> {
             settings.prepend_lua_path(&mut config, &scratch.lua_path());
         }
         let endpoint = Endpoint::plain(([127, 0, 0, 1], listeners.admin_port).into());
-        let api = AdminApi::new(endpoint, self.launcher.timeout).with_secret(secret.clone());
+        let api = AdminApi::new(endpoint, cpu::stretch(self.launcher.timeout))
+            .with_secret(secret.clone());
 
         let mut kong = ScratchKong::new(
             &self.launcher,
@@ -175,6 +176,7 @@ async fn wait_for_admin_api(
     prefix: &Path,
     timeout: Duration,
 ) -> Result<(), Failure> {
+    let timeout = cpu::stretch(timeout);
     let poller = Poller::every(POLL_INTERVAL).for_at_most(timeout);
     loop {
         match api.root().await {
@@ -192,7 +194,7 @@ async fn wait_for_admin_api(
         }
         if let Err(TimedOut) = poller.pause().await {
             let message =
-                format!("the scratch Kong did not answer within {timeout:?} and was stopped");
+                format!("the scratch Kong did not answer within {timeout:.0?} and was stopped");
             return Err(Failure::new(Code::KONG_HANGS, message));
         }
     }

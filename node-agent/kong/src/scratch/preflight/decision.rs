@@ -16,10 +16,11 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::parse::ParseOutcome;
-use super::{Checked, MIB, PreflightRunner, Rigor};
+use super::{Checked, PreflightRunner, Rigor};
 use crate::logs::kong_messages;
 use crate::scratch::memory;
 use crate::scratch::settings::Settings;
+use crate::scratch::share::{self, MIB};
 
 /// The order in which the two checks run.
 enum CheckOrder {
@@ -27,7 +28,7 @@ enum CheckOrder {
     ParseFirst,
     /// The boot check is required anyway. The parse check only follows a failed start.
     BootFirst,
-    /// Both are required, and there is memory for both.
+    /// Both are required, and there is room for both.
     Concurrent,
 }
 
@@ -119,14 +120,12 @@ impl PreflightRunner<'_> {
             return CheckOrder::ParseFirst;
         }
 
-        let available = memory::available();
         // Only the parse check reads the declarative file.
         let is_parse_required = self.declarative_file.is_some();
-        let has_memory_for_one = available > self.launcher.required_memory;
-        let has_memory_for_both = available / 2 > self.launcher.required_memory;
+        let has_memory_for_one = memory::available() > self.launcher.required_memory;
         if !is_parse_required && has_memory_for_one {
             CheckOrder::BootFirst
-        } else if is_parse_required && has_memory_for_both {
+        } else if has_memory_for_one && share::can_overlap() {
             CheckOrder::Concurrent
         } else {
             CheckOrder::ParseFirst

@@ -13,6 +13,7 @@ use super::exploration::Exploration;
 use super::recorder::Recorder;
 use super::rounds::Schedule;
 use super::{Rehearser, Setup, Side, StartError, blame_former, blame_new};
+use crate::scratch::share::run_both;
 
 impl Rehearser<'_> {
     /// Compares the two sides of `plan`. A failure must repeat in a second run of the new side.
@@ -40,7 +41,7 @@ impl Rehearser<'_> {
         let former_result = if has_failures {
             let schedule = Schedule::new(plan, ROUNDS).ending_with(&verdict.suspects);
             let rerun_new = Box::pin(self.rerun_and_stop(&mut first.new, new, &schedule));
-            let (former_result, new_result) = self.run_both(repeat, rerun_new).await;
+            let (former_result, new_result) = run_both(repeat, rerun_new).await;
             new_runs.push(new_result.map_err(blame_new)?.run);
             former_result
         } else {

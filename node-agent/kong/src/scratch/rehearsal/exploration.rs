@@ -14,6 +14,7 @@ use kctl_rehearsal::run::EarlyEnd;
 use super::recorder::{Deadline, Recorder};
 use super::rounds::Schedule;
 use super::{Confinement, Rehearser, Setup, Side, StartError, blame_former, blame_new};
+use crate::scratch::share::run_both;
 
 /// The variants take a second on an idle machine, but a busy node must reach the last stage too.
 /// The time begins anew after a restart.
@@ -134,7 +135,7 @@ impl<'a> Exploration<'a> {
             return Ok(());
         }
         let rerun_new = rehearser.rerun(&mut self.new, self.new_setup, &schedule);
-        let (former_result, new_result) = tokio::join!(rerun_former, rerun_new);
+        let (former_result, new_result) = run_both(rerun_former, rerun_new).await;
         let former = require_intact(former_result)?;
         self.new = require_intact(new_result)?;
         self.former = former;

@@ -27,6 +27,7 @@ use tokio::process::Command;
 use super::GoPlugin;
 use super::kong::MAX_LOG_BYTES;
 use crate::process::plugin_servers::PluginServer;
+use crate::scratch::share;
 use crate::servers::keeper::PREFIX_FLAG;
 use crate::servers::{IDLE_START_COMMAND, START_TIMEOUT, dump, needs_start_command};
 
@@ -159,6 +160,7 @@ fn build_command(plugin: &GoPlugin, user: &Rights, directory: &Path) -> io::Resu
         .envs(&plugin.variables)
         .env("TMPDIR", directory);
     end_with_parent(&mut command);
+    share::limit_memory(&mut command);
     Ok(command)
 }
 

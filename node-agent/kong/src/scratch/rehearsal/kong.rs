@@ -24,8 +24,8 @@ use super::go_server::GoServer;
 use super::observer::{Control, Instructions, Observer, REQUEST_LIMIT, Trace};
 use super::stub::Stub;
 use crate::process::{ProcessTree, signal};
-use crate::scratch::Scratch;
 use crate::scratch::listeners::PROXY_SOCKET;
+use crate::scratch::{Scratch, cpu};
 
 /// How much of a log is kept for one request.
 pub const MAX_LOG_BYTES: usize = 64 << 10;
@@ -66,7 +66,7 @@ pub struct RehearsalKong {
     worker: Worker,
     /// False if the last request has hung or crashed. Callers then send no other.
     pub is_responsive: bool,
-    /// The node's plugins that this Kong lacks, because kctl did not start their servers.
+    /// The node's plugins that this Kong lacks, because it has neither their files nor their servers.
     unserved_plugins: BTreeSet<String>,
     scratch: Scratch,
     seal: Option<Arc<Seal>>,
@@ -95,7 +95,9 @@ impl RehearsalKong {
         signal(master.pid, Signal::HUP);
 
         let handover = self.wait_for_successor(old_worker);
-        let Ok(Some(new_worker)) = tokio::time::timeout(WORKER_START_LIMIT, handover).await else {
+        let Ok(Some(new_worker)) =
+            tokio::time::timeout(cpu::stretch(WORKER_START_LIMIT), handover).await
+        else {
             return None;
         };
         self.worker = Worker::Answered { pid: new_worker };

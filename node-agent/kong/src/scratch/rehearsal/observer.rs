@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::source::ObserverSetup;
 use super::stub::{append_bounded, list_headers};
+use crate::scratch::cpu;
 
 const CONTROL_HEADER: &str = "Kctl-Rehearsal";
 const BASE_URL: &str = "http://localhost";
@@ -100,21 +101,25 @@ pub struct Observer {
     client: Client,
     /// Keeps its connection.
     control_client: Client,
+    /// The factor for all time limits; see [`cpu::read_slowdown`].
+    slowdown: f64,
 }
 
 impl Observer {
     pub fn connect(proxy_socket: &Path) -> reqwest::Result<Self> {
+        let slowdown = cpu::read_slowdown();
         let build = |idle_connections: usize| {
             kctl_net::http::direct_client()
                 .unix_socket(proxy_socket)
                 .redirect(redirect::Policy::none())
                 .pool_max_idle_per_host(idle_connections)
-                .timeout(REQUEST_LIMIT)
+                .timeout(REQUEST_LIMIT.mul_f64(slowdown))
                 .build()
         };
         Ok(Self {
             client: build(0)?,
             control_client: build(1)?,
+            slowdown,
         })
     }
 
@@ -124,7 +129,7 @@ impl Observer {
             .control_client
             .get(BASE_URL)
             .header(CONTROL_HEADER, serde_json::json!(control).to_string())
-            .timeout(limit);
+            .timeout(limit.mul_f64(self.slowdown));
         let response = request.send().await.map_err(to_answer)?;
         let body = response.bytes().await.map_err(to_answer)?;
         // Lua's errors may have any bytes.

@@ -45,3 +45,16 @@ fn a_rehearsal_inherits_a_variable_or_names_it() {
         );
     }
 }
+
+#[test]
+fn a_rehearsal_runs_without_a_plugin_that_only_an_entity_defines() {
+    let settings = read_settings("REGION");
+    let in_use = BTreeSet::from(["cors".to_owned(), "clone-of-cors".to_owned()]);
+    assert_eq!(
+        settings.find_unserved_plugins(Some(&in_use), &[]),
+        ["clone-of-cors"]
+    );
+
+    let config = settings.for_rehearsal(Path::new("/scratch/?.lua"), Some(&in_use), &[]);
+    assert_eq!(config.environment["KONG_PLUGINS"], "cors,prometheus");
+}

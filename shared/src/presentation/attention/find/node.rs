@@ -138,6 +138,7 @@ fn is_informational(code: &Code) -> bool {
         Code::NODE_HELD
             | Code::LEAVING
             | Code::NO_DRAIN_HOOK
+            | Code::NO_SEAL
             | Code::START_UNSEEN
             | Code::DECLARATIVE_CONFIG_REVERTED
             | Code::FALLBACK_USED

@@ -53,7 +53,7 @@ impl Gateway {
             configure(node, setup);
         }
 
-        if setup.store != Store::DbLess {
+        if setup.store.has_database() {
             create(&nodes[0], "/services", service());
             for route in routes(setup) {
                 create(&nodes[0], "/services/shop/routes", route);
@@ -83,6 +83,9 @@ impl Gateway {
             _ => {}
         }
 
+        if setup.store == Store::Posted {
+            gateway.post_config(&[]);
+        }
         gateway.wait_until_ready();
         if setup.store == Store::DbLess {
             // Without a database, kctl configures plugins by editing Kong's declarative file.
@@ -125,10 +128,25 @@ impl Gateway {
 
     /// One node for each copy of the entities. Nodes with a database share one.
     pub fn stores(&self) -> &[DevNode] {
-        if self.setup.store == Store::DbLess {
-            &self.nodes
-        } else {
+        if self.setup.store.has_database() {
             &self.nodes[..1]
+        } else {
+            &self.nodes
+        }
+    }
+
+    /// Replaces the configuration of every node with the routes and these plugin entities.
+    pub fn post_config(&self, plugins: &[Value]) {
+        let mut service = service();
+        service["routes"] = routes(self.setup).collect();
+        let config = json!({"_format_version": "3.0", "services": [service], "plugins": plugins});
+        for node in &self.nodes {
+            let url = format!("{}/config", node.admin);
+            until("Kong to accept the configuration", || {
+                let (status, _) =
+                    request(reqwest::Method::POST, &url, Some(config.clone())).ok()?;
+                (status == 201).then_some(())
+            });
         }
     }
 
@@ -232,6 +250,9 @@ fn configure(node: &DevNode, setup: Setup) {
             ("database", "off"),
             ("declarative_config", file.to_str().unwrap()),
         ]);
+    }
+    if setup.store == Store::Posted {
+        lines.push(("database", "off"));
     }
     restart_with_settings(node, &lines);
 }

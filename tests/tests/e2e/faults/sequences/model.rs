@@ -90,6 +90,8 @@ pub enum Flaw {
     DoesNotStart,
     /// It throws only for requests with a certain header, so it passes all checks.
     Latent,
+    /// It has an optional field with a default, which no other release has.
+    OptionalDefault,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -339,6 +341,9 @@ impl Model {
 
     /// Whether a user would run the command now.
     pub fn allows(&self, command: Command) -> bool {
+        if self.setup.store == Store::Posted && !leaves_configs_to_controller(command) {
+            return false;
+        }
         if self.is_disabled {
             return matches!(
                 command,
@@ -378,8 +383,16 @@ impl Model {
             Command::SetExtra => runs_on_busy_route && self.has_extra(),
             Command::ResetExtra => self.chosen_extra().is_some(),
             Command::DeleteIdleConfig => self.config(Route::Idle).is_some(),
-            Command::ConfigureByHand => {
-                is_installed && self.by_hand.is_none() && self.setup.store != Store::DbLess
+            Command::ConfigureByHand => match self.setup.store {
+                Store::Postgres | Store::Hybrid => is_installed && self.by_hand.is_none(),
+                Store::Posted => is_installed,
+                Store::DbLess => false,
+            },
+            Command::AddOptionalDefault => {
+                let is_configured = runs_on_busy_route || self.config(Route::ByHand).is_some();
+                self.setup.store.is_cached()
+                    && self.setup.language == Language::Lua
+                    && is_configured
             }
             Command::UndoConfig => self.can_undo_configs(),
             Command::ApplyFormer => self.oldest_file.as_ref().is_some_and(|file| {
@@ -457,6 +470,7 @@ impl Model {
             // `disable` begins a removal, which `enable` aborts.
             Command::Disable
             | Command::ChangeSchema
+            | Command::AddOptionalDefault
             | Command::InstallThrowing
             | Command::InstallBroken
             | Command::FailRehearsal
@@ -549,6 +563,7 @@ impl Model {
             | Command::SetConcurrently => self.perform_shared(command),
             // These commands fail, are aborted, or change nothing.
             Command::InstallThrowing
+            | Command::AddOptionalDefault
             | Command::InstallBroken
             | Command::CanaryAndAbort
             | Command::UndoAndAbort
@@ -673,6 +688,26 @@ fn may_follow_latent_flaw(command: Command) -> bool {
             | Command::EditByHand
             | Command::Remove
             | Command::Undo
+            | Command::Restart
+            | Command::History
+    )
+}
+
+/// Whether the command neither writes nor deletes a configuration through kctl.
+fn leaves_configs_to_controller(command: Command) -> bool {
+    matches!(
+        command,
+        Command::Install
+            | Command::InstallWithOptions
+            | Command::InstallBroken
+            | Command::ChangeSchema
+            | Command::AddOptionalDefault
+            | Command::CanaryAndAbort
+            | Command::ConfigureByHand
+            | Command::Undo
+            | Command::UndoAndAbort
+            | Command::UndoToFirst
+            | Command::Prune
             | Command::Restart
             | Command::History
     )

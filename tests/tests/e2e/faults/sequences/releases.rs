@@ -11,26 +11,27 @@ use serde_json::json;
 
 use super::model::neighbours::{LATENT_KEY, THROWING_KEY};
 use super::model::{ApplyFile, DEFAULT_EXTRA, Flaw, Plugin, Release, shared};
-use super::script::Language;
+use super::script::{Language, Setup, Store};
 
 /// The header with the plugin's version and the value of `extra`.
 pub const HEADER: &str = "x-plugin";
 /// The header of the requests on which a latent flaw throws.
 pub const TRIGGER: &str = "x-trigger";
 
-pub fn write_release(root: &Path, language: Language, release: Release) -> PathBuf {
+pub fn write_release(root: &Path, setup: Setup, release: Release) -> PathBuf {
     let version = release.version();
-    match (release.plugin.language(language), release.flaw) {
+    match (release.plugin.language(setup.language), release.flaw) {
         (Language::Go, None) => go::build(root, &version, Mode::Good),
         (Language::Go, Some(Flaw::Throws)) => go::build(root, &version, Mode::Panic),
         (Language::Go, Some(Flaw::DoesNotStart)) => go::build(root, &version, Mode::NoStart),
         (Language::Go, Some(Flaw::Latent)) => unreachable!("only a neighbour has latent flaws"),
+        (Language::Go, Some(Flaw::OptionalDefault)) => unreachable!("its schema is fixed"),
         (Language::Lua, _) => plugins::write(
             root,
             &format!("{}-{version}", release.plugin),
             release.plugin.as_str(),
             Some(&handler(release)),
-            Some(&schema(release)),
+            Some(&schema(release, setup.store)),
         ),
     }
 }
@@ -43,7 +44,7 @@ fn handler(release: Release) -> String {
         "'-'"
     };
     let flaw = match release.flaw {
-        None | Some(Flaw::Latent) => "",
+        None | Some(Flaw::Latent | Flaw::OptionalDefault) => "",
         Some(Flaw::Throws) => "function Handler:access() error('the release throws') end",
         Some(Flaw::DoesNotStart) => {
             "function Handler:init_worker() error('the release does not start') end"
@@ -81,10 +82,17 @@ fn traps(release: Release) -> String {
     }
 }
 
-fn schema(release: Release) -> String {
+fn schema(release: Release, store: Store) -> String {
     let mut fields = "{ key = { type = 'string', required = true } }".to_owned();
     if release.has_extra {
-        fields += &format!(", {{ extra = {{ type = 'integer', default = {DEFAULT_EXTRA} }} }}");
+        let is_required = store.is_cached();
+        fields += &format!(
+            ", {{ extra = {{ type = 'integer', default = {DEFAULT_EXTRA}, \
+             required = {is_required} }} }}"
+        );
+    }
+    if release.flaw == Some(Flaw::OptionalDefault) {
+        fields += ", { optional = { type = 'boolean', default = true } }";
     }
     format!(
         "return {{ name = 'NAME', fields = {{ {{ config = {{ type = 'record', \
@@ -92,10 +100,10 @@ fn schema(release: Release) -> String {
     )
 }
 
-pub fn write_file(root: &Path, language: Language, file: &ApplyFile) -> PathBuf {
+pub fn write_file(root: &Path, setup: Setup, file: &ApplyFile) -> PathBuf {
     let version = file.releases[0].version();
     let releases = file.releases.iter().map(|release| {
-        let source = write_release(root, language, *release);
+        let source = write_release(root, setup, *release);
         json!({"name": release.plugin.as_str(), "version": release.version(), "source": source})
     });
     let entries = file.configs.iter().map(|(route, config)| {

@@ -25,6 +25,20 @@ word_enum! {
         Postgres = "postgres",
         DbLess = "db-less",
         Hybrid = "hybrid",
+        /// Another tool posts the whole configuration, as the ingress controller does.
+        Posted = "posted",
+    }
+}
+
+impl Store {
+    /// Whether proxies keep their stored values across a reload, and so get no default of a new
+    /// optional field.
+    pub fn is_cached(self) -> bool {
+        matches!(self, Self::Hybrid | Self::Posted)
+    }
+
+    pub fn has_database(self) -> bool {
+        matches!(self, Self::Postgres | Self::Hybrid)
     }
 }
 
@@ -71,7 +85,7 @@ word_enum! {
 }
 
 word_enum! {
-    /// New commands go to the end, so that the fixed seeds keep their scripts.
+    /// New commands go after `Restart`, so that the fixed seeds keep their scripts.
     #[derive(PartialOrd, Ord)]
     pub enum Command {
         /// Installs a new release, with the same schema.
@@ -123,6 +137,8 @@ word_enum! {
         Undo = "undo",
         UndoToFirst = "undo-to-first",
         Restart = "restart",
+        /// Upgrades to a schema with a default that a cached configuration would lack.
+        AddOptionalDefault = "add-optional-default",
         /// Applies new releases and keys of both neighbours.
         ApplyNeighbours = "apply-neighbours",
         /// One `apply` changes releases and a key, and removes the right plugin.
@@ -221,6 +237,7 @@ impl Command {
             Self::Enable
             | Self::SetKey
             | Self::ChangeSchema
+            | Self::AddOptionalDefault
             | Self::ApplyNeighbours
             | Self::ApplyLatent
             | Self::EditByHand
@@ -258,10 +275,11 @@ pub struct Setup {
 
 impl Setup {
     /// Each choice cycles with the seed, and the periods are coprime. So neighbouring seeds differ
-    /// in several choices, and 4,620 seeds cover every combination.
+    /// in several choices, and 60,060 seeds cover every combination.
     fn from_seed(seed: u64) -> Self {
         // `--local` changes one Kong, and hybrid mode has two.
         let (store, control) = match seed % 5 {
+            _ if seed % 13 >= 11 => (Store::Posted, Control::Cluster),
             0 => (Store::Postgres, Control::Cluster),
             1 => (Store::DbLess, Control::Local),
             2 => (Store::Hybrid, Control::Cluster),

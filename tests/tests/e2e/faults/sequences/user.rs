@@ -106,7 +106,6 @@ impl User {
         self.execute(command, &before);
         self.last_command = Some(command);
 
-        self.wait_for_unmanaged_default(&before);
         checks::assert_served(&self.gateway, &self.model);
         assert!(
             self.websockets.iter().flatten().all(Websocket::echoes),
@@ -147,23 +146,6 @@ impl User {
         self.acknowledged
             .assert_plan_leads_to(&now, &plan, violation);
         self.acknowledged = now;
-    }
-
-    /// A documented limit: in hybrid mode, an upgrade or undo does not wait until data planes have
-    /// the default of a new field in a configuration that kctl does not manage.
-    fn wait_for_unmanaged_default(&self, before: &Model) {
-        let gains_field =
-            before.release().is_some() && !before.has_extra() && self.model.has_extra();
-        if self.gateway.setup.store == Store::Hybrid
-            && gains_field
-            && self.model.config(Route::ByHand).is_some()
-        {
-            until("the data plane to get the default", || {
-                checks::find_wrong_answer(&self.gateway, &self.model)
-                    .is_none()
-                    .then_some(())
-            });
-        }
     }
 
     /// Checks that an install waits while the websockets keep too many old workers alive, and then
@@ -224,6 +206,7 @@ impl User {
             Command::Install
             | Command::InstallWithOptions
             | Command::ChangeSchema
+            | Command::AddOptionalDefault
             | Command::InstallThrowing
             | Command::AcceptRehearsal
             | Command::InstallBroken
@@ -269,6 +252,9 @@ impl User {
             }
             Command::ChangeSchema => {
                 self.install(before.new_release_with_other_schema(), &[], SUCCESS)
+            }
+            Command::AddOptionalDefault => {
+                self.assert_default_is_named(before.new_release(Some(Flaw::OptionalDefault)))
             }
             Command::InstallThrowing => self.install_throwing(
                 before.new_release_with_extra(Some(Flaw::Throws)),
@@ -352,10 +338,10 @@ impl User {
             Command::TriggerAndFix => self.trigger_and_fix(),
             Command::DenyAndAccept => self.deny_and_accept(before),
             Command::History => self.check_history(before),
-            Command::UndoNewest => self.undo_change("--yes", before),
+            Command::UndoNewest => self.undo_change("--yes"),
             Command::UndoOlder => {
                 let id = before.choose_older_change().unwrap().to_string();
-                self.undo_change(&id, before);
+                self.undo_change(&id);
             }
             Command::UndoRejected => {
                 let (reason, id) = before.choose_rejected_change().unwrap();
@@ -396,13 +382,32 @@ impl User {
     fn assert_upgrade_is_rejected(&mut self, release: Release) {
         self.install(release, &[], OPERATION_FAILED);
         let code = match self.gateway.setup.store {
-            Store::Postgres | Store::Hybrid => "CONFIG_BREAKS",
+            Store::Postgres | Store::Hybrid | Store::Posted => "CONFIG_BREAKS",
             Store::DbLess => "DECLARATIVE_CONFIG_INVALID",
         };
         assert!(
             self.output.contains(code),
             "kctl gives another reason\n{}",
             self.output
+        );
+    }
+
+    fn assert_default_is_named(&mut self, release: Release) {
+        let count_reloads = |gateway: &Gateway| -> usize {
+            let nodes = gateway.nodes.iter();
+            nodes.map(|node| gateway.cluster().sighup_count(node)).sum()
+        };
+        let reloads = count_reloads(&self.gateway);
+        self.install(release, &[], OPERATION_FAILED);
+        assert!(
+            self.output.contains("config.optional"),
+            "kctl does not name the default that Kong would lack\n{}",
+            self.output
+        );
+        assert_eq!(
+            count_reloads(&self.gateway),
+            reloads,
+            "a rejected release reloads Kong"
         );
     }
 
@@ -451,7 +456,7 @@ impl User {
             // The abort creates the configurations in the database again. The operation then ends
             // as `Compensated`, which has the exit code of a failure.
             Store::Postgres | Store::Hybrid => OPERATION_FAILED,
-            Store::DbLess => SUCCESS,
+            Store::DbLess | Store::Posted => SUCCESS,
         };
         self.kctl(&["operation", "abort", NAME], expected_code);
     }
@@ -560,13 +565,9 @@ impl User {
     }
 
     fn write_source(&self, release: Release) -> String {
-        write_release(
-            self.gateway.cluster().temp(),
-            self.gateway.setup.language,
-            release,
-        )
-        .display()
-        .to_string()
+        write_release(self.gateway.cluster().temp(), self.gateway.setup, release)
+            .display()
+            .to_string()
     }
 
     fn install(&mut self, release: Release, options: &[&str], expected_code: i32) {
@@ -604,11 +605,7 @@ impl User {
     }
 
     fn write_apply_file(&self, file: &ApplyFile) -> PathBuf {
-        write_file(
-            self.gateway.cluster().temp(),
-            self.gateway.setup.language,
-            file,
-        )
+        write_file(self.gateway.cluster().temp(), self.gateway.setup, file)
     }
 
     fn apply(&mut self, file: &ApplyFile, options: &[&str]) {
@@ -630,10 +627,15 @@ impl User {
 
     fn configure_by_hand(&mut self, key: &str) {
         let path = format!("/routes/{}/plugins", Route::ByHand);
-        let body = json!({"name": NAME, "config": {"key": key}});
-        self.write_by_hand(&format!("POST {path}"), |gateway| {
-            create(&gateway.nodes[0], &path, body);
-        });
+        let mut body = json!({"name": NAME, "config": {"key": key}});
+        if self.gateway.setup.store == Store::Posted {
+            body["route"] = Route::ByHand.as_str().into();
+            self.write_by_hand("POST /config", |gateway| gateway.post_config(&[body]));
+        } else {
+            self.write_by_hand(&format!("POST {path}"), |gateway| {
+                create(&gateway.nodes[0], &path, body);
+            });
+        }
         self.wait_for_right_answers();
     }
 

@@ -83,34 +83,35 @@ fn tags(kind: &str, name: &str) -> [String; 4] {
 
 /// Posts the route `/r` with these plugin entities, again and again until the pod accepts them.
 pub fn post_plugins(pod: &DevNode, plugins: &[Value]) {
+    post_config(pod, &build_config(plugins));
+}
+
+pub fn build_config(plugins: &[Value]) -> Value {
     let route = json!({ "name": "r", "paths": ["/r"] });
     let service = json!({ "name": "s", "url": "http://127.0.0.1:9", "routes": [route] });
-    post_config(
-        pod,
-        &json!({ "_format_version": "3.0", "services": [service], "plugins": plugins }),
-    );
+    json!({ "_format_version": "3.0", "services": [service], "plugins": plugins })
 }
 
 pub fn post_config(pod: &DevNode, config: &Value) {
+    // 304 means that the pod has this configuration already.
+    until("the pod to accept the configuration", || {
+        matches!(post_once(pod, config)?, 201 | 304).then_some(())
+    });
+}
+
+/// Returns the status of Kong's answer.
+pub fn post_once(pod: &DevNode, config: &Value) -> Option<u16> {
     let url = format!(
         "https://{}/config?check_hash=1&flatten_errors=1",
         admin_address(pod)
     );
 
     // Kong has made its own certificate, and the chart tells the controller not to verify it.
-    let client = || {
-        kctl_net::http::direct_client()
-            .tls_danger_accept_invalid_certs(true)
-            .build()
-            .unwrap()
-    };
-    until("the pod to accept the configuration", || {
-        let status = block_on(async { client().post(&url).json(config).send().await })
-            .ok()?
-            .status();
-        // 304 means that the pod has this configuration already.
-        matches!(status.as_u16(), 201 | 304).then_some(())
+    let answer = block_on(async {
+        let client = kctl_net::http::direct_client().tls_danger_accept_invalid_certs(true);
+        client.build()?.post(&url).json(config).send().await
     });
+    Some(answer.ok()?.status().as_u16())
 }
 
 /// Waits until the pod passes the chart's readiness probe.

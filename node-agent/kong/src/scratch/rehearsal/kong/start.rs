@@ -6,8 +6,8 @@
 //! 3. Start the *stubs*, which stand for upstreams and services, and the servers of plugins in Go.
 //! 4. Start Kong, and wait until the observer answers.
 //!
-//! A plugin is *unserved* if it needs a plugin server that kctl does not start. Kong runs without
-//! it.
+//! A plugin is *unserved* if it has neither files in Lua nor a plugin server that kctl starts.
+//! Kong runs without it.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -97,7 +97,8 @@ impl Launch<'_> {
             // A sealed Kong verifies no certificate.
             settings = settings.without_system_authorities();
         }
-        let unserved_plugins = settings.find_unserved_plugins(&self.server_settings());
+        let unserved_plugins = settings
+            .find_unserved_plugins(self.setup.plugins_in_use.as_ref(), &self.server_settings());
         let config = self.write_files(&settings, &unserved_plugins)?;
         let mut kong = ScratchKong::new(launcher, &self.scratch, config, Entrance::ProxySocket)?;
         let workers_rights = kong.prepare(&settings).await?;

@@ -4,7 +4,7 @@
 //! knows only whether the configuration exists, whether it may have drift, and how many changes
 //! each command adds to the history.
 
-use super::super::script::{Command, Store};
+use super::super::script::Command;
 use super::Model;
 use super::changes::Kind;
 
@@ -27,7 +27,7 @@ impl Model {
     }
 
     pub(super) fn allows_shared(&self, command: Command) -> bool {
-        let has_database = self.setup.store != Store::DbLess;
+        let has_database = self.setup.store.has_database();
         match command {
             // Without a database, agents add a missing configuration again before the undo.
             Command::UndoAfterDeletion | Command::UndoAfterRecreationByHand => has_database,

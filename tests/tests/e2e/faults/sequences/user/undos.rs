@@ -15,9 +15,8 @@ impl User {
     }
 
     /// `argument` is the id of a change, or `--yes` for the newest.
-    pub(super) fn undo_change(&mut self, argument: &str, before: &Model) {
+    pub(super) fn undo_change(&mut self, argument: &str) {
         self.kctl(&["undo", argument], SUCCESS);
-        self.wait_for_unmanaged_default(before);
         checks::assert_answers(
             &self.gateway,
             &self.model,

@@ -32,7 +32,7 @@ use kctl_conf_editor::dialect::ReloadMethod;
 use facts::ConfSource;
 pub use facts::Facts;
 pub use finding::{Finding, LineEdit, Repair, Severity};
-pub use notes::{Note, check_access_log, list_notes};
+pub use notes::{Note, list_notes};
 pub use passed::list_passed_checks;
 
 /// Finds everything that is wrong: root causes first, their consequences later.

@@ -58,7 +58,7 @@ pub fn list_notes(facts: &Facts) -> Vec<Note> {
 }
 
 /// `None` if there is nothing to advise.
-pub fn check_access_log(facts: &Facts) -> Option<Note> {
+fn check_access_log(facts: &Facts) -> Option<Note> {
     let log = facts.access_log.as_ref()?;
     if has_unloaded_edit(facts) {
         return None;

@@ -1,5 +1,5 @@
-//! Finds the defaults that a *cached* configuration lacks: one that Kong keeps in LMDB across a
-//! reload, because it was posted to `/config` or came from a control plane.
+//! Finds the defaults that a cached configuration lacks. Kong *caches* a configuration from
+//! `POST /config` or from a control plane in LMDB, where it survives a reload.
 //!
 //! Kong fills in defaults when it stores such a configuration. When it reads one, it fills in only
 //! those of required fields. So the default of a new optional field is *late*: the plugin reads

@@ -18,7 +18,7 @@ pub(super) struct Misfit {
     pub line: String,
 }
 
-/// Empty for a release in Go, and for one that the linter reports as `KONNECT_SCHEMA_UNUSABLE`.
+/// Returns an empty text if the release has no schema.lua in UTF-8. A release in Go has none.
 pub(super) fn schema_text(package: &Package) -> &str {
     std::str::from_utf8(package.file("schema.lua").unwrap_or_default()).unwrap_or_default()
 }

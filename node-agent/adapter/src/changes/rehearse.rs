@@ -142,7 +142,7 @@ impl Kong {
         let schemas = self.schemas().of(plugins);
         let mut document = document.clone();
         self.imitate_cache(&mut document, &schemas);
-        fit_to_schemas(&document, &schemas)
+        fit_to_schemas(document, &schemas)
     }
 }
 

@@ -176,7 +176,8 @@ impl<'a> PreflightRunner<'a> {
         Err(failure)
     }
 
-    /// A large declarative file may reach the limit whatever the plugins are.
+    /// Blames the change only if the `current` kong.conf stays below the limit. A large declarative
+    /// file can exceed it by itself.
     async fn explain_lack_of_memory(&self, failure: &Failure, current: &[u8]) -> Failure {
         let existing_failure = self.find_existing_failure(current).await;
         if existing_failure.is_some_and(|failure| has_reached_limit(&failure)) {

@@ -107,8 +107,7 @@ impl Kong {
 }
 
 /// The document without the values for which the schemas of their plugins have no field.
-pub(super) fn fit_to_schemas(document: &Value, schemas: &BTreeMap<String, Schema>) -> Value {
-    let mut document = document.clone();
+pub(super) fn fit_to_schemas(mut document: Value, schemas: &BTreeMap<String, Schema>) -> Value {
     let entities = document.get_mut("plugins").and_then(Value::as_array_mut);
     for entity in entities.into_iter().flatten() {
         if let Some(schema) = entity["name"].as_str().and_then(|name| schemas.get(name))

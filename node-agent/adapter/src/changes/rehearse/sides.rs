@@ -65,7 +65,7 @@ impl Kong {
             Some(previewed) => self.describe_previewed_code(&former, previewed)?,
             None => former.clone(),
         };
-        let new_document = fit_to_schemas(plan.new_document(), &change.coming_schemas);
+        let new_document = fit_to_schemas(plan.new_document().clone(), &change.coming_schemas);
         Ok(Sides {
             former: self.set_up_side(plan, plan.document.clone(), &former, &new)?,
             new: self.set_up_side(plan, new_document, &new, &former)?,

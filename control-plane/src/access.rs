@@ -23,7 +23,7 @@ mod node_tokens;
 pub use acceptor::{AcceptedConnection, Acceptor, ConnectionPeer};
 pub use authorizer::{Authorizer, MAX_ANONYMOUS_MESSAGE, Permit};
 pub use caller::{
-    Caller, Privilege, caller, ensure_artifact_allowed, ensure_command_allowed,
+    Caller, Privilege, caller, can_read_secrets, ensure_artifact_allowed, ensure_command_allowed,
     ensure_group_allowed, ensure_own_node, ensure_role, no_caller,
 };
 pub use connection_limits::MAX_ANONYMOUS_CONNECTIONS;

@@ -231,6 +231,7 @@ async fn build_api(
         holdings: senders.holdings.subscribe(),
         dialer,
         keys: keys.clone(),
+        masker: Arc::default(),
     };
     let api = Api {
         consensus: consensus.clone(),
@@ -370,6 +371,7 @@ fn spawn_cancellable_tasks(
     let orchestrator = orchestrator::run(consensus.clone(), api.inventory.clone(), senders.report);
     tasks.spawn_cancellable(orchestrator.map(Ok));
     tasks.spawn_cancellable(publisher.clone().run(senders.views).map(Ok));
+    tasks.spawn_cancellable(api.clone().learn_former_values().map(Ok));
     tasks.spawn_cancellable(crate::absences::keep_logging(publisher.clone()).map(Ok));
     tasks.spawn_cancellable(api.clone().undo_harmful_revisions().map(Ok));
     tasks.spawn_cancellable(api.clone().drive_changes().map(Ok));

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use kctl_core::state::members::MemberAddress;
 use kctl_inventory::Inventory;
+use kctl_kong_config::secret::Masker;
 use kctl_net::network::{Dialer, MAX_MESSAGE};
 use kctl_net::tls::Keys;
 use kctl_raft::{Consensus, MemberInfo, PEER_TIMEOUTS};
@@ -20,6 +21,7 @@ use kctl_storage::artifacts::conditions;
 use kctl_storage::holdings::HoldingsByMember;
 use kctl_storage::vault;
 use kctl_views::ViewSources;
+use parking_lot::RwLock;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -43,12 +45,13 @@ pub struct StatusPublisher {
     pub holdings: watch::Receiver<HoldingsByMember>,
     pub dialer: Dialer,
     pub keys: Keys,
+    /// See [`ViewSources::masker`].
+    pub masker: Arc<RwLock<Masker>>,
 }
 
 impl StatusPublisher {
     /// The status as this member knows it. Only the leader knows the state of nodes.
     pub fn status(&self) -> StatusView {
-        let report = self.report.borrow().clone();
         let is_leader = self.is_leader();
         let empty_fleet = Fleet {
             leader_since: Timestamp::now(),
@@ -56,17 +59,13 @@ impl StatusPublisher {
         };
         // Read this first: locking the state twice on one thread deadlocks once a writer waits.
         let cluster = self.cluster();
-        self.consensus.with_state(|state| {
-            self.inventory.with_fleet(|fleet| {
-                let fleet = if is_leader { fleet } else { &empty_fleet };
-                ViewSources {
-                    state,
-                    fleet,
-                    report: &report,
-                    now: Timestamp::now(),
-                }
-                .status(cluster)
-            })
+        self.view(|sources| {
+            let fleet = if is_leader {
+                sources.fleet
+            } else {
+                &empty_fleet
+            };
+            ViewSources { fleet, ..sources }.status(cluster)
         })
     }
 
@@ -84,6 +83,7 @@ impl StatusPublisher {
                     fleet,
                     report: &report,
                     now: Timestamp::now(),
+                    masker: Some(&self.masker.read()),
                 })
             })
         })

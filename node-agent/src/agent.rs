@@ -167,6 +167,9 @@ impl Agent {
             // Report before acting, because an action can take long.
             let spec = self.ledger.record().spec.clone();
             let spec = spec.as_ref();
+            if let Some(spec) = spec {
+                self.gateway.mark_secret(&spec.secrets);
+            }
             self.monitor.on_turn(&*self.gateway, spec, &observed).await;
             let current_step = None;
             self.publish(spec, &observed, current_step);

@@ -272,7 +272,7 @@ impl Monitor {
     /// Takes a sample, and checks Kong's database if the sample has errors. Plugins throw errors as
     /// soon as the database is gone. Without this check, the new release would be blamed for them.
     async fn take_sample(&self, gateway: &dyn Traffic) -> Option<TrafficSample> {
-        let Some(sample) = gateway.sample_traffic() else {
+        let Some(sample) = gateway.sample_traffic().await else {
             self.recorder.lock().note_missing_sample();
             return None;
         };

@@ -8299,7 +8299,7 @@ pub struct GetChangeRequest {
     /// Leave out ChangeDetails.steps, which is cheaper for a client that polls.
     #[prost(bool, tag = "3")]
     pub brief: bool,
-    /// Do not mask the fields that had values from environment variables. Secret fields stay masked.
+    /// Mask only the fields that the schema or the group marks. Ignored for a viewer.
     #[prost(bool, tag = "6")]
     pub with_variable_values: bool,
 }

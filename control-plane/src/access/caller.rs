@@ -111,6 +111,11 @@ pub fn ensure_role(needed: Role, action: &str) -> Result<(), Fault> {
     }
 }
 
+/// Whether the caller may see the secret values of its group.
+pub fn can_read_secrets() -> bool {
+    ensure_role(Role::Operator, "reading secrets").is_ok()
+}
+
 pub(super) fn role_too_low(name: &str, role: Role, needed: Role, action: &str) -> Fault {
     Fault::new(
         Code::ROLE_TOO_LOW,

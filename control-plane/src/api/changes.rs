@@ -28,7 +28,7 @@ pub use self::driver::StepObstacles;
 use super::Api;
 use super::configs::parse_allowed_group;
 use super::plugin::started_response;
-use crate::access::ensure_role;
+use crate::access::{can_read_secrets, ensure_role};
 
 /// How often an undo is planned if the change that it takes back keeps moving on.
 const MAX_ATTEMPTS: usize = 5;
@@ -64,7 +64,7 @@ impl ChangeService for Api {
             }));
         }
         let mut details = self.describe_change(&group, request.id).await?;
-        if !request.with_variable_values {
+        if !(request.with_variable_values && can_read_secrets()) {
             self.mask_steps(&group, &mut details.steps);
         }
         Ok(Response::new(details))
@@ -208,7 +208,7 @@ impl Api {
 
     fn mask_steps(&self, group: &GroupName, steps: &mut [v1::ChangeStepDetails]) {
         for step in steps {
-            self.mask_variable_fields(group, &mut step.configs);
+            self.mask_unmarked(group, &mut step.configs);
         }
     }
 

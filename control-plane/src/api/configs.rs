@@ -14,6 +14,7 @@ mod apply;
 mod compare;
 mod edits;
 mod forecast;
+mod former_values;
 mod harm;
 mod rehearse;
 mod revert;
@@ -175,7 +176,7 @@ impl ConfigService for Api {
         if let Some(comparison) = &mut accepted.comparison {
             let advice = undone.as_ref().and_then(advise_revert_of_commit);
             comparison.warnings.extend(advice);
-            self.mask_variable_fields(&group, &mut comparison.changes);
+            self.mask_unmarked(&group, &mut comparison.changes);
         }
         Ok(Response::new(accepted))
     }
@@ -209,6 +210,7 @@ fn history_view(
         .collect();
     let denials = sources.denials(group);
     for view in &mut revisions {
+        sources.mask_stored(view.harm.iter_mut().map(|harm| &mut harm.message));
         view.denials = denials
             .iter()
             .find(|open| open.revision == view.number)

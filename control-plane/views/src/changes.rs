@@ -103,7 +103,8 @@ impl ViewSources<'_> {
             .iter()
             .find(|(_, state)| matches!(state, ChangeStepState::Failed | ChangeStepState::Partial))
             .map(|(step, _)| progress::explain_failure(self.state, group, step));
-        let failure = change.failure.clone().or(failure);
+        let mut failure = change.failure.clone().or(failure);
+        self.mask_stored(failure.iter_mut().map(|failure| &mut failure.message));
         let is_running = progress::is_running(self.state, group, change);
         let mut operations = change
             .steps

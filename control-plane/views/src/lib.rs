@@ -33,6 +33,7 @@ mod warnings;
 
 use kctl_core::state::changes::Change;
 use kctl_core::state::model::{ClusterState, Group};
+use kctl_kong_config::secret::Masker;
 use kctl_rollout::fleet::Fleet;
 use kctl_rollout::undo::UndoPlanner;
 use kctl_rollout::waiting::{WaitingOn, WaitingReport};
@@ -53,6 +54,8 @@ pub struct ViewSources<'a> {
     /// Why operations wait.
     pub report: &'a WaitingReport,
     pub now: Timestamp,
+    /// Knows the values that the agents of 0.5.0 and earlier may have quoted in stored errors.
+    pub masker: Option<&'a Masker>,
 }
 
 impl<'a> ViewSources<'a> {

@@ -83,7 +83,7 @@ impl ViewSources<'_> {
         step_view: impl Fn(&Step) -> v1::StepView,
     ) -> v1::OperationView {
         let traffic = self.traffic(operation).unwrap_or_default();
-        v1::OperationView {
+        let mut view = v1::OperationView {
             id: operation.id.to_string(),
             migrations_left: crate::migrations::list_left(operation),
             kind: if operation.policy.rehearsal_only {
@@ -138,7 +138,13 @@ impl ViewSources<'_> {
                 .get(&operation.group)
                 .and_then(|group| group.change_of_operation(&operation.id))
                 .map_or(0, |change| change.number),
-        }
+        };
+        let nodes = view.steps.iter_mut().flat_map(|step| &mut step.nodes);
+        self.mask_stored(nodes.map(|node| &mut node.message));
+        self.mask_stored(view.error.iter_mut().map(|error| &mut error.message));
+        self.mask_stored(view.waiting_on.iter_mut().map(|wait| &mut wait.message));
+        self.mask_stored(view.notes.iter_mut().map(|note| &mut note.reason));
+        view
     }
 
     fn step<'n>(

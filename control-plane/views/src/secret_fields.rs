@@ -1,12 +1,34 @@
-//! Masks the fields of a change that are declared secret, or come from `DECK_` variables.
+//! Masks the fields of a change that are declared secret, or come from `DECK_` variables, and the
+//! values in errors that older agents have reported.
 
 use std::collections::BTreeSet;
 
-use kctl_kong_config::secret::{self, MASK, Secrets, split_path};
+use kctl_kong_config::secret::{self, MASK, Secrets, mask_field, split_path};
 use kctl_kong_config::variables::KEYS_SUFFIX;
 use kctl_shared::configs::SecretFields;
 use kctl_shared::proto::v1;
 use serde_json::Value;
+
+use crate::ViewSources;
+
+/// Where the words of Kong or of a plugin begin. Older agents did not mark them otherwise.
+const QUOTE_MARKS: [&str; 3] = ["Kong said: ", ".lua:", "panic: "];
+
+impl ViewSources<'_> {
+    /// Masks the values that stored `messages` quote.
+    pub fn mask_stored<'m>(&self, messages: impl IntoIterator<Item = &'m mut String>) {
+        for message in messages {
+            let marks = QUOTE_MARKS.iter().filter_map(|mark| message.find(mark));
+            if let Some((masker, mark)) = self.masker.zip(marks.min()) {
+                // The quotation includes the path of a Lua file, so that its line stays readable.
+                let start = message[..mark].rfind(' ').unwrap_or(0);
+                let is_about = |plugin: &str| message.contains(plugin);
+                let masked = masker.mask(&message[start..].into(), is_about);
+                message.replace_range(start.., &masked);
+            }
+        }
+    }
+}
 
 pub fn mask_fields(change: &mut v1::ConfigChange, fields: &SecretFields) {
     let Some(paths) = fields.get(&change.plugin) else {
@@ -16,11 +38,9 @@ pub fn mask_fields(change: &mut v1::ConfigChange, fields: &SecretFields) {
     for field in &mut change.fields {
         if let Some(masked_path) = mask_keys_in_path(&field.path, paths) {
             field.path = masked_path;
-            field.old = mask_json(&field.old, mask_with_keys);
-            field.new = mask_json(&field.new, mask_with_keys);
+            mask_field(field, |_, value| mask_with_keys(value));
         } else if secrets.overlaps_secret(&split_path(&field.path)) {
-            field.old = mask_json(&field.old, secret::mask);
-            field.new = mask_json(&field.new, secret::mask);
+            mask_field(field, |_, value| secret::mask(value));
         }
     }
 }
@@ -40,12 +60,6 @@ fn mask_with_keys(value: &mut Value) {
     if !value.is_null() {
         *value = MASK.into();
     }
-}
-
-fn mask_json(json: &str, mask: fn(&mut Value)) -> String {
-    let mut value: Value = serde_json::from_str(json).unwrap_or_default();
-    mask(&mut value);
-    value.to_string()
 }
 
 #[cfg(test)]
@@ -73,5 +87,31 @@ mod tests {
             let field = &change.fields[0];
             assert_eq!(format!("{} {}", field.path, field.new), expected);
         }
+    }
+
+    #[test]
+    fn a_stored_error_loses_the_values_that_it_quotes_and_keeps_the_words_before() {
+        let mut masker = kctl_kong_config::secret::Masker::default();
+        let entity =
+            serde_json::json!({"name": "gate", "config": {"tenant": "shop", "dsn": "db://a:b@c"}});
+        masker.add_entity(&entity, &Secrets::NONE);
+        let sources = ViewSources {
+            state: &Default::default(),
+            fleet: &Default::default(),
+            report: &Default::default(),
+            now: Default::default(),
+            masker: Some(&masker),
+        };
+        let mut messages = [
+            "route shop: gate/handler.lua:7: no db://a:b@c for shop",
+            "gate denies all requests of route shop",
+        ]
+        .map(str::to_owned);
+        sources.mask_stored(&mut messages);
+        assert_eq!(
+            messages[0],
+            "route shop: gate/handler.lua:7: no **** for ****"
+        );
+        assert_eq!(messages[1], "gate denies all requests of route shop");
     }
 }

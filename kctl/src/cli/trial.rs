@@ -15,7 +15,7 @@ pub struct TryArgs {
     /// standard input; repeatable.
     #[arg(short = 'f', long = "file", value_name = "FILE")]
     pub files: Vec<PathBuf>,
-    /// Show the values of `DECK_` variables, instead of `****`.
+    /// Show the values of `DECK_` variables, and secrets in errors and logs, instead of `****`.
     #[arg(long)]
     pub show_env_values: bool,
     /// Fail for the errors of invented requests too.

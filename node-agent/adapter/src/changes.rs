@@ -62,8 +62,9 @@ impl Changes for Kong {
         mode: Preflight,
         plugins: &ConfigChecks,
     ) -> Result<PreflightCheck, Failure> {
-        self.unless_stopping(self.run_preflight(wanted, mode, plugins).await)
-            .await
+        let preflight = self.run_preflight(wanted, mode, plugins);
+        let (_, result) = tokio::join!(self.read_secrets(), preflight);
+        self.unless_stopping(result).await
     }
 
     async fn preflight_with_rehearsal(
@@ -73,9 +74,8 @@ impl Changes for Kong {
         plugins: &ConfigChecks,
         rehearsal: Rehearsal<'_>,
     ) -> Result<(PreflightCheck, RehearsalReports), Failure> {
-        let result = self
-            .run_preflight_and_rehearsal(wanted, mode, plugins, rehearsal)
-            .await;
+        let preflight = self.run_preflight_and_rehearsal(wanted, mode, plugins, rehearsal);
+        let (_, result) = tokio::join!(self.read_secrets(), preflight);
         self.unless_stopping(result).await
     }
 
@@ -140,14 +140,15 @@ impl Changes for Kong {
         let _change_guard = self.changes.lock().await;
         self.detect_version().await.map_err(EnactError::Refused)?;
 
-        // Read two things while the old release still runs:
+        // Read three things while the old release still runs:
+        // - The secrets that a failure may quote.
         // - The configured values for which the new release has no field.
         // - The configuration that each data plane runs, to tell later which ones are behind: a new
         //   schema changes what they receive. The change continues even if this request fails.
-        let record_planes = tokio::time::timeout(
-            self.optional_request_timeout(intent.purpose),
-            self.record_data_planes(),
-        );
+        let record_planes =
+            tokio::time::timeout(self.optional_request_timeout(intent.purpose), async {
+                tokio::join!(self.record_data_planes(), self.read_secrets())
+            });
         let (dropped_values, _planes_result) = tokio::join!(
             self.find_dropped_values(wanted, before, intent),
             record_planes
@@ -187,6 +188,7 @@ impl Changes for Kong {
         let Some(_change_guard) = self.changes.try_lock() else {
             return Ok(());
         };
+        self.read_secrets().await;
         self.finish_migrations_if_due().await
     }
 }

@@ -6,7 +6,8 @@
 //!
 //! `changes`, `entities`, `runtime` and `traffic` each implement the traits of one job, and
 //! `installation` tells them how to run Kong. Each of the five keeps its locks in its own
-//! `state.rs`, where no other job can reach them. `api_clients` and `conf_edit` serve all jobs.
+//! `state.rs`, where no other job can reach them. `api_clients`, `conf_edit` and `secrets` serve
+//! all jobs.
 //!
 //! Kong's configuration exists in three places, which may differ: in kong.conf, in the *prepared*
 //! files that `kong prepare` renders into the prefix, and in the running workers. A reload
@@ -23,6 +24,7 @@ mod entities;
 mod installation;
 mod notices;
 mod runtime;
+mod secrets;
 mod traffic;
 
 use std::path::Path;
@@ -36,6 +38,7 @@ use kctl_kong::process::{ProcessTree, supervised};
 use kctl_kong::scratch::{self, preflight};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
+use parking_lot::Mutex;
 
 use self::adapter_state::AdapterStateFile;
 pub use self::changes::boot_check::LoadVerdict;
@@ -44,6 +47,7 @@ use self::entities::state::EntityState;
 use self::installation::state::InstallationState;
 use self::notices::Notices;
 use self::runtime::state::RuntimeState;
+use self::secrets::SecretState;
 use self::traffic::state::TrafficState;
 
 /// Limits on time and memory.
@@ -81,6 +85,7 @@ pub struct Kong {
     /// Recognizes kctl's entries in `lua_package_path`.
     managed_path: ManagedLuaPath,
     notices: Notices,
+    secrets: Mutex<SecretState>,
 
     installation: InstallationState,
     changes: ChangeState,
@@ -114,6 +119,7 @@ impl Kong {
             state_file,
             managed_path,
             notices: Notices::default(),
+            secrets: Mutex::default(),
             changes: ChangeState::default(),
             runtime: RuntimeState::default(),
             entities: EntityState::default(),

@@ -13,6 +13,7 @@ use async_trait::async_trait;
 use kctl_agent_core::gateway::{KongObservation, Runtime};
 use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong::process::{ProcessTree, supervised};
+use kctl_shared::configs::SecretFields;
 use kctl_shared::spec::Failure;
 
 use crate::Kong;
@@ -27,6 +28,10 @@ impl Runtime for Kong {
         )
         .await;
         observation
+    }
+
+    fn mark_secret(&self, fields: &SecretFields) {
+        self.secrets.lock().marked.clone_from(fields);
     }
 
     fn old_workers(&self) -> u32 {

@@ -38,7 +38,7 @@ mod upstreams;
 mod witness;
 
 use async_trait::async_trait;
-use kctl_agent_core::gateway::{Pace, RouteSets, Traffic, TrafficSample};
+use kctl_agent_core::gateway::{Pace, RouteSets, ServerExit, Traffic, TrafficSample};
 use kctl_kong::admin_api::listen::{Listener, Server};
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::process::{self, ProcessTree};
@@ -51,7 +51,7 @@ use tokio::time::Instant;
 
 use self::listeners::has_proxy;
 pub(crate) use self::sampler::list_modules;
-use self::sampler::{Sampler, WorkerSet};
+use self::sampler::{RawErrors, Sampler, WorkerSet};
 use crate::Kong;
 
 #[async_trait]
@@ -63,49 +63,23 @@ impl Traffic for Kong {
         }
     }
 
-    fn sample_traffic(&self) -> Option<TrafficSample> {
-        let prepared = self.read_prepared_cached().ok()?;
-        let tree = ProcessTree::of(self.prefix()).filter(|tree| !tree.stopped)?;
-        let sampler = &mut *self.traffic.sampler();
-        let mut sample = TrafficSample {
-            // Whether this Kong loads a change by a restart instead of a reload.
-            restarts: self.must_restart(),
-            config_delay_ms: prepared.config_delay_ms(),
-            ..TrafficSample::default()
-        };
-
-        let is_first_sample = sampler.worker_set.is_none();
-        self.follow_workers(sampler, &prepared, &tree);
-        if is_first_sample {
-            sample.history = Some(self.read_history(sampler, &prepared, &tree, &mut sample));
+    async fn sample_traffic(&self) -> Option<TrafficSample> {
+        let (mut sample, raw) = self.read_sample()?;
+        if !raw.past.is_empty() || !raw.exited.is_empty() {
+            self.read_secrets().await;
         }
-        let master = tree.master.pid;
-        if sampler.has_regained_access_log(master) {
-            sampler.open_logs(self.prefix(), &prepared, master);
-        }
-        let log_inputs =
-            sampler.read_into(&mut sample, &prepared, master, &mut self.traffic.routes());
-
-        self.add_workers(&mut sample, tree);
-        self.explain_memory(&prepared, &mut sample);
-        if has_crash_in_newest_worker_set(&sample) {
-            sampler.crashed_at = Some(Instant::now());
-        }
-
-        let mut readings = self.traffic.gauges();
-        self.add_requests_and_responses(sampler, &mut readings, log_inputs, master, &mut sample);
-
-        // A Kong with neither an HTTP nor a stream proxy has no requests, so its count of zero is
-        // complete.
-        if !has_proxy(&prepared) {
-            sample.is_counted = true;
-        }
-        // The blind spots so far are about HTTP requests, which need an HTTP proxy.
-        if matches!(prepared.listener(Server::Proxy), Listener::Off) {
-            sample.blind_spots = BlindSpots::default();
-        }
-        if let Some(proxy) = &sampler.stream_proxy {
-            proxy.add_blind_spots(&mut sample.blind_spots, Timestamp::now());
+        sample.errors = self.mask_errors(raw.uncaught).await;
+        sample.logged = self.mask_errors(raw.logged).await;
+        sample.exits = Vec::from_iter(raw.exited.iter().map(|server| ServerExit {
+            plugin: server.plugin.clone(),
+            release: server.digest,
+            message: format!("its server {}", server.describe_exit()),
+        }));
+        // These may quote a value that has been replaced since, so no reading covers them.
+        for (at, error) in raw.past {
+            let message = error.mask(None);
+            let errors = &mut sample.history.as_mut()?.errors;
+            errors.push((at, error.with_message(message)));
         }
         Some(sample)
     }
@@ -137,6 +111,53 @@ impl Traffic for Kong {
 }
 
 impl Kong {
+    fn read_sample(&self) -> Option<(TrafficSample, RawErrors)> {
+        let prepared = self.read_prepared_cached().ok()?;
+        let tree = ProcessTree::of(self.prefix()).filter(|tree| !tree.stopped)?;
+        let sampler = &mut *self.traffic.sampler();
+        let mut sample = TrafficSample {
+            // Whether this Kong loads a change by a restart instead of a reload.
+            restarts: self.must_restart(),
+            config_delay_ms: prepared.config_delay_ms(),
+            ..TrafficSample::default()
+        };
+
+        let is_first_sample = sampler.worker_set.is_none();
+        self.follow_workers(sampler, &prepared, &tree);
+        if is_first_sample {
+            sample.history = Some(self.read_history(sampler, &prepared, &tree, &mut sample));
+        }
+        let master = tree.master.pid;
+        if sampler.has_regained_access_log(master) {
+            sampler.open_logs(self.prefix(), &prepared, master);
+        }
+        let log_inputs =
+            sampler.read_into(&mut sample, &prepared, master, &mut self.traffic.routes());
+
+        self.add_workers(&mut sample, &sampler.raw, tree);
+        self.explain_memory(&prepared, &mut sample);
+        if has_crash_in_newest_worker_set(&sample) {
+            sampler.crashed_at = Some(Instant::now());
+        }
+
+        let mut readings = self.traffic.gauges();
+        self.add_requests_and_responses(sampler, &mut readings, log_inputs, master, &mut sample);
+
+        // A Kong with neither an HTTP nor a stream proxy has no requests, so its count of zero is
+        // complete.
+        if !has_proxy(&prepared) {
+            sample.is_counted = true;
+        }
+        // The blind spots so far are about HTTP requests, which need an HTTP proxy.
+        if matches!(prepared.listener(Server::Proxy), Listener::Off) {
+            sample.blind_spots = BlindSpots::default();
+        }
+        if let Some(proxy) = &sampler.stream_proxy {
+            proxy.add_blind_spots(&mut sample.blind_spots, Timestamp::now());
+        }
+        Some((sample, std::mem::take(&mut sampler.raw)))
+    }
+
     /// Combines what the logs say with nginx's request counter and the last scrape of `/metrics`.
     fn add_requests_and_responses(
         &self,
@@ -206,9 +227,9 @@ impl Kong {
 
     /// Adds the workers and their memory to a sample that already has its log entries. Drops the
     /// logged crashes of workers that still serve.
-    fn add_workers(&self, sample: &mut TrafficSample, mut tree: ProcessTree) {
+    fn add_workers(&self, sample: &mut TrafficSample, raw: &RawErrors, mut tree: ProcessTree) {
         // List the workers again: one that started a moment ago may have written a log entry.
-        let has_entries = sample.errors.len() + sample.crashes.len() + sample.logged.len() > 0;
+        let has_entries = raw.uncaught.len() + sample.crashes.len() + raw.logged.len() > 0;
         if has_entries && let Some(latest) = ProcessTree::of(self.prefix()) {
             tree = latest;
         }

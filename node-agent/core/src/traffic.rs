@@ -4,5 +4,5 @@
 mod activity;
 pub mod recorder;
 mod routes;
-mod tally;
+pub mod tally;
 mod workers;

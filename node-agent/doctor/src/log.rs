@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use kctl_kong::logs::entry::{self, Entry, Level};
 use kctl_kong::logs::error_log::{self, LoggedError};
 use kctl_kong::phrases;
+use kctl_kong::secrets::mask;
 
 use super::facts::LogMessages;
 
@@ -78,7 +79,7 @@ fn record_entry(messages: &mut LogMessages, entry: &Entry<'_>, writers: &Writers
     let may_be_current_worker = writers.may_be_current_worker(entry.pid);
     if may_be_current_worker && let Some(why) = error_log::parse_iterator_failure(entry) {
         // Kong could not rebuild its plugins iterator, and so ignores changed configurations.
-        messages.stale_iterator = Some(why);
+        messages.stale_iterator = Some(mask(&why));
         return;
     }
     let Some(error) = error_log::classify_error(entry) else {
@@ -100,18 +101,18 @@ fn record_entry(messages: &mut LogMessages, entry: &Entry<'_>, writers: &Writers
 /// latest is, unless it only follows from an earlier one.
 fn record_error(messages: &mut LogMessages, error: LoggedError) {
     match error {
-        LoggedError::InitFailed(text) => messages.reload_error = Some(text),
+        LoggedError::InitFailed(text) => messages.reload_error = Some(mask(&text)),
         // nginx logs this after retrying a bind. The earlier message names the address.
         LoggedError::Emergency(text) if text.contains(phrases::GAVE_UP_BINDING) => {
-            messages.emergency.get_or_insert(text);
+            messages.emergency.get_or_insert(mask(&text));
         }
-        LoggedError::Emergency(text) => messages.emergency = Some(text),
+        LoggedError::Emergency(text) => messages.emergency = Some(mask(&text)),
         LoggedError::WorkerInit(text) | LoggedError::Unsafe(text) => {
-            messages.worker_init.get_or_insert(text);
+            messages.worker_init.get_or_insert(mask(&text));
         }
         // Lua logs this for a module that has failed before, without the cause.
         LoggedError::Runtime(text) if text.contains(phrases::MODULE_FAILED_BEFORE) => {}
-        LoggedError::Runtime(text) => messages.runtime = Some(text),
+        LoggedError::Runtime(text) => messages.runtime = Some(mask(&text)),
     }
 }
 

@@ -198,7 +198,7 @@ impl AdminApi {
             (StatusCode::OK, _) => Readiness::Ready,
             (StatusCode::NOT_FOUND, _) => Readiness::Unknown,
             (_, None | Some("")) => Readiness::NotReady(status.to_string()),
-            (_, Some(reason)) => Readiness::NotReady(reason.to_owned()),
+            (_, Some(_)) => Readiness::NotReady(error_excerpt(&body)),
         })
     }
 
@@ -342,19 +342,17 @@ impl AdminApi {
             entity.id
         );
         let (status, body) = self.send(Method::PUT, &path, Some(&entity.body)).await?;
-        // Kong's validators quote values, which may be secret, and read-only users see the message.
-        // Mask the values before the message is shortened, because a cut value would not match.
-        let sent = serde_json::from_str(&entity.body).unwrap_or_default();
-        let message = Secrets::all()
-            .scrub(&sent, &error_message(&body))
-            .into_bytes();
+        let message = error_message(&body);
         match status {
             StatusCode::OK | StatusCode::CREATED => Ok(()),
             // "not enabled" is temporary: the worker that answered has not loaded the plugin yet.
-            _ if is_refusal(status) && !error_excerpt(&message).contains(phrases::NOT_ENABLED) => {
-                Err(Failure::new(Code::ENTITY_REFUSED, error_excerpt(&message)))
+            _ if is_refusal(status) && !message.contains(phrases::NOT_ENABLED) => {
+                // The viewers of all groups see the message, so no value may stay in it.
+                let sent = serde_json::from_str(&entity.body).unwrap_or_default();
+                let message = to_printable_line(&Secrets::all().scrub(&sent, &message));
+                Err(Failure::new(Code::ENTITY_REFUSED, message))
             }
-            _ => Err(status_failure(&format!("PUT {path}"), status, &message)),
+            _ => Err(status_failure(&format!("PUT {path}"), status, &body)),
         }
     }
 

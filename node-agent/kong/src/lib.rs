@@ -11,6 +11,7 @@
 //! | [`conf`] | Its configuration files, and what it renders from them |
 //! | [`process`] | Its running processes, and what starts them |
 //! | [`logs`], [`phrases`] | Its logs and messages, and the words by which kctl recognizes them |
+//! | [`secrets`] | Masks the values that those messages quote |
 //! | [`admin_api`] | Its HTTP APIs |
 //! | [`entities`] | Plugin entities outside the Admin API: in files, in caches and on data planes |
 //! | [`slot`] | Where the files of a release are |
@@ -28,5 +29,6 @@ pub mod logs;
 pub mod phrases;
 pub mod process;
 pub mod scratch;
+pub mod secrets;
 pub mod servers;
 pub mod slot;

@@ -29,8 +29,8 @@ mod stable;
 
 use std::collections::BTreeSet;
 
+use kctl_kong_config::secret::signs::compile;
 use kctl_shared::name::PluginName;
-use regex::Regex;
 use serde_json::Value;
 
 pub use self::alignment::{ChangedValue, ChangedValues};
@@ -61,10 +61,6 @@ pub fn remove_plugins(document: &Value, plugins: &BTreeSet<PluginName>) -> Value
         rows.retain(|row| plugins.iter().all(|plugin| row["name"] != plugin.as_str()));
     }
     document
-}
-
-fn compile(pattern: &str) -> Regex {
-    Regex::new(pattern).expect("the pattern is a valid constant")
 }
 
 #[cfg(test)]

@@ -39,7 +39,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 pub use self::command::write_command;
-pub(crate) use self::configured::list_derived_values;
+pub(crate) use self::configured::{list_derived_values, list_secrets};
 pub use self::naming::{describe, measure};
 use self::queue::{Cost, MAX_COST, SHRINKING};
 use self::recipe::{Edit, Edits};

@@ -182,6 +182,22 @@ pub enum Holder {
 }
 
 impl Request {
+    /// Its headers, path and body, and the bodies of its stubs' answers.
+    pub(crate) fn list_texts(&self) -> Vec<String> {
+        let replies = self
+            .stubs
+            .service
+            .reply()
+            .into_iter()
+            .chain([&self.stubs.upstream]);
+        let headers = self.head.headers.iter();
+        headers
+            .map(|(name, value)| format!("{name}: {value}"))
+            .chain([self.head.path.clone(), self.body.clone()])
+            .chain(replies.map(|reply| reply.body.clone()))
+            .collect()
+    }
+
     /// The configuration that a generated request tests; `None` for a probe.
     pub fn sample(&self) -> Option<&Sample> {
         match &self.origin {

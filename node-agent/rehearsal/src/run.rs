@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_kong_config::secret::KongText;
 use serde::{Deserialize, Serialize};
 
 /// The record of one Kong, from its start to its end.
@@ -160,11 +161,18 @@ pub struct Call {
     /// The plugin answered the request in place of the upstream.
     pub has_answered: bool,
     /// An uncaught error, as Lua words it.
-    pub error: Option<String>,
+    pub error: Option<KongText>,
     /// With an error: the texts in the plugin's configuration, including values from vaults.
     pub secrets: Vec<String>,
     /// What the call used before it returned, answered or threw.
     pub needs: BTreeSet<Need>,
+}
+
+impl Call {
+    /// The error with its secrets, for the parsers of this crate.
+    pub(crate) fn expose_error(&self) -> Option<&str> {
+        self.error.as_ref().map(KongText::expose)
+    }
 }
 
 /// In the order in which Kong runs them. Behaviour files store these names.

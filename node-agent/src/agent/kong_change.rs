@@ -141,7 +141,6 @@ fn build_intent(plugins: &BTreeMap<PluginName, Grant>, spec: Option<&NodeSpec>) 
     Intent {
         purpose: purpose(plugins, spec),
         operations: operations.collect(),
-        secrets: spec.map(|spec| spec.secrets.clone()).unwrap_or_default(),
     }
 }
 

@@ -233,11 +233,6 @@ fn select_config_checks(
 fn build_config_check(plugin: &PluginName, spec: &NodeSpec) -> ConfigCheck {
     let goes_back = spec.purpose(plugin).goes_back();
     ConfigCheck {
-        secrets: spec
-            .secrets
-            .get(plugin.as_str())
-            .cloned()
-            .unwrap_or_default(),
         goes_back,
         // An earlier release may lack fields that are configured now. That must not block a
         // rollback.

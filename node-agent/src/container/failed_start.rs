@@ -16,6 +16,7 @@ use kctl_kong::logs::entry;
 use kctl_kong::logs::kong_messages::{self, quote};
 use kctl_kong::logs::subject::find_plugin_name;
 use kctl_kong::phrases;
+use kctl_kong_config::secret::KongText;
 use kctl_shared::codes::Code;
 use kctl_shared::proto::agent as pb;
 
@@ -70,8 +71,8 @@ impl Stderr {
     /// Finds the plugin that Kong's last error is about.
     fn find_culprit(&self, plugins: &WantedPlugins) -> Option<Culprit> {
         let message = kong_messages::extract_message(&self.0);
-        let plugin =
-            find_plugin_name(&message).or_else(|| find_directive_owner(&message, plugins))?;
+        let text = message.expose();
+        let plugin = find_plugin_name(text).or_else(|| find_directive_owner(text, plugins))?;
         Some(Culprit { plugin, message })
     }
 }
@@ -80,7 +81,7 @@ impl Stderr {
 struct Culprit {
     plugin: String,
     /// Kong's last error.
-    message: String,
+    message: KongText,
 }
 
 /// Finds the plugin that sets the nginx directive which `message` is about, such as:
@@ -196,5 +197,10 @@ async fn read_kong_version(config: &Config) -> Option<String> {
         .run(&["version"], &Environment::new(), VERSION_TIMEOUT)
         .await
         .ok()?;
-    Some(Dialect::of(&output.stdout).ok()?.version.to_string())
+    Some(
+        Dialect::of(output.stdout.expose())
+            .ok()?
+            .version
+            .to_string(),
+    )
 }

@@ -12,7 +12,6 @@
 //! database, every agent writes its own declarative file.
 
 pub mod exchange;
-mod messages;
 mod permission;
 mod question;
 mod rehearsal;

@@ -14,7 +14,7 @@ use serde_json::{Map, Value};
 
 use crate::canonical::{canonical_field, canonicalize, default_value, minimize};
 use crate::schema::{Field, Kind, Record, Schema};
-use crate::secret::{Secrets, child_path, mask};
+use crate::secret::{Secrets, child_path, mask, mask_by_signs};
 
 /// A value whose field the schema lacks.
 #[derive(Clone, Debug, PartialEq)]
@@ -187,6 +187,7 @@ pub fn find_losses(from: &Schema, to: &Schema, config: &Map<String, Value>) -> V
         if secrets.overlaps_secret(&path) {
             mask(&mut value);
         }
+        mask_by_signs(&path.join("."), &mut value);
         let is_default = non_default_losses.iter().all(|other| other.path != path);
         losses.push(Loss {
             path: path.join("."),

@@ -1,22 +1,30 @@
-//! Secret fields of a plugin's configuration: which they are, and how they are masked.
+//! Defines what a secret is, and masks secrets in configurations and in texts.
+//!
+//! A value is secret if the schema or the group marks its field ([`Secrets`]), or if it has the
+//! [`signs`] of one. A [`Masker`] removes such values from a [`KongText`].
 //!
 //! A path starts with `config` and has dots between its parts; `*` stands for every element of a
 //! list and every key of a map: `config.targets.*.key`. Everything below a secret path is secret
 //! too.
 
+mod finder;
+mod masker;
+pub mod signs;
+
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use kctl_shared::proto::v1::ConfigFieldChange;
 use serde_json::{Map, Value};
 
+pub use self::finder::{Finder, MIN_DISTINCTIVE_BYTES};
+pub use self::masker::{KongText, Masker};
 use crate::PackedJson;
 use crate::schema::{AliasTarget, Field, Kind, Record, Schema};
 
 /// Stands for a secret value. In a configuration that a user writes it means: keep the value that
 /// Kong has.
 pub const MASK: &str = "****";
-/// A shorter secret is masked in a text only where it is a whole word.
-const SHORT_SECRET_BYTES: usize = 6;
 
 /// The secret fields of one plugin.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -109,21 +117,48 @@ impl Secrets {
         self.paths.iter().any(|secret| overlap(secret, path))
     }
 
-    /// Replaces the secrets of `body` in a text, such as a message of Kong's validator that quotes
-    /// them.
-    pub fn scrub(&self, body: &Value, text: &str) -> String {
-        let mut secrets = Vec::new();
-        self.collect_secret_values(&[], body, &mut secrets);
-        // Longer ones first, because one secret can contain another.
-        secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
-        let (short, long): (Vec<_>, Vec<_>) = secrets
-            .iter()
-            .partition(|secret| secret.len() < SHORT_SECRET_BYTES);
-        short
-            .into_iter()
-            .fold(mask_all(text, long), |text, secret| {
-                mask_word(&text, secret)
-            })
+    /// Masks the secrets of the plugin entity `body` in a text that is only about it, such as a
+    /// message of Kong's validator.
+    pub fn scrub(&self, body: &Value, text: &KongText) -> String {
+        let mut masker = Masker::default();
+        self.classify(body, |value, is_secret| {
+            if is_secret {
+                masker.add_secret(value);
+            }
+        });
+        masker.mask(text, |_| false)
+    }
+
+    /// Calls `visit` with each text and number in the `config` of `body`, and with whether it is
+    /// secret. A secret inside a public text gets a call of its own.
+    fn classify(&self, body: &Value, mut visit: impl FnMut(&str, bool)) {
+        let mut config = body["config"].clone();
+        visit_leaves(&mut split_path("config"), &mut config, &mut |path, leaf| {
+            let Some(text) = read_leaf(leaf) else { return };
+            visit(&text, self.is_secret(path));
+            for secret in signs::find_embedded(&text)
+                .iter()
+                .chain(self.list_secret_keys(path))
+            {
+                visit(secret, true);
+            }
+        });
+    }
+
+    /// The keys of maps in `path` that are secrets themselves, as in `config.api_keys.a1b2c3`.
+    fn list_secret_keys<'a>(&self, path: &'a [String]) -> impl Iterator<Item = &'a String> {
+        let is_secret_key = move |(depth, key): &(usize, &String)| {
+            let is_field_name = key.chars().all(|c| c.is_lowercase() || c == '_');
+            !is_field_name && signs::looks_generated(key) && self.is_secret(&path[..*depth])
+        };
+        path.iter()
+            .enumerate()
+            .filter(is_secret_key)
+            .map(|(_, key)| key)
+    }
+
+    fn is_secret(&self, path: &[String]) -> bool {
+        self.is_within_secret(path) || signs::leads_to_secret(path)
     }
 
     /// Whether the body of a plugin entity has a secret value that is not masked.
@@ -131,31 +166,6 @@ impl Secrets {
         let mut masked = body.clone();
         self.mask(&mut masked);
         masked != *body
-    }
-
-    /// Appends the secret strings and numbers in `value`, which lies at `path`, to `secrets`.
-    fn collect_secret_values(&self, path: &[String], value: &Value, secrets: &mut Vec<String>) {
-        match value {
-            Value::Object(map) => {
-                for (key, inner) in map {
-                    self.collect_secret_values(&child_path(path, key), inner, secrets);
-                }
-            }
-            Value::Array(list) => {
-                for (index, inner) in list.iter().enumerate() {
-                    self.collect_secret_values(
-                        &child_path(path, &index.to_string()),
-                        inner,
-                        secrets,
-                    );
-                }
-            }
-            Value::Null | Value::Bool(_) => {}
-            _ if is_vault_reference(value) || !self.is_within_secret(path) => {}
-            Value::String(text) if text.is_empty() => {}
-            Value::String(text) => secrets.push(text.clone()),
-            Value::Number(number) => secrets.push(number.to_string()),
-        }
     }
 
     /// Whether `path` is a secret path or lies below one.
@@ -178,28 +188,71 @@ impl Secrets {
     }
 
     fn mask_below(&self, path: &mut Vec<String>, value: &mut Value) {
-        if self.is_within_secret(path) {
-            return mask(value);
-        }
-        let inner: Vec<(String, &mut Value)> = match value {
-            Value::Object(map) => map
-                .iter_mut()
-                .map(|(key, value)| (key.clone(), value))
-                .collect(),
-            Value::Array(list) => list
-                .iter_mut()
-                .enumerate()
-                .map(|(index, value)| (index.to_string(), value))
-                .collect(),
-            _ => return,
-        };
-        for (part, value) in inner {
-            path.push(part);
-            if self.overlaps_secret(path) {
-                self.mask_below(path, value);
+        visit_leaves(path, value, &mut |path, leaf| {
+            if self.is_within_secret(path) {
+                mask(leaf);
             }
-            path.pop();
+        });
+    }
+}
+
+/// Calls `visit` with each single value in `value`, which lies at `path`.
+fn visit_leaves(
+    path: &mut Vec<String>,
+    value: &mut Value,
+    visit: &mut impl FnMut(&[String], &mut Value),
+) {
+    let inner: Vec<(String, &mut Value)> = match value {
+        Value::Object(map) => Vec::from_iter(map.iter_mut().map(|(k, v)| (k.clone(), v))),
+        Value::Array(list) => (0..).map(|index| index.to_string()).zip(list).collect(),
+        leaf => return visit(path, leaf),
+    };
+    for (part, value) in inner {
+        path.push(part);
+        visit_leaves(path, value, visit);
+        path.pop();
+    }
+}
+
+/// `None` for a value that cannot be a secret: null, a boolean or a reference to a vault.
+fn read_leaf(leaf: &Value) -> Option<String> {
+    match leaf {
+        Value::String(text) if !is_vault_reference(leaf) => Some(text.clone()),
+        Value::Number(number) => Some(number.to_string()),
+        _ => None,
+    }
+}
+
+/// Masks what has the [`signs`] of a secret in the value of the field `path`. The result is only
+/// for display: Kong cannot fill in a value that is masked in part.
+pub fn mask_by_signs(path: &str, value: &mut Value) {
+    visit_leaves(&mut split_path(path), value, &mut |path, leaf| {
+        let Some(text) = read_leaf(leaf) else { return };
+        // A number such as `max_tokens` has the name of a secret by chance.
+        let is_limit = leaf.is_number() && text.len() < MIN_DISTINCTIVE_BYTES;
+        if signs::leads_to_secret(path) && !is_limit {
+            mask(leaf);
+        } else if leaf.is_string() {
+            let secrets = Finder::from_iter(signs::find_embedded(&text));
+            *leaf = secrets.mask(&text).into();
         }
+    });
+}
+
+/// As [`mask_by_signs`], for both values of a field and for its path.
+pub fn mask_field_by_signs(field: &mut ConfigFieldChange) {
+    mask_field(field, mask_by_signs);
+    for key in Secrets::NONE.list_secret_keys(&split_path(&field.path)) {
+        field.path = field.path.replace(key, MASK);
+    }
+}
+
+/// Applies `mask` to the old and the new value of a field, which are JSON.
+pub fn mask_field(field: &mut ConfigFieldChange, mask: impl Fn(&str, &mut Value)) {
+    for json in [&mut field.old, &mut field.new] {
+        let mut value = serde_json::from_str(json).unwrap_or_default();
+        mask(&field.path, &mut value);
+        *json = value.to_string();
     }
 }
 
@@ -219,15 +272,6 @@ fn overlap(secret: &[String], path: &[String]) -> bool {
         .all(|(secret, part)| secret == "*" || secret == part)
 }
 
-/// Masks all `secrets` at once. One after the other, a mask could cut the next secret in two.
-pub fn mask_all<'a>(text: &str, secrets: impl IntoIterator<Item = &'a String>) -> String {
-    let ranges = secrets
-        .into_iter()
-        .flat_map(|secret| text.match_indices(secret.as_str()))
-        .map(|(start, secret)| start..start + secret.len());
-    mask_ranges(text, ranges.collect())
-}
-
 /// Overlapping ranges share one mask.
 pub fn mask_ranges(text: &str, mut ranges: Vec<Range<usize>>) -> String {
     ranges.sort_by_key(|range| range.start);
@@ -240,22 +284,6 @@ pub fn mask_ranges(text: &str, mut ranges: Vec<Range<usize>>) -> String {
         done = done.max(range.end);
     }
     masked + &text[done..]
-}
-
-/// Masks a short `secret` only as a word of its own, because other words may contain it by chance.
-fn mask_word(text: &str, secret: &str) -> String {
-    let mut out = String::new();
-    let mut copied_until = 0;
-    for (at, _) in text.match_indices(secret) {
-        let is_inside_word = text[..at].ends_with(char::is_alphanumeric)
-            || text[at + secret.len()..].starts_with(char::is_alphanumeric);
-        if is_inside_word {
-            continue;
-        }
-        out.extend([&text[copied_until..at], MASK]);
-        copied_until = at + secret.len();
-    }
-    out + &text[copied_until..]
 }
 
 /// Replaces every single value in `value` by the mask, except null and references to vaults.
@@ -351,10 +379,47 @@ mod tests {
     }
 
     #[test]
+    fn a_plan_masks_what_has_the_signs_of_a_secret() {
+        for (path, value, shown) in [
+            (
+                "add.headers",
+                json!(["Authorization: Bearer abc", "X-Env: live"]),
+                r#"add.headers ["Authorization: ****","X-Env: live"]"#,
+            ),
+            (
+                "url",
+                json!("https://app:pw@db.test/?token=abc&page=2"),
+                r#"url "https://app:****@db.test/?token=****&page=2""#,
+            ),
+            ("auth.user", json!("app"), r#"auth.user "****""#),
+            ("auth.timeout", json!("5s"), r#"auth.timeout "5s""#),
+            ("max_tokens", json!(4096), "max_tokens 4096"),
+            (
+                "api_keys.sk-a1b2c3",
+                json!("ann"),
+                r#"api_keys.**** "****""#,
+            ),
+            (
+                "key",
+                json!("{vault://env/key}"),
+                r#"key "{vault://env/key}""#,
+            ),
+        ] {
+            let mut field = ConfigFieldChange {
+                path: path.into(),
+                old: "null".into(),
+                new: value.to_string(),
+            };
+            mask_field_by_signs(&mut field);
+            assert_eq!(format!("{} {}", field.path, field.new), shown);
+        }
+    }
+
+    #[test]
     fn overlapping_secrets_leave_no_part_in_a_message() {
         let body = json!({"config": {"a": "north-gate", "b": "gate-keeper"}});
         assert_eq!(
-            Secrets::all().scrub(&body, "bad north-gate-keeper!"),
+            Secrets::all().scrub(&body, &"bad north-gate-keeper!".into()),
             "bad ****!"
         );
     }

@@ -78,5 +78,5 @@ fn read_error_log(log: &str) {
     }
     black_box(error_log::recent_entries(log, Duration::ZERO).count());
     let message = kong_messages::extract_message(&entry::without_requests(log));
-    black_box(subject::find_plugin_name(&message));
+    black_box(subject::find_plugin_name(message.expose()));
 }

@@ -138,6 +138,7 @@ impl Member {
     pub fn view<R>(&self, now: Timestamp, read: impl FnOnce(ViewSources<'_>) -> R) -> R {
         self.inventory.with_fleet(|fleet| {
             read(ViewSources {
+                masker: None,
                 state: &self.state,
                 fleet,
                 report: &Default::default(),

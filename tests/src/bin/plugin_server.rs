@@ -47,7 +47,9 @@ fn main() -> io::Result<()> {
 }
 
 fn print_description(name: &str, version: &str) -> io::Result<()> {
-    let config = json!({"type": "record", "fields": [{"key": {"type": "string"}}]});
+    // Either field has the key. Plans mask only the first.
+    let fields = json!([{"key": {"type": "string"}}, {"word": {"type": "string"}}]);
+    let config = json!({"type": "record", "fields": fields});
     let priority = std::env::var("AUTH_PRIORITY")
         .ok()
         .and_then(|text| text.parse().ok());
@@ -116,19 +118,25 @@ fn answer(mut stream: &UnixStream, panics_every: Option<u64>) -> io::Result<()> 
     BufReader::new(stream).read_line(&mut line)?;
     let request: Value = serde_json::from_str(&line)?;
 
+    let config = &request["config"];
     let number = REQUESTS.fetch_add(1, Ordering::Relaxed) + 1;
     // The requests of a rehearsal have no key, so only the clients of a test cause a panic.
     let is_from_client = !request["headers"]["x-key"].is_null();
     if is_from_client && panics_every.is_some_and(|requests| number.is_multiple_of(requests)) {
         // The output and exit code of a panic in Go.
         eprintln!(
-            "panic: the plugin fails\n\n\
+            "panic: the plugin fails with {config}\n\n\
              goroutine 7 [running]:\n\
              main.Config.Access()\n\
              \t/src/main.go:41 +0x2b4"
         );
         std::process::exit(2);
     }
-    let has_key = request["headers"]["x-key"] == request["config"]["key"];
+    let field = if config["word"].is_string() {
+        "word"
+    } else {
+        "key"
+    };
+    let has_key = request["headers"]["x-key"] == config[field];
     writeln!(stream, "{}", if has_key { "" } else { "401" })
 }

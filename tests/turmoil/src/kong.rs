@@ -22,6 +22,7 @@ use kctl_agent_core::gateway::{
 use kctl_agent_core::wanted::{PreviewedPlugins, ProvenPlugins, WantedPlugins};
 use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
+use kctl_kong_config::secret::KongText;
 use kctl_kong_model::Conf;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
@@ -174,6 +175,8 @@ impl Runtime for Kong {
         let in_use = lock(&self.world).in_use();
         self.with_node(|node| node.observe(&in_use))
     }
+
+    fn mark_secret(&self, _: &kctl_shared::configs::SecretFields) {}
 
     fn old_workers(&self) -> u32 {
         self.with_node(|node| u32::try_from(node.kong.old_workers.len()).unwrap_or(u32::MAX))
@@ -462,7 +465,7 @@ impl Configurations for Kong {
         Err(no_configurations())
     }
 
-    async fn validate(&self, _: &serde_json::Value) -> Result<BTreeMap<String, String>, Failure> {
+    async fn validate(&self, _: &serde_json::Value) -> Result<BTreeMap<String, KongText>, Failure> {
         Err(no_configurations())
     }
 
@@ -480,7 +483,7 @@ impl Configurations for Kong {
 impl Traffic for Kong {
     async fn read_gauges(&self, _: Pace) {}
 
-    fn sample_traffic(&self) -> Option<TrafficSample> {
+    async fn sample_traffic(&self) -> Option<TrafficSample> {
         None
     }
 

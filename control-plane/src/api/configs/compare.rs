@@ -13,7 +13,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kctl_core::state::ClusterState;
-use kctl_core::state::access::Role;
 use kctl_core::state::changes::harm::TakenBack;
 use kctl_core::state::configs::{ConfigRevision, is_outdated, is_suspended};
 use kctl_core::state::operation::TrafficCheck;
@@ -34,7 +33,7 @@ use kctl_views::configs::{change_view, problem_view};
 use kctl_views::rehearsal_result::RehearsalResult;
 use sha2::{Digest as _, Sha256};
 
-use crate::access::ensure_role;
+use crate::access::can_read_secrets;
 use crate::api::Api;
 
 /// An applier needs one round to find a conflict and report it.
@@ -517,10 +516,4 @@ fn append_entries(mut set: ConfigSet, entries: &[Entry]) -> ConfigSet {
     set.owned
         .extend(entries.iter().filter_map(|entry| entry.id.clone()));
     set
-}
-
-/// Whether the caller may see the secret values of its group.
-fn can_read_secrets() -> bool {
-    // The second argument names the action for the error message, which is not shown here.
-    ensure_role(Role::Operator, "").is_ok()
 }

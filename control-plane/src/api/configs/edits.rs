@@ -12,6 +12,7 @@ use kctl_kong_config::Scope;
 use kctl_kong_config::compare::Action;
 use kctl_kong_config::edit::{ConfigEdit, Conflict};
 use kctl_kong_config::exchange::ConfigSet;
+use kctl_kong_config::secret::mask_field_by_signs;
 use kctl_kong_config::{revert, variables};
 use kctl_shared::codes::Code;
 use kctl_shared::configs::SecretFields;
@@ -83,8 +84,9 @@ impl Api {
         Ok(Some(edits))
     }
 
-    /// Masks the fields that had values from `DECK_` variables.
-    pub(in crate::api) fn mask_variable_fields(
+    /// Masks the secrets that no mark covers: the fields that had values from `DECK_` variables, and
+    /// values with the signs of a secret.
+    pub(in crate::api) fn mask_unmarked(
         &self,
         group: &GroupName,
         changes: &mut [v1::ConfigChange],
@@ -92,6 +94,7 @@ impl Api {
         let fields = self.copy_variable_fields(group);
         for change in changes {
             mask_fields(change, &fields);
+            change.fields.iter_mut().for_each(mask_field_by_signs);
         }
     }
 

@@ -4,10 +4,8 @@
 //! A decK file (Kong's declarative configuration) can take values from such variables. CI pipelines
 //! pass their secrets that way and keep their logs, so kctl must not print the values.
 
-use std::collections::BTreeSet;
-
 use kctl_kong_config::declarative;
-use kctl_kong_config::secret::{MASK, mask, mask_all};
+use kctl_kong_config::secret::{Finder, MASK, mask, mask_field_by_signs, mask_ranges};
 use kctl_kong_config::variables::{MIN_DISTINCTIVE_LENGTH, occurs_in};
 use kctl_shared::proto::v1::{ConfigChange, ConfigComparison, ConfigsRequest, RehearsalView};
 use serde::{Deserialize, Serialize};
@@ -19,7 +17,7 @@ const ANY_LENGTH: usize = 1;
 
 /// The texts to mask.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct EnvValues(BTreeSet<String>);
+pub struct EnvValues(Finder);
 
 impl EnvValues {
     /// Collects the values that the files have `used`, and those of all other `DECK_` variables.
@@ -39,11 +37,8 @@ impl EnvValues {
                 let parsed = declarative::read(&format!("{quote}{value}{quote}"));
                 values.add_scalars(&parsed.unwrap_or_default());
             }
-            values
-                .0
-                .extend(value.lines().map(|line| line.trim().to_owned()));
+            value.lines().for_each(|line| values.0.add(line.trim()));
         }
-        values.0.remove("");
         values
     }
 
@@ -54,7 +49,7 @@ impl EnvValues {
 
     /// The texts that the request contains. The leader must not get the others, such as decK's token.
     pub fn list_used_in(&self, request: &ConfigsRequest) -> Vec<String> {
-        if self.0.is_empty() {
+        if self.0.values().is_empty() {
             return Vec::new();
         }
         let configs: Value = request
@@ -62,30 +57,31 @@ impl EnvValues {
             .iter()
             .filter_map(|config| serde_json::from_str::<Value>(&config.config).ok())
             .collect();
-        self.0
-            .iter()
-            .filter(|text| occurs_in(text, &configs))
-            .cloned()
-            .collect()
+        self.select(|text| occurs_in(text, &configs)).collect()
     }
 
     /// The texts that a saved plan contains anyway. Its file must not reveal others, such as decK's
     /// token. Unlike [`Self::list_used_in`], this includes names, old values and short texts.
     pub fn select_for_plan(&self, request: &ConfigsRequest, changes: &[ConfigChange]) -> Self {
         let plan = serde_json::json!([request, changes]).to_string();
-        let mut texts = self.0.clone();
-        texts.retain(|text| {
+        let texts = self.select(|text| {
             let in_name = escape_for_json(text);
             // The values of configurations are JSON within JSON.
             let in_value = escape_for_json(&in_name);
             plan.contains(&in_name) || plan.contains(&in_value)
         });
-        Self(texts)
+        Self(texts.collect())
+    }
+
+    fn select(&self, is_wanted: impl Fn(&str) -> bool) -> impl Iterator<Item = String> {
+        let texts = self.0.values().iter();
+        texts.filter(move |text| is_wanted(text)).cloned()
     }
 
     /// These texts, and the values of this process's `DECK_` variables.
     pub fn merge_with_environment(&self) -> Self {
-        Self(&self.0 | &Self::without_files().0)
+        let texts = self.0.values() | Self::without_files().0.values();
+        Self(texts.into_iter().collect())
     }
 
     /// Adds every scalar inside `value`.
@@ -94,8 +90,8 @@ impl EnvValues {
             Value::Null => {}
             Value::Array(list) => list.iter().for_each(|inner| self.add_scalars(inner)),
             Value::Object(map) => map.values().for_each(|inner| self.add_scalars(inner)),
-            Value::String(text) => drop(self.0.insert(text.trim().to_owned())),
-            other => drop(self.0.insert(other.to_string())),
+            Value::String(text) => self.0.add(text.trim()),
+            other => self.0.add(&other.to_string()),
         }
     }
 
@@ -134,10 +130,8 @@ impl EnvValues {
         }
     }
 
+    /// Also masks the values that have the signs of a secret.
     pub fn mask_changes(&self, changes: &mut [ConfigChange]) {
-        if self.0.is_empty() {
-            return;
-        }
         for change in changes {
             change.scope = self.mask_text(&change.scope);
             change.instance_name = self.mask_text(&change.instance_name);
@@ -153,6 +147,7 @@ impl EnvValues {
                 }
                 field.old = masked_old.to_string();
                 field.new = masked_new.to_string();
+                mask_field_by_signs(field);
                 field.path = self.mask_text(&field.path);
             }
         }
@@ -171,17 +166,16 @@ impl EnvValues {
                 .map(|(key, inner)| (self.mask_text(key), self.mask_json(inner)))
                 .collect(),
             Value::String(text) => self.replace_values(text, ANY_LENGTH).into(),
-            other if self.0.contains(&other.to_string()) => MASK.into(),
+            other if self.0.values().contains(&other.to_string()) => MASK.into(),
             other => other.clone(),
         }
     }
 
     /// Masks each value in `text` that has at least `min_length` bytes.
     fn replace_values(&self, text: &str, min_length: usize) -> String {
-        mask_all(
-            text,
-            self.0.iter().filter(|value| value.len() >= min_length),
-        )
+        let mut ranges = self.0.find_words(text, |_, _| true);
+        ranges.retain(|range| range.len() >= min_length);
+        mask_ranges(text, ranges)
     }
 }
 

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use kctl_kong_config::deck::FilePosition;
 use kctl_kong_config::message::parse_entry;
+use kctl_kong_config::secret::mask_by_signs;
 use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::{
     ConfigChange, ConfigComparison, ConfigProblem, ConfigRevisionView, RehearsalView,
@@ -157,7 +158,8 @@ impl DiffOutput {
             .iter_mut()
             .flat_map(|install| &mut install.dropped)
         {
-            let old = serde_json::from_str(&dropped.old).unwrap_or_default();
+            let mut old = serde_json::from_str(&dropped.old).unwrap_or_default();
+            mask_by_signs(&dropped.path, &mut old);
             dropped.old = values.mask_json(&old).to_string();
             dropped.scope = values.mask_text(&dropped.scope);
         }

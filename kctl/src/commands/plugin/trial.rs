@@ -204,15 +204,12 @@ impl Trial<'_> {
     /// Explores the plugins, or repeats the requests of a saved file.
     async fn run_alone(&self, prepared: &Prepared<'_>) -> Outcome<Report> {
         let explain = |error: StartError| start_error::explain(error, prepared);
-        let plugins = prepared.staged.plugins.iter();
         let session = Session {
             args: self.args,
             kong: &self.kong,
             rehearser: self.rehearser(),
             setup: &prepared.setup,
-            plugins: plugins
-                .map(|plugin| (&plugin.loaded.package, plugin.schema.as_ref()))
-                .collect(),
+            staged: &prepared.staged,
             explain_start_error: &explain,
         };
         if let Some(baseline) = &self.baseline {

@@ -91,7 +91,7 @@ impl Kong {
             }
 
             // The report must also mask the fields that users have marked as secret.
-            if let Some(secrets) = intent.secrets.get(plugin.as_str()) {
+            if let Some(secrets) = self.secrets.lock().marked.get(plugin.as_str()) {
                 old_schema.secrets.extend(secrets.iter().cloned());
             }
             let listing = tokio::time::timeout(

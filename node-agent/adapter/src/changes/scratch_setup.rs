@@ -208,7 +208,6 @@ impl Kong {
             Box::pin(self.merge_partials(prepared, &mut entities)).await?;
             let mut configs = ExistingConfigs {
                 entities,
-                secrets: check.secrets.clone(),
                 node_api: node_api.clone(),
                 hidden: HiddenFields::new(),
                 has_unknown_fields: false,

@@ -26,6 +26,7 @@ use kctl_kong::entities::declarative_plugins::{DeclarativePlugins, invalid};
 use kctl_kong_config::declarative::{DeclarativeError, Edit};
 use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
 use kctl_kong_config::schema::Schema;
+use kctl_kong_config::secret::{KongText, Secrets};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::spec::{ConfigHome, Failure};
@@ -168,15 +169,21 @@ impl Kong {
             Code::DECLARATIVE_CONFIG_INVALID => invalid(file.place(), failure.message),
             _ => failure,
         })?;
-        let is_in_edit = |id: &String| edit.put.iter().any(|entry| entry.id.as_ref() == Some(id));
-        if let Some(id) = rejections.keys().find(|id| !is_in_edit(id)) {
-            let reason = format!(
-                "Kong rejects another plugin configuration in it ({id}); \
-                 run `kong config parse` on it"
-            );
-            return Err(invalid(file.place(), reason));
+        let mut refused = BTreeMap::new();
+        for (id, why) in rejections {
+            let Some(entry) = edit.put.iter().find(|entry| entry.id.as_ref() == Some(&id)) else {
+                let reason = format!(
+                    "Kong rejects another plugin configuration in it ({id}); \
+                     run `kong config parse` on it"
+                );
+                return Err(invalid(file.place(), reason));
+            };
+            // The viewers of all groups see the message, so no value may stay in it.
+            let why = Secrets::all().scrub(&serde_json::json!({ "config": entry.config }), &why);
+            let message = format!("{}: {why}", entry.scope.subject(&entry.name));
+            refused.insert(id, Failure::new(Code::CONFIG_REJECTED, message));
         }
-        Ok(rejections)
+        Ok(refused)
     }
 }
 
@@ -223,7 +230,7 @@ impl Configurations for Kong {
     async fn validate(
         &self,
         body: &serde_json::Value,
-    ) -> Result<BTreeMap<String, String>, Failure> {
+    ) -> Result<BTreeMap<String, KongText>, Failure> {
         self.api_with_load_timeout()?.validate(body).await
     }
 

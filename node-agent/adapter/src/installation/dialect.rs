@@ -174,7 +174,7 @@ impl Kong {
             );
             return Err(Failure::new(Code::KONG_NOT_RUNNABLE, message));
         }
-        Dialect::of(&output.stdout)
+        Dialect::of(output.stdout.expose())
     }
 
     /// When Kong's files were installed or last replaced.

@@ -23,9 +23,13 @@ impl Kong {
         let mut last = self.runtime.server_outages().await;
         let is_due = last.checked_at.is_none_or(|at| at.elapsed() >= INTERVAL);
         if is_due && plugin_servers::start_time_left(tree).is_zero() {
-            let outages =
-                plugin_servers::find_outages(prepared, tree, self.prefix(), &self.working_dir())
-                    .await;
+            let directory = self.working_dir();
+            let find = || plugin_servers::find_outages(prepared, tree, self.prefix(), &directory);
+            let mut outages = find().await;
+            // A server's last words may quote a value that the agent has yet to read.
+            if outages.len() > last.failures.len() && self.read_secrets().await.is_some() {
+                outages = find().await;
+            }
             last.checked_at = Some(Instant::now());
             last.failures = outages.into_iter().map(|outage| outage.failure).collect();
         }

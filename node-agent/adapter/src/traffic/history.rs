@@ -7,12 +7,12 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use kctl_agent_core::gateway::{LogHistory, TrafficSample, UncaughtError};
+use kctl_agent_core::gateway::{LogHistory, TrafficSample};
 use kctl_conf_editor::dialect::KongVersion;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::logs::entry;
 use kctl_kong::logs::log_file::LogFile;
-use kctl_kong::logs::uncaught::{self, Module};
+use kctl_kong::logs::uncaught::{self, Module, RawError};
 use kctl_kong::process::{self, ProcessTree};
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::Counts;
@@ -61,9 +61,9 @@ impl Kong {
 
         sampler.sources.add_answers(lines.batches, sample);
 
-        let mut errors = Vec::new();
         for log in &mut sampler.error_logs {
-            errors.extend(read_errors(log, prepared.dialect.version, &sampler.modules));
+            let errors = read_errors(log, prepared.dialect.version, &sampler.modules);
+            sampler.raw.past.extend(errors);
         }
 
         let reloaded_at = self
@@ -73,7 +73,7 @@ impl Kong {
             .map(process::time_of);
         LogHistory {
             answers,
-            errors,
+            errors: Vec::new(),
             reloaded_at,
         }
     }
@@ -114,7 +114,7 @@ fn read_errors(
     log: &mut LogFile,
     version: KongVersion,
     modules: &[Module],
-) -> Vec<(Timestamp, UncaughtError)> {
+) -> Vec<(Timestamp, RawError)> {
     let mut errors = Vec::new();
     let mut last_time = None;
     read_chunks(log, &mut Vec::new(), |text| {

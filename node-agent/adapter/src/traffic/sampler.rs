@@ -10,11 +10,11 @@ mod lua_files;
 
 use std::path::Path;
 
-use kctl_agent_core::gateway::{ServerExit, TrafficSample};
+use kctl_agent_core::gateway::TrafficSample;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::logs::access_log::{self, NoLog};
 use kctl_kong::logs::log_file::{self, FileId, LogFile};
-use kctl_kong::logs::uncaught::{self, Module};
+use kctl_kong::logs::uncaught::{self, Module, RawError};
 use kctl_kong::logs::{entry, error_log};
 use kctl_kong::process::{self, ProcessId, plugin_servers};
 use kctl_kong::servers::Server;
@@ -61,6 +61,17 @@ pub(super) struct Sampler {
     /// The check is repeated only if they change, as after a rotation.
     verified_log_files: Option<Vec<FileId>>,
     servers: Vec<WatchedServer>,
+    pub(super) raw: RawErrors,
+}
+
+/// The parts of the present sample that have yet to be masked.
+#[derive(Debug, Default)]
+pub(super) struct RawErrors {
+    pub uncaught: Vec<RawError>,
+    pub logged: Vec<RawError>,
+    /// From before the agent's start.
+    pub past: Vec<(Timestamp, RawError)>,
+    pub exited: Vec<Server>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -193,7 +204,7 @@ impl Sampler {
         let lines = self.read_access_log(age, routes);
         let connections = self.read_connections(Age::Fresh, routes);
         let totals = self.read_error_logs(prepared, master, routes, sample);
-        sample.exits = self.read_exits(prepared);
+        self.raw.exited = self.read_exits(prepared);
 
         sample.unreadable = self.find_error_log_problem(prepared, master);
         let is_error_log_unreadable = sample.unreadable.is_some();
@@ -254,11 +265,11 @@ impl Sampler {
                         let route = find_route_of_entry(entry, fields, routes);
                         *totals.upstream_failures.entry(route).or_default() += 1;
                     } else if let Some(error) = uncaught::parse(entry, version, &self.modules) {
-                        sample.errors.push(error);
+                        self.raw.uncaught.push(error);
                     } else {
                         sample.crashes.extend(error_log::parse_crash(entry, master));
-                        if sample.logged.len() < MAX_PLUGIN_LINES {
-                            sample.logged.extend(uncaught::parse_plugin_log(entry));
+                        if self.raw.logged.len() < MAX_PLUGIN_LINES {
+                            self.raw.logged.extend(uncaught::parse_plugin_log(entry));
                         }
                     }
                 }
@@ -267,9 +278,9 @@ impl Sampler {
         totals
     }
 
-    /// The latest exit of each server that has had one since the last sample. A server restarts at
+    /// The servers that have exited since the last sample. A server restarts at
     /// most once a second.
-    fn read_exits(&mut self, prepared: &KongEnv) -> Vec<ServerExit> {
+    fn read_exits(&mut self, prepared: &KongEnv) -> Vec<Server> {
         // If the clock was set back, `modified` may be in the future. `ticks_of` then returns the
         // present, so `prepared_at` is never later than now.
         let prepared_at = process::time_of(process::ticks_of(prepared.modified));
@@ -286,11 +297,7 @@ impl Sampler {
             };
             *exit_count = Some(exits.count);
             if is_new {
-                new_exits.push(ServerExit {
-                    plugin: server.plugin.clone(),
-                    release: server.digest,
-                    message: format!("its server {}", exits.last),
-                });
+                new_exits.push(server.clone());
             }
         }
         new_exits

@@ -13,7 +13,6 @@ use async_trait::async_trait;
 use kctl_kong_config::compare::Change;
 use kctl_kong_config::exchange::{KongSnapshot, RehearsalRequest};
 use kctl_kong_config::schema::Schema;
-use kctl_shared::configs::SecretFields;
 use kctl_shared::name::PluginName;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::rehearsal::{RehearsalReport, RehearsalTask};
@@ -28,7 +27,6 @@ pub struct Intent {
     pub purpose: Purpose,
     /// The plugins that change, each with its operation.
     pub operations: BTreeMap<PluginName, OperationId>,
-    pub secrets: SecretFields,
 }
 
 /// Why [`Changes::enact`] could not make the running Kong load the wanted plugins.
@@ -77,8 +75,6 @@ pub type ConfigChecks = BTreeMap<PluginName, ConfigCheck>;
 
 #[derive(Clone, Debug, Default)]
 pub struct ConfigCheck {
-    /// The preflight masks these fields, in addition to the schema's secrets.
-    pub secrets: BTreeSet<String>,
     /// The change returns to a former release. If that holds for all plugins, the preflight may
     /// pass although their configurations cannot be read.
     pub goes_back: bool,

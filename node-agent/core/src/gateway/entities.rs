@@ -8,6 +8,7 @@ use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
 use kctl_kong_config::ordering::Dependent;
 use kctl_kong_config::schema::Schema;
+use kctl_kong_config::secret::KongText;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Entity, Failure, LatePlane};
@@ -100,8 +101,10 @@ pub trait Configurations: Entities {
 
     /// Runs Kong's validator on the body of a plugin entity. Returns its errors by the path of the
     /// field.
-    async fn validate(&self, body: &serde_json::Value)
-    -> Result<BTreeMap<String, String>, Failure>;
+    async fn validate(
+        &self,
+        body: &serde_json::Value,
+    ) -> Result<BTreeMap<String, KongText>, Failure>;
 
     /// What the declarative file has got from kctl, as [`Self::record_file_progress`] has stored it.
     fn file_progress(&self) -> FileProgress;

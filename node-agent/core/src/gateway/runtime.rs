@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kctl_conf_editor::dialect::Dialect;
+use kctl_shared::configs::SecretFields;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::nginx::NginxSetting;
@@ -84,6 +85,9 @@ pub trait Runtime: Send + Sync {
     /// Reads the state of Kong. Cheap enough to call every few seconds. Never fails: errors are
     /// part of the answer.
     async fn observe(&self) -> KongObservation;
+
+    /// Names the fields that the group marks as secret, so that messages mask their values.
+    fn mark_secret(&self, fields: &SecretFields);
 
     /// Number of old workers that still run. Much cheaper than [`Self::observe`].
     fn old_workers(&self) -> u32;

@@ -138,8 +138,9 @@ pub trait Traffic: Send + Sync {
     /// them, with the time that Kong took to answer.
     async fn read_gauges(&self, pace: Pace);
 
-    /// What happened since the last call; `None` while Kong does not run. It asks Kong nothing.
-    fn sample_traffic(&self) -> Option<TrafficSample>;
+    /// What happened since the last call; `None` while Kong does not run. It asks Kong only
+    /// for the values that a new error may quote.
+    async fn sample_traffic(&self) -> Option<TrafficSample>;
 
     /// Reads Kong's routes before the first sample, if the log has recent requests from before the
     /// agent's start. Those can then be counted by route.

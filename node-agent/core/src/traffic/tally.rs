@@ -5,6 +5,7 @@
 //! Its *pattern* is the part of the message that all its errors share, by which the same error can
 //! be recognized in another release.
 
+use kctl_kong_config::secret::{MASK, signs};
 use kctl_shared::digest::Digest;
 use kctl_shared::time::Timestamp;
 use kctl_shared::traffic::LuaError;
@@ -204,10 +205,13 @@ fn shared_pattern(existing: &LuaError, new: &LuaError) -> String {
 }
 
 /// Replaces each word that has a digit with `#`, because addresses, ids and the paths of link
-/// directories differ every time. Names in Lua's quotes stay.
-fn pattern(message: &str) -> String {
-    let varies =
-        |word: &str| word.contains(|c: char| c.is_ascii_digit()) && !word.starts_with('\'');
+/// directories differ every time. So does a word that is masked, or may be in another error. Names
+/// in Lua's quotes stay.
+pub fn pattern(message: &str) -> String {
+    let varies = |word: &str| {
+        let is_value = word.contains(MASK) || signs::looks_generated(word);
+        (is_value || word.contains(|c: char| c.is_ascii_digit())) && !word.starts_with('\'')
+    };
     message
         .split(' ')
         .map(|word| if varies(word) { "#" } else { word })

@@ -64,7 +64,7 @@ fn check_last_reload(facts: &Facts) -> Option<Finding> {
         .or(facts.log.emergency.as_ref())?;
     // `load_failure_code` returns this general code if it recognizes no more specific cause.
     const UNKNOWN_CAUSE: Code = Code::RELOAD_NOT_TAKEN;
-    let code = kong_messages::load_failure_code(logged_error, UNKNOWN_CAUSE);
+    let code = kong_messages::load_failure_code(&logged_error.as_str().into(), UNKNOWN_CAUSE);
     let mut finding = Finding::error(
         Code::RELOAD_NOT_TAKEN,
         "Kong rejected the last reload and still runs the previous configuration",

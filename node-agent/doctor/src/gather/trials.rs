@@ -113,7 +113,7 @@ impl Trials<'_> {
     fn discard_if_database_down(&self, facts: &mut Facts) {
         let outage = facts.load_failures.iter().flatten().find(|load_failure| {
             load_failure.plugin.is_none()
-                && kong_messages::is_about_database(&load_failure.failure.message)
+                && kong_messages::is_about_database(&load_failure.failure.message.as_str().into())
         });
         if let Some(load_failure) = outage {
             facts.database.trouble = Some(Failure::new(

@@ -31,7 +31,7 @@ pub async fn read_version(location: &KongLocation) -> Result<(String, Dialect), 
     }
 
     // Prefer the installation's own bundled plugins and Lua path to those that kctl knows.
-    let mut dialect = Dialect::of(&output.stdout)?;
+    let mut dialect = Dialect::of(output.stdout.expose())?;
     if let Some(distribution) = Distribution::ask(
         &cli,
         &location.prefix(dialect.grammar),
@@ -43,7 +43,7 @@ pub async fn read_version(location: &KongLocation) -> Result<(String, Dialect), 
         distribution.apply_to(&mut dialect);
     }
 
-    Ok((extract_version(&output.stdout).to_owned(), dialect))
+    Ok((extract_version(output.stdout.expose()).to_owned(), dialect))
 }
 
 /// The output of `kong version` without a label such as `Kong version:`.

@@ -11,13 +11,14 @@ use kctl_kong_config::compare::live_scope;
 use kctl_kong_config::exchange::{KongSnapshot, RequiredData, row_digest};
 use kctl_kong_config::schema::Schema;
 use kctl_kong_config::scope::{Object, Objects, ScopeKind};
+use kctl_kong_config::secret::KongText;
 use kctl_shared::spec::Failure;
 use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::{
-    AdminApi, DEFAULT_WORKSPACE, NO_WORKSPACE, bad_response, error_excerpt, parse_response,
+    AdminApi, DEFAULT_WORKSPACE, NO_WORKSPACE, bad_response, error_message, parse_response,
     percent_encode, workspace_path,
 };
 
@@ -207,7 +208,7 @@ impl AdminApi {
     ///
     /// # Errors
     /// As [`Self::root`].
-    pub async fn validate(&self, body: &Value) -> Result<BTreeMap<String, String>, Failure> {
+    pub async fn validate(&self, body: &Value) -> Result<BTreeMap<String, KongText>, Failure> {
         const PATH: &str = "/schemas/plugins/validate";
         let (status, response_body) = self
             .send(Method::POST, PATH, Some(&body.to_string()))
@@ -219,7 +220,7 @@ impl AdminApi {
                 flatten_errors(&mut errors, "", &value["fields"]);
                 if errors.is_empty() {
                     // Kong named no field. The empty path stands for the whole entity.
-                    errors.insert(String::new(), error_excerpt(&response_body));
+                    errors.insert(String::new(), error_message(&response_body));
                 }
                 Ok(errors)
             }
@@ -233,7 +234,7 @@ impl AdminApi {
 
 /// Flattens Kong's `fields`, which nests its messages like the body. For example,
 /// `{"config": {"port": "required"}}` gives the path `config.port` with the message `required`.
-fn flatten_errors(errors: &mut BTreeMap<String, String>, path: &str, value: &Value) {
+fn flatten_errors(errors: &mut BTreeMap<String, KongText>, path: &str, value: &Value) {
     match value {
         Value::Null => {}
         Value::Object(fields) => {
@@ -243,7 +244,7 @@ fn flatten_errors(errors: &mut BTreeMap<String, String>, path: &str, value: &Val
         }
         Value::Array(items) if items.iter().all(Value::is_string) => {
             let texts: Vec<_> = items.iter().filter_map(Value::as_str).collect();
-            errors.insert(path.to_owned(), texts.join("; "));
+            errors.insert(path.to_owned(), texts.join("; ").into());
         }
         Value::Array(items) => {
             for (index, inner) in items.iter().enumerate() {
@@ -251,10 +252,10 @@ fn flatten_errors(errors: &mut BTreeMap<String, String>, path: &str, value: &Val
             }
         }
         Value::String(text) => {
-            errors.insert(path.to_owned(), text.clone());
+            errors.insert(path.to_owned(), text.into());
         }
         other => {
-            errors.insert(path.to_owned(), other.to_string());
+            errors.insert(path.to_owned(), other.to_string().into());
         }
     }
 }

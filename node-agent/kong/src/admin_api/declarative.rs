@@ -4,12 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::declarative::{self, Entities, Entity, Schemas};
 use kctl_kong_config::schema::Schema;
+use kctl_kong_config::secret::KongText;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::{AdminApi, bad_response, error_excerpt, percent_encode, status_failure};
+use crate::secrets::mask_answer;
 
 impl AdminApi {
     /// The MD5 of the text that Kong loaded last; `None` if this Kong does not tell.
@@ -60,7 +62,10 @@ impl AdminApi {
     /// # Errors
     /// `DECLARATIVE_CONFIG_INVALID` when Kong rejects something else in it. Otherwise as
     /// [`Self::root`].
-    pub async fn load_declarative(&self, text: &str) -> Result<BTreeMap<String, Failure>, Failure> {
+    pub async fn load_declarative(
+        &self,
+        text: &str,
+    ) -> Result<BTreeMap<String, KongText>, Failure> {
         const PATH: &str = "/config?check_hash=1&flatten_errors=1";
         let body = json!({ "config": text }).to_string();
         let (status, response_body) = self.send(Method::POST, PATH, Some(&body)).await?;
@@ -75,7 +80,7 @@ impl AdminApi {
 }
 
 /// Reads Kong's reasons for rejecting a configuration. Fails unless all are about plugin entities.
-fn parse_rejected_plugins(body: &[u8]) -> Result<BTreeMap<String, Failure>, Failure> {
+fn parse_rejected_plugins(body: &[u8]) -> Result<BTreeMap<String, KongText>, Failure> {
     let json: Value = serde_json::from_slice(body).unwrap_or_default();
     let errors = json["flattened_errors"].as_array().into_iter().flatten();
     let entities: Vec<_> = errors.filter_map(RejectedEntity::parse).collect();
@@ -97,15 +102,8 @@ fn parse_rejected_plugins(body: &[u8]) -> Result<BTreeMap<String, Failure>, Fail
             other_errors.join("; "),
         ));
     }
-    Ok(entities
-        .into_iter()
-        .map(|plugin| {
-            (
-                plugin.id,
-                Failure::new(Code::ENTITY_REFUSED, plugin.messages),
-            )
-        })
-        .collect())
+    let plugins = entities.into_iter();
+    Ok(plugins.map(|plugin| (plugin.id, plugin.messages)).collect())
 }
 
 /// An entity that Kong rejects.
@@ -114,7 +112,7 @@ struct RejectedEntity {
     kind: String,
     id: String,
     name: String,
-    messages: String,
+    messages: KongText,
 }
 
 impl RejectedEntity {
@@ -135,7 +133,7 @@ impl RejectedEntity {
             kind: text_at("entity_type"),
             id: text_at("entity_id"),
             name: text_at("entity_name"),
-            messages: messages.join(", "),
+            messages: messages.join(", ").into(),
         })
     }
 
@@ -145,7 +143,7 @@ impl RejectedEntity {
         } else {
             &self.name
         };
-        format!("{} {name}: {}", self.kind, self.messages)
+        format!("{} {name}: {}", self.kind, mask_answer(&self.messages))
     }
 }
 

@@ -6,6 +6,7 @@
 
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
+use kctl_kong_config::secret::KongText;
 use kctl_net::http;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
@@ -14,6 +15,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::{AdminApi, USER_AGENT, metrics, secret};
+use crate::secrets;
 
 /// Largest answer read, in bytes: a page of a thousand plugins with large configurations fits.
 const MAX_BODY: usize = 64 << 20;
@@ -201,22 +203,17 @@ pub(super) fn status_failure(path: &str, status: StatusCode, body: &[u8]) -> Fai
     )
 }
 
-/// The message of Kong's error object, or the beginning of a body without one.
+/// The masked message of Kong's error object, or the beginning of a body without one.
 pub(super) fn error_excerpt(body: &[u8]) -> String {
-    to_printable_line(&error_message(body))
+    to_printable_line(&secrets::mask_answer(&error_message(body)))
 }
 
-pub(super) fn error_message(body: &[u8]) -> String {
+pub(super) fn error_message(body: &[u8]) -> KongText {
     let answer: Value = serde_json::from_slice(body).unwrap_or_default();
-    answer["message"]
-        .as_str()
-        .map_or_else(|| String::from_utf8_lossy(body).into_owned(), str::to_owned)
+    let whole = String::from_utf8_lossy(body);
+    answer["message"].as_str().unwrap_or(&whole).into()
 }
 
-/// One line of bounded length, without control characters that could affect a terminal.
 pub(super) fn to_printable_line(text: &str) -> String {
-    text.chars()
-        .map(|c| if c.is_control() { ' ' } else { c })
-        .take(MAX_QUOTED_CHARS)
-        .collect()
+    secrets::to_line(text, MAX_QUOTED_CHARS)
 }

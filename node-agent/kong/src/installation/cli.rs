@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use kctl_host::process_group::ProcessGroup;
 use kctl_host::seal::{FileLimit, Seal};
+use kctl_kong_config::secret::KongText;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use rustix::fs::Mode;
@@ -26,6 +27,7 @@ use crate::logs::kong_messages;
 use crate::process::start_command::TEMPLATE_OPTION;
 use crate::process::{ProcessTree, supervised};
 use crate::scratch::{cpu, share};
+use crate::secrets;
 
 /// Bytes that are kept of each output stream; the rest is read and dropped.
 const MAX_OUTPUT: u64 = 256 << 10;
@@ -72,8 +74,8 @@ pub struct Cli {
 pub struct CommandOutput {
     /// `None` when a signal ended the command.
     pub code: Option<i32>,
-    pub stdout: String,
-    pub stderr: String,
+    pub stdout: KongText,
+    stderr: KongText,
 }
 
 impl CommandOutput {
@@ -82,21 +84,18 @@ impl CommandOutput {
     }
 
     /// Kong's own error message; empty if it printed none.
-    pub fn error_message(&self) -> String {
-        let message = kong_messages::extract_message(&self.stderr);
-        if message.is_empty() {
-            kong_messages::extract_message(&self.stdout)
-        } else {
-            message
-        }
+    pub fn error_message(&self) -> KongText {
+        let streams = [&self.stderr, &self.stdout].into_iter();
+        let mut messages = streams.map(|text| kong_messages::extract_message(text.expose()));
+        messages.find(|text| !text.is_empty()).unwrap_or_default()
     }
 
     /// Why the command failed, for the end of a message.
     pub fn failure_reason(&self) -> String {
-        match (self.error_message().as_str(), self.code) {
-            ("", Some(code)) => format!("exit code {code} without a message"),
-            ("", None) => "ended by a signal without a message".into(),
-            (message, _) => kong_messages::quote(message),
+        match (self.error_message(), self.code) {
+            (message, _) if !message.is_empty() => kong_messages::quote(&message),
+            (_, Some(code)) => format!("exit code {code} without a message"),
+            (_, None) => "ended by a signal without a message".into(),
         }
     }
 }
@@ -176,6 +175,8 @@ impl Cli {
     ) -> Result<CommandOutput, Failure> {
         let mut command = self.set_up_command(&self.bin, directory)?;
         command.args(args).envs(environment);
+        secrets::learn_variables(&self.variables, &[]);
+        secrets::learn_variables(environment, &[]);
         if self.is_expendable {
             share::limit_memory(&mut command);
         }
@@ -341,8 +342,8 @@ async fn wait(mut child: Child) -> io::Result<CommandOutput> {
     let status = child.wait().await?;
     Ok(CommandOutput {
         code: status.code(),
-        stdout: finish_reading(stdout).await,
-        stderr: finish_reading(stderr).await,
+        stdout: finish_reading(stdout).await.into(),
+        stderr: finish_reading(stderr).await.into(),
     })
 }
 

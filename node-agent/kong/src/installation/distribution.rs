@@ -131,6 +131,7 @@ fn write_query_plugin(scratch: &Scratch) -> Result<QueryPlugin, Failure> {
 fn parse_list(output: &CommandOutput, key: &str, separator: char) -> Result<Vec<String>, Failure> {
     let Some(line) = output
         .stdout
+        .expose()
         .lines()
         .find_map(|line| line.strip_prefix(key))
     else {

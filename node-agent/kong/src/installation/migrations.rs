@@ -209,7 +209,7 @@ impl Migrations<'_> {
 
     async fn list(&self) -> Result<DueMigrations, Failure> {
         let output = self.run("list", &self.environment).await?;
-        let due = DueMigrations::parse(&output.stdout);
+        let due = DueMigrations::parse(output.stdout.expose());
         match output.code {
             Some(0) => Ok(due),
             // If these codes come with an empty list, kctl has not understood the output.

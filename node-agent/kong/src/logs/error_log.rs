@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kctl_agent_core::gateway::Crash;
+use kctl_kong_config::secret::KongText;
 
 use super::entry::{self, Entry, Level};
 use super::kong_messages;
@@ -39,15 +40,15 @@ const CONNECTION_FAILURES: [&str; 10] = [
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LoggedError {
     /// The master discarded the new configuration.
-    InitFailed(String),
+    InitFailed(KongText),
     /// nginx rejected its configuration.
-    Emergency(String),
+    Emergency(KongText),
     /// A worker failed to initialize.
-    WorkerInit(String),
+    WorkerInit(KongText),
     /// A worker that failed to initialize answers requests.
-    Unsafe(String),
+    Unsafe(KongText),
     /// A Lua error outside the proxy. This is the cause when the Admin API answers 500.
-    Runtime(String),
+    Runtime(KongText),
 }
 
 /// Follows one or more log files.
@@ -191,7 +192,7 @@ pub fn blames_upstream(entry: &Entry<'_>) -> bool {
 /// ```text
 /// could not rebuild plugins iterator: REASON (stale plugins …)
 /// ```
-pub fn parse_iterator_failure(entry: &Entry<'_>) -> Option<String> {
+pub fn parse_iterator_failure(entry: &Entry<'_>) -> Option<KongText> {
     let lua = entry.parse_ngx_log()?;
     // During a request, a plugin could log the same words from its own `handler.lua`. Only the
     // name of the function then shows that the entry is Kong's.
@@ -272,14 +273,14 @@ fn is_from_proxy(entry: &Entry<'_>) -> bool {
 }
 
 /// The reason in Kong's `worker initialization error: REASON; this node must be restarted`.
-fn parse_caught_init_worker_error(entry: &Entry<'_>) -> Option<String> {
+fn parse_caught_init_worker_error(entry: &Entry<'_>) -> Option<KongText> {
     let text = kong_init_message(entry)?;
     text.starts_with(phrases::CAUGHT_INIT_WORKER_ERROR)
         .then(|| kong_messages::extract_message(entry.message))
 }
 
 /// The reason in Kong's `unsafe request processing …; this node must be restarted (REASON)`.
-fn parse_unsafe_request(entry: &Entry<'_>) -> Option<String> {
+fn parse_unsafe_request(entry: &Entry<'_>) -> Option<KongText> {
     let rest = kong_init_message(entry)?.strip_prefix(phrases::REQUEST_AFTER_FAILED_INIT)?;
     let reason = rest
         .strip_prefix("; this node must be restarted (")

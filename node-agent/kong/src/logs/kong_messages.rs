@@ -1,11 +1,9 @@
 //! Extracts the actual message from Kong's error output, and maps it to an error code.
 
+use kctl_kong_config::secret::KongText;
 use kctl_shared::codes::Code;
 
-use crate::phrases;
-
-/// Longest message that is passed on, in characters.
-const MAX_CHARS: usize = 1000;
+use crate::{phrases, secrets};
 
 /// In a message, kctl's own words stand before this and Kong's after it.
 pub const QUOTE_PREFIX: &str = "Kong said: ";
@@ -46,17 +44,13 @@ const CORE_PATHS: [&str; 7] = [
 /// Error: /k/kong/cmd/start.lua:99: init_by_lua error: /k/kong/init.lua:708: no plugin found
 /// stack traceback: …
 /// ```
-pub fn extract_message(text: &str) -> String {
+pub fn extract_message(text: &str) -> KongText {
     let mut text = cut_between_markers(text).trim();
     while let Some(rest) = strip_core_position(text) {
         text = rest;
     }
     let lines = text.lines().map(str::trim).filter(|line| !is_noise(line));
-    let line = lines.collect::<Vec<_>>().join(" ");
-    line.chars()
-        .filter(|c| !c.is_control())
-        .take(MAX_CHARS)
-        .collect()
+    Vec::from_iter(lines).join(" ").into()
 }
 
 fn cut_between_markers(text: &str) -> &str {
@@ -81,9 +75,9 @@ fn cut_between_markers(text: &str) -> &str {
     &text[..end]
 }
 
-/// Marks `message` as Kong's own. Nothing may be appended to the result.
-pub fn quote(message: &str) -> String {
-    format!("{QUOTE_PREFIX}{message}")
+/// Masks `message`, and marks it as Kong's own. Nothing may be appended to the result.
+pub fn quote(message: &KongText) -> String {
+    format!("{QUOTE_PREFIX}{}", secrets::mask(message))
 }
 
 /// Reverses [`quote`]: returns Kong's words, and whatever follows them in `message`.
@@ -131,7 +125,7 @@ fn is_noise(line: &str) -> bool {
 
 /// The error code for a list of plugins that does not load, from Kong's message; `fallback` for
 /// unknown messages.
-pub fn load_failure_code(message: &str, fallback: Code) -> Code {
+pub fn load_failure_code(message: &KongText, fallback: Code) -> Code {
     let contains = |part: &str| message.contains(part);
     if contains(phrases::IN_USE_NOT_ENABLED) || contains(phrases::LEGACY_IN_USE_NOT_ENABLED) {
         Code::IN_USE_NOT_ENABLED
@@ -163,7 +157,7 @@ pub fn load_failure_code(message: &str, fallback: Code) -> Code {
 }
 
 /// Whether Kong could not talk to its database, so that no plugin is the cause.
-pub fn is_about_database(message: &str) -> bool {
+pub fn is_about_database(message: &KongText) -> bool {
     message.contains(phrases::POSTGRES_ERROR)
         || message.contains(phrases::POSTGRES_VERSION_UNKNOWN)
         || message.contains(phrases::DATABASE_UNREACHABLE)
@@ -202,6 +196,10 @@ pub fn may_lack_rights(message: &str) -> bool {
 mod tests {
     use super::*;
 
+    fn extract_message(text: &str) -> String {
+        super::extract_message(text).expose().to_owned()
+    }
+
     #[test]
     fn a_failed_bind_keeps_its_address_and_reason() {
         let cause = "bind() to 127.0.0.1:8001 failed (98: Address already in use)";
@@ -227,7 +225,7 @@ mod tests {
              installed; no plugin found"
         );
         assert_eq!(
-            load_failure_code(&message, Code::PREFLIGHT_FAILED),
+            load_failure_code(&message.as_str().into(), Code::PREFLIGHT_FAILED),
             Code::NO_HANDLER
         );
     }
@@ -245,7 +243,7 @@ mod tests {
              /x/kong/plugins/broken/handler.lua:1: module 'no.such.module' not found:"
         );
         assert_eq!(
-            load_failure_code(&message, Code::PREFLIGHT_FAILED),
+            load_failure_code(&message.as_str().into(), Code::PREFLIGHT_FAILED),
             Code::MISSING_DEPENDENCY
         );
     }
@@ -339,7 +337,7 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                load_failure_code(message, Code::PREFLIGHT_FAILED),
+                load_failure_code(&message.into(), Code::PREFLIGHT_FAILED),
                 code,
                 "{message}"
             );

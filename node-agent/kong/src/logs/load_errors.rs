@@ -2,6 +2,7 @@
 //!
 //! The preflight uses this for a scratch Kong, and the proof of a reload for the running Kong.
 
+use kctl_kong_config::secret::KongText;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
@@ -33,7 +34,7 @@ pub fn find_init_failure(errors: &[LoggedError]) -> Option<Failure> {
 }
 
 /// The Lua error that explains why the Admin API answers 500.
-pub fn find_runtime_error(errors: &[LoggedError]) -> Option<String> {
+pub fn find_runtime_error(errors: &[LoggedError]) -> Option<KongText> {
     errors.iter().find_map(|error| match error {
         // Later requests log only that loading failed before, without the cause.
         LoggedError::Runtime(message) if !message.contains(phrases::MODULE_FAILED_BEFORE) => {

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use jiff::civil::DateTime;
+use kctl_kong_config::secret::KongText;
 use kctl_shared::name::PluginName;
 
 use super::entry::{self, Entry};
@@ -24,7 +25,7 @@ pub struct Rejection {
     /// The process that talks to the control plane.
     pub pid: i32,
     /// Kong's words, on one line.
-    pub reason: String,
+    pub reason: KongText,
     pub missing_plugins: BTreeSet<String>,
     /// Kong had logged it by this time.
     pub logged_by: SystemTime,
@@ -191,7 +192,12 @@ mod tests {
         let noise = "2027/01/02 11:00:01 [notice] 1#0: reopening logs\n".repeat(20_000);
         let rejection = search(&format!("{REJECTION}{noise}")).unwrap();
         assert_eq!(Vec::from_iter(rejection.missing_plugins), ["geo"]);
-        assert!(rejection.reason.starts_with("in 'plugins': - in entry 1"));
+        assert!(
+            rejection
+                .reason
+                .expose()
+                .starts_with("in 'plugins': - in entry 1")
+        );
         assert!(rejection.logged_by.elapsed().unwrap() >= Duration::from_secs(3_600));
     }
 
@@ -224,6 +230,6 @@ mod tests {
             .unwrap()
             .reason;
         let masked = "in 'key': invalid value: **** in 'token': **** in 'limit': unknown field";
-        assert!(reason.contains(masked), "{reason}");
+        assert!(reason.contains(masked), "{}", reason.expose());
     }
 }

@@ -149,16 +149,13 @@ struct Conclusions {
     crash: Option<Crash>,
     starts_workers: bool,
     blames_upstream: bool,
-    stale_iterator: Option<String>,
+    stale_iterator: Option<kctl_kong_config::secret::KongText>,
     /// Without its text, which may quote the client.
     plugin_error: Option<gateway::UncaughtError>,
 }
 
 fn conclude(entry: &entry::Entry<'_>) -> Conclusions {
-    let mut plugin_error = uncaught::parse(entry, KongVersion::new(3, 9, 1), &[]);
-    if let Some(error) = &mut plugin_error {
-        error.message.clear();
-    }
+    let plugin_error = uncaught::parse(entry, KongVersion::new(3, 9, 1), &[]);
     Conclusions {
         // A runtime error only explains a failure that the Admin API has already shown.
         load_error: error_log::classify_error(entry)
@@ -167,7 +164,7 @@ fn conclude(entry: &entry::Entry<'_>) -> Conclusions {
         starts_workers: error_log::starts_workers(entry),
         blames_upstream: error_log::blames_upstream(entry),
         stale_iterator: error_log::parse_iterator_failure(entry),
-        plugin_error,
+        plugin_error: plugin_error.map(|error| error.place),
     }
 }
 

@@ -18,9 +18,11 @@ mod caught;
 
 use kctl_agent_core::gateway::UncaughtError;
 use kctl_conf_editor::dialect::KongVersion;
+use kctl_kong_config::secret::KongText;
 use kctl_shared::traffic::SCRUBBED;
 
 use super::entry::{Entry, Level, LuaMessage, first_line};
+use crate::secrets::{self, Reading, to_line};
 
 /// Longest text of an error, in characters.
 const MAX_CHARS: usize = 200;
@@ -39,6 +41,66 @@ struct LuaError<'a> {
     named_plugin: Option<&'a str>,
     /// `FILE:LINE: MESSAGE`, and perhaps a stack trace below it.
     text: &'a str,
+}
+
+/// An error or a message of a plugin, before it is masked.
+#[derive(Clone, Debug)]
+pub struct RawError {
+    /// Its `message` is empty.
+    pub place: UncaughtError,
+    pub text: KongText,
+    /// The request's target and host.
+    request: [KongText; 2],
+}
+
+impl RawError {
+    fn new(entry: &Entry<'_>, plugin: &str, (file, line): (&str, u32), text: &str) -> Self {
+        // The target is the second word of `GET /path?key=value HTTP/1.1`.
+        let target = entry
+            .field("request")
+            .and_then(|line| line.split(' ').nth(1));
+        let place = UncaughtError {
+            pid: entry.pid,
+            plugin: to_line(plugin, MAX_CHARS),
+            file: to_line(file, MAX_CHARS),
+            line,
+            message: String::new(),
+        };
+        Self {
+            place,
+            text: text.into(),
+            request: [target, entry.field("host")].map(|part| part.unwrap_or_default().into()),
+        }
+    }
+
+    /// Masks the message as [`secrets::mask_words_of`] does, and removes the parts of the request
+    /// that the entry reveals: path, query and host.
+    pub fn mask(&self, reading: Option<&Reading>) -> String {
+        let mut message = secrets::mask_words_of(&self.place.plugin, &self.text, reading);
+        let [target, host] = self.request.each_ref().map(KongText::expose);
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        let values = query
+            .split('&')
+            .filter_map(|pair| Some(pair.split_once('=')?.1));
+        for data in [target, path, query]
+            .into_iter()
+            .chain(values)
+            .chain([host])
+        {
+            let decoded = percent_encoding::percent_decode_str(data).decode_utf8_lossy();
+            if decoded.len() >= MIN_SCRUBBED_BYTES {
+                message = message.replace(data, SCRUBBED).replace(&*decoded, SCRUBBED);
+            }
+        }
+        to_line(&message, MAX_CHARS).trim().to_owned()
+    }
+
+    pub fn with_message(self, message: String) -> UncaughtError {
+        UncaughtError {
+            message,
+            ..self.place
+        }
+    }
 }
 
 /// A Lua file of a plugin, with its path below a *Lua root*: a directory on Kong's Lua path.
@@ -63,7 +125,7 @@ impl Module {
 
 /// The warning or error that a plugin logged with `kong.log`, if the entry is one. Traffic samples
 /// list these apart from uncaught errors, but with the same fields.
-pub fn parse_plugin_log(entry: &Entry<'_>) -> Option<UncaughtError> {
+pub fn parse_plugin_log(entry: &Entry<'_>) -> Option<RawError> {
     if entry.level < Level::Warn {
         return None;
     }
@@ -71,19 +133,12 @@ pub fn parse_plugin_log(entry: &Entry<'_>) -> Option<UncaughtError> {
         file, line, text, ..
     } = entry.parse_kong_log()?;
     let (plugin, text) = text.strip_prefix('[')?.split_once("] ")?;
-    let message = scrub_request_data(first_line(text), entry);
-    Some(UncaughtError {
-        pid: entry.pid,
-        plugin: printable(plugin),
-        file: printable(file),
-        line,
-        message,
-    })
+    Some(RawError::new(entry, plugin, (file, line), first_line(text)))
 }
 
 /// The error in a log entry, if it is an uncaught one of a plugin. `modules` are needed for files
 /// outside a plugin's directory, and for long paths, of which Lua logs only the end.
-pub fn parse(entry: &Entry<'_>, kong: KongVersion, modules: &[Module]) -> Option<UncaughtError> {
+pub fn parse(entry: &Entry<'_>, kong: KongVersion, modules: &[Module]) -> Option<RawError> {
     if entry.level != Level::Error {
         return None;
     }
@@ -105,15 +160,9 @@ pub fn parse(entry: &Entry<'_>, kong: KongVersion, modules: &[Module]) -> Option
     let plugin = error
         .named_plugin
         .or_else(|| infer_plugin(entry, &frames))?;
-    let (file, line) = choose_file_and_line(plugin, &frames, raised_at);
-    let message = scrub_request_data(raised_at.map_or(headline, |at| at.rest), entry);
-    Some(UncaughtError {
-        pid: entry.pid,
-        plugin: plugin.into(),
-        file: printable(file),
-        line,
-        message,
-    })
+    let place = choose_file_and_line(plugin, &frames, raised_at);
+    let text = raised_at.map_or(headline, |at| at.rest);
+    Some(RawError::new(entry, plugin, place, text))
 }
 
 /// The plugin to blame if Kong names none. `None` if the error is not a plugin's.
@@ -246,39 +295,6 @@ fn strip_lua_root(path: &str) -> &str {
         .iter()
         .find_map(|top| path.rfind(top))
         .map_or(path, |slash| &path[slash + 1..])
-}
-
-/// Removes the parts of the request that the entry reveals: path, query and host.
-fn scrub_request_data(message: &str, entry: &Entry<'_>) -> String {
-    // The target is the second word of `GET /path?key=value HTTP/1.1`.
-    let target = entry
-        .field("request")
-        .and_then(|line| line.split(' ').nth(1))
-        .unwrap_or_default();
-    let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    let values = query
-        .split('&')
-        .filter_map(|pair| Some(pair.split_once('=')?.1));
-
-    let mut message = message.to_owned();
-    for data in [target, path, query]
-        .into_iter()
-        .chain(values)
-        .chain(entry.field("host"))
-    {
-        let decoded = percent_encoding::percent_decode_str(data).decode_utf8_lossy();
-        if decoded.len() >= MIN_SCRUBBED_BYTES {
-            message = message.replace(data, SCRUBBED).replace(&*decoded, SCRUBBED);
-        }
-    }
-    printable(message.trim())
-}
-
-fn printable(text: &str) -> String {
-    text.chars()
-        .filter(|c| !c.is_control())
-        .take(MAX_CHARS)
-        .collect()
 }
 
 #[cfg(test)]

@@ -120,12 +120,11 @@ impl Server {
         self.keep_running()?;
 
         while self.connect().is_err() {
-            let exits = self.exits();
-            let has_exited = exits.count > earlier_exits;
+            let has_exited = self.exits().count > earlier_exits;
             let is_exit_final = has_exited && on_exit == OnExit::Fail;
             if is_exit_final || poller.pause() == Err(TimedOut) {
                 let problem = if has_exited {
-                    format!("does not start: it {}", exits.last)
+                    format!("does not start: it {}", self.describe_exit())
                 } else {
                     let socket = self.socket();
                     format!("does not listen on {} after {limit:?}", socket.display())
@@ -139,12 +138,7 @@ impl Server {
     /// Describes the latest exit, if the server has exited again since its count of exits was
     /// `earlier_exits`.
     pub fn exit_since(&self, earlier_exits: u64) -> Option<Failure> {
-        let exits = self.exits();
-        if exits.count > earlier_exits {
-            Some(self.down_failure(&exits.last))
-        } else {
-            None
-        }
+        (self.exits().count > earlier_exits).then(|| self.down_failure(&self.describe_exit()))
     }
 
     /// Ends the keeper and the server, and waits for that.

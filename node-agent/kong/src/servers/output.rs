@@ -13,6 +13,7 @@ use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::Server;
+use crate::secrets::mask_words_of;
 
 const LOG_FILE: &str = "output.log";
 const EXITS_FILE: &str = "exits.json";
@@ -32,18 +33,20 @@ pub struct Exits {
     /// The time of the last one.
     pub at: Timestamp,
     /// The reason for the last one, such as `exited with code 2: panic: …`.
-    pub last: String,
+    last: String,
 }
 
 impl Server {
     pub fn exits(&self) -> Exits {
         // The file is missing until the first exit.
-        let exits = self.read_exits().unwrap_or_default();
-        Exits {
-            // The server's user can write this text, and it ends up in messages.
-            last: exits.last.replace(char::is_control, " "),
-            ..exits
-        }
+        self.read_exits().unwrap_or_default()
+    }
+
+    /// The masked reason for the last exit.
+    pub fn describe_exit(&self) -> String {
+        let cause = mask_words_of(self.plugin.as_str(), &self.exits().last.into(), None);
+        // The server's user can write this text, and it ends up in messages.
+        cause.replace(char::is_control, " ")
     }
 
     fn read_exits(&self) -> io::Result<Exits> {
@@ -240,8 +243,13 @@ fn parse_file_and_line(location: &str) -> Option<&str> {
     place.contains(".go:").then_some(place)
 }
 
+/// Cuts between words, because a secret that is cut short could not be masked.
 fn shorten(line: &str) -> String {
-    line.trim().chars().take(MAX_QUOTED_CHARS).collect()
+    let short: String = line.trim().chars().take(MAX_QUOTED_CHARS).collect();
+    match short.rsplit_once(' ') {
+        Some((words, _)) if short != line.trim() => words.to_owned(),
+        _ => short,
+    }
 }
 
 #[cfg(test)]

@@ -169,13 +169,11 @@ impl<'a> Aligner<'a> {
         let secrets = self.recording.secrets;
         match (former, new) {
             (Some(OPTIONAL), _) | (Some(VARIES), Some(_)) | (None, None) => true,
+            (Some(former), Some(new)) if former == new => true,
             // A text may equal a secret on one side only.
-            (Some(former), Some(new)) => {
-                former == new
-                    || secrets
-                        .fill(former)
-                        .is_ok_and(|former| secrets.fill(new) == Ok(former))
-            }
+            (Some(former), Some(new)) => secrets.fill(former).is_ok_and(|former| {
+                secrets.hide(&former) == new || secrets.fill(new) == Ok(former)
+            }),
             _ => false,
         }
     }
@@ -215,7 +213,7 @@ fn build_exchange(effect: &Effect, details: &Details) -> Exchange {
     let errors = effect.errors.iter().map(|error| Call {
         plugin: error.plugin.clone(),
         phase: error.phase,
-        error: Some(error.message.clone()),
+        error: Some(error.message.as_str().into()),
         ..Call::default()
     });
     let answers = effect.answered_by.iter().map(|plugin| Call {

@@ -132,7 +132,7 @@ pub(super) fn list_errors<'a>(
     calls
         .filter_map(|call| {
             Some(UncaughtError {
-                message: stabilizer.convert_error(call.error.as_deref()?),
+                message: stabilizer.convert_error(call.expose_error()?),
                 plugin: call.plugin.clone(),
                 phase: call.phase,
             })

@@ -13,7 +13,9 @@ use std::ops::Range;
 use std::sync::LazyLock;
 
 use base64::engine::GeneralPurpose;
-use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine as _};
+use base64::prelude::{
+    BASE64_STANDARD, BASE64_STANDARD_NO_PAD, BASE64_URL_SAFE_NO_PAD, Engine as _,
+};
 use kctl_kong_config::secret::mask_ranges;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use regex::Regex;
@@ -23,8 +25,8 @@ use super::compile;
 use super::requests::Missing;
 use super::secrets::Secrets;
 
-/// A shorter secret counts only as a word of its own.
-const MIN_DISTINCTIVE_BYTES: usize = 6;
+/// Stands for a secret in an encoding that no placeholder can restore.
+const ENCODED_SECRET: &str = "encoded secret";
 /// Padding never makes a text longer than this.
 const MAX_PADDED_BYTES: usize = 16 << 20;
 const ESCAPED_IN_URL: &AsciiSet = &NON_ALPHANUMERIC
@@ -55,7 +57,8 @@ pub(super) fn list_spellings(name: &str, value: &str) -> Vec<Spelling> {
     let url = utf8_percent_encode(value, ESCAPED_IN_URL).to_string();
     let quoted = Value::from(value).to_string();
     let json = &quoted[1..quoted.len() - 1];
-    let mut forms = vec![
+    let digits = Vec::from_iter(value.bytes().map(|byte| format!("{byte:02x}")));
+    let forms = [
         ("", value.to_owned()),
         ("|path", url.replace("%2F", "/")),
         ("|url", url),
@@ -63,11 +66,10 @@ pub(super) fn list_spellings(name: &str, value: &str) -> Vec<Spelling> {
         ("|cjson", json.replace('/', r"\/")),
         ("|lower", value.to_lowercase()),
         ("|upper", value.to_uppercase()),
+        ("|hex", digits.concat()),
+        ("|base64", BASE64_STANDARD_NO_PAD.encode(value)),
+        ("|base64url", BASE64_URL_SAFE_NO_PAD.encode(value)),
     ];
-    if value.len() >= MIN_DISTINCTIVE_BYTES {
-        let digits = Vec::from_iter(value.bytes().map(|byte| format!("{byte:02x}")));
-        forms.push(("|hex", digits.concat()));
-    }
     forms
         .into_iter()
         .map(|(suffix, text)| Spelling {
@@ -100,14 +102,11 @@ impl Secrets {
     }
 
     pub(super) fn find_plain_and_encoded(&self, text: &str) -> Vec<Replacement> {
-        let mut replacements = self.find_in(text);
-        for word in ENCODED.find_iter(text) {
-            replacements.extend(
-                self.hide_encoded(word.as_str())
-                    .map(|hidden| (word.range(), hidden)),
-            );
-        }
-        replacements
+        // These come first, so that they win against a secret that fills the whole word.
+        let words = ENCODED.find_iter(text);
+        let words =
+            words.filter_map(|word| Some((word.range(), self.hide_encoded(word.as_str())?)));
+        words.chain(self.find_in(text)).collect()
     }
 
     /// Undoes [`Self::hide`], with the present values.
@@ -155,21 +154,14 @@ impl Secrets {
     }
 
     fn find_in(&self, text: &str) -> Vec<Replacement> {
-        let mut matches = Vec::from_iter(
-            self.finder
-                .iter()
-                .flat_map(|finder| finder.find_overlapping_iter(text)),
-        );
-        matches
-            .retain(|found| found.len() >= MIN_DISTINCTIVE_BYTES || is_word(text, &found.range()));
-        matches.sort_by_key(|found| found.pattern());
-        matches
-            .iter()
-            .map(|found| {
-                let name = &self.spellings[found.pattern().as_usize()].name;
-                (found.range(), format!("${{{name}}}"))
-            })
-            .collect()
+        let ranges = self.finder.find_words(text, is_word).into_iter();
+        let to_replacement = |range: Range<usize>| {
+            let mut spellings = self.spellings.iter();
+            let spelling = spellings.find(|spelling| spelling.text == text[range.clone()]);
+            let name = spelling.map_or(ENCODED_SECRET, |spelling| &spelling.name);
+            (range, format!("${{{name}}}"))
+        };
+        ranges.map(to_replacement).collect()
     }
 
     /// `None` unless `word` is Base64 with a secret inside, as in a login or a JWT.
@@ -187,13 +179,12 @@ impl Secrets {
 }
 
 /// The explorer's near misses have an `x` before or after the value.
-fn is_word(text: &str, range: &Range<usize>) -> bool {
-    let is_in_word = |sign: char| sign.is_alphanumeric() || matches!(sign, '.' | '-' | '_');
-    let before = text[..range.start].trim_end_matches('x');
-    let after = text[range.end..]
-        .trim_start_matches('x')
-        .trim_start_matches('.');
-    !before.ends_with(is_in_word) && !after.starts_with(is_in_word)
+fn is_word(before: &[u8], after: &[u8]) -> bool {
+    let before = before.iter().rfind(|byte| **byte != b'x');
+    let mut after = after.iter().skip_while(|byte| **byte == b'x');
+    let neighbours = [before, after.find(|byte| **byte != b'.')];
+    let is_in_word = |byte: &u8| byte.is_ascii_alphanumeric() || b".-_".contains(byte);
+    !neighbours.into_iter().flatten().any(is_in_word)
 }
 
 fn parse_overlap(name: &str) -> Option<usize> {

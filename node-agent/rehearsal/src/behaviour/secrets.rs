@@ -2,15 +2,16 @@
 //! `my-auth.key of pay`.
 
 mod field;
-mod signs;
 mod variables;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::LazyLock;
 
-use aho_corasick::AhoCorasick;
-use kctl_kong_config::secret::is_vault_reference;
+use kctl_kong_config::secret::signs::{self, CREDENTIAL_FIELDS, compile};
+use kctl_kong_config::secret::{Finder, is_vault_reference};
 use kctl_kong_config::variables::occurs_in;
+use regex::Regex;
 use serde_json::Value;
 
 use self::field::{Field, Secrecy, is_marked};
@@ -22,14 +23,6 @@ use crate::plan::{Plan, Request};
 /// The attributes of a schema's fields, by paths such as `config.targets[].key`.
 pub type SchemaFields = BTreeMap<String, BTreeMap<String, Value>>;
 
-const CREDENTIAL_FIELDS: [&str; 6] = [
-    "key",
-    "secret",
-    "password",
-    "client_secret",
-    "access_token",
-    "refresh_token",
-];
 /// Each field that gives an entity a scope, with the table and the name of its target.
 const SCOPES: [(&str, &str, &str); 3] = [
     ("service", "services", "name"),
@@ -37,13 +30,15 @@ const SCOPES: [(&str, &str, &str); 3] = [
     ("consumer", "consumers", "username"),
 ];
 const PROBE_BODY: &str = "--probe-body";
+static JSON_STRING: LazyLock<Regex> = LazyLock::new(|| compile(r#""(?:[^"\\]|\\.)*""#));
+/// Such a secret may be one of kctl's own words by chance.
+static PLAIN_WORD: LazyLock<Regex> = LazyLock::new(|| compile("^[a-z]{4,15}$"));
 
 #[derive(Default)]
 pub struct Secrets {
     /// If two have the same text, the first counts.
     pub(super) spellings: Vec<Spelling>,
-    /// Finds the spellings. A gateway may have thousands of credentials.
-    pub(super) finder: Option<AhoCorasick>,
+    pub(super) finder: Finder,
     values_by_name: BTreeMap<String, Vec<String>>,
     /// What the explorer makes of the values, such as a number plus 1.
     derived: BTreeSet<String>,
@@ -90,8 +85,12 @@ impl Secrets {
             }
         }
         secrets.add_variables(&plan.document, variables);
-        let texts = secrets.spellings.iter().map(|spelling| &spelling.text);
-        secrets.finder = Some(AhoCorasick::new(texts).expect("the secrets are below 2 GiB"));
+        let invented = list_invented_words(plan);
+        let values = secrets.values_by_name.values().flatten();
+        let values = values.filter(|value| !invented.contains(*value));
+        // The finder ignores the case of ASCII letters only.
+        let cases = |value: &String| [value.to_lowercase(), value.to_uppercase(), value.clone()];
+        secrets.finder = values.flat_map(cases).collect();
         secrets.allow_used_variables(plan);
         secrets
     }
@@ -145,8 +144,14 @@ impl Secrets {
             .get(PROBE_BODY)
             .cloned()
             .unwrap_or_default();
-        for written in signs::find_in_json(&probe.body, &in_body) {
-            self.add(PROBE_BODY, written.to_owned());
+        // An encoder may escape any character, and a placeholder must restore the exact text.
+        for quoted in JSON_STRING
+            .find_iter(&probe.body)
+            .map(|found| found.as_str())
+        {
+            if serde_json::from_str(quoted).is_ok_and(|text| in_body.contains(&text)) {
+                self.add(PROBE_BODY, quoted[1..quoted.len() - 1].to_owned());
+            }
         }
     }
 
@@ -204,6 +209,28 @@ impl Secrets {
         self.spellings.extend(list_spellings(&numbered, &value));
         namesakes.push(value);
     }
+}
+
+/// The words that only the explorer has put into requests and answers, such as `authenticated`.
+/// They get no placeholder, or the file would need every consumer that has one as its key.
+fn list_invented_words(plan: &Plan) -> BTreeSet<String> {
+    let mut invented = BTreeSet::new();
+    let mut given = BTreeSet::new();
+    for request in &plan.requests {
+        let words = match &request.variant {
+            Some(variant) if variant.list_secrets().next().is_some() => continue,
+            Some(_) => &mut invented,
+            None => &mut given,
+        };
+        let text = request.list_texts().join(" ");
+        let parts = text.split(|sign: char| !sign.is_alphanumeric());
+        words.extend(
+            parts
+                .filter(|part| PLAIN_WORD.is_match(part))
+                .map(str::to_owned),
+        );
+    }
+    &invented - &given
 }
 
 /// Such as ` of pay`. It leaves out a name that comes from a variable of decK.

@@ -37,14 +37,14 @@ const COMMON_WORDS: [&str; 12] = [
 
 /// Whether the error is about a malformed pattern, or names a field of the configuration.
 pub(super) fn is_about_configured_value(run: &Run, call: &Call) -> bool {
-    let error = call.error.as_deref().unwrap_or_default();
+    let error = call.expose_error().unwrap_or_default();
     SYNTAX_ERRORS.iter().any(|words| error.contains(words))
         || names_configured_field(run, call).unwrap_or(false)
 }
 
 /// As in `attempt to concatenate field 'suffix' (a nil value)`, for a line with `conf.suffix`.
 fn names_configured_field(run: &Run, call: &Call) -> Option<bool> {
-    let (_, rest) = call.error.as_deref()?.split_once(" field '")?;
+    let (_, rest) = call.expose_error()?.split_once(" field '")?;
     let (field, _) = rest.split_once('\'')?;
     let line = list_lines_to_error(run, call)?.pop()?;
     let words = Vec::from_iter(split_into_words(line));
@@ -90,7 +90,7 @@ fn list_lines_to_error<'a>(run: &'a Run, call: &'a Call) -> Option<Vec<&'a str>>
             .find(|text| text.starts_with(code.start))?;
         return Some(text.lines().take(code.line).collect());
     }
-    let (position, _) = split_position(call.error.as_deref()?)?;
+    let (position, _) = split_position(call.expose_error()?)?;
     let (path, line) = position.rsplit_once(':')?;
     let own_path = path.strip_prefix(&format!("{}/", call.plugin));
     let file = run

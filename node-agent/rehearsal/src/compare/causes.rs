@@ -178,7 +178,7 @@ impl Group {
             kind: change.kind,
             place: self.name_places(),
             request: shorten(&request.map(explore::describe).unwrap_or_default()),
-            change: shorten(&describe(&self.example, &Mask::new(plan, request))),
+            change: shorten(&describe(&self.example, Mask::new(plan, request))),
             repeats: self.repeats,
             assumptions: change
                 .assumptions
@@ -206,7 +206,7 @@ fn has_varied_stubs(plan: &Plan, finding: &Finding) -> bool {
         .is_some_and(|request| request.stubs != StubAnswers::default())
 }
 
-fn describe(finding: &Finding, mask: &Mask) -> String {
+fn describe(finding: &Finding, mask: Mask) -> String {
     let text = finding.change.text.clone();
     let mut parts = match &finding.change.quote {
         None => vec![text],

@@ -37,7 +37,7 @@ pub(super) fn locate(call: &Call) -> String {
     if let Some(code) = ConfiguredCode::find(call) {
         return format!("{} {}:{}", call.plugin, code.start, code.line);
     }
-    match call.error.as_deref().and_then(split_position) {
+    match call.expose_error().and_then(split_position) {
         Some((position, _)) => format!("{} {position}", call.plugin),
         None => format!("{} {:?}", call.plugin, call.phase),
     }
@@ -67,7 +67,7 @@ pub(super) struct ConfiguredCode<'a> {
 
 impl<'a> ConfiguredCode<'a> {
     pub fn find(call: &'a Call) -> Option<Self> {
-        let error = call.error.as_deref()?;
+        let error = call.expose_error()?;
         // Kong's sandbox throws it again, and so puts its own position in front.
         let inner = split_position(error).map_or(error, |(_, message)| message);
         let (position, [start, line]) = CHUNK_POSITION.captures(inner)?.extract();
@@ -156,7 +156,7 @@ impl KnownErrors {
 
 /// Drops the paths, line numbers, addresses and ids of an error, which differ between Kongs.
 fn keep_stable_words(call: &Call) -> Option<String> {
-    let error = call.error.as_deref()?;
+    let error = call.expose_error()?;
     let message = ConfiguredCode::find(call).map_or(error, |code| code.message);
     let headline = message.lines().next().unwrap_or_default();
     let words = headline.split_inclusive(' ');

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_kong_config::secret::KongText;
 use kctl_shared::rehearsal::{DifferenceKind, Gap, Severity};
 
 use super::assumptions::Assumptions;
@@ -50,7 +51,7 @@ pub(super) enum Cause {
 #[derive(Clone, Debug)]
 pub(super) enum Quote {
     Error(Call),
-    Panic(String),
+    Panic(KongText),
     /// Of headers or query arguments.
     Names(Vec<String>),
 }

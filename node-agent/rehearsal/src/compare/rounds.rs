@@ -180,7 +180,7 @@ fn quote_error(case: &Case<'_>, exchange: &Exchange) -> Option<Quote> {
             .iter()
             .any(|words| exchange.log.contains(words))
     {
-        return Some(Quote::Panic("out of memory".to_owned()));
+        return Some(Quote::Panic("out of memory".into()));
     }
     // After a panic in Go, Kong's own error only says that the connection broke.
     if exchange.answer == Answer::Crashed
@@ -189,7 +189,7 @@ fn quote_error(case: &Case<'_>, exchange: &Exchange) -> Option<Quote> {
             .lines()
             .find(|line| line.starts_with("panic: "))
     {
-        return Some(Quote::Panic(panic.to_owned()));
+        return Some(Quote::Panic(panic.into()));
     }
     case.find_error(exchange).cloned().map(Quote::Error)
 }

@@ -1,66 +1,54 @@
 //! Removes secrets from the messages of Kong and its plugins, which may quote any value.
 
-use std::collections::BTreeSet;
-
-use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine as _};
-use kctl_kong_config::secret::Secrets;
+use kctl_kong_config::secret::{Finder, KongText, Masker, Secrets, signs};
 use kctl_kong_config::unknown_fields;
-use kctl_shared::probe::Probe;
-use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 
 use super::errors::{CHUNK_POSITION, ConfiguredCode, split_position};
-use super::report::shorten;
+use crate::explore::list_secrets;
 use crate::plan::{Plan, Request};
 use crate::run::Call;
 
-/// The fields of Kong's entities that may be secret: those of plugins, vaults and credentials.
-const SECRET_FIELDS: [&str; 5] = ["config", "key", "secret", "password", "client_secret"];
-/// A shorter word of a request is part of some secret by chance.
-const MIN_ECHO_BYTES: usize = 4;
-const SEPARATORS: [char; 6] = [' ', ',', ';', '&', '=', '"'];
+/// A shorter word of a request is part of some value by chance.
+const MIN_PART_BYTES: usize = 4;
 
-/// Masks all values of the plan's configurations, credentials and probes in `text`, and
-/// shortens it for a report.
-pub fn scrub(plan: &Plan, text: &str) -> String {
-    shorten(&Mask::new(plan, None).apply(text))
-}
-
-/// Masks the secrets in the words of a plugin about one request.
+/// Masks the words of a plugin about one request.
 pub(super) struct Mask {
-    secrets: Vec<Value>,
-    /// The forms in which a plugin may repeat the secrets that a variant has sent to it.
-    echoes: Vec<String>,
+    masker: Masker,
+    /// The configured values that a variant has sent, and what it has derived from them.
+    sent: Finder,
 }
 
 impl Mask {
     pub fn new(plan: &Plan, request: Option<&Request>) -> Self {
-        let mut secrets = collect_secrets(plan);
-        // A variant also sends the keys of maps, the neighbours of numbers and matches of patterns.
-        if let Some(variant) = request.and_then(|request| request.variant.as_ref()) {
-            secrets.extend(variant.list_secrets().map(Value::from));
+        let mut masker = Masker::default();
+        add_documents(&mut masker, plan);
+        add_probes(&mut masker, plan);
+        let sent = request.map_or_else(Finder::default, |request| find_sent_values(plan, request));
+        for secret in sent.values() {
+            masker.add_secret(secret);
         }
-        let variant = request.filter(|request| request.variant.is_some());
-        let echoes = variant
-            .map(|variant| list_echoes(variant, &secrets))
-            .unwrap_or_default();
-        Self { secrets, echoes }
+        Self { masker, sent }
     }
 
-    pub fn apply(&self, text: &str) -> String {
-        mask(json!([self.secrets, self.echoes]), text)
+    pub fn apply(&self, text: &KongText) -> String {
+        let text = CHUNK_POSITION.replace_all(text.expose(), "line ${2}: ");
+        self.masker.mask(&text.into(), |_| true)
     }
 
     /// Reports show the names of headers and arguments, unless they repeat a secret of the request.
     pub fn apply_to_names(&self, names: &[String]) -> String {
-        mask(json!(self.echoes), &names.join(", "))
+        self.sent.mask(&names.join(", "))
     }
 
     /// Words the uncaught error of `call`.
-    pub fn describe_error(&self, call: &Call) -> String {
+    pub fn describe_error(mut self, call: &Call) -> String {
         let (position, message) = split_error(call);
+        for secret in &call.secrets {
+            self.masker.add_secret(secret);
+        }
         // A secret may have several lines, so the message is cut only afterwards.
-        let message = mask(json!([self.secrets, self.echoes, call.secrets]), message);
+        let message = self.apply(&message.into());
         let headline = message.lines().next().unwrap_or_default();
         // A colon would announce the lines that were cut.
         let headline = headline.trim_end_matches(':');
@@ -77,7 +65,7 @@ fn split_error(call: &Call) -> (String, &str) {
             code.message,
         );
     }
-    let error = call.error.as_deref().unwrap_or_default();
+    let error = call.expose_error().unwrap_or_default();
     match split_position(error) {
         Some((position, message)) if position.starts_with(&format!("{plugin}/")) => {
             (position.to_owned(), message)
@@ -87,106 +75,52 @@ fn split_error(call: &Call) -> (String, &str) {
     }
 }
 
-/// A variant may carry a value of a configuration, or a part of it, in any encoding.
-fn list_echoes(variant: &Request, secrets: &[Value]) -> Vec<String> {
-    let stubs = &variant.stubs;
-    let mut texts = vec![&variant.body, &stubs.upstream.body];
-    texts.extend(stubs.service.reply().map(|reply| &reply.body));
-    texts.extend(stubs.upstream.headers.iter().map(|(_, value)| value));
-    let words: BTreeSet<&str> = texts
-        .into_iter()
-        .flat_map(|text| text.split(SEPARATORS))
-        .chain(variant.head.path.split(['/', '?']))
-        .chain(split_into_words(&variant.head))
-        .collect();
+/// A variant may send a configured value, a neighbour of it, or a part of it.
+fn find_sent_values(plan: &Plan, request: &Request) -> Finder {
+    let Some(variant) = &request.variant else {
+        return Finder::default();
+    };
+    let configured = String::from_iter(list_secrets(plan).into_keys()).to_lowercase();
+    let text = request.list_texts().join(" ").to_lowercase();
+    let words = text.split(|sign: char| !sign.is_alphanumeric() && !"-_.".contains(sign));
+    let parts = words.filter(|word| word.len() >= MIN_PART_BYTES && configured.contains(word));
+    variant
+        .list_secrets()
+        .chain(parts.map(str::to_owned))
+        .collect()
+}
 
-    let mut echoes = Vec::new();
-    for forms in words.into_iter().map(list_decodings) {
-        if forms
-            .iter()
-            .any(|form| secrets.iter().any(|secret| overlaps(secret, form)))
-        {
-            echoes.extend(
-                forms
-                    .into_iter()
-                    .flat_map(|form| [form.to_lowercase(), form.to_uppercase(), form]),
-            );
-        }
+/// Adds the values of the plan's configurations, credentials and variables.
+pub fn add_documents(masker: &mut Masker, plan: &Plan) {
+    for secret in &plan.secrets {
+        masker.add_secret(secret);
     }
-    echoes
-}
-
-fn overlaps(secret: &Value, word: &str) -> bool {
-    match secret {
-        Value::String(text) => has_part(text, word) || has_part(word, text),
-        Value::Number(number) => has_part(word, &number.to_string()),
-        Value::Array(items) => items.iter().any(|item| overlaps(item, word)),
-        Value::Object(fields) => fields.values().any(|field| overlaps(field, word)),
-        Value::Null | Value::Bool(_) => false,
-    }
-}
-
-fn has_part(text: &str, part: &str) -> bool {
-    let is_same = !part.is_empty() && text.eq_ignore_ascii_case(part);
-    is_same || (part.len() >= MIN_ECHO_BYTES && text.contains(part))
-}
-
-fn mask(secrets: Value, text: &str) -> String {
-    // Lua quotes only the start of configured code, which would match no secret.
-    let text = CHUNK_POSITION.replace_all(text, "line ${2}: ");
-    // `Secrets` masks the values of a plugin entity, so they are wrapped as one.
-    Secrets::all().scrub(&json!({ "config": secrets }), &text)
-}
-
-fn collect_secrets(plan: &Plan) -> Vec<Value> {
-    let mut secrets = vec![json!(plan.secrets)];
-    // The document is the rehearsal's declarative configuration: one list per kind of entity.
-    let lists = plan
-        .list_documents()
-        .into_iter()
-        .filter_map(Value::as_object)
-        .flatten();
+    // A document has one list for each kind of entity.
+    let documents = plan.list_documents().into_iter();
+    let lists = documents.filter_map(Value::as_object).flatten();
     for entity in lists.filter_map(|(_, list)| list.as_array()).flatten() {
-        secrets.extend(SECRET_FIELDS.map(|field| entity[field].clone()));
-    }
-
-    for document in plan.list_documents() {
-        let configs = document["plugins"].as_array().into_iter().flatten();
-        for config in configs.filter_map(Value::as_object) {
-            secrets.extend(unknown_fields::select(config).into_values());
+        masker.add_entity(entity, &Secrets::NONE);
+        if entity["config"].is_object() {
+            let unknown = entity.as_object().map(unknown_fields::select);
+            let entity = json!({ "name": entity["name"], "config": unknown });
+            masker.add_entity(&entity, &Secrets::NONE);
         }
     }
+}
 
-    let unvaried = plan
-        .requests
-        .iter()
-        .filter(|request| request.variant.is_none());
-    for request in unvaried.filter(|request| request.is_probe()) {
-        let forms = split_into_words(&request.head).flat_map(list_decodings);
-        secrets.extend(forms.map(Value::from));
+fn add_probes(masker: &mut Masker, plan: &Plan) {
+    let probes = plan.requests.iter().filter(|request| request.is_probe());
+    for probe in probes.filter(|probe| probe.variant.is_none()) {
+        let (_, query) = probe.head.path.split_once('?').unwrap_or_default();
+        let headers = probe.head.headers.iter().map(|(_, value)| value.as_str());
+        // A plugin may quote only the token of `Bearer TOKEN`, or the value of one cookie.
+        let words = headers
+            .chain([query])
+            .flat_map(|text| text.split([' ', ',', ';', '&']));
+        let values = words.filter_map(|word| word.trim_end_matches('=').rsplit('=').next());
+        let values = Vec::from_iter(values.map(signs::decode_url));
+        let headers = Value::from_iter(probe.head.headers.clone());
+        let entity = json!({ "config": [values, headers, query] });
+        masker.add_entity(&entity, &Secrets::NONE);
     }
-    secrets
-}
-
-/// Splits the headers and the query of a request that the user gave. A plugin may quote only the
-/// token of `Bearer TOKEN`, or one cookie.
-fn split_into_words(probe: &Probe) -> impl Iterator<Item = &str> {
-    let (_, query) = probe.path.split_once('?').unwrap_or_default();
-    let header_values = probe.headers.iter().map(|(_, value)| value.as_str());
-    header_values
-        .chain([query])
-        .flat_map(|text| text.split(SEPARATORS))
-}
-
-/// The forms in which a plugin may quote `word`: unchanged, percent-decoded, and as the name and
-/// password of basic authentication.
-fn list_decodings(word: &str) -> Vec<String> {
-    let percent_decoded = percent_decode_str(word).decode_utf8_lossy();
-    // The split into words has removed the `=` padding. Other text decodes to nothing.
-    let base64_decoded = BASE64_STANDARD_NO_PAD.decode(word).unwrap_or_default();
-    let name_and_password = String::from_utf8(base64_decoded).unwrap_or_default();
-
-    let mut forms = vec![word.to_owned(), percent_decoded.into_owned()];
-    forms.extend(name_and_password.split(':').map(str::to_owned));
-    forms
 }

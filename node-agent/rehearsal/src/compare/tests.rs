@@ -221,9 +221,8 @@ fn throw(needs: &[Need]) -> Exchange {
 
 fn throw_at(line: u32, message: &str, needs: &[Need]) -> Exchange {
     let mut exchange = answer_after(needs, 500);
-    exchange.calls[0].error = Some(format!(
-        "/opt/kong/plugins/guard/handler.lua:{line}: {message}"
-    ));
+    exchange.calls[0].error =
+        Some(format!("/opt/kong/plugins/guard/handler.lua:{line}: {message}").into());
     exchange
 }
 

@@ -31,7 +31,7 @@ struct NilError<'a> {
 
 impl<'a> NilError<'a> {
     fn parse(call: &'a Call) -> Option<Self> {
-        let (position, message) = split_position(call.error.as_deref()?)?;
+        let (position, message) = split_position(call.expose_error()?)?;
         let (path, line) = position.rsplit_once(':')?;
         let (attempt, _) = message.split_once("' (a nil value)")?;
         let (action, name) = attempt.split_once(" '")?;

@@ -1,12 +1,12 @@
 //! Keeps a key that stands in a plugin's code out of reports. More people read a plan or the log of
 //! a pipeline than the code.
 
+use kctl_kong_config::secret::signs::names_secret;
+
 use super::inputs::find_name;
 use super::text::{Core, Text};
 use crate::run::Input;
 
-/// Parts of the names of inputs that carry credentials.
-const CREDENTIAL_WORDS: [&str; 7] = ["auth", "key", "pass", "secret", "session", "sig", "token"];
 /// Shorter values are switches such as `true`, or matches of a pattern.
 const MIN_KEY_BYTES: usize = 6;
 /// So many letters and digits in a row look generated, in any input.
@@ -25,9 +25,8 @@ pub fn hide(input: &Input, text: &mut Text) {
 }
 
 fn is_sent_as_credential(input: &Input, value: &str) -> bool {
-    let name = find_name(input).unwrap_or_default().to_lowercase();
     let without_scheme = value.rsplit(' ').next().unwrap_or(value);
-    without_scheme.len() >= MIN_KEY_BYTES && CREDENTIAL_WORDS.iter().any(|word| name.contains(word))
+    without_scheme.len() >= MIN_KEY_BYTES && find_name(input).is_some_and(names_secret)
 }
 
 fn looks_generated(value: &str) -> bool {

@@ -136,7 +136,7 @@ fn find_ending(request: &Request, exchange: &Exchange) -> Ending {
 /// A timer may or may not have run by the end of its request, so it does not count.
 fn find_error(exchange: &Exchange) -> Option<&str> {
     let mut calls = exchange.calls.iter().filter(|call| !call.is_timer);
-    calls.find_map(|call| call.error.as_deref())
+    calls.find_map(|call| call.expose_error())
 }
 
 fn find_divergence([former, new]: [&Exchange; 2], endings: [Ending; 2]) -> Option<Divergence> {

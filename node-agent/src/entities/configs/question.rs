@@ -241,7 +241,6 @@ impl Questions {
         let errors = self.gateway.validate(body).await?;
         let mut problems = Vec::new();
         for (field, message) in errors {
-            // Kong's messages quote values, which may be secrets.
             let message = secrets.scrub(body, &message);
             problems.extend(entries.iter().map(|&entry| {
                 EntryProblem::new(Code::CONFIG_REJECTED, entry, &field, message.clone())

@@ -14,9 +14,11 @@ use kctl_tests::clients::Clients;
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::daemon::Daemon;
 use kctl_tests::extra_nodes::agent_config;
-use kctl_tests::kong_nodes::{use_on_route, wait_until_served};
+use kctl_tests::kong_nodes::{create_entity, use_on_route, wait_until_served};
+use kctl_tests::output::assert_contains;
 use kctl_tests::process::stop;
 use kctl_tests::{plugins, skip, until};
+use serde_json::json;
 
 struct Upgrade {
     /// The processes of the new build. This field is first, so that they end before the cluster's
@@ -225,4 +227,55 @@ fn members_and_agents_are_replaced_during_an_install_and_a_removal() {
     } else {
         "STORE_CORRUPT"
     });
+}
+
+#[test]
+#[ignore = "needs a released executable: KCTL_TEST_RELEASED=FILE; tests/scripts/soak builds them"]
+fn a_value_in_a_stored_error_is_masked_after_the_upgrade() {
+    let Some(released_kctl) = std::env::var_os("KCTL_TEST_RELEASED").map(PathBuf::from) else {
+        return skip("KCTL_TEST_RELEASED names no executable");
+    };
+    let cluster = Cluster::start_with_binary(&released_kctl, 1, 1, &["--no-restart"]);
+    let mut upgrade = Upgrade {
+        new_processes: Vec::new(),
+        cluster,
+        released_kctl,
+    };
+    if upgrade.level() < Level::THREE.0.into() {
+        return skip("this release reports no errors of plugins");
+    }
+    let install = |source: &str| format!("plugin install {source} --all-nodes");
+    upgrade
+        .old_kctl(&install(&upgrade.write_plugin("leaky")))
+        .ok();
+    create_entity(
+        &upgrade.cluster,
+        "/routes",
+        json!({"name": "r", "paths": ["/r"]}),
+    );
+    let answer = json!({"name": "request-termination", "config": {"status_code": 200}});
+    create_entity(&upgrade.cluster, "/routes/r/plugins", answer);
+    upgrade
+        .old_kctl("config set leaky header=sesame --route r --yes")
+        .ok();
+    let traffic = Clients::start(&upgrade.cluster.nodes());
+    traffic.wait_for_more_requests(100);
+    let code = "function Handler:access(conf) error('cannot open ' .. conf.header) end";
+    let source = plugins::with_live_code(upgrade.cluster.temp(), "leaky", "2.0.0", code);
+    upgrade
+        .old_kctl(&install(source.to_str().unwrap()))
+        .fails_with("cannot open sesame");
+
+    stop(&upgrade.cluster.members()[0]["pid"]);
+    upgrade
+        .new_processes
+        .push(Daemon::member(&upgrade.cluster.member_config(1)));
+    let operations = until("the new member", || {
+        upgrade.cluster.try_json(&["operation", "list"])
+    });
+    let history = upgrade.cluster.json(&["history"]);
+    for text in [operations.to_string(), history.to_string()] {
+        assert_contains(&text, "handler.lua:2: cannot open ****");
+        assert!(!text.contains("sesame"), "{text}");
+    }
 }

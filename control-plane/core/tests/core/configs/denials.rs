@@ -222,6 +222,7 @@ impl Gateway {
 
     fn sources(&self) -> ViewSources<'_> {
         ViewSources {
+            masker: None,
             state: &self.cluster.state,
             fleet: &self.cluster.fleet,
             report: &self.report,

@@ -34,6 +34,7 @@ pub struct Input {
     pub task: RehearsalTask,
     /// Whether the plugin may use the network.
     pub confinement: Confinement,
+    pub shows_secrets: bool,
     files: Vec<PathBuf>,
     /// The plugins and their dependencies. They are parsed once, because a path that is missing
     /// while the user edits it would look like the name of a rock.
@@ -97,6 +98,7 @@ impl Input {
         }
         Ok(Self {
             config: config.into(),
+            shows_secrets: args.show_env_values,
             task: RehearsalTask {
                 probes: probes.iter().map(|probe| probe.head.clone()).collect(),
                 intended: IntendedEffects {

@@ -33,7 +33,8 @@ pub fn select(log: &str, calls: &[Call], staged: &Staged<'_>) -> Vec<LogLine> {
         if let Some(row) = entry.message.strip_prefix('|')
             && let Some(last) = lines.last_mut()
         {
-            last.message += &format!("\n{}", row.trim_end_matches([' ', '|']));
+            let row = staged.quote(&row.trim_end_matches([' ', '|']).into());
+            last.message += &format!("\n{row}");
             continue;
         }
         let line = parse_own_entry(&entry, staged).or_else(|| parse_error_about(&entry, staged));
@@ -48,14 +49,14 @@ pub fn select(log: &str, calls: &[Call], staged: &Staged<'_>) -> Vec<LogLine> {
         }
     }
     if staged.has_go_plugin() {
-        lines.extend(find_server_output(log));
+        lines.extend(find_server_output(log, staged));
     }
     lines
 }
 
 fn quotes_uncaught_error(entry: &Entry<'_>, calls: &[Call]) -> bool {
-    let mut errors = calls.iter().filter_map(|call| call.error.as_deref());
-    errors.any(|error| entry.message.contains(error))
+    let mut errors = calls.iter().filter_map(|call| call.error.as_ref());
+    errors.any(|error| entry.message.contains(error.expose()))
 }
 
 /// Splits the log at every header. The agent's own reader distrusts some headers, because clients
@@ -77,7 +78,7 @@ fn split_entries(log: &str) -> Vec<Entry<'_>> {
 }
 
 /// The output of a plugin server follows the last entry.
-fn find_server_output(log: &str) -> Option<LogLine> {
+fn find_server_output(log: &str, staged: &Staged<'_>) -> Option<LogLine> {
     let mut lines: Vec<&str> = log
         .lines()
         .rev()
@@ -87,7 +88,7 @@ fn find_server_output(log: &str) -> Option<LogLine> {
     (!lines.is_empty()).then(|| LogLine {
         level: "output".into(),
         place: String::new(),
-        message: lines.join("\n"),
+        message: staged.quote(&lines.join("\n").into()),
     })
 }
 
@@ -101,12 +102,11 @@ fn belongs_to_entry(line: &str) -> bool {
 fn parse_error_about(entry: &Entry<'_>, staged: &Staged<'_>) -> Option<LogLine> {
     let original = first_line_without_context(entry.message);
     // This replaces the temporary paths of the plugin's files with those in the author's sources.
-    let message = staged.with_source_paths(original);
-    let names_file_of_plugin = message != original;
+    let names_file_of_plugin = staged.with_source_paths(original) != original;
     (entry.level == Level::Error && names_file_of_plugin).then(|| LogLine {
         level: level_name(entry),
         place: String::new(),
-        message,
+        message: staged.quote(&original.into()),
     })
 }
 
@@ -141,7 +141,7 @@ fn parse_own_entry(entry: &Entry<'_>, staged: &Staged<'_>) -> Option<LogLine> {
     Some(LogLine {
         level: level_name(entry),
         place: place.unwrap_or_default(),
-        message: staged.with_source_paths(after_name.unwrap_or(message.text).trim()),
+        message: staged.quote(&after_name.unwrap_or(message.text).trim().into()),
     })
 }
 

@@ -29,7 +29,7 @@ pub struct Prepared<'a> {
 
 impl<'a> Prepared<'a> {
     pub async fn new(
-        staged: Staged<'a>,
+        mut staged: Staged<'a>,
         input: &Input,
         files: Option<&DeckFiles>,
         kong: &TrialKong,
@@ -55,6 +55,10 @@ impl<'a> Prepared<'a> {
         plan::leave_out_missing_plugins(&mut plan, |name| {
             staged.find(name).is_some() || kong.dialect.bundles(name)
         });
+
+        if !input.shows_secrets {
+            staged.secrets = staged.collect_secrets(&plan);
+        }
 
         let mut prepared = Self {
             setup: staged.setup(&plan.document, kong.variables())?,

@@ -6,15 +6,13 @@ mod baseline;
 mod comparison;
 mod storage;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
 use kctl_kong::scratch::rehearsal::{Confinement, Rehearser, Setup, StartError};
-use kctl_lint::Schema;
-use kctl_package::Package;
 use kctl_rehearsal::behaviour::format::{Behaviour, Kong};
-use kctl_rehearsal::behaviour::{self, Recording, Secrets};
+use kctl_rehearsal::behaviour::{self, Recording};
 use kctl_rehearsal::plan::Plan;
 use kctl_rehearsal::run::Run;
 use kctl_shared::codes::Code;
@@ -26,6 +24,7 @@ pub use self::baseline::Baseline;
 pub use self::comparison::SavedComparison;
 pub use self::storage::check_target;
 use super::kong::TrialKong;
+use super::staged::Staged;
 use crate::cli::TryArgs;
 use crate::fail::Outcome;
 use crate::output::plain_note;
@@ -41,8 +40,7 @@ pub struct Session<'a> {
     pub kong: &'a TrialKong,
     pub rehearser: Rehearser<'a>,
     pub setup: &'a Setup,
-    /// The tried plugins.
-    pub plugins: Vec<(&'a Package, Option<&'a Schema>)>,
+    pub staged: &'a Staged<'a>,
     pub explain_start_error: &'a dyn Fn(StartError) -> Fault,
 }
 
@@ -55,20 +53,8 @@ impl Session<'_> {
     }
 
     fn list_plugins(&self) -> BTreeSet<PluginName> {
-        self.plugins
-            .iter()
-            .map(|(package, _)| package.plugin.clone())
-            .collect()
-    }
-
-    fn collect_secrets(&self, plan: &Plan) -> Secrets {
-        let mut schemas = BTreeMap::new();
-        for &(package, schema) in &self.plugins {
-            schemas.insert(package.plugin.as_str(), schema.map(|schema| &schema.fields));
-        }
-        let variables = std::env::vars_os()
-            .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-        Secrets::collect(plan, &schemas, &BTreeMap::from_iter(variables))
+        let packages = self.staged.packages();
+        packages.map(|package| package.plugin.clone()).collect()
     }
 
     async fn replay(&self, setup: &Setup, plan: &Plan) -> Result<Run, Fault> {
@@ -94,7 +80,7 @@ pub async fn save(
     explored: &Plan,
     exploration: &Run,
 ) -> Outcome {
-    let secrets = session.collect_secrets(explored);
+    let secrets = session.staged.collect_secrets(explored);
     let plan = behaviour::select_requests(explored, exploration, &secrets);
     let run = session.replay(session.setup, &plan).await?;
     let (control, ()) = tokio::join!(session.run_control(&plan), tokio::time::sleep(CLOCK_TICK));

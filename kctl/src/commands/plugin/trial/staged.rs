@@ -4,9 +4,13 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use kctl_kong::process::utf8_variables;
 use kctl_kong::scratch::rehearsal::{GoPlugin, Setup, name_lua_modules};
+use kctl_kong_config::secret::KongText;
 use kctl_lint::Schema;
 use kctl_package::{LoadedPackage, Package};
+use kctl_rehearsal::behaviour::Secrets;
+use kctl_rehearsal::plan::Plan;
 use kctl_rehearsal::planner::list_needed_plugins;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -24,6 +28,8 @@ use crate::fail::Outcome;
 pub struct Staged<'a> {
     /// At least one, in the order of the command line.
     pub plugins: Vec<StagedPlugin<'a>>,
+    /// What [`Self::quote`] masks.
+    pub secrets: Secrets,
     tree: Tree<'a>,
     dir: PathBuf,
 }
@@ -86,7 +92,12 @@ impl<'a> Staged<'a> {
                 source,
             });
         }
-        Ok(Self { plugins, tree, dir })
+        Ok(Self {
+            plugins,
+            secrets: Secrets::default(),
+            tree,
+            dir,
+        })
     }
 
     pub fn first(&self) -> &StagedPlugin<'a> {
@@ -164,6 +175,24 @@ impl<'a> Staged<'a> {
             .iter()
             .find_map(|plugin| plugin.find_origin(installed))
             .unwrap_or(installed)
+    }
+
+    pub fn collect_secrets(&self, plan: &Plan) -> Secrets {
+        let mut schemas = BTreeMap::new();
+        for plugin in &self.plugins {
+            let fields = plugin.schema.as_ref().map(|schema| &schema.fields);
+            schemas.insert(plugin.name().as_str(), fields);
+        }
+        Secrets::collect(
+            plan,
+            &schemas,
+            &utf8_variables(std::env::vars_os()).collect(),
+        )
+    }
+
+    /// Prepares the words of a plugin for the report.
+    pub fn quote(&self, text: &KongText) -> String {
+        self.with_source_paths(&self.secrets.mask(text.expose()))
     }
 
     /// Replaces the temporary paths in a message of Lua with those of the source.

@@ -39,7 +39,7 @@ fn join_names(staged: &Staged<'_>) -> String {
 fn explain_failure(failure: Failure, prepared: &Prepared<'_>) -> Fault {
     // Keep only Kong's own message. The text before it is advice for the operator of a node.
     let reason = kong_messages::find_quotation(&failure.message).unwrap_or(&failure.message);
-    let reason = escape(&prepared.staged.with_source_paths(reason));
+    let reason = escape(&prepared.staged.quote(&reason.into()));
     if let Some((_, entry)) = reason.split_once(phrases::IN_ENTRY) {
         return explain_rejected_config(entry, prepared).unwrap_or_else(|| {
             Fault::new(Code::CONFIG_REJECTED, format!("Kong rejects entry {entry}"))

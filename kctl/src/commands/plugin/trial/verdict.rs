@@ -24,7 +24,7 @@ pub fn find_errors(calls: &[Call], staged: &Staged<'_>) -> Vec<Fault> {
     let mut faults = Vec::new();
     for call in calls {
         if let Some(error) = &call.error {
-            faults.push(describe_error(call, &staged.with_source_paths(error)));
+            faults.push(describe_error(call, &staged.quote(error)));
         }
     }
     faults

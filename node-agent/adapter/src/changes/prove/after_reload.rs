@@ -21,6 +21,7 @@ use kctl_kong::phrases;
 use kctl_kong::process::{self, ProcessId, ProcessTree, event_broker};
 use kctl_kong::scratch::cpu;
 use kctl_kong::servers::Server;
+use kctl_kong_config::secret::KongText;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, KongRole};
 use tokio::time::Instant;
@@ -122,7 +123,7 @@ struct ProofState {
     deadline: Instant,
     hung_workers: HungWorkerWatch,
     admin_api: AdminApiWatch,
-    first_lua_error: Option<String>,
+    first_lua_error: Option<KongText>,
     database_checked_at: Instant,
 }
 
@@ -362,7 +363,7 @@ fn is_permanent(code: &Code) -> bool {
 /// Replaces `failure`, which names a symptom, with its cause if Kong has logged one.
 fn prefer_logged_cause(
     failure: Failure,
-    earlier_lua_error: Option<String>,
+    earlier_lua_error: Option<KongText>,
     latest_errors: &[LoggedError],
 ) -> Failure {
     if let Some(cause) = find_init_failure(latest_errors) {

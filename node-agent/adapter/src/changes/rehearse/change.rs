@@ -8,7 +8,7 @@ use kctl_kong::logs::kong_messages::find_quotation;
 use kctl_kong::logs::subject::find_plugin_name;
 use kctl_kong::scratch::rehearsal::{Rehearser, Side, StartError};
 use kctl_kong_config::exchange::RehearsalRequest;
-use kctl_rehearsal::compare::{compare_change, report_unrun_change, scrub};
+use kctl_rehearsal::compare::{compare_change, report_unrun_change};
 use kctl_rehearsal::plan::Plan;
 use kctl_shared::codes::Code;
 use kctl_shared::rehearsal::{
@@ -66,7 +66,7 @@ impl Kong {
                 if previewed.is_some() && failure.code == Code::MISSING_DEPENDENCY =>
             {
                 Ok(RehearsalReport {
-                    differences: vec![describe_missing_module(&failure, &plan, intended)],
+                    differences: vec![describe_missing_module(&failure, intended)],
                     ..change.report_obstacle("the changed gateway does not start")
                 })
             }
@@ -112,11 +112,7 @@ async fn test_loading(
     Ok(compare_change(plan, only_warn, &[former], &[new]).report)
 }
 
-fn describe_missing_module(
-    failure: &Failure,
-    plan: &Plan,
-    intended: IntendedEffects,
-) -> Difference {
+fn describe_missing_module(failure: &Failure, intended: IntendedEffects) -> Difference {
     let kongs_words = find_quotation(&failure.message).unwrap_or(&failure.message);
     Difference {
         severity: if intended.findings {
@@ -130,7 +126,7 @@ fn describe_missing_module(
             None => "a plugin".to_owned(),
         },
         request: String::new(),
-        change: scrub(plan, &format!("does not load: {kongs_words}")),
+        change: format!("does not load: {kongs_words}"),
         repeats: 0,
         assumptions: Vec::new(),
         command: String::new(),

@@ -3,7 +3,6 @@
 use kctl_kong::logs::kong_messages::is_about_licence;
 use kctl_kong::scratch::memory;
 use kctl_kong::scratch::rehearsal::{Side, StartError};
-use kctl_rehearsal::compare::scrub;
 use kctl_rehearsal::plan::{Plan, Subject};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
@@ -49,7 +48,7 @@ impl Kong {
     }
 }
 
-/// Says why a scratch Kong did not start. Masks the secrets of `plan` in Kong's message.
+/// Says why a scratch Kong did not start.
 pub(super) fn explain_failed_start(side: Side, error: StartError, plan: &Plan) -> Obstacle {
     let StartError::Failed(failure) = error else {
         return Obstacle::Seal(error);
@@ -57,7 +56,7 @@ pub(super) fn explain_failed_start(side: Side, error: StartError, plan: &Plan) -
     if is_about_licence(&failure.message) {
         return Obstacle::Unlicensed;
     }
-    let message = scrub(plan, &failure.message);
+    let message = failure.message;
     match (&plan.subject, side) {
         (Subject::Releases | Subject::ReleasesAndValues(_), Side::Former) => {
             Obstacle::FormerRelease(message)

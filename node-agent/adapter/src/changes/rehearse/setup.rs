@@ -16,6 +16,7 @@ use kctl_kong::servers::Server;
 use kctl_kong_config::fit::fit;
 use kctl_kong_config::ordering;
 use kctl_kong_config::schema::Schema;
+use kctl_rehearsal::compare::add_documents;
 use kctl_rehearsal::plan::Plan;
 use kctl_rehearsal::planner::list_needed_plugins;
 use kctl_shared::name::PluginName;
@@ -47,12 +48,15 @@ impl Kong {
             .map(|(_, value)| value)
             .chain(plan.secrets)
             .collect();
-        Plan {
+        let plan = Plan {
             secrets,
             proxy_ports: proxy::find_ports(prepared.get("proxy_listen").unwrap_or_default()),
             body_buffer_bytes: proxy::find_body_buffer_bytes(prepared),
             ..plan
-        }
+        };
+        // A scratch Kong that fails to start may quote values that the node's Kong has not got yet.
+        kctl_kong::secrets::learn(|masker| add_documents(masker, &plan));
+        plan
     }
 
     /// `conf` is the text of a kong.conf that lists `plugins`.

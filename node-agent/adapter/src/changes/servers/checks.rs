@@ -106,7 +106,7 @@ impl Kong {
         let output = cli
             .run_in(&self.working_dir(), &args, &cli.identity.variables, limit)
             .await?;
-        Ok(find_in_dump(&output.stdout, plugin))
+        Ok(find_in_dump(output.stdout.expose(), plugin))
     }
 
     /// Checks that no Lua module has the plugin's name. Kong would prefer it to the plugin server.

@@ -89,7 +89,7 @@ impl Trials<'_> {
         let output = self.run_with_conf(facts, &args, &environment).await.ok()?;
         if !output.succeeded() {
             tracing::debug!(
-                words = output.error_message(),
+                words = output.failure_reason(),
                 "could not export the configuration"
             );
             return None;
@@ -101,12 +101,14 @@ impl Trials<'_> {
 /// What `kong migrations list` found wrong with the database.
 fn parse_migration_trouble(output: &CommandOutput) -> Option<Failure> {
     let words = output.error_message();
-    let outstanding = outstanding_migrations(&output.stdout);
+    let outstanding = outstanding_migrations(output.stdout.expose());
     let (code, text) = match output.code {
         Some(0) => return None,
-        Some(EXIT_NEEDS_BOOTSTRAP) => (Code::DATABASE_NEEDS_BOOTSTRAP, words.as_str()),
+        Some(EXIT_NEEDS_BOOTSTRAP) => (Code::DATABASE_NEEDS_BOOTSTRAP, words.expose()),
         // Kong calls a migration "pending" if it lacks only `kong migrations finish`.
-        Some(EXIT_PENDING_MIGRATIONS) if !DueMigrations::parse(&output.stdout).has_new() => {
+        Some(EXIT_PENDING_MIGRATIONS)
+            if !DueMigrations::parse(output.stdout.expose()).has_new() =>
+        {
             (Code::MIGRATIONS_UNFINISHED, outstanding)
         }
         // kctl's `MIGRATIONS_PENDING` means something else: `kong migrations up` has yet to run.
@@ -118,7 +120,7 @@ fn parse_migration_trouble(output: &CommandOutput) -> Option<Failure> {
         }
         // The command also fails if a plugin does not load. The test of the plugins reports that.
         _ => {
-            tracing::debug!(words, "could not list the migrations");
+            tracing::debug!(words = quote(&words), "could not list the migrations");
             return None;
         }
     };
@@ -128,7 +130,13 @@ fn parse_migration_trouble(output: &CommandOutput) -> Option<Failure> {
         .filter(|line| !line.trim().is_empty() && !line.starts_with(phrases::CREATING_PREFIX));
     Some(Failure::new(
         code,
-        quote(&lines.take(MAX_QUOTED_LINES).collect::<Vec<_>>().join(" ")),
+        quote(
+            &lines
+                .take(MAX_QUOTED_LINES)
+                .collect::<Vec<_>>()
+                .join(" ")
+                .into(),
+        ),
     ))
 }
 

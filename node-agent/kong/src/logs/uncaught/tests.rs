@@ -21,6 +21,8 @@ fn parse_error(text: &str) -> Option<String> {
     ];
     let entry = format!("2026/11/21 00:44:16 [error] 77#0: *25 {text}");
     let error = parse(&Entry::parse(&entry)?, KongVersion::new(3, 9, 1), &modules)?;
+    let message = error.mask(Some(&Reading::default()));
+    let error = error.with_message(message);
     assert_eq!(error.pid, 77);
     Some(format!(
         "{} {}:{} {}",

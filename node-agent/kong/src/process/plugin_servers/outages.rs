@@ -95,7 +95,7 @@ fn describe_dead_managed_server(server: &Server) -> String {
     let exits = server.exits();
     let has_exited_recently = Timestamp::now().since(exits.at) < RECENT_MS;
     let cause = if has_exited_recently {
-        exits.last
+        server.describe_exit()
     } else {
         "does not listen".to_owned()
     };

@@ -20,7 +20,7 @@ use kctl_shared::spec::{Entity, Failure};
 use serde_json::{Value, json};
 
 use crate::admin_api::AdminApi;
-use crate::phrases;
+use crate::{phrases, secrets};
 
 /// An error quotes Kong on at most this many rejected configurations.
 const MAX_QUOTED: usize = 20;
@@ -34,8 +34,6 @@ pub type HiddenFields = BTreeMap<String, BTreeSet<String>>;
 #[derive(Debug)]
 pub struct ExistingConfigs {
     pub entities: Vec<Entity>,
-    /// Their secret fields, besides those that the schema marks.
-    pub secrets: BTreeSet<String>,
     /// The Kong that has them, to find the names of their routes, services and consumers; `None` on
     /// a data plane.
     pub node_api: Option<AdminApi>,
@@ -77,9 +75,8 @@ impl ExistingConfigs {
             return Ok(());
         }
 
-        let secrets = &self.fetch_secret_fields(api).await?;
         let results: Vec<_> = stream::iter(self.entities.iter().cloned())
-            .map(|entity| async move { self.validate_entity(&entity, api, secrets).await })
+            .map(|entity| async move { self.validate_entity(&entity, api).await })
             .buffered(CONCURRENT_VALIDATIONS)
             .collect()
             .await;
@@ -101,7 +98,6 @@ impl ExistingConfigs {
         &self,
         entity: &Entity,
         api: &AdminApi,
-        secrets: &Secrets,
     ) -> Result<Option<Rejection>, Failure> {
         let body: Value = serde_json::from_str(&entity.body).unwrap_or_default();
         let mut errors = api.validate(&body).await?;
@@ -111,7 +107,8 @@ impl ExistingConfigs {
             return Ok(None);
         }
 
-        // Kong's messages quote values, which may be secret.
+        // The viewers of all groups see the messages, so no value may stay in them.
+        let secrets = Secrets::all();
         let messages: Vec<_> = errors
             .iter()
             .map(|(field, message)| format!("{field}: {}", secrets.scrub(&body, message)))
@@ -144,22 +141,6 @@ impl ExistingConfigs {
             descriptions.join("; ")
         )
     }
-
-    /// The secret fields of the plugin, by the schema of its new release.
-    async fn fetch_secret_fields(&self, api: &AdminApi) -> Result<Secrets, Failure> {
-        let name = self
-            .bodies()
-            .next()
-            .and_then(|body| Some(body.get("name")?.as_str()?.to_owned()));
-        let default_workspace = "";
-        let mut schema = api
-            .schema(default_workspace, &name.unwrap_or_default())
-            .await?;
-        if let Some(schema) = &mut schema {
-            schema.secrets.extend(self.secrets.iter().cloned());
-        }
-        Ok(Secrets::new(schema.as_ref()))
-    }
 }
 
 /// The rejections that an error quotes: the first few, and then only those with a new reason.
@@ -188,6 +169,8 @@ pub(super) fn to_declarative(configs: &[ExistingConfigs]) -> Value {
     let mut plugins = Vec::new();
     let mut targets = BTreeSet::new();
     for body in configs.iter().flat_map(ExistingConfigs::bodies) {
+        // Kong may quote any of its values.
+        secrets::learn(|masker| masker.add_entity(&body, &Secrets::NONE));
         let fields = ["id", "name", "config", "protocols"].into_iter();
         let mut plugin: Value = fields
             .filter_map(|field| Some((field, body.get(field)?.clone())))
@@ -219,17 +202,10 @@ pub(super) fn to_declarative(configs: &[ExistingConfigs]) -> Value {
 
 /// Fails if Kong's `reason` for rejecting the file of [`to_declarative`] is in a plugin's `config`.
 /// Any other error may come from a placeholder.
-pub(super) fn check_parse_error(configs: &[ExistingConfigs], reason: &str) -> Result<(), Failure> {
+pub(super) fn check_parse_error(reason: &str) -> Result<(), Failure> {
     if !reason.contains(phrases::IN_CONFIG) {
         return Ok(());
     }
-    // The schema is not at hand here, so treat every value as secret.
-    let reason = configs
-        .iter()
-        .flat_map(ExistingConfigs::bodies)
-        .fold(reason.to_owned(), |reason, body| {
-            Secrets::all().scrub(&body, &reason)
-        });
     Err(Failure::new(
         Code::CONFIG_BREAKS,
         format!("the new release rejects configurations of the plugin: {reason}"),

@@ -162,7 +162,7 @@ impl PreflightRunner<'_> {
                 // The file that kctl has generated contains placeholders, which Kong may reject. So
                 // fail only if the error is inside a plugin's `config`.
                 if self.has_configs_outside_file() {
-                    existing_configs::check_parse_error(self.existing_configs, &reason)?;
+                    existing_configs::check_parse_error(&reason)?;
                 }
                 let coverage = format!("{parse_only}, and did not check their configurations");
                 (PreflightCheck::Parsed, coverage)
@@ -189,7 +189,7 @@ impl PreflightRunner<'_> {
 /// The error for a list that the parse check rejected, and that no boot check could confirm. It is
 /// inconclusive unless Kong's message names a known cause.
 fn unconfirmed_rejection(obstacle: &Failure, reason: String) -> Failure {
-    match kong_messages::load_failure_code(&reason, Code::NO_PREFLIGHT) {
+    match kong_messages::load_failure_code(&reason.as_str().into(), Code::NO_PREFLIGHT) {
         Code::NO_PREFLIGHT => {
             let message = format!(
                 "{}, and `kong config parse` rejects the plugins, perhaps wrongly: {reason}",

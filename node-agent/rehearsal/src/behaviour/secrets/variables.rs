@@ -48,7 +48,7 @@ impl Secrets {
             .iter()
             .filter(|request| request.variant.is_none());
         for text in requests
-            .flat_map(list_texts)
+            .flat_map(Request::list_texts)
             .chain([plan.document.to_string()])
         {
             for (_, hidden) in self.find_plain_and_encoded(&text) {
@@ -60,7 +60,8 @@ impl Secrets {
     }
 
     pub(super) fn needs_unused_variable(&self, request: &Request) -> bool {
-        list_texts(request)
+        request
+            .list_texts()
             .iter()
             .any(|text| self.find_unused_variable(&self.hide(text)).is_some())
     }
@@ -85,12 +86,4 @@ fn is_secret(name: &str, value: &str, document: &Value) -> bool {
     } else {
         is_distinctive && signs::names_secret(name)
     }
-}
-
-fn list_texts(request: &Request) -> Vec<String> {
-    let headers = request.head.headers.iter();
-    headers
-        .map(|(name, value)| format!("{name}: {value}"))
-        .chain([request.head.path.clone(), request.body.clone()])
-        .collect()
 }

@@ -213,3 +213,18 @@ fn overlapping_secrets_stay_out_and_are_restored() {
     assert_eq!(restored.plan.requests[1].body, body);
     assert_eq!(secrets.mask(body), "****");
 }
+
+#[test]
+fn a_secret_in_base64_stays_out_within_a_longer_word() {
+    let gateway = Gateway::with_config(json!({"key": "open-sesame"}));
+    // The secret alone, and as a part of `id:open-sesame`.
+    for value in [
+        "https://idp.test/cb/b3Blbi1zZXNhbWU=",
+        "v1-b3Blbi1zZXNhbWU",
+        "/cb/aWQ6b3Blbi1zZXNhbWU/done",
+    ] {
+        let file = gateway.save(&send(value));
+        assert!(!file.contains("Blbi1zZXNh"), "{file}");
+        assert!(gateway.compare(&file, &send(value)).differences.is_empty());
+    }
+}

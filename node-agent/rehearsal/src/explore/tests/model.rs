@@ -215,7 +215,7 @@ fn serve(document: &Value, request: &Request, release: Plugin) -> Exchange {
         calls: vec![Call {
             plugin: plugin.to_owned(),
             has_answered: result != PASS,
-            error: (result == THROW).then(|| "boom".to_owned()),
+            error: (result == THROW).then(|| "boom".into()),
             ..Call::default()
         }],
         inputs: context.inputs,

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use kctl_agent_core::config_task::{FileProgress, choose_duty};
 use kctl_kong_config::exchange::{ConfigSet, KongSnapshot, RequiredData};
-use kctl_kong_config::secret::Secrets;
 use kctl_kong_config::writes::{self, Writes};
 use kctl_shared::configs::ConfigTask;
 use kctl_shared::spec::{Failure, NodeSpec};
@@ -16,8 +15,6 @@ pub(super) struct RoundDiff {
     pub writes: Writes,
     /// The Kong that the writes were planned for.
     pub kong: KongSnapshot,
-    /// The secret fields of each plugin.
-    pub secrets: BTreeMap<String, Secrets>,
     /// What the declarative file has once the writes are made, if the agent has yet to record that.
     pub file_progress: Option<FileProgress>,
 }
@@ -52,12 +49,8 @@ impl ConfigWorker {
             withdrawn: task.except.clone(),
         };
         let stays_behind = |file: &FileProgress| self.is_passive && file.is_behind(task, set);
-        let schemas = kong.schemas.iter();
         Ok(RoundDiff {
             writes: writes::plan(set, &kong, &duty),
-            secrets: schemas
-                .map(|(plugin, schema)| (plugin.clone(), Secrets::new(Some(schema))))
-                .collect(),
             file_progress: file
                 .filter(|file| *file != reached && !stays_behind(file))
                 .map(|_| reached),

@@ -9,10 +9,8 @@ use std::collections::{BTreeMap, HashMap};
 use futures_util::{StreamExt as _, stream};
 use kctl_agent_core::config_task::must_confirm_task;
 use kctl_kong_config::compare::{Change, Row};
-use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::exchange::KongSnapshot;
 use kctl_kong_config::order::Write;
-use kctl_kong_config::secret::Secrets;
 use kctl_shared::codes::Code;
 use kctl_shared::configs::ConfigTask;
 use kctl_shared::spec::{Entity, Failure};
@@ -20,7 +18,6 @@ use serde_json::Value;
 
 use super::diff::RoundDiff;
 use super::{ConfigWorker, RoundOutcome};
-use crate::entities::configs::messages::{scrub_file_rejection, scrub_rejection, subject};
 use crate::entities::configs::permission::WriteWindow;
 
 /// How many independent writes run at the same time. decK uses the same number.
@@ -64,10 +61,7 @@ impl ConfigWorker {
         }
 
         let refused = match edit {
-            Some(edit) => {
-                self.write_file(edit, changes_entities, &diff.secrets)
-                    .await?
-            }
+            Some(edit) => self.gateway.declare(edit, changes_entities).await?,
             None if changes_entities => self.write_through_api(writes, diff, &window).await?,
             None => Refusals::new(),
         };
@@ -77,22 +71,6 @@ impl ConfigWorker {
             RoundOutcome::WroteNothing
         };
         Ok((outcome, refused))
-    }
-
-    /// Edits the declarative file. With `changes_entities`, Kong has to load the file even if its
-    /// text stays the same.
-    async fn write_file(
-        &self,
-        edit: &Edit,
-        changes_entities: bool,
-        secrets: &BTreeMap<String, Secrets>,
-    ) -> Result<Refusals, Failure> {
-        let mut refused = Refusals::new();
-        for (id, why) in self.gateway.declare(edit, changes_entities).await? {
-            let failure = scrub_file_rejection(secrets, edit, &id, &why);
-            refused.insert(id, failure);
-        }
-        Ok(refused)
     }
 
     async fn write_through_api(
@@ -132,8 +110,7 @@ impl ConfigWorker {
                 if let Some(row) = compared_row {
                     self.ensure_unchanged(row, change, &diff.kong).await?;
                 }
-                self.write_entity(write, change, window, &diff.secrets)
-                    .await
+                self.write_entity(write, change, window).await
             });
         }
         let answers: Vec<_> = stream::iter(requests)
@@ -162,7 +139,10 @@ impl ConfigWorker {
         if entity.is_some_and(|entity| kong.has_row(row, &entity)) {
             return Ok(());
         }
-        let message = format!("{} is being changed without kctl", subject(change));
+        let message = format!(
+            "{} is being changed without kctl",
+            change.names.subject(&change.plugin)
+        );
         Err(Failure::new(Code::CONFIG_CHANGED, message))
     }
 
@@ -172,7 +152,6 @@ impl ConfigWorker {
         write: &Write,
         change: &Change,
         window: &WriteWindow<'_>,
-        secrets: &BTreeMap<String, Secrets>,
     ) -> Result<WriteOutcome, Failure> {
         // Move the window's end to that of the renewed lease, or fail if it has already closed.
         window.extend()?;
@@ -189,7 +168,9 @@ impl ConfigWorker {
                 Ok(WriteOutcome::Accepted)
             }
             Err(why) if why.code == Code::ENTITY_REFUSED => {
-                let why = scrub_rejection(secrets, &subject(change), &body, &why);
+                let subject = change.names.subject(&change.plugin);
+                let why =
+                    Failure::new(Code::CONFIG_REJECTED, format!("{subject}: {}", why.message));
                 tracing::warn!(id = %write.id, %why, "Kong rejects a plugin configuration");
                 let id = write.id.clone();
                 Ok(WriteOutcome::Refused { id, why })

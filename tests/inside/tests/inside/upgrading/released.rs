@@ -279,6 +279,7 @@ fn operations_history_and_audit_show_what_the_release_showed() {
         let released = ReleaseArchive::unpack(commit);
         let state = &inspect(&released.path("backup.tar")).unwrap().state;
         let sources = ViewSources {
+            masker: None,
             state,
             fleet: &Default::default(),
             report: &Default::default(),
@@ -320,6 +321,7 @@ fn operations_history_and_audit_show_what_the_release_showed() {
 
 fn list_changes(state: &ClusterState) -> Vec<ChangeView> {
     let sources = ViewSources {
+        masker: None,
         state,
         fleet: &Default::default(),
         report: &Default::default(),

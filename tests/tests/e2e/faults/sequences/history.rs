@@ -12,7 +12,7 @@ use super::gateway::Gateway;
 use super::model::changes::{Change, KEPT_CHANGES, Kind};
 use super::model::{DEFAULT_EXTRA, Model, Plugin, Route, shared};
 
-const KEY: &str = "config.key";
+const KEY: &str = "config.word";
 pub const EXTRA: &str = "config.extra";
 
 /// The old and the new value of each release, configuration and field that differs.

@@ -2,11 +2,12 @@
 //! release and configurations Kong must serve after it. It shares no code with the product.
 //!
 //! The test plugin has two configuration fields. It answers 401 unless a request has the route's
-//! `key`. The field `extra` exists only in some releases, so that upgrades and undos change the
-//! schema. In Lua, the plugin also reports its version and `extra` in a response header.
+//! key. That is in the field `word`, because plans would mask a field `key`. The field `extra`
+//! exists only in some releases, so that upgrades and undos change the schema.
+//! In Lua, the plugin also reports its version and `extra` in a response header.
 //!
 //! Beside this *main* plugin run two *neighbours*, each on a route of its own. They are always in
-//! Lua, and have only the field `key`.
+//! Lua, and have only the field `word`.
 
 pub mod changes;
 pub mod neighbours;

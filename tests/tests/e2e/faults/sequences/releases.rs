@@ -1,6 +1,6 @@
 //! Writes the plugin sources and the files for `kctl apply` that the random command sequences use.
 //!
-//! The plugin answers 401 unless a request has the configured `key`. A [`Release`] says whether its
+//! The plugin answers 401 unless a request has the key in its field `word`. A [`Release`] says whether its
 //! schema also has the field `extra`, and whether it has a deliberate [`Flaw`].
 
 use std::path::{Path, PathBuf};
@@ -56,7 +56,7 @@ fn handler(release: Release) -> String {
         "local Handler = {{ PRIORITY = {priority}, VERSION = '{version}' }}
 function Handler:access(conf)
   {traps}
-  if kong.request.get_header('x-key') ~= conf.key then return kong.response.exit(401) end
+  if kong.request.get_header('x-key') ~= conf.word then return kong.response.exit(401) end
 end
 function Handler:header_filter(conf)
   kong.response.set_header('{HEADER}', '{version} ' .. {extra})
@@ -74,8 +74,8 @@ fn traps(release: Release) -> String {
         format!("if {is_triggered} then error('the release throws late') end")
     } else if release.plugin == Plugin::Left {
         format!(
-            "if conf.key:find('^{THROWING_KEY}') then error('the value throws') end
-  if conf.key:find('^{LATENT_KEY}') and {is_triggered} then error('the value throws late') end"
+            "if conf.word:find('^{THROWING_KEY}') then error('the value throws') end
+  if conf.word:find('^{LATENT_KEY}') and {is_triggered} then error('the value throws late') end"
         )
     } else {
         String::new()
@@ -83,7 +83,7 @@ fn traps(release: Release) -> String {
 }
 
 fn schema(release: Release, store: Store) -> String {
-    let mut fields = "{ key = { type = 'string', required = true } }".to_owned();
+    let mut fields = "{ word = { type = 'string', required = true } }".to_owned();
     if release.has_extra {
         let is_required = store.is_cached();
         fields += &format!(
@@ -109,7 +109,7 @@ pub fn write_file(root: &Path, setup: Setup, file: &ApplyFile) -> PathBuf {
     let entries = file.configs.iter().map(|(route, config)| {
         let name = route.plugin().as_str();
         let mut entry =
-            json!({"name": name, "route": route.as_str(), "config": {"key": config.key}});
+            json!({"name": name, "route": route.as_str(), "config": {"word": config.key}});
         if let Some(extra) = config.extra {
             entry["config"]["extra"] = extra.into();
         }

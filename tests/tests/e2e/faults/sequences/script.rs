@@ -112,9 +112,9 @@ word_enum! {
         UndoAndAbort = "undo-and-abort",
         /// A removal stops after it has deleted the configurations, and the user aborts it.
         DetachAndAbort = "detach-and-abort",
-        /// Sets the plugin's field `key` on the route with traffic.
+        /// Sets the plugin's field `word` on the route with traffic.
         SetKey = "set-key",
-        /// Sets `key` on the route without traffic.
+        /// Sets `word` on the route without traffic.
         SetIdleKey = "set-idle-key",
         /// Deletes the configuration of the route without traffic.
         DeleteIdleConfig = "delete-idle-config",

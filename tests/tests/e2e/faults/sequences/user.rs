@@ -1,7 +1,7 @@
 //! Runs each [`Command`] of a random sequence through kctl as a user would, and compares the result
 //! with the [`Model`].
 //!
-//! The test plugin has the configuration field `key`, and in some releases also `extra`. In some
+//! The test plugin has the configuration field `word`, and in some releases also `extra`. In some
 //! setups, clients keep websockets open. Each keeps the nginx workers from before a reload alive
 //! (an old worker set), and kctl limits how many such sets an ordinary change may leave.
 
@@ -240,7 +240,7 @@ impl User {
 
     /// Runs kctl for `command`. `before` is the model of the state before it.
     fn execute(&mut self, command: Command, before: &Model) {
-        let key = format!("key={}", before.new_key());
+        let key = format!("word={}", before.new_key());
         match command {
             Command::Install => self.install(before.new_release(None), &[], SUCCESS),
             Command::InstallWithOptions => {
@@ -627,7 +627,7 @@ impl User {
 
     fn configure_by_hand(&mut self, key: &str) {
         let path = format!("/routes/{}/plugins", Route::ByHand);
-        let mut body = json!({"name": NAME, "config": {"key": key}});
+        let mut body = json!({"name": NAME, "config": {"word": key}});
         if self.gateway.setup.store == Store::Posted {
             body["route"] = Route::ByHand.as_str().into();
             self.write_by_hand("POST /config", |gateway| gateway.post_config(&[body]));

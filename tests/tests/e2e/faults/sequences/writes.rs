@@ -19,7 +19,7 @@ use super::script::Store;
 /// Kong sets these at each write, and without a database at each load.
 const TIMESTAMPS: [&str; 2] = ["created_at", "updated_at"];
 
-/// A configuration's values by their paths, such as `config.key`. Nulls are left out.
+/// A configuration's values by their paths, such as `config.word`. Nulls are left out.
 type Fields = BTreeMap<String, Value>;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

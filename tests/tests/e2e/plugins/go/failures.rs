@@ -55,6 +55,8 @@ fn a_release_that_panics_reaches_one_node_and_is_rolled_back() {
     for (version, mode) in [("2.0.0", Mode::Panic), ("3.0.0", Mode::PanicSome)] {
         let affected_nodes = wrong_statuses_during(&nodes, || {
             let output = install(&cluster, version, mode);
+            // The panic quotes the key.
+            assert!(!output.stderr.contains("secret"), "{output:?}");
             let expected_parts = ["PLUGIN_SERVER_DOWN", "panic: ", "(at main.go:"];
             assert_ne!(output.code, 0, "{output:?}");
             for part in expected_parts {

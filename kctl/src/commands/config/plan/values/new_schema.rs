@@ -59,7 +59,7 @@ impl NewSchema {
             if find_value(body, &objection.path).is_some_and(contains_mask) {
                 verdict.is_certain = false;
             }
-            objection.message = self.secrets.scrub(body, &objection.message);
+            objection.message = self.secrets.scrub(body, &objection.message.as_str().into());
         }
         verdict
     }

@@ -67,7 +67,7 @@ impl Baseline {
         self.check_session(session)?;
         let kong = session.describe_kong();
         let plugins = session.list_plugins();
-        let secrets = session.collect_secrets(present);
+        let secrets = session.staged.collect_secrets(present);
         let restored = behaviour::restore_plan(&self.behaviour, present, &secrets)
             .map_err(|missing| self.explain_missing(&missing))?;
         let plan = &restored.plan;

@@ -20,12 +20,12 @@ impl User {
     pub(super) fn set_throwing_key(&mut self, before: &Model) {
         let clients = self.start_valid_clients(before);
         clients.wait_for_more_requests(WARM_UP_REQUESTS);
-        let value = format!("key={}", before.new_harmful_key(THROWING_KEY));
+        let value = format!("word={}", before.new_harmful_key(THROWING_KEY));
         self.try_config(Route::Left, &[&value, ACCEPT_REHEARSAL], OPERATION_FAILED);
     }
 
     pub(super) fn set_latent_key(&mut self, before: &Model) {
-        let value = format!("key={}", before.new_harmful_key(LATENT_KEY));
+        let value = format!("word={}", before.new_harmful_key(LATENT_KEY));
         self.try_config(
             Route::Left,
             &[&value, ACCEPT_DENIALS, ACCEPT_REHEARSAL],
@@ -39,7 +39,7 @@ impl User {
         clients.wait_for_more_requests(STEADY_REQUESTS);
         self.try_config(
             Route::Left,
-            &[&format!("key={}", before.new_key())],
+            &[&format!("word={}", before.new_key())],
             SUCCESS,
         );
 

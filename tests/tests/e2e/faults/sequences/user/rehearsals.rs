@@ -8,7 +8,7 @@ use super::User;
 
 impl User {
     pub(super) fn assert_throwing_key_is_rejected(&mut self, before: &Model) {
-        let value = format!("key={}", before.new_harmful_key(THROWING_KEY));
+        let value = format!("word={}", before.new_harmful_key(THROWING_KEY));
         self.try_config(Route::Left, &[&value], OPERATION_FAILED);
         self.assert_rehearsal_has_failed();
     }

@@ -6,10 +6,12 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use percent_encoding::percent_decode_str;
 use regex::Regex;
 
-use crate::behaviour::compile;
+use super::MIN_DISTINCTIVE_BYTES;
 
 /// A shorter part of a secret occurs in other texts by chance.
 const MIN_PART_BYTES: usize = 8;
+/// Few words of a language have so many letters.
+const MIN_OPAQUE_BYTES: usize = 16;
 
 static SECRET_NAME: LazyLock<Regex> = LazyLock::new(|| {
     compile(
@@ -36,8 +38,41 @@ static CREDENTIAL: LazyLock<Regex> = LazyLock::new(|| {
 static ARGUMENT: LazyLock<Regex> = LazyLock::new(|| compile(r#"([\w.-]+)=([^&;\s"]+)"#));
 /// An item of a plugin such as `request-transformer`. A host with its port is no header.
 static HEADER: LazyLock<Regex> = LazyLock::new(|| compile(r"^([\w-]+): ?(.{6,})$"));
-static JSON_STRING: LazyLock<Regex> = LazyLock::new(|| compile(r#""(?:[^"\\]|\\.)*""#));
 static VAULT_KEY: LazyLock<Regex> = LazyLock::new(|| compile(r"\{vault://[\w-]+/([\w-]+)"));
+
+/// The fields of a consumer's credentials that are secret.
+pub const CREDENTIAL_FIELDS: [&str; 6] = [
+    "key",
+    "secret",
+    "password",
+    "client_secret",
+    "access_token",
+    "refresh_token",
+];
+
+pub fn compile(pattern: &str) -> Regex {
+    Regex::new(pattern).expect("the pattern is valid")
+}
+
+/// Whether the names in `path` say that its value is secret. The innermost that says anything
+/// decides, so `auth.user` is secret and `auth.timeout` is not.
+pub fn leads_to_secret(path: &[String]) -> bool {
+    let mut names = path.iter().rev();
+    let telling = names.find(|name| names_setting(name) || names_secret(name));
+    telling.is_some_and(|name| names_secret(name))
+}
+
+/// Whether `word` is more like a key than like a word, a number or a path.
+pub fn looks_generated(word: &str) -> bool {
+    let has = |is_kind: fn(char) -> bool| word.chars().skip(1).any(is_kind);
+    let is_mixed = has(char::is_numeric) || (has(char::is_lowercase) && has(char::is_uppercase));
+    let min_bytes = if is_mixed {
+        MIN_DISTINCTIVE_BYTES
+    } else {
+        MIN_OPAQUE_BYTES
+    };
+    word.len() >= min_bytes && has(char::is_alphabetic) && !word.starts_with(['/', '.'])
+}
 
 pub fn names_secret(name: &str) -> bool {
     SECRET_NAME.is_match(&name.to_lowercase()) && !names_setting(name)
@@ -76,19 +111,7 @@ pub fn find_embedded(text: &str) -> Vec<String> {
     secrets
 }
 
-/// The ways in which `json` writes any of `values`. An encoder may escape any character.
-pub fn find_in_json<'a>(json: &'a str, values: &[String]) -> Vec<&'a str> {
-    JSON_STRING
-        .find_iter(json)
-        .map(|found| found.as_str())
-        .filter(|quoted| {
-            serde_json::from_str::<String>(quoted).is_ok_and(|text| values.contains(&text))
-        })
-        .map(|quoted| &quoted[1..quoted.len() - 1])
-        .collect()
-}
-
-fn decode_url(text: &str) -> String {
+pub fn decode_url(text: &str) -> String {
     percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 

@@ -1,0 +1,105 @@
+//! Decides when the agent reads Kong's secrets: before a change, and after a new kind of error.
+//!
+//! Others write to Kong too, so only a reading after an error knows all that the error may quote.
+//! A repeated error needs neither a reading nor the masker: it gets the words of an earlier one.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use kctl_agent_core::gateway::UncaughtError;
+use kctl_agent_core::traffic::tally::pattern;
+use kctl_kong::environment::variable;
+use kctl_kong::logs::uncaught::RawError;
+use kctl_kong::secrets::{Reading, learn_variables};
+use kctl_kong_config::secret::KongText;
+use kctl_rehearsal::entities::Kind;
+use kctl_shared::configs::SecretFields;
+use kctl_shared::spec::Failure;
+use tokio::time::{Instant, timeout};
+
+use crate::Kong;
+
+/// About 100 times as long as Kong needs to send a row, so readings take about 1% of the time.
+const PAUSE_PER_ROW: Duration = Duration::from_millis(30);
+/// So few rows cost too little for a pause.
+const FREE_ROWS: usize = 100;
+/// The pause after a failed reading, and the time for which the words of an error are reused.
+const INTERVAL: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Default)]
+pub(crate) struct SecretState {
+    pub marked: SecretFields,
+    paused_until: Option<Instant>,
+    /// The masked words of recent errors, by their plugin and pattern.
+    words: HashMap<(String, KongText), String>,
+    words_expire_at: Option<Instant>,
+}
+
+impl Kong {
+    /// Teaches the masker what Kong has now. `None` if that is impossible, or too costly so soon.
+    pub(crate) async fn read_secrets(&self) -> Option<Reading> {
+        let is_paused = self.secrets.lock().paused_until > Some(Instant::now());
+        let is_in_trouble =
+            self.traffic.has_broken_workers() || self.runtime.database_outage().ongoing().is_some();
+        if is_paused || is_in_trouble {
+            return None;
+        }
+        let result = timeout(self.limits.http, Box::pin(self.take_reading())).await;
+        let reading = result.ok().and_then(Result::ok);
+        let pause = reading.as_ref().map_or(INTERVAL, |reading| {
+            PAUSE_PER_ROW.mul_f32(reading.rows.saturating_sub(FREE_ROWS) as f32)
+        });
+        self.secrets.lock().paused_until = Some(Instant::now() + pause);
+        reading
+    }
+
+    async fn take_reading(&self) -> Result<Reading, Failure> {
+        let prepared = self.read_prepared_cached()?;
+        let mut variables = self.identity().likely_variables();
+        variables.extend(self.config.server_env.values().flat_map(Clone::clone));
+        for key in prepared.keys() {
+            variables.extend(prepared.get(key).map(|value| (variable(key), value.into())));
+        }
+        learn_variables(&variables, &[]);
+
+        let marked = self.secrets.lock().marked.clone();
+        if let Some(api) = self.admin_api(&prepared) {
+            let workspaces = api.open_workspaces().await?;
+            return Reading::take(&workspaces, Some(&api), &marked, &variables).await;
+        }
+        let stores = self
+            .read_stored_entities(&prepared, Kind::ALL.into())
+            .await?;
+        Reading::take(&stores, None, &marked, &variables).await
+    }
+
+    pub(crate) async fn mask_errors(&self, errors: Vec<RawError>) -> Vec<UncaughtError> {
+        if self.secrets.lock().words_expire_at < Some(Instant::now()) {
+            let mut state = self.secrets.lock();
+            state.words.clear();
+            state.words_expire_at = Some(Instant::now() + INTERVAL);
+        }
+        let to_key = |error: &RawError| {
+            (
+                error.place.plugin.clone(),
+                pattern(error.text.expose()).into(),
+            )
+        };
+        let keys = Vec::from_iter(errors.iter().map(to_key));
+        let mut reading = None;
+        if keys
+            .iter()
+            .any(|key| !self.secrets.lock().words.contains_key(key))
+        {
+            reading = self.read_secrets().await;
+        }
+        let words = &mut self.secrets.lock().words;
+        let mask = |(key, error): (_, RawError)| {
+            let message = words
+                .entry(key)
+                .or_insert_with(|| error.mask(reading.as_ref()));
+            error.with_message(message.clone())
+        };
+        keys.into_iter().zip(errors).map(mask).collect()
+    }
+}

@@ -1,0 +1,155 @@
+//! The secrets of this node's Kong, and the functions that mask them in its words.
+//!
+//! One masker serves the whole process, as one log does. A caller that could bring its own could
+//! also bring an empty one. It keeps replaced values, because Kong's workers may still quote them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+use std::sync::LazyLock;
+
+use kctl_kong_config::secret::{KongText, MIN_DISTINCTIVE_BYTES, Masker, Secrets, signs};
+use kctl_rehearsal::entities::{Kind, Query, Source};
+use kctl_shared::configs::SecretFields;
+use kctl_shared::spec::Failure;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+
+use crate::admin_api::AdminApi;
+use crate::environment::Variables;
+use crate::phrases;
+
+/// Longest message that is passed on, in characters.
+const MAX_CHARS: usize = 1000;
+/// Of each kind. A gateway may have millions, and the rest look generated anyway.
+const MAX_CREDENTIALS: usize = 1000;
+
+static KNOWN: LazyLock<Mutex<Masker>> = LazyLock::new(Mutex::default);
+
+pub fn learn(add: impl FnOnce(&mut Masker)) {
+    add(&mut KNOWN.lock());
+}
+
+/// Learns the variables or settings that have the signs of a secret, or end with a `vault_key`.
+pub fn learn_variables(variables: &Variables, vault_keys: &[String]) {
+    for (name, value) in variables {
+        let is_in_vault = vault_keys.iter().any(|key| name.ends_with(key));
+        let is_of_kong = name.starts_with("KONG_");
+        let has_sign = signs::names_secret(name) || (!is_of_kong && signs::looks_generated(value));
+        let may_be_secret = value.len() >= MIN_DISTINCTIVE_BYTES && !value.starts_with('/');
+        if is_in_vault || (has_sign && may_be_secret) {
+            KNOWN.lock().add_secret(value);
+        }
+    }
+}
+
+/// What one reading of Kong's entities has covered.
+#[derive(Debug, Default)]
+pub struct Reading {
+    pub rows: usize,
+    /// The plugins that get values from vaults, which only Kong can resolve.
+    with_vaults: BTreeSet<String>,
+    lacks_credentials: bool,
+}
+
+impl Reading {
+    /// Learns the values of all configurations, vaults and credentials. `api` tells the schemas.
+    pub async fn take(
+        workspaces: &[impl Source],
+        api: Option<&AdminApi>,
+        marked: &SecretFields,
+        variables: &Variables,
+    ) -> Result<Self, Failure> {
+        let mut reading = Self::default();
+        // As text, they take little memory, and equal ones count once.
+        let mut configs = BTreeMap::<String, BTreeSet<String>>::new();
+        for workspace in workspaces {
+            let mut collect = |row: Value| {
+                reading.rows += 1;
+                let plugin = row["name"].as_str().unwrap_or_default().to_owned();
+                let config = json!({ "name": plugin, "config": row["config"] });
+                configs
+                    .entry(plugin)
+                    .or_default()
+                    .insert(config.to_string());
+                ControlFlow::Continue(())
+            };
+            workspace
+                .scan(Query::All(Kind::Plugins), &mut collect)
+                .await?;
+            reading.learn_credentials(workspace).await;
+        }
+        for (plugin, configs) in configs {
+            let paths = marked.get(&plugin).cloned().unwrap_or_default();
+            let mut secrets = Secrets::at(&paths);
+            if let Some(api) = api
+                && let Ok(Some(mut schema)) = api.schema("", &plugin).await
+            {
+                schema.secrets = paths;
+                secrets = Secrets::new(Some(&schema));
+            }
+            for config in configs {
+                let entity = serde_json::from_str(&config).unwrap_or_default();
+                KNOWN.lock().add_entity(&entity, &secrets);
+                let vault_keys = signs::list_vault_keys(&config);
+                if !vault_keys.is_empty() {
+                    learn_variables(variables, &vault_keys);
+                    reading.with_vaults.insert(plugin.clone());
+                }
+                // The agent's only thread also sends the heartbeats.
+                tokio::task::coop::consume_budget().await;
+            }
+        }
+        Ok(reading)
+    }
+
+    async fn learn_credentials(&mut self, workspace: &impl Source) {
+        let kinds = Kind::ALL.into_iter();
+        for kind in kinds.filter(|kind| kind.is_credential() || *kind == Kind::Vaults) {
+            let last_row = self.rows + MAX_CREDENTIALS;
+            let mut add = |row: Value| {
+                KNOWN.lock().add_entity(&row, &Secrets::NONE);
+                self.rows += 1;
+                if self.rows == last_row {
+                    return ControlFlow::Break(());
+                }
+                ControlFlow::Continue(())
+            };
+            let result = workspace.scan(Query::All(kind), &mut add).await;
+            self.lacks_credentials |= result.is_err() || self.rows == last_row;
+        }
+    }
+}
+
+/// Masks the output of a command, or an error of a start or reload.
+pub fn mask(text: &KongText) -> String {
+    // A list of rejected configurations names no plugin.
+    let is_about = |plugin: &str| text.contains(plugin) || text.contains(phrases::IN_CONFIG);
+    to_line(&KNOWN.lock().mask(text, is_about), MAX_CHARS)
+}
+
+/// Masks an answer of Kong's APIs, which may quote an entity that no reading has seen.
+pub fn mask_answer(text: &KongText) -> String {
+    let is_about = |plugin: &str| text.contains(plugin);
+    KNOWN.lock().mask_in_doubt(text, is_about)
+}
+
+/// Masks what `plugin` has said at work; an empty name stands for any plugin. Only a `reading` that
+/// began after the plugin said it can have all the values that it quotes.
+pub fn mask_words_of(plugin: &str, text: &KongText, reading: Option<&Reading>) -> String {
+    let is_about = |other: &str| plugin.is_empty() || other == plugin;
+    let is_complete = |reading: &Reading| {
+        !reading.lacks_credentials && !reading.with_vaults.iter().any(|other| is_about(other))
+    };
+    if reading.is_some_and(is_complete) {
+        KNOWN.lock().mask(text, is_about)
+    } else {
+        KNOWN.lock().mask_in_doubt(text, is_about)
+    }
+}
+
+/// One line of bounded length, without control characters that could affect a terminal. Mask a text
+/// first, because a secret that is cut short is no longer found.
+pub fn to_line(text: &str, max_chars: usize) -> String {
+    let printable = text.chars().map(|c| if c.is_control() { ' ' } else { c });
+    printable.take(max_chars).collect()
+}

@@ -1,0 +1,190 @@
+//! Turns the words of Kong and its plugins into text that anybody may read.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::LazyLock;
+
+use regex::Regex;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::signs::{self, CREDENTIAL_FIELDS, compile};
+use super::{Finder, MIN_DISTINCTIVE_BYTES, Secrets, mask_ranges};
+
+/// A shorter value that is no secret, such as `1` or `on`, says nothing about a configuration.
+const MIN_VALUE_BYTES: usize = 3;
+
+/// The place of an error and Lua's own words for its cause. They quote only code.
+static CODE_QUOTE: LazyLock<Regex> = LazyLock::new(|| {
+    compile(
+        r"(?x) [\w./-]+ \.(?:lua|go) :\d+ | bad\ argument\ \#\d+\ to\ '\w+'
+    | attempt\ to\ [a-z\ ]{4,32} (?:'\w+'\ \()? a\ \w+\ value",
+    )
+});
+/// Lua names configured code by its beginning, which matches no whole value.
+static CONFIGURED_CODE: LazyLock<Regex> = LazyLock::new(|| compile(r#"\[string ".*?"\]"#));
+static WORD: LazyLock<Regex> = LazyLock::new(|| compile(r#"[^\s"'(),;=&<>\[\]{}]+"#));
+
+/// Text from Kong or from a plugin, which may quote any value. It cannot be formatted or
+/// serialized, so it gets into a message, a log or a report only through a [`Masker`].
+#[derive(Clone, Default, PartialEq, Eq, Hash, Deserialize)]
+pub struct KongText(String);
+
+impl<T: Into<String>> From<T> for KongText {
+    fn from(text: T) -> Self {
+        Self(text.into())
+    }
+}
+
+impl fmt::Debug for KongText {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "KongText({} bytes)", self.0.len())
+    }
+}
+
+impl KongText {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn contains(&self, phrase: &str) -> bool {
+        self.0.contains(phrase)
+    }
+
+    /// The text with its secrets, for a parser. Wrap any part that a person will read again.
+    pub fn expose(&self) -> &str {
+        &self.0
+    }
+}
+
+/// Knows secrets, and the other configured values of each plugin. A report reaches the viewers of
+/// all groups, so those values are masked too, but only in a text about their plugin.
+#[derive(Clone, Debug, Default)]
+pub struct Masker {
+    secrets: Finder,
+    values_by_plugin: BTreeMap<String, Finder>,
+}
+
+impl Masker {
+    /// Also adds its parts that a plugin may quote alone, such as one line of a key.
+    pub fn add_secret(&mut self, secret: &str) {
+        self.secrets.add(secret);
+        for part in signs::split_secret(secret).filter(|part| signs::looks_generated(part)) {
+            self.secrets.add(&part);
+        }
+    }
+
+    /// Adds the values of a plugin entity or a vault, or the secrets of a credential.
+    pub fn add_entity(&mut self, entity: &Value, marked: &Secrets) {
+        for secret in CREDENTIAL_FIELDS.iter().filter_map(|f| entity[f].as_str()) {
+            self.add_secret(secret);
+        }
+        let plugin = entity["name"].as_str().unwrap_or_default();
+        marked.classify(entity, |value, is_secret| {
+            if is_secret && value.len() >= MIN_DISTINCTIVE_BYTES {
+                self.add_secret(value);
+            } else if is_secret || (value.len() >= MIN_VALUE_BYTES && value != plugin) {
+                let values = self.values_by_plugin.entry(plugin.to_owned());
+                values.or_default().add(value);
+            }
+        });
+    }
+
+    /// Masks the secrets, and the values of the plugins that the text `is_about`. An unknown word
+    /// is masked if it looks generated and has another sign of a secret, as in `token a1b2c3`.
+    pub fn mask(&self, text: &KongText, is_about: impl Fn(&str) -> bool) -> String {
+        self.mask_words(&text.0, is_about, |previous, word| {
+            signs::names_secret(previous)
+                || previous == "Basic"
+                || !signs::find_embedded(word).is_empty()
+        })
+    }
+
+    /// For a text that may quote secrets which this masker lacks. Masks all that looks generated.
+    pub fn mask_in_doubt(&self, text: &KongText, is_about: impl Fn(&str) -> bool) -> String {
+        self.mask_words(&text.0, is_about, |_, _| true)
+    }
+
+    fn mask_words(
+        &self,
+        text: &str,
+        is_about: impl Fn(&str) -> bool,
+        is_suspect: fn(&str, &str) -> bool,
+    ) -> String {
+        let mut ranges = self.secrets.find(text);
+        ranges.extend(CONFIGURED_CODE.find_iter(text).map(|code| code.range()));
+        for (plugin, values) in &self.values_by_plugin {
+            if is_about(plugin) {
+                ranges.extend(values.find(text));
+            }
+        }
+        let mut previous = "";
+        for word in WORD.find_iter(text) {
+            let core = word.as_str().trim_end_matches([':', '.']);
+            if signs::looks_generated(core) && is_suspect(previous, core) {
+                ranges.push(word.start()..word.start() + core.len());
+            }
+            previous = core;
+        }
+        for code in CODE_QUOTE.find_iter(text) {
+            ranges.retain(|range| range.start < code.start() || range.end > code.end());
+        }
+        mask_ranges(text, ranges)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn know(config: &Value) -> Masker {
+        let mut masker = Masker::default();
+        let marked = Secrets::at(&["config.marked".to_owned()].into());
+        masker.add_entity(&json!({"name": "gate", "config": config}), &marked);
+        masker
+    }
+
+    #[test]
+    fn secrets_are_masked_everywhere_and_other_values_in_texts_about_their_plugin() {
+        let masker = know(&json!({
+            "marked": "tulips", "api_key": "daisies", "tenant": "acme", "retries": 3,
+            "add": ["Authorization: Bearer orchids"], "url": "https://app:lilies@db.test",
+        }));
+        let text = "tulips daisies orchids lilies acme 3".into();
+        assert_eq!(masker.mask(&text, |_| false), "**** **** **** **** acme 3");
+        assert_eq!(
+            masker.mask(&text, |plugin| plugin == "gate"),
+            "**** **** **** **** **** 3"
+        );
+    }
+
+    #[test]
+    fn an_error_keeps_its_place_and_luas_words() {
+        let masker = know(&json!({"marked": ["a", "12", "handler", "value", "limit"]}));
+        let error = "gate/handler.lua:12: attempt to index field 'limit' (a nil value)";
+        assert_eq!(masker.mask_in_doubt(&error.into(), |_| true), error);
+    }
+
+    #[test]
+    fn an_unknown_key_needs_a_sign_or_a_doubt() {
+        let text = "order ord-4711 has the token 9f8e7d6c: 10.0.0.1:6379 refused it".into();
+        let masker = Masker::default();
+        assert_eq!(
+            masker.mask(&text, |_| true),
+            "order ord-4711 has the token ****: 10.0.0.1:6379 refused it"
+        );
+        assert_eq!(
+            masker.mask_in_doubt(&text, |_| true),
+            "order **** has the token ****: 10.0.0.1:6379 refused it"
+        );
+    }
+
+    #[test]
+    fn one_line_of_a_key_and_the_start_of_configured_code_are_masked() {
+        let masker = know(&json!({"marked": "BEGIN KEY\nMIIEvQIBADANBg\nEND KEY"}));
+        let text = r#"[string "local pin = 'four..."]:1: bad MIIEvQIBADANBg"#.into();
+        assert_eq!(masker.mask(&text, |_| false), "****:1: bad ****");
+    }
+}

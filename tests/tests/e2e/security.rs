@@ -1,4 +1,5 @@
-//! Signed plugins, and the rights of a node's users (docs/reference/security.md).
+//! Secrets, signed plugins, and the rights of a node's users (docs/reference/security.md).
 
+mod secrets;
 mod signatures;
 mod trust;

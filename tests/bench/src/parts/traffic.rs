@@ -2,6 +2,7 @@
 //!
 //! The agent reads Kong's access log. So this sends no requests, and appends lines to that log.
 
+mod errors;
 mod many_routes;
 
 use std::fs::{File, OpenOptions};
@@ -36,6 +37,7 @@ const HEAP_GROWTH_TARGET: Target = Target::AtMost(2.0);
 pub fn run(report: &mut Report, real_kong: Option<RealKong<'_>>) {
     measure_one_route(report, real_kong);
     many_routes::run(report, real_kong);
+    errors::run(report, real_kong);
 }
 
 fn measure_one_route(report: &mut Report, real_kong: Option<RealKong<'_>>) {

@@ -14,9 +14,9 @@ use crate::harness::report::{Report, Target};
 use crate::harness::{self, RealKong};
 use crate::parts::rehearsal::routes;
 
-const ROUTES: usize = 5_000;
+pub(super) const ROUTES: usize = 5_000;
 /// The stand-in cannot import routes, and takes long to create thousands.
-const STAND_IN_ROUTES: usize = 200;
+pub(super) const STAND_IN_ROUTES: usize = 200;
 /// Of this many routes, one has a regular expression and one a host.
 const KINDS: usize = 10;
 /// A prime, so that consecutive requests go to distant routes and still reach all.
@@ -25,7 +25,7 @@ const ROUTE_STRIDE: usize = 7_919;
 const LOG_FORMAT: &str = "full '$remote_addr $msec $host \"$request\" $status $request_time \
     \"$upstream_status\" \"$http_user_agent\" $request_id'";
 /// The agent's processor time, in percent of a core.
-const CPU_TARGET: Target = Target::AtMost(5.0);
+pub(super) const CPU_TARGET: Target = Target::AtMost(5.0);
 /// In percent. The rest is for the last seconds, which the agent has not reported yet.
 const ATTRIBUTED_TARGET: Target = Target::AtLeast(90.0);
 

@@ -1,0 +1,391 @@
+//! Plants a marker in each kind of secret, lets a plugin quote them everywhere, and searches all
+//! that kctl prints and stores.
+//!
+//! The markers are plain words, so that kctl has to know them and cannot tell them by their form.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use kctl_sandbox::dev::access::load_admin_credentials;
+use kctl_tests::DevNode;
+use kctl_tests::clients::Clients;
+use kctl_tests::cluster::{Cluster, KctlOutput, request};
+use kctl_tests::kong_nodes::{create_entity, restart_with_settings};
+use kctl_tests::output::{assert_contains, wait_for_status};
+use kctl_tests::rocks::WebServer;
+use kctl_tests::web::{follow_lines, send_raw_request};
+use kctl_tests::{plugins, until};
+use serde_json::json;
+
+const NAME: &str = "leaky";
+const BY_SCHEMA: &str = "qqschemamark";
+const BY_GROUP: &str = "qqgroupmark";
+const BY_NAME: &str = "qqnamemark";
+const FROM_DECK: &str = "qqdeckmark";
+const FROM_VAULT: &str = "qqvaultmark";
+const FROM_VARIABLE: &str = "qqvariablemark";
+const BEARER: &str = "qqbearermark";
+const CREDENTIAL: &str = "qqkeymark";
+/// Another tool writes it while the plugin throws.
+const ROTATED: &str = "qqrotatedmark";
+const SECRETS: [&str; 9] = [
+    BY_SCHEMA,
+    BY_GROUP,
+    BY_NAME,
+    FROM_DECK,
+    FROM_VAULT,
+    FROM_VARIABLE,
+    BEARER,
+    CREDENTIAL,
+    ROTATED,
+];
+/// No secret. Only its own group may see it.
+const PUBLIC: &str = "qqpublicmark";
+
+const SCHEMA: &str = r#"return { name = "NAME", fields = { { config = { type = "record", fields = {
+  { alpha = { type = "string", encrypted = true } },
+  { beta = { type = "string" } },
+  { gamma = { type = "string" } },
+  { delta = { type = "string", referenceable = true } },
+  { plain = { type = "string" } },
+  { password = { type = "string" } },
+  { add = { type = "array", elements = { type = "string" } } },
+  { fail = { type = "boolean", default = false } },
+} } } } }"#;
+
+/// `quote` has every value in four encodings.
+const QUOTE: &str = r#"local VARIABLE = os.getenv("QQ_TOKEN")
+local function quote(conf)
+  local values = { VARIABLE or "" }
+  for _, name in ipairs { "alpha", "beta", "gamma", "delta", "plain", "password" } do
+    values[#values + 1] = conf and conf[name]
+  end
+  values[#values + 1] = conf and conf.add and conf.add[1]:match("%w+$")
+  values[#values + 1] = select(2, pcall(kong.request and kong.request.get_header, "apikey"))
+  local all = table.concat(values, " ", 1, conf and #values or 1)
+  local forms = { all, require("cjson").encode(all), ngx.escape_uri(all), "v1-" .. ngx.encode_base64(all) }
+  return "cannot connect to " .. forms[FORM]
+end
+"#;
+
+/// Each place in which a release quotes the secrets.
+const FAILURES: [&str; 7] = [
+    "function Handler:access(conf) error(quote(conf)) end",
+    "function Handler:header_filter(conf) error(quote(conf)) end",
+    "function Handler:body_filter(conf) error(quote(conf)) end",
+    "function Handler:log(conf) error(quote(conf)) end",
+    "function Handler:log(conf) local text = quote(conf) \
+     ngx.timer.at(0, function() error(text) end) end",
+    "function Handler:init_worker() error(quote()) end",
+    "error(quote())",
+];
+/// Logs each request, and throws if its configuration says so.
+const WORKING: &str = "function Handler:access(conf) kong.log.err(quote(conf)) \
+                       if conf.fail then error(quote(conf)) end end";
+
+/// Runs commands, and keeps all that they print.
+struct Scene {
+    cluster: Cluster,
+    printed: String,
+}
+
+impl Scene {
+    /// The plugin guards `/r` behind `key-auth`.
+    fn start() -> (Self, WebServer, Clients) {
+        let cluster = Cluster::start(1, 1);
+        let variables = format!("env QQ_TOKEN={FROM_VARIABLE} QQ_STORED={FROM_VAULT}");
+        let node = DevNode {
+            supervisor: variables,
+            ..cluster.node("kong-1")
+        };
+        restart_with_settings(&node, &[]);
+        let upstream = WebServer::start(cluster.temp(), None);
+        create_entity(
+            &cluster,
+            "/services",
+            json!({"name": "s", "url": upstream.url}),
+        );
+        create_entity(
+            &cluster,
+            "/services/s/routes",
+            json!({"name": "r", "paths": ["/r"]}),
+        );
+        create_entity(&cluster, "/routes/r/plugins", json!({"name": "key-auth"}));
+        create_entity(&cluster, "/consumers", json!({"username": "app"}));
+        create_entity(
+            &cluster,
+            "/consumers/app/key-auth",
+            json!({"key": CREDENTIAL}),
+        );
+
+        let mut scene = Self {
+            cluster,
+            printed: String::new(),
+        };
+        scene.install(0, WORKING, "").ok();
+        scene
+            .run("group set --secret-fields leaky=config.beta")
+            .ok();
+        let config = json!({
+            "alpha": format!("{BY_SCHEMA}/\"ü?"),
+            "beta": BY_GROUP,
+            "gamma": "${{ env \"DECK_GAMMA\" }}",
+            "delta": "{vault://env/qq-stored}",
+            "plain": PUBLIC,
+            "password": BY_NAME,
+            "add": [format!("Authorization: Bearer {BEARER}")],
+        });
+        let plugins = json!([{ "name": NAME, "route": "r", "config": config }]);
+        let file = json!({ "_format_version": "3.0", "plugins": plugins }).to_string();
+        let file = file.replace(r#"\"DECK_GAMMA\""#, r#""DECK_GAMMA""#);
+        fs::write(scene.cluster.temp().join("kong.yml"), file).unwrap();
+        assert_contains(
+            &scene.run("diff -f kong.yml -o markdown").stdout,
+            "Authorization: ****",
+        );
+        scene.run("diff -f kong.yml -o json");
+        scene.run("apply -f kong.yml --yes").ok();
+        let key = format!("apikey: {CREDENTIAL}\r\n");
+        let clients = Clients::start_with_headers(&scene.cluster.nodes(), "/r", &key);
+        clients.wait_for_more_requests(20);
+        (scene, upstream, clients)
+    }
+
+    fn run(&mut self, line: &str) -> KctlOutput {
+        self.run_as(None, line)
+    }
+
+    fn run_as(&mut self, token: Option<&str>, line: &str) -> KctlOutput {
+        let mut command = self
+            .cluster
+            .command(&Vec::from_iter(line.split_whitespace()));
+        command.current_dir(self.cluster.temp());
+        command.envs(token.map(|token| ("KCTL_TOKEN", token)));
+        // Readers do not have the writer's variable.
+        if line.contains("kong.yml") {
+            command.env("DECK_GAMMA", FROM_DECK);
+        }
+        let output = KctlOutput::from(command.output().unwrap());
+        self.printed += &format!("$ kctl {line}\n{}{}", output.stdout, output.stderr);
+        output
+    }
+
+    /// The `number` also chooses the encoding.
+    fn write_release(&self, number: usize, code: &str) -> PathBuf {
+        let quote = QUOTE.replace("FORM", &(number % 4 + 1).to_string());
+        let handler = format!(
+            "local Handler = {{ PRIORITY = 801, VERSION = '1.{number}.0' }}\n{quote}{code}\nreturn Handler\n"
+        );
+        let directory = format!("{NAME}-{number}");
+        plugins::write(
+            self.cluster.temp(),
+            &directory,
+            NAME,
+            Some(&handler),
+            Some(SCHEMA),
+        )
+    }
+
+    fn install(&mut self, number: usize, code: &str, flags: &str) -> KctlOutput {
+        self.write_release(number, code);
+        self.run(&format!(
+            "plugin install {NAME}-{number} --all-nodes --no-lint {flags}"
+        ))
+    }
+
+    fn create_token(&self, flags: &str) -> String {
+        let line = format!("auth token create {flags}");
+        let token = self.cluster.json(&Vec::from_iter(line.split(' ')));
+        token["token"].as_str().unwrap().to_owned()
+    }
+
+    /// Reads every report, in text and JSON, and every page.
+    fn read_reports(&mut self, token: Option<&str>) {
+        let operations = self.cluster.json(&["operation", "list"]).to_string();
+        let ids = operations.split('"').filter(|word| word.len() == 36);
+        let ids = Vec::from_iter(ids.map(str::to_owned));
+        let changes = self
+            .cluster
+            .json(&["history"])
+            .to_string()
+            .matches("\"outcome\"")
+            .count();
+
+        let lists = "status,history,audit,operation list,config history,node get kong-1,\
+                     plugin get leaky,plugin history leaky";
+        let mut lines = Vec::from_iter(lists.split(',').map(str::to_owned));
+        lines.extend(ids.iter().map(|id| format!("operation get {id}")));
+        lines.extend((1..=changes).map(|id| format!("history {id}")));
+        for line in lines {
+            self.run_as(token, &line);
+            self.run_as(token, &format!("{line} -o json"));
+        }
+
+        let pages = ",problems,history,nodes/kong-1,operations,audit?by=all,metrics,events";
+        let mut paths = Vec::from_iter(pages.split(',').map(str::to_owned));
+        paths.extend(ids.iter().map(|id| format!("operations/{id}")));
+        paths.extend((1..=changes).map(|id| format!("history/{id}")));
+        for path in paths {
+            self.read_page(token, &path);
+        }
+    }
+
+    fn url(&self, path: &str) -> String {
+        format!(
+            "{}/{path}",
+            self.cluster.members()[0]["http"].as_str().unwrap()
+        )
+    }
+
+    /// Of a stream, it reads the first event.
+    fn read_page(&mut self, token: Option<&str>, path: &str) {
+        self.printed += &format!("GET /{path}\n");
+        follow_lines(&self.cluster.dir, token, &self.url(path), |line| {
+            self.printed += &format!("{line}\n");
+            !line.starts_with("data:")
+        });
+    }
+
+    /// Searches the output, the members' and the agent's directories, their logs, and a backup.
+    fn assert_no_leak(&mut self) {
+        self.run("doctor");
+        let node = self.cluster.node("kong-1");
+        self.run(&format!(
+            "doctor --prefix {} --conf {}",
+            node.prefix, node.conf
+        ));
+        self.read_reports(None);
+        self.run("cluster backup backup.tar").ok();
+        assert_none(&self.printed, &SECRETS, "the output");
+
+        let mut files = vec![self.cluster.temp().join("backup.tar")];
+        list_files(&self.cluster.dir.join("members"), &mut files);
+        list_files(&self.cluster.dir.join("log"), &mut files);
+        list_files(Path::new(&node.agent_dir), &mut files);
+        // The agent's private copy of Kong's variables, with which it restarts Kong.
+        files.retain(|file| !file.ends_with("master.json"));
+        for expected in ["journal", ".log"] {
+            assert!(
+                files
+                    .iter()
+                    .any(|file| file.to_string_lossy().ends_with(expected)),
+                "{files:?}"
+            );
+        }
+        for file in files {
+            let text = String::from_utf8_lossy(&fs::read(&file).unwrap_or_default()).into_owned();
+            assert_none(
+                &text,
+                &[&SECRETS[..], &[PUBLIC]].concat(),
+                &file.to_string_lossy(),
+            );
+        }
+
+        self.printed.clear();
+        let stranger = self.create_token("--role viewer --group other");
+        self.read_reports(Some(&stranger));
+        assert_contains(&self.printed, "cannot connect to");
+        assert_none(
+            &self.printed,
+            &[&SECRETS[..], &[PUBLIC]].concat(),
+            "another group",
+        );
+    }
+}
+
+fn list_files(directory: &Path, files: &mut Vec<PathBuf>) {
+    for path in fs::read_dir(directory)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path())
+    {
+        if path.is_dir() {
+            list_files(&path, files);
+        } else {
+            files.push(path);
+        }
+    }
+}
+
+/// The markers have no character that a URL or JSON escapes. In Base64, each has three forms.
+#[track_caller]
+fn assert_none(text: &str, markers: &[&str], place: &str) {
+    for marker in markers {
+        let encoded = (0..3).map(|skipped| BASE64_STANDARD.encode(&marker[skipped..][..6]));
+        for form in encoded.chain([marker[..6].to_owned()]) {
+            let line = text.lines().find(|line| line.contains(&form));
+            assert!(
+                line.is_none(),
+                "{place} has {marker} as {form}: {line:.2000?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn no_failed_release_reveals_a_secret() {
+    let (mut scene, _upstream, _clients) = Scene::start();
+    for (number, code) in (1..).zip(FAILURES) {
+        // With this flag, the rehearsal reports the error, and then live traffic meets it too.
+        let failure = scene.install(number, code, "--accept rehearsal");
+        assert_ne!(failure.code, 0, "{code}: {failure:?}");
+        let report = format!("{}{}", failure.stdout, failure.stderr);
+        assert_contains(&report, "handler.lua:14: cannot connect to");
+    }
+
+    let number = FAILURES.len() + 1;
+    let migrations = scene
+        .write_release(number, WORKING)
+        .join("kong/plugins/leaky/migrations");
+    fs::create_dir(&migrations).unwrap();
+    fs::write(migrations.join("init.lua"), "return { '000_base' }").unwrap();
+    let migration = "return { postgres = { up = '', up_f = function() \
+                     error('cannot connect with ' .. os.getenv('QQ_TOKEN')) end } }";
+    fs::write(migrations.join("000_base.lua"), migration).unwrap();
+    scene.install(number, WORKING, "");
+    scene.assert_no_leak();
+}
+
+#[test]
+fn no_change_of_values_reveals_a_secret() {
+    let (mut scene, _upstream, _clients) = Scene::start();
+    let set = "config set leaky fail=true --route r --yes";
+    assert_ne!(scene.run(set).code, 0);
+    assert_ne!(scene.run(&format!("{set} --accept rehearsal")).code, 0);
+    scene.run("undo 2 --dry-run");
+    scene.run("config unset leaky --route r --dry-run");
+    scene.run("plugin remove leaky --all-nodes --dry-run");
+
+    // A field of a request does not give a viewer the values of variables.
+    let viewer = scene.create_token("--role viewer");
+    let (dialer, _) = load_admin_credentials(&scene.cluster.dir).unwrap();
+    let change = send_raw_request(
+        &dialer,
+        &scene.url("api/v1/ChangeService/Get"),
+        &format!("Authorization: Bearer {viewer}\r\nContent-Type: application/json\r\n"),
+        r#"{"id": 2, "with_variable_values": true}"#,
+    );
+    assert_none(&change, &SECRETS, "a viewer's change");
+    assert_contains(&change, "config.gamma");
+    assert_contains(&change, PUBLIC);
+
+    let node = scene.cluster.node("kong-1");
+    let id = scene.cluster.entities(&node, NAME).unwrap()[0]["id"].clone();
+    let url = format!("{}/plugins/{}", node.admin, id.as_str().unwrap());
+    let edit = json!({ "config": { "alpha": ROTATED, "fail": true } });
+    assert_eq!(
+        request(reqwest::Method::PATCH, &url, Some(edit)).unwrap().0,
+        200
+    );
+    let log = Path::new(&node.prefix).join("logs/error.log");
+    until("Kong to quote the new value", || {
+        fs::read_to_string(&log)
+            .unwrap()
+            .contains(ROTATED)
+            .then_some(())
+    });
+    wait_for_status(&scene.cluster, "handler.lua:14: cannot connect to ****");
+    scene.assert_no_leak();
+}

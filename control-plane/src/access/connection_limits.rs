@@ -8,12 +8,13 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Most connections. The largest supported cluster has 10,000 agents with up to three each.
@@ -106,20 +107,16 @@ impl ConnectionTable {
 }
 
 impl ConnectionLimiter {
-    fn table(&self) -> MutexGuard<'_, ConnectionTable> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Frees a slot if all are taken. Returns whether one is free now.
     pub fn make_room(&self) -> bool {
-        let has_room = self.table().anonymous_count < MAX_ANONYMOUS_CONNECTIONS;
+        let has_room = self.0.lock().anonymous_count < MAX_ANONYMOUS_CONNECTIONS;
         has_room || self.evict()
     }
 
     /// Closes one anonymous connection, unless it is too young or agents are reconnecting in a
     /// burst. Returns whether it did.
     pub fn evict(&self) -> bool {
-        let mut table = self.table();
+        let mut table = self.0.lock();
         let Some(slot) = table.take_slot_to_evict() else {
             return false;
         };
@@ -130,7 +127,7 @@ impl ConnectionLimiter {
 
     /// Registers a new, anonymous connection; `None` if there are too many connections.
     pub fn register(&self, address: IpAddr) -> Option<ConnectionPermit> {
-        let mut table = self.table();
+        let mut table = self.0.lock();
         let open_from_address = table.open_by_address.get(&address).copied().unwrap_or(0);
         if table.open_count >= MAX_CONNECTIONS || open_from_address >= MAX_CONNECTIONS_PER_ADDRESS {
             return None;
@@ -160,7 +157,7 @@ impl ConnectionPermit {
     /// Records that the connection showed valid credentials. No other connection displaces it from
     /// now on.
     pub fn mark_authenticated(&self) {
-        let mut table = self.limiter.table();
+        let mut table = self.limiter.0.lock();
         if table.free_slot(self.address, self.number).is_some() {
             if table.authentication_times.len() == BURST_CONNECTIONS {
                 table.authentication_times.pop_front();
@@ -178,7 +175,7 @@ impl ConnectionPermit {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let mut table = self.limiter.table();
+        let mut table = self.limiter.0.lock();
         table.free_slot(self.address, self.number);
         table.open_count -= 1;
         if let Some(count) = table.open_by_address.remove(&self.address)
@@ -234,7 +231,7 @@ mod tests {
         assert!(!flood[1].is_evicted(Waker::noop()));
 
         drop((other_host, authenticated, flood));
-        let table = limiter.table();
+        let table = limiter.0.lock();
         assert_eq!(table.open_count, 0);
         assert_eq!(table.anonymous_count, 0);
         assert_eq!(table.open_by_address.len(), 0);

@@ -18,7 +18,6 @@
 mod agent_calls;
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -35,6 +34,7 @@ use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::runtime::Poller;
 use kctl_shared::time::Timestamp;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::Api;
@@ -88,13 +88,8 @@ impl EncodedQuestion {
 }
 
 impl Comparisons {
-    fn lock(&self) -> MutexGuard<'_, OpenComparisons> {
-        // No code panics while it holds the lock, so a poisoned lock is usable.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn register(&self, pending: PendingComparison) -> u64 {
-        let mut open = self.lock();
+        let mut open = self.0.lock();
         // Drop questions whose callers stopped waiting.
         open.questions
             .retain(|_, pending| !pending.answer.is_closed());
@@ -105,7 +100,8 @@ impl Comparisons {
     }
 
     fn question(&self, id: u64, node: &str) -> Option<Bytes> {
-        self.lock()
+        self.0
+            .lock()
             .questions
             .get(&id)
             .filter(|pending| pending.node.as_str() == node)
@@ -114,7 +110,8 @@ impl Comparisons {
 
     /// Whether a caller waits for `node` to rehearse the release.
     pub(super) fn is_rehearsing(&self, node: &NodeId, release: &Digest) -> bool {
-        self.lock()
+        self.0
+            .lock()
             .questions
             .values()
             .filter(|pending| pending.node == *node && !pending.answer.is_closed())
@@ -123,7 +120,7 @@ impl Comparisons {
 
     /// Closes a question, if it was put to `node`, and returns the channel for its answer.
     fn take(&self, id: u64, node: &str) -> Option<oneshot::Sender<Result<Answer, Fault>>> {
-        let mut open = self.lock();
+        let mut open = self.0.lock();
         if open.questions.get(&id)?.node.as_str() != node {
             return None;
         }

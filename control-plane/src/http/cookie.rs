@@ -4,12 +4,12 @@
 //! can open it, so a session survives restarts and load balancers.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::time::Timestamp;
 use kctl_storage::vault::Vault;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 const SEALING_CONTEXT: &str = "dashboard session";
@@ -60,11 +60,7 @@ impl Sessions {
     /// The token of a session that has not ended.
     pub(super) fn token(&self, cookie: &str) -> Option<String> {
         let (id, Session { token, until }) = self.open(cookie)?;
-        let has_ended = self
-            .ended
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .contains_key(&id);
+        let has_ended = self.ended.lock().contains_key(&id);
         (!has_ended && Timestamp::now() < until).then_some(token)
     }
 
@@ -73,7 +69,7 @@ impl Sessions {
         let Some((id, session)) = self.open(cookie) else {
             return;
         };
-        let mut ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ended = self.ended.lock();
         let now = Timestamp::now();
         ended.retain(|_, until| now < *until);
         // The limit bounds the memory. Beyond it, the session stays valid until it expires.

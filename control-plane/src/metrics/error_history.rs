@@ -5,9 +5,10 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use kctl_shared::time::Timestamp;
+use parking_lot::Mutex;
 
 /// Errors within this many milliseconds are counted together.
 pub const SLOT_MS: u64 = 5_000;
@@ -68,7 +69,7 @@ impl Default for ErrorHistory {
 
 impl ErrorHistory {
     pub(super) fn add(&self, group: &str, plugin: &str, version: &str, at: Timestamp, errors: u64) {
-        let mut all_series = self.lock();
+        let mut all_series = self.series.lock();
         let series = all_series
             .entry((group.to_owned(), plugin.to_owned()))
             .or_default();
@@ -88,7 +89,7 @@ impl ErrorHistory {
 
     /// The errors of this version of the plugin.
     pub fn query(&self, group: &str, plugin: &str, version: &str, times: Range<u64>) -> ErrorSlots {
-        let all_series = self.lock();
+        let all_series = self.series.lock();
         let Some(series) = all_series.get(&(group.to_owned(), plugin.to_owned())) else {
             return ErrorSlots {
                 since: self.started.0,
@@ -105,10 +106,6 @@ impl ErrorHistory {
             since: series.since.max(self.started.0),
             slots,
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<(String, String), Series>> {
-        self.series.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,11 +1,12 @@
 //! Limits how many requests each caller runs at the same time.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
+use parking_lot::Mutex;
 
 /// Counts the requests of each caller.
 #[derive(Clone, Debug, Default)]
@@ -20,7 +21,7 @@ pub struct Permit {
 
 impl RequestCounts {
     pub(super) fn acquire(&self, caller_name: String, limit: usize) -> Result<Permit, Fault> {
-        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.0.lock();
         let count = counts.entry(caller_name.clone()).or_default();
         if *count >= limit {
             let message = format!(
@@ -41,11 +42,7 @@ impl RequestCounts {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut counts = self
-            .request_counts
-            .0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.request_counts.0.lock();
         if let Some(count) = counts.get_mut(&self.caller_name) {
             *count -= 1;
             if *count == 0 {

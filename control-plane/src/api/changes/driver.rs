@@ -5,7 +5,7 @@
 //! that another change has asked.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -19,6 +19,7 @@ use kctl_shared::codes::{Class, Code};
 use kctl_shared::fault::Fault;
 use kctl_shared::name::GroupName;
 use kctl_shared::runtime::Poller;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::access::{Caller, Privilege};
@@ -39,11 +40,7 @@ pub struct StepObstacles(Arc<Mutex<BTreeMap<ChangeKey, Fault>>>);
 
 impl StepObstacles {
     pub(super) fn find(&self, group: &GroupName, change: u32) -> Option<Fault> {
-        self.lock().get(&(group.clone(), change)).cloned()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<ChangeKey, Fault>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().get(&(group.clone(), change)).cloned()
     }
 }
 
@@ -59,7 +56,7 @@ impl Api {
             tokio::select! {
                 biased;
                 () = self.consensus.wait_until_deposed() => {
-                    self.step_obstacles.lock().clear();
+                    self.step_obstacles.0.lock().clear();
                 }
                 () = self.advance_due_changes() => return,
             }
@@ -95,10 +92,10 @@ impl Api {
         let start = Instant::now();
         while let Err(fault) = self.try_advance(key, start.elapsed() > GIVE_UP_AFTER).await {
             tracing::warn!(%group, change, %fault, "cannot start the next step of a change yet");
-            self.step_obstacles.lock().insert(key.clone(), fault);
+            self.step_obstacles.0.lock().insert(key.clone(), fault);
             tokio::time::sleep(RETRY_DELAY).await;
         }
-        self.step_obstacles.lock().remove(key);
+        self.step_obstacles.0.lock().remove(key);
     }
 
     /// Without the reports, admission would leave out checks such as the rehearsal.

@@ -1,7 +1,7 @@
 //! The leader's memory of recent rehearsals. A new leader starts without it, and rehearses again.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_core::state::operation::RequestKey;
@@ -9,6 +9,7 @@ use kctl_shared::digest::Digest;
 use kctl_shared::name::GroupName;
 use kctl_shared::rehearsal::IntendedEffects;
 use kctl_views::rehearsal_result::RehearsalResult;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 /// A report has a few kilobytes.
@@ -72,7 +73,7 @@ impl RecentRehearsals {
     }
 
     fn lock_unexpired(&self) -> MutexGuard<'_, VecDeque<Entry>> {
-        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.0.lock();
         entries.retain(|entry| entry.added_at.elapsed() < LIFETIME);
         entries
     }

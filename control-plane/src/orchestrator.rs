@@ -19,6 +19,8 @@ use kctl_shared::time::Timestamp;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::status_publisher::publish_if_changed;
+
 /// Longest wait between rounds. No event wakes the loop when a deadline passes or an agent goes
 /// silent.
 const TICK: Duration = Duration::from_millis(500);
@@ -92,7 +94,7 @@ async fn lead(
 
         let round_start = Instant::now();
         let plan = next_plan();
-        publish_wait_reasons(wait_reasons, plan.report);
+        publish_if_changed(wait_reasons, plan.report);
 
         let planning_time = round_start.elapsed();
         let result = commit_and_pause(consensus, plan.commands, rejected_rounds, round_start).await;
@@ -169,16 +171,6 @@ async fn back_off_after_rejections(rejected_rounds: u32) {
     if let Some(pause) = backoff(rejected_rounds) {
         tokio::time::sleep(pause).await;
     }
-}
-
-fn publish_wait_reasons(sender: &watch::Sender<Arc<WaitingReport>>, report: WaitingReport) {
-    sender.send_if_modified(|old| {
-        let changed = **old != report;
-        if changed {
-            *old = Arc::new(report);
-        }
-        changed
-    });
 }
 
 fn log_outcomes(outcomes: Vec<Result<Vec<Event>, Rejection>>, rejected_rounds: u32) {

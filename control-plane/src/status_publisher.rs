@@ -206,7 +206,7 @@ impl StatusPublisher {
             report.mark_unchanged();
             holdings.mark_unchanged();
             let started_at = Instant::now();
-            publish(views, self.status());
+            publish_if_changed(views, self.status());
             let pause = DEBOUNCE.max(started_at.elapsed() * PAUSE_FACTOR);
 
             // The pause comes first, so that a change after a quiet time shows at once.
@@ -233,10 +233,10 @@ impl StatusPublisher {
             {
                 let mut stream = stream.into_inner();
                 while let Ok(Some(view)) = stream.message().await {
-                    publish(views, view);
+                    publish_if_changed(views, view);
                 }
             }
-            publish(views, self.status());
+            publish_if_changed(views, self.status());
             tokio::time::sleep(TICK).await;
         }
     }
@@ -273,11 +273,12 @@ fn joining_member_view(id: u64, address: &MemberAddress) -> MemberView {
     }
 }
 
-fn publish(views: &watch::Sender<Arc<StatusView>>, view: StatusView) {
-    views.send_if_modified(|old| {
-        let changed = **old != view;
+/// Replaces the value of a watch. Its receivers wake only if the new value differs.
+pub(crate) fn publish_if_changed<T: PartialEq>(sender: &watch::Sender<Arc<T>>, value: T) {
+    sender.send_if_modified(|old| {
+        let changed = **old != value;
         if changed {
-            *old = Arc::new(view);
+            *old = Arc::new(value);
         }
         changed
     });

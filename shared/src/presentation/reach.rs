@@ -162,7 +162,7 @@ fn count_proved_nodes(plugin: &PluginView) -> u32 {
 }
 
 /// Whether the node is being decommissioned, or is ephemeral and has gone.
-fn is_departing(node: &NodeView) -> bool {
+pub fn is_departing(node: &NodeView) -> bool {
     node.leaving.is_some() || (node.ephemeral && node.state == NodeState::Lost)
 }
 

@@ -9,7 +9,7 @@ use std::cmp::Ordering;
 
 use serde::{Deserialize, Serialize};
 
-use crate::proto::v1::{NodeStepView, OperationView, RevisionView, StepView};
+use crate::proto::v1::{NodeStepView, OperationView, RevisionView, StatusView, StepView};
 use crate::{version, word_enum};
 
 word_enum! {
@@ -113,6 +113,14 @@ word_enum! {
         Verified = "verified",
         Failed = "failed",
         Excused = "excused",
+    }
+}
+
+impl StatusView {
+    pub fn running_operations(&self) -> impl Iterator<Item = &OperationView> {
+        self.operations
+            .iter()
+            .filter(|operation| operation.finished_at.is_none())
     }
 }
 

@@ -12,7 +12,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use kctl_shared::node_state::NodeState;
-use kctl_shared::proto::v1::{ClusterView, NodeView, OperationView, StatusView};
+use kctl_shared::proto::v1::{ClusterView, StatusView};
+use kctl_shared::reach::is_departing;
 use kctl_shared::spec::Stage;
 use kctl_shared::time::Timestamp;
 use prometheus_client::collector::Collector;
@@ -248,20 +249,13 @@ impl Scrape {
         total.encode(out)
     }
 
-    fn running_operations(&self) -> impl Iterator<Item = &OperationView> {
-        self.view
-            .operations
-            .iter()
-            .filter(|operation| operation.finished_at.is_none())
-    }
-
     fn encode_operations_by_phase(&self, out: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let mut metric =
             Metric::gauge("kctl_operations", "Running operations by phase.", ["phase"]);
         for phase in RUNNING_PHASES {
             metric.push([phase], 0);
         }
-        for operation in self.running_operations() {
+        for operation in self.view.running_operations() {
             metric.push([&operation.phase], 1);
         }
         metric.sum_by_labels().encode(out)
@@ -273,7 +267,7 @@ impl Scrape {
             "Time since the last progress of a running operation; 0 while it waits as planned.",
             ["operation", "group", "plugin"],
         );
-        for operation in self.running_operations() {
+        for operation in self.view.running_operations() {
             let stalled_ms =
                 stall::stalled_since(operation).map_or(0, |since| self.now.since(since));
             for plugin in &operation.plugins {
@@ -289,7 +283,7 @@ impl Scrape {
             "1 for each reason why an operation waits.",
             ["operation", "node", "reason"],
         );
-        for operation in self.running_operations() {
+        for operation in self.view.running_operations() {
             for wait in &operation.waiting_on {
                 let names_node = !wait.node.is_empty();
                 if self.per_node || !names_node {
@@ -404,11 +398,6 @@ fn count_other_releases<'a>(view: &'a StatusView, enabled: &mut Metric<'a, 3>) {
             }
         }
     }
-}
-
-/// An *ephemeral* node, such as a container, leaves without approval, so a lost one counts as gone.
-fn is_departing(node: &NodeView) -> bool {
-    node.leaving.is_some() || (node.ephemeral && node.state == NodeState::Lost)
 }
 
 fn unix_seconds(time: Option<prost_types::Timestamp>) -> Option<u64> {

@@ -164,10 +164,7 @@ impl PageRequest {
     }
 
     pub(super) fn running_operations(&self) -> impl Iterator<Item = &OperationView> {
-        self.view
-            .operations
-            .iter()
-            .filter(|operation| operation.finished_at.is_none())
+        self.view.running_operations()
     }
 
     /// The newest operations that have ended, without their nodes.

@@ -75,7 +75,7 @@ fn tab_title(view: &StatusView, tiles: &[Tile]) -> String {
             return format!("{} {}: {}", tile.symbol, tile.label, tile.note);
         }
     }
-    match running(view).next() {
+    match view.running_operations().next() {
         Some(operation) => format!("◐ {}", operation_title(operation)),
         None => "✔ no problems".into(),
     }
@@ -102,7 +102,8 @@ fn headline(problem: &AttentionView) -> String {
 /// What fits into a tab, e.g. `✖ DISK_FULL on 2 nodes` or `▲ upgrade rate-guard 1.2.0 waits`.
 fn short_headline(view: &StatusView, problem: &AttentionView) -> String {
     let waiting = if problem.code == Code::OPERATION_WAITING {
-        running(view).find(|operation| operation.id == problem.subject)
+        view.running_operations()
+            .find(|operation| operation.id == problem.subject)
     } else {
         None
     };
@@ -113,10 +114,6 @@ fn short_headline(view: &StatusView, problem: &AttentionView) -> String {
         (None, nodes) => format!("{} on {}", problem.code, plural::count(nodes.len(), "node")),
     };
     format!("{} {words}", severity_badge(problem).symbol)
-}
-
-fn running(view: &StatusView) -> impl Iterator<Item = &OperationView> {
-    view.operations.iter().filter(|o| o.finished_at.is_none())
 }
 
 /// E.g. `install rate-guard 1.2.0`.
@@ -271,11 +268,11 @@ fn has_running_operation(reach: &Reach<'_>) -> bool {
 }
 
 fn operations_tile(view: &StatusView) -> Tile {
-    let value = running(view).count().to_string();
-    let interrupted = running(view).find(|operation| {
+    let value = view.running_operations().count().to_string();
+    let interrupted = view.running_operations().find(|operation| {
         operation.phase == Phase::RollingBack || operation.phase == Phase::Paused
     });
-    let (note, (tone, symbol)) = match interrupted.or_else(|| running(view).next()) {
+    let (note, (tone, symbol)) = match interrupted.or_else(|| view.running_operations().next()) {
         None => ("none running".into(), IDLE),
         Some(first) if interrupted.is_some() => (operation_title(first), WARN),
         Some(first) => (operation_title(first), BUSY),

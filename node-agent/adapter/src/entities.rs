@@ -140,14 +140,7 @@ impl Entities for Kong {
         // The digest covers the plugin entities that Kong exports to its data planes.
         let entities_digest = self.entities_api()?.exported_digest().await?;
         let new_baselines = baselines.before_write(&planes, entities_digest);
-        let path = self.plane_baselines_path();
-        let bytes = serde_json::to_vec(&new_baselines).unwrap_or_default();
-        durable::replace("data-planes", &path, &bytes).map_err(|error| {
-            Failure::new(
-                Code::STATE_NOT_WRITTEN,
-                format!("{}: {error}", path.display()),
-            )
-        })
+        durable::write_json("data-planes", &self.plane_baselines_path(), &new_baselines)
     }
 
     async fn find_late_data_planes(&self) -> Result<Vec<LatePlane>, Failure> {

@@ -365,6 +365,24 @@ pub fn find_shortage(directory: &Path) -> Option<Failure> {
     measure(directory)?.find_shortage()
 }
 
+/// Replaces a file of the agent's state with `content` as JSON. `step` is as in [`replace`].
+///
+/// # Errors
+/// `STATE_NOT_WRITTEN`.
+pub fn write_json(
+    step: &'static str,
+    path: &Path,
+    content: &impl serde::Serialize,
+) -> Result<(), Failure> {
+    let json = serde_json::to_vec(content).unwrap_or_default();
+    replace(step, path, &json).map_err(|error| {
+        Failure::new(
+            Code::STATE_NOT_WRITTEN,
+            format!("{}: {error}", path.display()),
+        )
+    })
+}
+
 /// `None` if the file is missing or damaged.
 pub fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> Option<T> {
     serde_json::from_slice(&guarded::read(path).ok()?).ok()

@@ -150,18 +150,7 @@ impl Kong {
         name: &str,
         content: &impl serde::Serialize,
     ) -> Result<(), Failure> {
-        let path = self.config.state_dir.join(name);
-        durable::replace(
-            "declarative",
-            &path,
-            &serde_json::to_vec(content).unwrap_or_default(),
-        )
-        .map_err(|error| {
-            Failure::new(
-                Code::STATE_NOT_WRITTEN,
-                format!("{}: {error}", path.display()),
-            )
-        })
+        durable::write_json("declarative", &self.config.state_dir.join(name), content)
     }
 
     /// The path and the text of the declarative file, if kctl has entries there.

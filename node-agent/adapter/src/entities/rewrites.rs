@@ -200,14 +200,7 @@ impl Kong {
     }
 
     fn write_ways_back(&self, ways: &[WayBack]) -> Result<(), Failure> {
-        let path = self.ways_back_path();
-        let json = serde_json::to_vec(ways).unwrap_or_default();
-        durable::replace("declarative", &path, &json).map_err(|error| {
-            Failure::new(
-                Code::STATE_NOT_WRITTEN,
-                format!("{}: {error}", path.display()),
-            )
-        })
+        durable::write_json("declarative", &self.ways_back_path(), &ways)
     }
 }
 

@@ -16,11 +16,7 @@ use kctl_shared::level::Level;
 const LEVEL_FILE: &str = "feature-level";
 
 fn io_fault(path: &Path, error: &std::io::Error) -> Fault {
-    Fault::new(
-        Code::STORE_UNREADABLE,
-        format!("{}: {error}", path.display()),
-    )
-    .hint("check the data directory")
+    Fault::at_path(Code::STORE_UNREADABLE, path, error).hint("check the data directory")
 }
 
 /// An unreadable file is not an error, because the snapshot and the log also carry their level.

@@ -130,8 +130,7 @@ pub fn load_rocks_config() -> Result<kctl_source::Config, Fault> {
 }
 
 pub fn invalid_config(path: &Path, why: impl std::fmt::Display) -> Fault {
-    Fault::new(Code::CONFIG_INVALID, format!("{}: {why}", path.display()))
-        .hint("correct the file, or check KCTL_CONFIG")
+    Fault::at_path(Code::CONFIG_INVALID, path, why).hint("correct the file, or check KCTL_CONFIG")
 }
 
 /// The text of the configuration file; empty if there is no file yet.

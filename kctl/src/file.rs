@@ -88,7 +88,7 @@ pub fn ensure_writable(path: &Path, option: &str) -> Outcome {
 }
 
 fn write_error(path: &Path, option: &str, error: &io::Error) -> Fault {
-    Fault::new(Code::PACK_FAILED, format!("{}: {error}", path.display()))
+    Fault::at_path(Code::PACK_FAILED, path, error)
         .hint(format!("choose another place with {option}"))
 }
 

@@ -43,8 +43,7 @@ pub struct Ledger {
 }
 
 fn state_dir_fault(path: &Path, error: &io::Error) -> Fault {
-    Fault::new(Code::STATE_DIR, format!("{}: {error}", path.display()))
-        .hint("check the agent's state_dir")
+    Fault::at_path(Code::STATE_DIR, path, error).hint("check the agent's state_dir")
 }
 
 fn corruption_fault(path: &Path, why: impl std::fmt::Display) -> Fault {

@@ -253,6 +253,5 @@ fn prepare_directories(root: &Path) -> io::Result<()> {
 }
 
 fn lua_dir_fault(lua_dir: &Path, error: &io::Error) -> Fault {
-    Fault::new(Code::LUA_DIR, format!("{}: {error}", lua_dir.display()))
-        .hint("check the agent's lua_dir")
+    Fault::at_path(Code::LUA_DIR, lua_dir, error).hint("check the agent's lua_dir")
 }

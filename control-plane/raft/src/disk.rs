@@ -117,8 +117,7 @@ impl SledDisk {
     /// `STORE_IN_USE` if another process has it open, `STORE_CORRUPT` for any damage.
     pub fn open(path: &Path) -> Result<Self, Fault> {
         let to_fault = |e: io::Error| {
-            Fault::new(Code::STORE_UNREADABLE, format!("{}: {e}", path.display()))
-                .hint("check the data directory")
+            Fault::at_path(Code::STORE_UNREADABLE, path, e).hint("check the data directory")
         };
 
         std::fs::create_dir_all(path).map_err(to_fault)?;

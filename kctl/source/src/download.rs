@@ -287,7 +287,7 @@ pub fn file_name(url: &Url) -> Option<String> {
 /// Checks a file against --sha256.
 pub fn check_file_digest(path: &Path, expected: Digest) -> Result<(), Fault> {
     let bytes = std::fs::read(path).map_err(|e| {
-        Fault::new(Code::SOURCE_UNREADABLE, format!("{}: {e}", path.display()))
+        Fault::at_path(Code::SOURCE_UNREADABLE, path, e)
             .hint("--sha256 works only with one file: a rock or an archive")
     })?;
     check_digest(

@@ -91,7 +91,7 @@ pub(crate) async fn run(
 /// Reads the output of `kctl audit -o json` (one array) or `-o jsonl` (a record on each line).
 fn read_records(path: &Path) -> Outcome<Vec<AuditRecord>> {
     let read_error = |why: String| {
-        Fault::new(Code::AUDIT_UNREADABLE, format!("{}: {why}", path.display()))
+        Fault::at_path(Code::AUDIT_UNREADABLE, path, why)
             .hint("name a file that kctl audit -o jsonl wrote")
     };
     let text = std::fs::read_to_string(path).map_err(|e| read_error(e.to_string()))?;

@@ -375,12 +375,8 @@ pub fn write_json(
     content: &impl serde::Serialize,
 ) -> Result<(), Failure> {
     let json = serde_json::to_vec(content).unwrap_or_default();
-    replace(step, path, &json).map_err(|error| {
-        Failure::new(
-            Code::STATE_NOT_WRITTEN,
-            format!("{}: {error}", path.display()),
-        )
-    })
+    replace(step, path, &json)
+        .map_err(|error| Failure::at_path(Code::STATE_NOT_WRITTEN, path, error))
 }
 
 /// `None` if the file is missing or damaged.

@@ -238,12 +238,7 @@ impl Packages {
         let placement = release.placement();
         let plugin_dir = self.staged_dir(plugin, &placement);
         let lua_root = self.staged_root(plugin, &placement);
-        let files_changed = |why: String| {
-            Failure::new(
-                Code::FILES_CHANGED,
-                format!("{}: {why}", plugin_dir.display()),
-            )
-        };
+        let files_changed = |why: String| Failure::at_path(Code::FILES_CHANGED, &plugin_dir, why);
         let hashes = hash_release(
             &plugin_dir,
             plugin,

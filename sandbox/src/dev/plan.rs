@@ -160,8 +160,7 @@ fn entry_names(dir: &Path) -> io::Result<Vec<OsString>> {
 }
 
 fn dir_fault(path: &Path, error: &io::Error) -> Fault {
-    Fault::new(Code::DEV_DIR, format!("{}: {error}", path.display()))
-        .hint("choose another directory with --dir")
+    Fault::at_path(Code::DEV_DIR, path, error).hint("choose another directory with --dir")
 }
 
 /// Creates a directory with mode 0755, because Kong's workers may run as another user.

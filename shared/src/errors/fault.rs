@@ -3,6 +3,9 @@
 //! On the wire a [`Fault`] is a gRPC status with metadata; [`Fault::to_status`] and
 //! [`Fault::from_status`] are the only places that know the keys.
 
+use std::fmt::Display;
+use std::path::Path;
+
 use serde::{Deserialize, Serialize};
 use tonic::metadata::MetadataValue;
 use tonic::{Code as Grpc, Status};
@@ -36,6 +39,11 @@ impl Fault {
             message: message.into(),
             hint: String::new(),
         }
+    }
+
+    /// An error about a file or directory, with the message `PATH: WHY`.
+    pub fn at_path(code: Code, path: &Path, why: impl Display) -> Self {
+        Self::new(code, format!("{}: {why}", path.display()))
     }
 
     #[must_use]

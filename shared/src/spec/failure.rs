@@ -1,5 +1,8 @@
 //! What went wrong on a node: a code, a message for people, and facts for programs.
 
+use std::fmt::Display;
+use std::path::Path;
+
 use serde::{Deserialize, Serialize};
 
 use crate::codes::Code;
@@ -37,6 +40,11 @@ impl Failure {
             message: message.into(),
             facts: None,
         }
+    }
+
+    /// An error about a file or directory, with the message `PATH: WHY`.
+    pub fn at_path(code: Code, path: &Path, why: impl Display) -> Self {
+        Fault::at_path(code, path, why).into()
     }
 
     #[must_use]

@@ -257,11 +257,8 @@ fn check_format(path: &Path, marker: &[u8]) -> Result<(), Fault> {
         "it has format {}, written by kctl {}",
         marker.format, marker.kctl
     );
-    Err(Fault::new(
-        Code::BACKUP_FORMAT,
-        format!("{}: {message}", path.display()),
-    )
-    .hint("use the version of kctl that wrote it"))
+    Err(Fault::at_path(Code::BACKUP_FORMAT, path, message)
+        .hint("use the version of kctl that wrote it"))
 }
 
 /// Checks the entry's content against the digest in its name, and returns that digest.

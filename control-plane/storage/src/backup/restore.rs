@@ -96,8 +96,7 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoreSummary, 
 }
 
 fn restore_failed(dir: &Path, error: &io::Error) -> Fault {
-    Fault::new(Code::RESTORE_FAILED, format!("{}: {error}", dir.display()))
-        .hint("check the directory and the disk")
+    Fault::at_path(Code::RESTORE_FAILED, dir, error).hint("check the directory and the disk")
 }
 
 fn ensure_empty(dir: &Path) -> Result<(), Fault> {

@@ -48,7 +48,7 @@ impl Credentials {
         };
 
         let invalid = |why: String| {
-            Fault::new(Code::CONFIG_INVALID, format!("{}: {why}", file.display()))
+            Fault::at_path(Code::CONFIG_INVALID, file, why)
                 .hint("a file of [rocks.credentials] has one line: USER:PASSWORD, or a token")
         };
         let text = std::fs::read_to_string(file).map_err(|e| invalid(e.to_string()))?;

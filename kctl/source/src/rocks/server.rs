@@ -343,7 +343,7 @@ pub(super) fn read_local_file(path: &Path, limit: u64) -> Result<Vec<u8>, Failur
         }
         Ok(_) => Ok(bytes),
         Err(e) => {
-            let fault = Fault::new(Code::SOURCE_UNREADABLE, format!("{}: {e}", path.display()));
+            let fault = Fault::at_path(Code::SOURCE_UNREADABLE, path, &e);
             let kind = if e.kind() == std::io::ErrorKind::NotFound {
                 FailureKind::Missing
             } else {

@@ -31,8 +31,7 @@ struct BackupOutput<'a> {
 }
 
 fn write_error(path: &Path, e: impl std::fmt::Display) -> Fault {
-    Fault::new(Code::BACKUP_NOT_WRITTEN, format!("{}: {e}", path.display()))
-        .hint("check the directory and its disk")
+    Fault::at_path(Code::BACKUP_NOT_WRITTEN, path, e).hint("check the directory and its disk")
 }
 
 /// Writes the backup to a temporary file, verifies it, then renames it. So a file at `path` is

@@ -236,11 +236,8 @@ pub fn save(path: &Path, files: &Files, plugin_changes: &PluginChanges, plan: &P
 /// `CONFIG_PLAN_INVALID`.
 pub fn load(path: &Path) -> Result<SavedPlan, Fault> {
     let invalid = |why: String| {
-        Fault::new(
-            Code::CONFIG_PLAN_INVALID,
-            format!("{}: {why}", path.display()),
-        )
-        .hint("make a plan: kctl diff -f FILE --plan-out PLAN")
+        Fault::at_path(Code::CONFIG_PLAN_INVALID, path, why)
+            .hint("make a plan: kctl diff -f FILE --plan-out PLAN")
     };
     let text = std::fs::read(path).map_err(|e| invalid(e.to_string()))?;
     let plan: SavedPlan =

@@ -114,8 +114,7 @@ fn render_files(name: &PluginName) -> Outcome<Vec<(String, String)>> {
 
 fn write_file(path: &Path, text: &str) -> Result<(), Fault> {
     let write_error = |e: std::io::Error| {
-        Fault::new(Code::NOT_WRITTEN, format!("{}: {e}", path.display()))
-            .hint("choose another --directory")
+        Fault::at_path(Code::NOT_WRITTEN, path, e).hint("choose another --directory")
     };
     if let Some(dir) = path.parent() {
         fs::create_dir_all(dir).map_err(write_error)?;

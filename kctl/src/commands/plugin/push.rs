@@ -39,8 +39,7 @@ pub fn run(printer: &Printer, args: &PushArgs) -> Outcome {
         .collect::<Result<_, _>>()?;
 
     let write_error = |e: std::io::Error| {
-        Fault::new(Code::NOT_WRITTEN, format!("{}: {e}", directory.display()))
-            .hint("choose another place with --to")
+        Fault::at_path(Code::NOT_WRITTEN, directory, e).hint("choose another place with --to")
     };
     fs::create_dir_all(directory).map_err(write_error)?;
     // Two pushes at once would lose the entry of one.
@@ -125,8 +124,7 @@ fn read_rock(path: &Path) -> Result<(RockFile, Vec<u8>), Fault> {
     };
     let file = RockFile::parse(&format!("{}-{}.{extension}", info.name, info.version))
         .ok_or_else(not_a_rock)?;
-    let bytes = fs::read(path)
-        .map_err(|e| Fault::new(Code::SOURCE_UNREADABLE, format!("{}: {e}", path.display())))?;
+    let bytes = fs::read(path).map_err(|e| Fault::at_path(Code::SOURCE_UNREADABLE, path, e))?;
     Ok((file, bytes))
 }
 

@@ -42,12 +42,8 @@ impl Credentials {
         let Some(path) = &self.token_file else {
             return Ok(None);
         };
-        let unusable = |why: &dyn std::fmt::Display| {
-            Failure::new(
-                Code::ADMIN_TOKEN_UNREADABLE,
-                format!("{}: {why}", path.display()),
-            )
-        };
+        let unusable =
+            |why: &dyn std::fmt::Display| Failure::at_path(Code::ADMIN_TOKEN_UNREADABLE, path, why);
 
         let text = guarded::read_to_string(path).map_err(|e| unusable(&e))?;
         let mut value =

@@ -219,6 +219,5 @@ pub(super) fn make_absolute(path: &Path) -> Result<PathBuf, Fault> {
 }
 
 pub(super) fn write_error(path: &Path, error: &io::Error) -> Fault {
-    Fault::new(Code::PACK_FAILED, format!("{}: {error}", path.display()))
-        .hint("choose another place with --to")
+    Fault::at_path(Code::PACK_FAILED, path, error).hint("choose another place with --to")
 }

@@ -159,10 +159,7 @@ fn public_key(certificate: &[u8]) -> Result<SubjectPublicKeyInfo<'_>, Certificat
 }
 
 fn invalid(file: &Path, why: impl Display) -> Failure {
-    Failure::new(
-        Code::CERTIFICATE_INVALID,
-        format!("{}: {why}", file.display()),
-    )
+    Failure::at_path(Code::CERTIFICATE_INVALID, file, why)
 }
 
 /// Accepts a server that owns the key of the first certificate in one of the files.

@@ -16,7 +16,7 @@ mod readiness;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use tokio_util::task::TaskTracker;
 
@@ -301,10 +301,7 @@ impl Node {
 /// Kong keeps its position in the cluster events in shared memory, and loses it at every flush. The
 /// stand-in needs no position, and only imitates Kong's log line about the loss.
 fn log_lost_event_position() {
-    let now = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .map(|since| since.as_secs_f64())
-        .unwrap_or_default();
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
     log::write(
         "crit",
         &format!(

@@ -2,7 +2,7 @@
 //! its data planes, and a digest of the plugin entities that it sends them.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, UNIX_EPOCH};
 
 use kctl_shared::spec::Failure;
 use reqwest::{Method, StatusCode};
@@ -50,9 +50,7 @@ impl AdminApi {
             return Ok(Vec::new());
         }
 
-        let now = SystemTime::now()
-            .duration_since(SystemTime::UNIX_EPOCH)
-            .unwrap_or_default();
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
         let mut planes = Vec::new();
         self.for_each_row(PATH, |id, row| planes.push(parse_data_plane(id, row, now)))
             .await?;

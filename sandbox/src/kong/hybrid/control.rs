@@ -7,7 +7,7 @@
 //! configuration. Log lines copy those of a real Kong, including its Lua positions.
 
 use std::rc::Rc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use serde_json::{Map, Value, json};
 
@@ -37,10 +37,7 @@ struct Incompatibility {
 }
 
 fn unix_time() -> u64 {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .map(|since| since.as_secs())
-        .unwrap_or_default()
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
 }
 
 /// Answers a data plane. It gets the configuration only if it does not have it yet and can run it.

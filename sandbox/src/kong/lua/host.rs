@@ -8,7 +8,7 @@ mod sockets;
 mod text;
 
 use std::rc::Rc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use mlua::{FromLuaMulti, IntoLuaMulti, Lua, Result, Table, Value as LuaValue};
 
@@ -70,8 +70,5 @@ pub fn functions(lua: &Lua, host: &Rc<Host>) -> Result<Table> {
 
 /// Seconds since 1970.
 fn now() -> f64 {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .map(|since| since.as_secs_f64())
-        .unwrap_or_default()
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64()
 }

@@ -5,7 +5,7 @@
 //! Prefixes such as `init.lua:1641` imitate the lines of Kong's own log.
 
 use std::rc::Rc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use axum::body::Body;
 use axum::response::Response;
@@ -279,9 +279,7 @@ impl LuaRequest {
 
 /// Seconds since 1970, with nginx's resolution of a millisecond.
 fn nginx_time() -> f64 {
-    let since_epoch = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
+    let since_epoch = UNIX_EPOCH.elapsed().unwrap_or_default();
     (since_epoch.as_secs_f64() * 1000.0).round() / 1000.0
 }
 

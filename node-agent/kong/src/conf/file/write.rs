@@ -7,7 +7,7 @@ use std::fs;
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::time::UNIX_EPOCH;
 
 use kctl_host::durable::{self, fault_point, faults};
 use kctl_host::guarded::{self, Place};
@@ -47,10 +47,7 @@ impl ConfFile {
         }
 
         // Leading zeros make the names sort by age.
-        let stamp = SystemTime::now()
-            .duration_since(SystemTime::UNIX_EPOCH)
-            .unwrap_or_default()
-            .as_millis();
+        let stamp = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
         Ok(Some(backups.join(format!("kong.conf.{stamp:015}"))))
     }
 

@@ -272,14 +272,19 @@ pub fn to_api_error(refusal: Refusal) -> ApiError {
         Refusal::Fields(fields) => ApiError::schema_violation(fields),
         Refusal::Unresolved(fields) => ApiError::unresolved(fields),
         Refusal::Thrown(error) => {
-            crate::kong::log::write(
-                "error",
-                &format!(
-                    "*2 [lua] api_helpers.lua:526: handle_error(): {error}, client: 127.0.0.1, \
-                     server: kong_admin"
-                ),
-            );
+            log_thrown(&error);
             ApiError::unexpected()
         }
     }
+}
+
+/// Logs an error that Lua code threw in the Admin API, with the line that a real Kong logs.
+pub fn log_thrown(error: &impl std::fmt::Display) {
+    crate::kong::log::write(
+        "error",
+        &format!(
+            "*2 [lua] api_helpers.lua:526: handle_error(): {error}, client: 127.0.0.1, \
+             server: kong_admin"
+        ),
+    );
 }

@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use axum::response::Response;
 
+use super::crud::log_thrown;
 use crate::kong::exchange::{Incoming, json_response};
 use crate::kong::lua::{CoroutineStop, drive};
 use crate::kong::node::Node;
@@ -24,14 +25,7 @@ pub(crate) async fn call(node: &Rc<Node>, request: &Incoming) -> Option<Response
             has_route.then(|| lua_request.response())
         }
         CoroutineStop::Failed(error) => {
-            // This is the line that a real Kong logs.
-            crate::kong::log::write(
-                "error",
-                &format!(
-                    "*2 [lua] api_helpers.lua:526: handle_error(): {error}, client: 127.0.0.1, \
-                     server: kong_admin"
-                ),
-            );
+            log_thrown(&error);
             Some(json_response(
                 500,
                 &serde_json::json!({"message": "An unexpected error occurred"}),

@@ -11,7 +11,7 @@ use axum::body::Body;
 use axum::response::Response;
 use http::response::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
-use mlua::{Lua, LuaString, Table, Value as LuaValue};
+use mlua::{FromLua, Lua, LuaString, Table, Value as LuaValue};
 
 use crate::kong::exchange::Incoming;
 use crate::kong::lua::host::request_log_context;
@@ -145,11 +145,7 @@ impl LuaRequest {
         let Ok(entries) = self.table.get::<Table>("resp_headers") else {
             return;
         };
-        for pair in entries.pairs::<String, Table>() {
-            let Ok((name, entry)) = pair else { continue };
-            let Ok(name) = HeaderName::try_from(name) else {
-                continue;
-            };
+        for (name, entry) in header_entries::<Table>(&entries) {
             let values: Vec<String> = entry.get("values").unwrap_or_default();
             headers.remove(&name);
             for value in values {
@@ -262,11 +258,7 @@ impl LuaRequest {
         let Ok(headers) = self.table.get::<Table>("headers") else {
             return out;
         };
-        for pair in headers.pairs::<String, Vec<LuaString>>() {
-            let Ok((name, values)) = pair else { continue };
-            let Ok(name) = HeaderName::try_from(name) else {
-                continue;
-            };
+        for (name, values) in header_entries::<Vec<LuaString>>(&headers) {
             for value in values {
                 if let Ok(value) = HeaderValue::from_bytes(&value.as_bytes()) {
                     out.append(&name, value);
@@ -300,11 +292,7 @@ fn headers_to_lua(lua: &Lua, headers: &HeaderMap) -> mlua::Result<Table> {
 /// Reads a table in the form of [`headers_to_lua`]. Skips headers that are invalid or not UTF-8.
 fn text_headers_from_lua(table: &Table) -> HeaderMap {
     let mut headers = HeaderMap::new();
-    for pair in table.pairs::<String, Vec<String>>() {
-        let Ok((name, values)) = pair else { continue };
-        let Ok(name) = HeaderName::try_from(name) else {
-            continue;
-        };
+    for (name, values) in header_entries::<Vec<String>>(table) {
         for value in values {
             if let Ok(value) = HeaderValue::from_str(&value) {
                 headers.append(&name, value);
@@ -312,4 +300,10 @@ fn text_headers_from_lua(table: &Table) -> HeaderMap {
         }
     }
     headers
+}
+
+/// The entries of a table whose keys are names of headers. Skips invalid ones.
+fn header_entries<V: FromLua>(table: &Table) -> impl Iterator<Item = (HeaderName, V)> {
+    let entries = table.pairs::<String, V>().flatten();
+    entries.filter_map(|(name, value)| Some((HeaderName::try_from(name).ok()?, value)))
 }

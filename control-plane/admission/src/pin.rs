@@ -1,8 +1,7 @@
 //! Validates a request to pin or unpin a plugin. A pinned plugin may have only one version.
 
 use kctl_core::state::{ClusterState, Command};
-use kctl_package::{MAX_VERSION, is_version};
-use kctl_shared::codes::Code;
+use kctl_package::check_version;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, PluginName};
 use kctl_shared::proto::v1;
@@ -16,16 +15,7 @@ pub fn pin(state: &ClusterState, request: &v1::PinRequest) -> Result<Command, Fa
     let version = match (request.unpin, request.version.as_str()) {
         (true, _) => None,
         (false, "") => Some(installed_version(state, &group, &plugin).unwrap_or_default()),
-        (false, version) if is_version(version) => Some(version.to_owned()),
-        (false, version) => {
-            return Err(Fault::new(
-                Code::VERSION_INVALID,
-                format!("{version:?} is not a version"),
-            )
-            .hint(format!(
-                "use 1 to {MAX_VERSION} letters, digits, `.`, `_`, `+` or `-`"
-            )));
-        }
+        (false, version) => Some(check_version(version)?.to_owned()),
     };
     Ok(Command::Pin {
         group,

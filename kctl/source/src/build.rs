@@ -16,15 +16,13 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use kctl_package::{
-    Evaluator, LoadOptions, LoadedPackage, Sources, packing_error, read, sources_of,
+    Evaluator, LoadOptions, LoadedPackage, Sources, is_rockspec, packing_error, read, sources_of,
 };
 use kctl_rocks::RockVersion;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::runtime::{BlockingPoller, TimedOut};
 use rustix::process::{Pid, Signal, kill_process_group};
-
-use crate::is_rockspec;
 
 /// A plugin with a C library of its own and its tests takes a minute.
 const BUILD_TIMEOUT: Duration = Duration::from_secs(300);

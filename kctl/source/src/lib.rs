@@ -35,5 +35,5 @@ pub use host::{Config, Host};
 pub use origins::find_installed;
 pub use reference::Reference;
 pub use request::{Options, PluginChoice, Request};
-pub use rocks::{Offer, PUBLIC_SERVER, Rock, Server, Servers, describe, is_rockspec};
+pub use rocks::{Offer, PUBLIC_SERVER, Rock, Server, Servers, describe};
 pub use source::Source;

@@ -18,9 +18,7 @@ mod rockspec;
 mod server;
 mod servers;
 
-pub use catalog::{
-    Catalog, PublishedRock, Rock, WantedBy, describe, is_rockspec, origin, parse_requirements,
-};
+pub use catalog::{Catalog, PublishedRock, Rock, WantedBy, describe, origin, parse_requirements};
 pub use lock_file::LockFile;
 pub use server::Server;
 pub use servers::{Offer, PUBLIC_SERVER, Servers};

@@ -71,7 +71,10 @@ pub use options::LoadOptions;
 pub use package::{Package, PackagedFile};
 pub use path::DECLARATION_FILE;
 pub use published::{RockContents, is_built_rock, rockspec_of};
-pub use rockspec::{Evaluator, Key, NoEvaluator, RockSource, RockspecGlobals, RockspecInfo, Value};
-pub use rockspec_lookup::sources_of;
+pub use rockspec::{
+    Evaluator, Key, NoEvaluator, RockSource, RockspecGlobals, RockspecInfo, Value,
+    strip_kong_prefix,
+};
+pub use rockspec_lookup::{is_rockspec, sources_of};
 pub use source::{LoadedPackage, Sources, load, read, read_published};
-pub use version::{MAX_VERSION, is_version, without_revision};
+pub use version::{MAX_VERSION, check_version, is_version, without_revision};

@@ -248,7 +248,8 @@ fn is_named_after(stem: &str, package: &str) -> bool {
     stem == package || stem.starts_with(&format!("{package}-"))
 }
 
-fn strip_kong_prefix(name: &str) -> &str {
+/// The name of a rock without `kong-plugin-` or `kong-`.
+pub fn strip_kong_prefix(name: &str) -> &str {
     name.strip_prefix("kong-plugin-")
         .or_else(|| name.strip_prefix("kong-"))
         .unwrap_or(name)

@@ -99,7 +99,7 @@ fn is_rockspec_folder(dir: &Path) -> bool {
     has_only_rockspecs && name.contains("rock")
 }
 
-fn is_rockspec(path: &Path) -> bool {
+pub fn is_rockspec(path: &Path) -> bool {
     path.extension()
         .is_some_and(|extension| extension == "rockspec")
 }

@@ -1,5 +1,8 @@
 //! The syntax of a release's version, and the version in the name of a rock.
 
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+
 /// Bytes of a version.
 pub const MAX_VERSION: usize = 64;
 
@@ -10,6 +13,18 @@ pub fn is_version(text: &str) -> bool {
         && text
             .bytes()
             .all(|b| b.is_ascii_alphanumeric() || b"._+-".contains(&b))
+}
+
+/// Returns a version that a user gave, if it passes [`is_version`].
+///
+/// # Errors
+/// `VERSION_INVALID`.
+pub fn check_version(text: &str) -> Result<&str, Fault> {
+    if is_version(text) {
+        return Ok(text);
+    }
+    let hint = format!("use 1 to {MAX_VERSION} letters, digits, `.`, `_`, `+` or `-`");
+    Err(Fault::new(Code::VERSION_INVALID, format!("{text:?} is not a version")).hint(hint))
 }
 
 /// The version in `NAME-VERSION-REVISION`.

@@ -11,7 +11,7 @@ use std::fmt::{self, Write as _};
 use std::io::{Cursor, Read as _};
 
 use kctl_package::lua::visit_strings;
-use kctl_package::rock;
+use kctl_package::{rock, strip_kong_prefix};
 use serde_json::{Map, Value, json};
 
 use crate::{RockVersion, is_name};
@@ -279,12 +279,6 @@ impl RockKind {
             Self::Other
         }
     }
-}
-
-fn strip_kong_prefix(name: &str) -> &str {
-    name.strip_prefix("kong-plugin-")
-        .or_else(|| name.strip_prefix("kong-"))
-        .unwrap_or(name)
 }
 
 /// The edit distance of the names, or `None` if they differ too much for a suggestion.

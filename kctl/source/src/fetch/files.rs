@@ -81,7 +81,7 @@ impl FetchedSources {
     }
 
     fn is_rockspec_without_sources(&self, source: &Source) -> bool {
-        if !rocks::is_rockspec(&source.path) {
+        if !kctl_package::is_rockspec(&source.path) {
             return false;
         }
         // A download is a single file, so nothing is beside it.

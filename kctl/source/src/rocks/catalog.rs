@@ -13,7 +13,7 @@ mod rock;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use kctl_package::{Evaluator, RockContents, RockspecInfo};
+use kctl_package::{Evaluator, RockContents, RockspecInfo, is_rockspec};
 use kctl_rocks::{LockedRock, Requirement, RockFile, RockVersion};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -21,7 +21,7 @@ use kctl_shared::fault::Fault;
 use tempfile::TempDir;
 
 use self::locked::{ensure_source_matches_lock, find_locked_digest, find_locked_version};
-pub use self::rock::{PublishedRock, Rock, describe, is_rockspec, origin, parse_requirements};
+pub use self::rock::{PublishedRock, Rock, describe, origin, parse_requirements};
 use super::lock_file::LockFile;
 use super::rockspec::Rockspec;
 use super::server::Server;

@@ -2,7 +2,7 @@
 //!
 //! The catalogue is the control plane's list of all uploaded releases, installed or not.
 
-use kctl_package::{MAX_VERSION, Package, is_version, without_revision};
+use kctl_package::{Package, check_version, without_revision};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
@@ -18,14 +18,7 @@ use crate::query::{all_plugins, get_plugin};
 pub fn split_reference(reference: &str) -> Result<(&str, Option<&str>), Fault> {
     match reference.split_once('@') {
         None => Ok((reference, None)),
-        Some((name, version)) if is_version(version) => Ok((name, Some(version))),
-        Some((_, version)) => Err(Fault::new(
-            Code::VERSION_INVALID,
-            format!("{version:?} is not a version"),
-        )
-        .hint(format!(
-            "use 1 to {MAX_VERSION} letters, digits, `.`, `_`, `+` or `-`"
-        ))),
+        Some((name, version)) => Ok((name, Some(check_version(version)?))),
     }
 }
 

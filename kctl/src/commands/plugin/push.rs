@@ -6,11 +6,12 @@ use std::fs::{self, File};
 use std::path::Path;
 
 use kctl_lint::SandboxEvaluator;
+use kctl_package::is_rockspec;
 use kctl_rocks::{MANIFESTS, Manifest, RockFile};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
-use kctl_source::{Server, describe, is_rockspec};
+use kctl_source::{Server, describe};
 use serde::Serialize;
 
 use crate::cli::PushArgs;

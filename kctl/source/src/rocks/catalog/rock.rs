@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use kctl_package::limits::MAX_FILE_BYTES;
-use kctl_package::{Evaluator, RockContents, RockspecInfo, rockspec_of};
+use kctl_package::{Evaluator, RockContents, RockspecInfo, is_rockspec, rockspec_of};
 use kctl_rocks::{LockedRock, Requirement};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -99,11 +99,6 @@ pub fn parse_requirements(owner: &str, dependencies: &[String]) -> Result<Vec<Re
         })
     };
     dependencies.iter().map(parse).collect()
-}
-
-pub fn is_rockspec(path: &Path) -> bool {
-    path.extension()
-        .is_some_and(|extension| extension == "rockspec")
 }
 
 fn prefix_with_file(file: &str, error: Fault) -> Fault {

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kctl_conf_editor::dialect::Dialect;
-use kctl_conf_editor::kong_conf::is_usable_lua_dir;
+use kctl_conf_editor::kong_conf::ensure_usable_lua_dir;
 use kctl_host::directory_lock::{LOCK_FILE, LockFile};
 use kctl_host::durable::{make_directories, sorted_entries};
 use kctl_host::guarded::{self, find_exposure};
@@ -201,15 +201,10 @@ impl Directory {
     /// Checks that Kong can load from the path, that the user owns it, and that it is kctl's.
     fn check(&self) -> Result<(), Fault> {
         let root = &self.root;
-        if !is_usable_lua_dir(root) {
-            let message = format!(
-                "{} cannot be used in Kong's `lua_package_path`",
-                root.display()
-            );
-            return Err(Fault::new(Code::LUA_DIR_UNUSABLE, message).hint(
-                "set KCTL_LOCAL_DIR to a path with only letters, digits, `-`, `_`, `.` and `/`",
-            ));
-        }
+        ensure_usable_lua_dir(
+            root,
+            "set KCTL_LOCAL_DIR to a path with only letters, digits, `-`, `_`, `.` and `/`",
+        )?;
 
         // Only the owner may use the directory: the owner controls which code Kong runs, and could
         // not use files that another user creates there.

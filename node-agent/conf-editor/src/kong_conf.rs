@@ -26,6 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::spec::Failure;
 
@@ -348,4 +349,20 @@ pub fn too_large() -> Failure {
 pub fn is_usable_lua_dir(path: &Path) -> bool {
     let is_special = |c: char| c.is_control() || c.is_whitespace() || ";?'\"\\$,{}".contains(c);
     path.is_absolute() && path.to_str().is_some_and(|text| !text.contains(is_special))
+}
+
+/// Checks a directory that the user chose with [`is_usable_lua_dir`]. `hint` says how to choose
+/// another one.
+///
+/// # Errors
+/// `LUA_DIR_UNUSABLE`.
+pub fn ensure_usable_lua_dir(path: &Path, hint: &str) -> Result<(), Fault> {
+    if is_usable_lua_dir(path) {
+        return Ok(());
+    }
+    let message = format!(
+        "{} cannot be used in Kong's `lua_package_path`",
+        path.display()
+    );
+    Err(Fault::new(Code::LUA_DIR_UNUSABLE, message).hint(hint))
 }

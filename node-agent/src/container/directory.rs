@@ -10,7 +10,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use kctl_conf_editor::kong_conf::is_usable_lua_dir;
+use kctl_conf_editor::kong_conf::ensure_usable_lua_dir;
 use kctl_host::directory_lock::DirectoryLock;
 use kctl_host::durable::make_directories;
 use kctl_kong::environment::Variables;
@@ -41,14 +41,10 @@ impl Directory {
             None => create_temporary_root()?,
         };
 
-        if !is_usable_lua_dir(&root) {
-            let message = format!(
-                "{} cannot be used in Kong's `lua_package_path`",
-                root.display()
-            );
-            return Err(Fault::new(Code::LUA_DIR_UNUSABLE, message)
-                .hint("set KCTL_DIR to a path with only letters, digits, `-`, `_`, `.` and `/`"));
-        }
+        ensure_usable_lua_dir(
+            &root,
+            "set KCTL_DIR to a path with only letters, digits, `-`, `_`, `.` and `/`",
+        )?;
         Ok(Self(root))
     }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 use std::{fs, io};
 
-use kctl_conf_editor::kong_conf::is_usable_lua_dir;
+use kctl_conf_editor::kong_conf::ensure_usable_lua_dir;
 use kctl_shared::codes::Code;
 use kctl_shared::export::{MANIFEST, Manifest};
 use kctl_shared::fault::Fault;
@@ -34,16 +34,11 @@ impl Target {
     pub fn of(args: &ExportArgs) -> Result<Self, Fault> {
         let dir = make_absolute(&args.to)?;
         let lua_dir = make_absolute(args.lua_dir.as_ref().unwrap_or(&args.to))?;
-        if !is_usable_lua_dir(&lua_dir) {
-            let message = format!(
-                "{} cannot be used in Kong's `lua_package_path`",
-                lua_dir.display()
-            );
-            return Err(Fault::new(Code::LUA_DIR_UNUSABLE, message).hint(
-                "name the path in the image with --lua-dir; it may have letters, digits, \
-                 `-`, `_`, `.` and `/`",
-            ));
-        }
+        ensure_usable_lua_dir(
+            &lua_dir,
+            "name the path in the image with --lua-dir; it may have letters, digits, \
+             `-`, `_`, `.` and `/`",
+        )?;
 
         let former = fs::read(dir.join(MANIFEST))
             .ok()

@@ -15,6 +15,7 @@ use kctl_raft::MemberAddress;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::GroupName;
+use kctl_shared::text::normalize_spaces;
 use serde::Deserialize;
 
 use webhook::WebhookConfig;
@@ -119,11 +120,7 @@ fn syntax_error(path: &Path, text: &str, mut error: toml::de::Error) -> Fault {
         .unwrap_or_default();
     let line = before.matches('\n').count() + 1;
     error.set_input(None);
-    let cause = error
-        .to_string()
-        .split_whitespace()
-        .collect::<Vec<_>>()
-        .join(" ");
+    let cause = normalize_spaces(&error.to_string());
     invalid(format!("{}, line {line}: {cause}", path.display()))
 }
 

@@ -32,7 +32,7 @@ pub use errors::{codes, fault};
 pub use identifiers::{certificate, digest, name, nonce, operation_id, signature, version};
 pub use presentation::{
     attention, blind_spots, evidence, operation_log, plural, preview, reach, rehearsal_text,
-    route_table, size, spelling, suggestion, word,
+    route_table, size, spelling, suggestion, text, word,
 };
 pub use protocol::{
     change, codec, convert, level, member_state, node_state, open_enum, operation, proto,

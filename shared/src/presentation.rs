@@ -13,6 +13,7 @@
 //! - [`suggestion`]: the commands inside hints and messages.
 //! - [`spelling`]: the name that a misspelt one may mean.
 //! - [`size`]: numbers of bytes.
+//! - [`text`]: a text in one line or a limited width.
 //! - [`word`], [`plural`]: symbols for states; nouns and verbs that agree with a number.
 
 pub mod attention;
@@ -28,4 +29,5 @@ pub mod route_table;
 pub mod size;
 pub mod spelling;
 pub mod suggestion;
+pub mod text;
 pub mod word;

@@ -8,6 +8,7 @@ mod options;
 use std::path::Path;
 
 use clap::CommandFactory as _;
+use kctl_shared::text::normalize_spaces;
 
 use crate::cli::Cli;
 use crate::fail::Outcome;
@@ -43,10 +44,7 @@ fn render_pages() -> [(&'static str, String); 2] {
 
 /// Text for a cell of a Markdown table, where a bar and a line break would end it.
 fn escape_cell(text: &str) -> String {
-    text.split_whitespace()
-        .collect::<Vec<_>>()
-        .join(" ")
-        .replace('|', "\\|")
+    normalize_spaces(text).replace('|', "\\|")
 }
 
 /// The anchor of a heading without special characters.

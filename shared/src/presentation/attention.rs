@@ -188,13 +188,18 @@ pub const MAX_NAMED: usize = 3;
 
 /// Joins names as `a, b, c`, or as `a, b, c and 2 more`. Not for commands, which need every name.
 pub fn join_names<T: AsRef<str>>(names: &[T]) -> String {
+    join_first(names, MAX_NAMED)
+}
+
+/// Like [`join_names`], but names up to `limit` items.
+pub fn join_first<T: AsRef<str>>(names: &[T], limit: usize) -> String {
     let named = names
         .iter()
-        .take(MAX_NAMED)
+        .take(limit)
         .map(AsRef::as_ref)
         .collect::<Vec<_>>()
         .join(", ");
-    match names.len().saturating_sub(MAX_NAMED) {
+    match names.len().saturating_sub(limit) {
         0 => named,
         more => format!("{named} and {more} more"),
     }

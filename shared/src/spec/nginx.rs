@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codes::Code;
 use crate::fault::Fault;
+use crate::text::normalize_spaces;
 
 /// Longest key and value, in bytes; no real line of kong.conf is longer.
 const MAX_TEXT: usize = 200;
@@ -214,10 +215,6 @@ pub fn split_settings(key: &str, value: &str) -> BTreeSet<NginxSetting> {
 /// Splits `nginx_<block>_<directive>` into block and directive.
 fn split_key(key: &str) -> Option<(&str, &str)> {
     key.strip_prefix("nginx_")?.split_once('_')
-}
-
-fn normalize_spaces(text: &str) -> String {
-    text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 fn invalid(message: String) -> Fault {

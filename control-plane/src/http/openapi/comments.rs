@@ -1,5 +1,6 @@
 //! Takes the descriptions of the OpenAPI document from the comments of the protobuf files.
 
+use kctl_shared::text::normalize_spaces;
 use prost_reflect::FileDescriptor;
 use serde_json::Value;
 
@@ -13,11 +14,7 @@ pub(super) fn comment(file: &FileDescriptor, path: &[i32]) -> String {
     let description = locations
         .find(|location| location.path == path)
         .map(|location| location.leading_comments());
-    description
-        .unwrap_or_default()
-        .split_whitespace()
-        .collect::<Vec<_>>()
-        .join(" ")
+    normalize_spaces(description.unwrap_or_default())
 }
 
 /// Adds a description to an object, unless it is empty.

@@ -17,6 +17,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use kctl_shared::codes::Code;
+use kctl_shared::text::abbreviate;
 use mlua::{Function, Lua, StdLib, Table, Value as LuaValue};
 
 use self::host::{create_host, create_sender, load_builtin};
@@ -218,15 +219,10 @@ fn compile(lua: &Lua, source: &str, name: &str) -> mlua::Result<Function> {
 
 fn finding_message(rule: Code, file: &str, line: u32, message: String) -> ChildMessage {
     const MAX_CHARS: usize = 600;
-    let cut: String = message.chars().take(MAX_CHARS).collect();
-    let message = if cut.len() < message.len() {
-        format!("{cut}…")
-    } else {
-        cut
-    };
+
     ChildMessage::Found(RawFinding {
         line,
-        ..RawFinding::new(rule, file, message)
+        ..RawFinding::new(rule, file, abbreviate(message, MAX_CHARS))
     })
 }
 

@@ -21,6 +21,7 @@ use kctl_net::tls::write_private;
 use kctl_shared::configs::DroppedValues;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, Purpose};
+use kctl_shared::text::abbreviate;
 use serde_json::Value;
 
 use crate::Kong;
@@ -212,10 +213,7 @@ impl Kong {
 }
 
 fn describe(loss: &Loss) -> String {
-    let mut value = loss.value.to_string();
-    if let Some((end, _)) = value.char_indices().nth(SHOWN_CHARS) {
-        value.replace_range(end.., "…");
-    }
+    let value = abbreviate(loss.value.to_string(), SHOWN_CHARS);
     let note = if loss.is_default {
         " (the default)"
     } else {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use kctl_shared::attention::join_first;
 use kctl_shared::codes::Code;
 use kctl_shared::configs::Drift;
 use kctl_shared::plural;
@@ -150,9 +151,9 @@ impl<'a> Findings<'a> {
             names.sort();
             if !names.is_empty() {
                 let count = plural::count(names.len(), "route");
-                let verb = if names.len() == 1 { "is" } else { "are" };
-                drift.text +=
-                    &format!("; {count} {verb} open to everyone: {}", join_routes(&names));
+                let verb = plural::verb(names.len(), "are");
+                let names = join_first(&names, MAX_NAMED_ROUTES);
+                drift.text += &format!("; {count} {verb} open to everyone: {names}");
                 drift.opens_routes = true;
             }
         }
@@ -175,15 +176,6 @@ pub(super) fn list_recreated(set: &ConfigSet, live: &LiveConfigs<'_>) -> Vec<Dri
             ..Drift::default()
         })
         .collect()
-}
-
-fn join_routes(names: &[&str]) -> String {
-    match names.split_at_checked(MAX_NAMED_ROUTES) {
-        Some((named, others @ [_, ..])) => {
-            format!("{} and {} more", named.join(", "), others.len())
-        }
-        _ => names.join(", "),
-    }
 }
 
 fn is_authentication(plugin: &str) -> bool {

@@ -5,6 +5,7 @@
 
 use kctl_shared::plural;
 use kctl_shared::rehearsal_text::summarize_change;
+use kctl_shared::text::abbreviate;
 
 use super::DiffOutput;
 use super::text::join_lines;
@@ -49,14 +50,7 @@ fn render_title(report: &DiffOutput) -> String {
 fn to_code_span(text: &str) -> String {
     // A backtick would end the span.
     let text = replace_controls(text).replace('`', "'");
-    format!("`{}`", shorten(text))
-}
-
-fn shorten(mut line: String) -> String {
-    if let Some((end, _)) = line.char_indices().nth(MAX_LINE_CHARS) {
-        line.replace_range(end.., "…");
-    }
-    line
+    format!("`{}`", abbreviate(text, MAX_LINE_CHARS))
 }
 
 fn to_code_block(lines: Vec<String>) -> String {
@@ -67,7 +61,7 @@ fn to_code_block(lines: Vec<String>) -> String {
     let mut omitted = lines.len();
     for line in lines {
         // This replaces control characters, and adds the line break.
-        let line = join_lines(&[shorten(line)]);
+        let line = join_lines(&[abbreviate(line, MAX_LINE_CHARS)]);
         if body.len() + line.len() > MAX_BYTES {
             break;
         }

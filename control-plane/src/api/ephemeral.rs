@@ -9,7 +9,7 @@
 //! group.
 
 use futures_util::StreamExt as _;
-use kctl_core::state::access::check_agent;
+use kctl_core::state::access::{check_agent, suggest_node_token};
 use kctl_core::state::churn::Departure;
 use kctl_core::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange, boot_spec};
 use kctl_core::state::{ClusterState, Command};
@@ -22,7 +22,6 @@ use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::nonce;
 use kctl_shared::proto::agent as pb;
 use kctl_shared::spec::{Failure, NodeSpec};
-use kctl_shared::suggestion::SuggestedCommand;
 use kctl_shared::time::Timestamp;
 use kctl_shared::version::kong_numbers;
 
@@ -105,9 +104,7 @@ fn check_join_token(
 ) -> Result<(), Fault> {
     if token.is_empty() {
         let message = format!("node {node} needs a token to get its plugins");
-        let create_token = SuggestedCommand::new("node token")
-            .arg("create")
-            .explicit_group(group);
+        let create_token = suggest_node_token(group);
         return Err(Fault::new(Code::JOIN_TOKEN_REQUIRED, message).hint(create_token));
     }
     let token: Token = token.parse()?;

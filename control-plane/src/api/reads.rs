@@ -62,12 +62,9 @@ impl MemberReads for Api {
         // Without a valid node id, the list covers all nodes.
         let node = node.and_then(|id| NodeId::parse(id).ok());
         self.publisher.view(|sources| {
-            let wanted = sources.newest_operations().filter(|operation| match &node {
-                Some(node) => operation
-                    .steps
-                    .iter()
-                    .any(|step| step.nodes.contains_key(node)),
-                None => true,
+            let wanted = sources.newest_operations().filter(|operation| {
+                node.as_ref()
+                    .is_none_or(|node| operation.is_in_any_step(node))
             });
             wanted
                 .take(limit)

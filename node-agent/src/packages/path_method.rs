@@ -14,6 +14,8 @@ use kctl_shared::digest::FileEntry;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 
+use super::stage::extra_paths;
+
 /// Finds the plugin's own directory: at `dir` if that is given, else on the Lua path.
 ///
 /// # Errors
@@ -97,11 +99,7 @@ pub(super) fn compare(package: &Package, dir: &Path) -> Result<(), Failure> {
     let (_, files_on_node) = hash_tree(dir, &package.plugin)
         .map_err(|e| differs(format!("cannot be read as a plugin: {e}")))?;
 
-    let extras: Vec<String> = package
-        .extras
-        .iter()
-        .map(|f| f.entry.path.clone())
-        .collect();
+    let extras = extra_paths(package);
     let root = lua_root(dir, &package.plugin);
     if !extras.is_empty() && root.is_none() {
         return Err(differs(format!(

@@ -381,7 +381,7 @@ fn list_files_to_unpack<'a>(package: &'a Package, draft: &Path) -> Vec<(PathBuf,
 }
 
 /// The paths of the release's modules outside the plugin's own directory.
-fn extra_paths(package: &Package) -> Vec<String> {
+pub(super) fn extra_paths(package: &Package) -> Vec<String> {
     package
         .extras
         .iter()

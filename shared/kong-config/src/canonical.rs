@@ -103,18 +103,18 @@ pub(crate) fn default_value(field: &Field) -> Value {
     }
 }
 
+fn canonical_elements(element: &Field, list: &[Value]) -> Vec<Value> {
+    list.iter()
+        .map(|value| canonical_value(element, value))
+        .collect()
+}
+
 /// The canonical form of a value that is set.
 fn canonical_value(field: &Field, value: &Value) -> Value {
     match (&field.kind, value) {
-        (Kind::Array(element), Value::Array(list)) => list
-            .iter()
-            .map(|value| canonical_value(element, value))
-            .collect(),
+        (Kind::Array(element), Value::Array(list)) => canonical_elements(element, list).into(),
         (Kind::Set(element), Value::Array(list)) => {
-            let mut list: Vec<Value> = list
-                .iter()
-                .map(|value| canonical_value(element, value))
-                .collect();
+            let mut list = canonical_elements(element, list);
             list.sort_by_cached_key(Value::to_string);
             list.dedup();
             Value::Array(list)
@@ -132,10 +132,7 @@ fn canonical_value(field: &Field, value: &Value) -> Value {
             Value::Object(canonical_record(inner, &Map::new()))
         }
         // In a value of unknown type, only the numbers have one form.
-        (Kind::Any, Value::Array(list)) => list
-            .iter()
-            .map(|value| canonical_value(field, value))
-            .collect(),
+        (Kind::Any, Value::Array(list)) => canonical_elements(field, list).into(),
         (Kind::Any, Value::Object(map)) => map
             .iter()
             .map(|(key, value)| (key.clone(), canonical_value(field, value)))

@@ -39,7 +39,8 @@ pub fn commit(part: NamedTempFile, path: &Path) -> io::Result<()> {
     File::open(directory(path))?.sync_all()
 }
 
-pub(crate) fn directory(path: &Path) -> &Path {
+/// Like [`Path::parent`], but returns `.` for a bare name such as `data`.
+pub fn directory(path: &Path) -> &Path {
     path.parent()
         .filter(|parent| !parent.as_os_str().is_empty())
         .unwrap_or(Path::new("."))

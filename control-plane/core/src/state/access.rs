@@ -165,7 +165,7 @@ impl TokenRecord {
     }
 }
 
-fn suggest_node_token(group: &GroupName) -> SuggestedCommand {
+pub fn suggest_node_token(group: &GroupName) -> SuggestedCommand {
     SuggestedCommand::new("node token")
         .arg("create")
         .explicit_group(group)

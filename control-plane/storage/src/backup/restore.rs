@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use kctl_core::state::members::MemberAddress;
 use kctl_core::state::{ClusterState, LogStamp, restore_from_backup};
 use kctl_net::blob::Blob;
+use kctl_net::file::directory;
 use kctl_raft::seed;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -64,7 +65,7 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoreSummary, 
     let io_fault = |e: io::Error| restore_failed(dir, &e);
     ensure_empty(dir)?;
 
-    let parent = parent_of(dir);
+    let parent = directory(dir);
     fs::create_dir_all(parent).map_err(io_fault)?;
     // Write to a directory beside the final one and rename it, so that it appears complete or not
     // at all.
@@ -112,13 +113,6 @@ fn ensure_empty(dir: &Path) -> Result<(), Fault> {
         .hint("restore into a new directory; kctl did not change this one"))
 }
 
-/// Like [`Path::parent`], but returns `.` for a bare name such as `data`.
-fn parent_of(dir: &Path) -> &Path {
-    dir.parent()
-        .filter(|parent| !parent.as_os_str().is_empty())
-        .unwrap_or(Path::new("."))
-}
-
 /// Gives the backup's state the new epoch and members, and aborts its running operations.
 fn convert_to_new_cluster(
     state: &mut ClusterState,
@@ -158,7 +152,7 @@ fn move_into_place(staging_dir: tempfile::TempDir, dir: &Path) -> io::Result<()>
         drop(fs::remove_dir_all(&path));
         return Err(e);
     }
-    sync_dir(parent_of(dir))
+    sync_dir(directory(dir))
 }
 
 fn choose_epoch(requested: Option<u64>, former_epoch: u64) -> Result<u64, Fault> {

@@ -21,7 +21,7 @@ pub const MAX_SCANNED_KEYS: usize = 20_000;
 /// The default of `key_names` in Kong's plugin `key-auth`.
 pub const DEFAULT_KEY_NAME: &str = "apikey";
 /// The default of `key_claim_name` in Kong's plugin `jwt`.
-pub const DEFAULT_KEY_CLAIM: &str = "iss";
+const DEFAULT_KEY_CLAIM: &str = "iss";
 
 /// A credential as Kong stores it.
 pub struct Credential {
@@ -126,9 +126,7 @@ fn list_keys(kind: Kind, fields: &Value, request: &Draft) -> Vec<String> {
         Kind::BasicAuths => values.filter_map(basic_username).collect(),
         Kind::HmacAuths => values.filter_map(hmac_username).collect(),
         Kind::Jwts => {
-            let claim = fields["key_claim_name"]
-                .as_str()
-                .unwrap_or(DEFAULT_KEY_CLAIM);
+            let claim = read_key_claim(fields);
             // A token may follow `Bearer`, or be one of several cookies.
             let words = values.flat_map(|value| value.split([' ', ';', '=']));
             words.filter_map(|word| jwt_claim(word, claim)).collect()
@@ -182,4 +180,11 @@ fn jwt_claim(token: &str, claim: &str) -> Option<String> {
         let claims: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok()?;
         claims[claim].as_str().map(str::to_owned)
     })
+}
+
+/// The claim that has the key of the credential, for a plugin `jwt` with these fields.
+pub fn read_key_claim(fields: &Value) -> &str {
+    fields["key_claim_name"]
+        .as_str()
+        .unwrap_or(DEFAULT_KEY_CLAIM)
 }

@@ -5,7 +5,7 @@
 
 use serde_json::Value;
 
-use super::canonical_value;
+use super::canonical_elements;
 use crate::schema::Field;
 use crate::secret::is_masked;
 
@@ -54,12 +54,6 @@ pub(super) fn align<'a>(
         }
     }
     counterparts
-}
-
-fn canonical_elements(element: &Field, list: &[Value]) -> Vec<Value> {
-    list.iter()
-        .map(|value| canonical_value(element, value))
-        .collect()
 }
 
 fn is_equal_except_masks(wanted: &Value, live: &Value) -> bool {

@@ -12,7 +12,7 @@ use super::guard::{Guard, Mechanism};
 use crate::entities::row;
 use crate::matching::draft::{Draft, Field};
 use crate::plan::{Holder, InventedCredential};
-use crate::planner::credentials::{DEFAULT_KEY_CLAIM, DEFAULT_KEY_NAME};
+use crate::planner::credentials::{DEFAULT_KEY_NAME, read_key_claim};
 use crate::run::Input;
 
 const AUTHORIZATION: &str = "authorization";
@@ -199,12 +199,6 @@ fn write_jwt(guard: &Guard, account: &Account) -> String {
     let parts = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string()));
     let content = parts.join(".");
     format!("{content}.{}", URL_SAFE_NO_PAD.encode(sign(&key, &content)))
-}
-
-fn read_key_claim(fields: &Value) -> &str {
-    fields["key_claim_name"]
-        .as_str()
-        .unwrap_or(DEFAULT_KEY_CLAIM)
 }
 
 fn list_demanded_claims(fields: &Value) -> Vec<&str> {

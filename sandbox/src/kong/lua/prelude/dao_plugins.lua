@@ -3,6 +3,7 @@ local load_module_if_exists = require("kong.tools.module").load_module_if_exists
 local plugin_loader = require "kong.db.schema.plugin_loader"
 local schema_of = require "kong.standin.schema"
 local version_of = require("kong.standin.version").clean
+local is_list = require("kong.standin.validators").is_list
 local host = require "kong.standin.host"
 local modules = require "kong.standin.modules"
 local words = require "kong.standin.ages"
@@ -27,21 +28,6 @@ local function load_plugin_handler(plugin)
       .. "and `header_filter` or `body_filter` methods.\n", plugin)
   end
   return handler
-end
-
--- Whether a table has only the keys 1 to n. An empty table counts as a list.
-local function is_list(value)
-  if type(value) ~= "table" then
-    return false
-  end
-  local count = 0
-  for key in pairs(value) do
-    if type(key) ~= "number" then
-      return false
-    end
-    count = count + 1
-  end
-  return count == #value
 end
 
 --@229

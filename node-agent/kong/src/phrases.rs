@@ -4,53 +4,117 @@
 //! The parsers in [`crate::logs`] and [`crate::process`] keep the separators at which they take a
 //! message apart.
 
-// The list of plugins does not fit the configurations.
+/// Defines each phrase as a constant, and lists them in `ALL`.
+macro_rules! phrases {
+    ($($(#[$doc:meta])* $name:ident = $text:literal;)*) => {
+        $($(#[$doc])* pub const $name: &str = $text;)*
+        /// The masker spares these, so that a configured value such as `config` changes no decision.
+        pub(crate) const ALL: &[&str] = &[$($name),*];
+    };
+}
 
-/// Part of every complaint about a plugin that is missing from the setting `plugins`.
-pub const NOT_ENABLED: &str = "not enabled";
-/// The database has a configuration of such a plugin.
-pub const IN_USE_NOT_ENABLED: &str = "is in use but not enabled";
-pub const PLUGIN_IN_USE_NOT_ENABLED: &str = "plugin is in use but not enabled";
-pub const LEGACY_IN_USE_NOT_ENABLED: &str =
-    "using a plugin that has not been enabled in the configuration";
-/// The declarative file has a configuration of such a plugin.
-pub const DECLARED_NOT_ENABLED: &str = "not enabled; add it to the 'plugins'";
+phrases! {
+    // The list of plugins does not fit the configurations.
 
-// A plugin does not load.
+    /// Part of every complaint about a plugin that is missing from the setting `plugins`.
+    NOT_ENABLED = "not enabled";
+    /// The database has a configuration of such a plugin.
+    IN_USE_NOT_ENABLED = "is in use but not enabled";
+    PLUGIN_IN_USE_NOT_ENABLED = "plugin is in use but not enabled";
+    LEGACY_IN_USE_NOT_ENABLED =
+        "using a plugin that has not been enabled in the configuration";
+    /// The declarative file has a configuration of such a plugin.
+    DECLARED_NOT_ENABLED = "not enabled; add it to the 'plugins'";
 
-pub const PLUGINS_DO_NOT_LOAD: &str = "error loading plugin schemas";
-pub const MODULE_DOES_NOT_LOAD: &str = "error loading module '";
-pub const PLUGIN_MODULE_DOES_NOT_LOAD: &str = "error loading module 'kong.plugins.";
-/// Lua's error for a module that has failed before. It lacks the cause.
-pub const MODULE_FAILED_BEFORE: &str = "loop or previous error";
-/// Lua finds a module but cannot read it, for example because it is a folder.
-pub const MODULE_UNREADABLE: &str = "cannot read";
-pub const OUT_OF_MEMORY: &str = "not enough memory";
-pub const NO_HANDLER: &str = "plugin is enabled but not installed";
-pub const LEGACY_NO_HANDLER: &str =
-    "enabled in the configuration but it is not installed on the system";
-pub const NO_SCHEMA: &str = "no configuration schema found for plugin";
-pub const LEGACY_NO_SCHEMA: &str = "Cannot find the schema for the following plugin";
-pub const BAD_PRIORITY: &str = "PRIORITY field is not";
-pub const BAD_VERSION: &str = "VERSION field does not";
-pub const SCHEMA_VIOLATION: &str = "schema violation";
-pub const BAD_SCHEMA: &str = "error initializing schema";
-pub const BAD_ENTITY_SCHEMA: &str = "schema of custom plugin entity";
-pub const BAD_DAOS: &str = "non-array daos definition";
-pub const ENTERPRISE_ONLY: &str = "is an enterprise only plugin";
-/// This and the next are in the errors about a plugin server that does not describe its plugins.
-pub const EXTERNAL_PLUGIN: &str = "external plugin";
-pub const PLUGIN_INFO: &str = "plugin info";
+    // A plugin does not load.
 
-// Kong checks a declarative configuration.
+    PLUGINS_DO_NOT_LOAD = "error loading plugin schemas";
+    MODULE_DOES_NOT_LOAD = "error loading module '";
+    PLUGIN_MODULE_DOES_NOT_LOAD = "error loading module 'kong.plugins.";
+    /// Lua's error for a module that has failed before. It lacks the cause.
+    MODULE_FAILED_BEFORE = "loop or previous error";
+    /// Lua finds a module but cannot read it, for example because it is a folder.
+    MODULE_UNREADABLE = "cannot read";
+    OUT_OF_MEMORY = "not enough memory";
+    NO_HANDLER = "plugin is enabled but not installed";
+    LEGACY_NO_HANDLER =
+        "enabled in the configuration but it is not installed on the system";
+    NO_SCHEMA = "no configuration schema found for plugin";
+    LEGACY_NO_SCHEMA = "Cannot find the schema for the following plugin";
+    BAD_PRIORITY = "PRIORITY field is not";
+    BAD_VERSION = "VERSION field does not";
+    SCHEMA_VIOLATION = "schema violation";
+    BAD_SCHEMA = "error initializing schema";
+    BAD_ENTITY_SCHEMA = "schema of custom plugin entity";
+    BAD_DAOS = "non-array daos definition";
+    ENTERPRISE_ONLY = "is an enterprise only plugin";
+    /// This and the next are in the errors about a plugin server that does not describe its plugins.
+    EXTERNAL_PLUGIN = "external plugin";
+    PLUGIN_INFO = "plugin info";
 
-pub const PARSE_SUCCESSFUL: &str = "parse successful";
-/// The number of a rejected entity follows this, counted from 1.
-pub const IN_ENTRY: &str = "in entry ";
-/// It follows that number if the entity is a plugin. The rejected fields come next.
-pub const OF_PLUGINS: &str = " of 'plugins':";
-/// The error is inside a plugin's `config`.
-pub const IN_CONFIG: &str = "in 'config'";
+    // Kong checks a declarative configuration.
+
+    PARSE_SUCCESSFUL = "parse successful";
+    /// The number of a rejected entity follows this, counted from 1.
+    IN_ENTRY = "in entry ";
+    /// It follows that number if the entity is a plugin. The rejected fields come next.
+    OF_PLUGINS = " of 'plugins':";
+    /// The error is inside a plugin's `config`.
+    IN_CONFIG = "in 'config'";
+
+    // The reasons of `/status/ready`.
+
+    /// A Kong without a database has no configuration, or an empty one.
+    NO_CONFIGURATION = "no configuration available";
+    /// Lasts a moment after a good reload, and stays after a rejected one.
+    BUILD_INCOMPLETE = "not yet complete";
+    DRAINING = "draining";
+    NOT_READY_WITHOUT_DATABASE = "failed to connect to database";
+
+    // The database and its migrations.
+
+    POSTGRES_ERROR = "[PostgreSQL error]";
+    POSTGRES_VERSION_UNKNOWN = "failed to retrieve PostgreSQL server_version_num";
+    DATABASE_UNREACHABLE = "could not connect to database";
+    NEEDS_MIGRATIONS = "New migrations available";
+    NEW_MIGRATIONS_HEADING = "New migrations";
+    PENDING_MIGRATIONS_HEADING = "Pending migrations";
+    HAS_PENDING_MIGRATIONS = "has pending migrations";
+    /// Another node holds the lock for migrations.
+    MIGRATING_ELSEWHERE = "another node";
+    MIGRATION_FAILED = "failed to run migration";
+
+    // Kong's commands, and nginx's start.
+
+    /// Begins a line of progress.
+    CREATING_PREFIX = "prefix directory ";
+    NGINX_NOT_RUNNING = "nginx not running";
+    UNKNOWN_DIRECTIVE = "unknown directive";
+    ADDRESS_IN_USE = "Address already in use";
+    GAVE_UP_BINDING = "still could not bind";
+    PERMISSION_DENIED = "Permission denied";
+    KEY_UNUSABLE = "failed loading key";
+    CERTIFICATE_UNUSABLE = "failed loading certificate";
+
+    // How entries of the error log begin.
+
+    RELOAD_BEGINS = "reconfiguring";
+    WORKERS_START = "start worker processes";
+    INIT_ERROR = "init_by_lua error: ";
+    INIT_WORKER_ERROR = "init_worker_by_lua error: ";
+    CAUGHT_INIT_WORKER_ERROR = "worker initialization error: ";
+    REQUEST_AFTER_FAILED_INIT =
+        "unsafe request processing due to earlier initialization errors";
+    RUNTIME_ERROR = "lua entry thread aborted: runtime error: ";
+    STALE_ITERATOR = "could not rebuild plugins iterator";
+    CONFIG_NOT_UPDATED = "[clustering] unable to update running config: ";
+    /// It follows [`CONFIG_NOT_UPDATED`] if the configuration does not fit the data plane's schemas.
+    BAD_CONFIG = "bad config received from control plane ";
+    /// Each worker logs this notice when it takes a new configuration.
+    CACHE_PURGED = "[DB cache] purging (local) cache";
+    DNS_FAILED = "DNS resolution failed";
+}
+
 /// How the complaints about a field begin that quote only its schema.
 pub const COMPLAINTS_WITHOUT_VALUE: [&str; 11] = [
     "unknown field",
@@ -65,6 +129,7 @@ pub const COMPLAINTS_WITHOUT_VALUE: [&str; 11] = [
     "exactly one of these fields ",
     "failed conditional validation ",
 ];
+
 /// These go on with the field's value.
 pub const COMPLAINTS_WITH_VALUE: [&str; 4] = [
     "invalid value: ",
@@ -73,56 +138,5 @@ pub const COMPLAINTS_WITH_VALUE: [&str; 4] = [
     "uniqueness violation: ",
 ];
 
-// The reasons of `/status/ready`.
-
-/// A Kong without a database has no configuration, or an empty one.
-pub const NO_CONFIGURATION: &str = "no configuration available";
-/// Lasts a moment after a good reload, and stays after a rejected one.
-pub const BUILD_INCOMPLETE: &str = "not yet complete";
-pub const DRAINING: &str = "draining";
-pub const NOT_READY_WITHOUT_DATABASE: &str = "failed to connect to database";
-
-// The database and its migrations.
-
-pub const POSTGRES_ERROR: &str = "[PostgreSQL error]";
-pub const POSTGRES_VERSION_UNKNOWN: &str = "failed to retrieve PostgreSQL server_version_num";
-pub const DATABASE_UNREACHABLE: &str = "could not connect to database";
 /// Postgres rejects the password, the user or the name of the database.
 pub const LOGIN_ERRORS: [&str; 3] = ["password", "authentication", "does not exist"];
-pub const NEEDS_MIGRATIONS: &str = "New migrations available";
-pub const NEW_MIGRATIONS_HEADING: &str = "New migrations";
-pub const PENDING_MIGRATIONS_HEADING: &str = "Pending migrations";
-pub const HAS_PENDING_MIGRATIONS: &str = "has pending migrations";
-/// Another node holds the lock for migrations.
-pub const MIGRATING_ELSEWHERE: &str = "another node";
-pub const MIGRATION_FAILED: &str = "failed to run migration";
-
-// Kong's commands, and nginx's start.
-
-/// Begins a line of progress.
-pub const CREATING_PREFIX: &str = "prefix directory ";
-pub const NGINX_NOT_RUNNING: &str = "nginx not running";
-pub const UNKNOWN_DIRECTIVE: &str = "unknown directive";
-pub const ADDRESS_IN_USE: &str = "Address already in use";
-pub const GAVE_UP_BINDING: &str = "still could not bind";
-pub const PERMISSION_DENIED: &str = "Permission denied";
-pub const KEY_UNUSABLE: &str = "failed loading key";
-pub const CERTIFICATE_UNUSABLE: &str = "failed loading certificate";
-
-// How entries of the error log begin.
-
-pub const RELOAD_BEGINS: &str = "reconfiguring";
-pub const WORKERS_START: &str = "start worker processes";
-pub const INIT_ERROR: &str = "init_by_lua error: ";
-pub const INIT_WORKER_ERROR: &str = "init_worker_by_lua error: ";
-pub const CAUGHT_INIT_WORKER_ERROR: &str = "worker initialization error: ";
-pub const REQUEST_AFTER_FAILED_INIT: &str =
-    "unsafe request processing due to earlier initialization errors";
-pub const RUNTIME_ERROR: &str = "lua entry thread aborted: runtime error: ";
-pub const STALE_ITERATOR: &str = "could not rebuild plugins iterator";
-pub const CONFIG_NOT_UPDATED: &str = "[clustering] unable to update running config: ";
-/// It follows [`CONFIG_NOT_UPDATED`] if the configuration does not fit the data plane's schemas.
-pub const BAD_CONFIG: &str = "bad config received from control plane ";
-/// Each worker logs this notice when it takes a new configuration.
-pub const CACHE_PURGED: &str = "[DB cache] purging (local) cache";
-pub const DNS_FAILED: &str = "DNS resolution failed";

@@ -1,7 +1,7 @@
 //! The secrets of this node's Kong, and the functions that mask them in its words.
 //!
 //! One masker serves the whole process, as one log does. A caller that could bring its own could
-//! also bring an empty one. It keeps replaced values, because Kong's workers may still quote them.
+//! also bring an empty one. It never forgets a value, because Kong's workers may still quote a replaced one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -23,7 +23,7 @@ const MAX_CHARS: usize = 1000;
 /// Of each kind. A gateway may have millions, and the rest look generated anyway.
 const MAX_CREDENTIALS: usize = 1000;
 
-static KNOWN: LazyLock<Mutex<Masker>> = LazyLock::new(Mutex::default);
+static KNOWN: LazyLock<Mutex<Masker>> = LazyLock::new(|| Mutex::new(Masker::sparing(phrases::ALL)));
 
 pub fn learn(add: impl FnOnce(&mut Masker)) {
     add(&mut KNOWN.lock());

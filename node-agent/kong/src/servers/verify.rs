@@ -16,6 +16,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::{Architecture, DUMP_FILE, Failure};
 
 use super::{START_TIMEOUT, Server, User};
+use crate::secrets;
 
 /// How long a server has to stay up in a preflight, after it listens.
 const MIN_PREFLIGHT_UPTIME: Duration = Duration::from_millis(300);
@@ -35,6 +36,8 @@ impl Server {
             return Ok(());
         }
         if let Err(why) = self.check_dump(&user) {
+            // It quotes what the executable has printed.
+            let why = secrets::mask(&why.into());
             let plugin = &self.plugin;
             let architecture = Architecture::native_name();
             let message = format!("the executable of {plugin} for {architecture} with -dump {why}");

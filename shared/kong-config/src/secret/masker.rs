@@ -63,9 +63,18 @@ impl KongText {
 pub struct Masker {
     secrets: Finder,
     values_by_plugin: BTreeMap<String, Finder>,
+    spared: &'static [&'static str],
 }
 
 impl Masker {
+    /// It masks nothing within these `phrases`, as within the name of a plugin.
+    pub fn sparing(phrases: &'static [&'static str]) -> Self {
+        Self {
+            spared: phrases,
+            ..Self::default()
+        }
+    }
+
     /// Also adds its parts that a plugin may quote alone, such as one line of a key.
     pub fn add_secret(&mut self, secret: &str) {
         self.secrets.add(secret);
@@ -83,7 +92,7 @@ impl Masker {
         marked.classify(entity, |value, is_secret| {
             if is_secret && value.len() >= MIN_DISTINCTIVE_BYTES {
                 self.add_secret(value);
-            } else if is_secret || (value.len() >= MIN_VALUE_BYTES && value != plugin) {
+            } else if is_secret || value.len() >= MIN_VALUE_BYTES {
                 let values = self.values_by_plugin.entry(plugin.to_owned());
                 values.or_default().add(value);
             }
@@ -126,8 +135,14 @@ impl Masker {
             }
             previous = core;
         }
-        for code in CODE_QUOTE.find_iter(text) {
-            ranges.retain(|range| range.start < code.start() || range.end > code.end());
+        let plugins = self.values_by_plugin.keys().map(String::as_str);
+        let phrases = plugins.chain(self.spared.iter().copied());
+        let phrases = phrases.flat_map(|phrase| text.match_indices(phrase));
+        let code = CODE_QUOTE
+            .find_iter(text)
+            .map(|code| (code.start(), code.as_str()));
+        for (start, kept) in phrases.chain(code) {
+            ranges.retain(|range| range.start < start || range.end > start + kept.len());
         }
         mask_ranges(text, ranges)
     }
@@ -165,6 +180,18 @@ mod tests {
         let masker = know(&json!({"marked": ["a", "12", "handler", "value", "limit"]}));
         let error = "gate/handler.lua:12: attempt to index field 'limit' (a nil value)";
         assert_eq!(masker.mask_in_doubt(&error.into(), |_| true), error);
+    }
+
+    #[test]
+    fn kongs_phrases_and_the_name_of_a_plugin_stay() {
+        let mut masker = Masker::sparing(&["in 'config'"]);
+        let entity = json!({"name": "my-auth", "config": {"from": ["config", "auth"]}});
+        masker.add_entity(&entity, &Secrets::NONE);
+        let text = "my-auth: in 'config': invalid value: auth".into();
+        assert_eq!(
+            masker.mask(&text, |_| true),
+            "my-auth: in 'config': invalid value: ****"
+        );
     }
 
     #[test]

@@ -93,7 +93,7 @@ struct Scene {
 impl Scene {
     /// The plugin guards `/r` behind `key-auth`.
     fn start() -> (Self, WebServer, Clients) {
-        let cluster = Cluster::start(1, 1);
+        let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
         let variables = format!("env QQ_TOKEN={FROM_VARIABLE} QQ_STORED={FROM_VAULT}");
         let node = DevNode {
             supervisor: variables,

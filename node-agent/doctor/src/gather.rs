@@ -29,10 +29,11 @@ use kctl_host::durable;
 use kctl_kong::admin_api::AdminApi;
 use kctl_kong::conf::file::ConfFile;
 use kctl_kong::conf::kong_env::{self, KongEnv};
-use kctl_kong::environment::Variables;
+use kctl_kong::entities::stored;
 use kctl_kong::process::{self, ProcessTree, start_environment, working_directory};
 use kctl_kong::scratch::rehearsal::find_seal_failure;
 use kctl_kong::secrets::Reading;
+use kctl_rehearsal::entities::Kind;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{ConfigHome, Failure};
 use tokio::time::timeout;
@@ -74,10 +75,7 @@ pub async fn gather(location: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -
     {
         progress("the Admin API and the Status API");
         facts.api = query_apis(location, env).await;
-        let admin = facts.root().and_then(|_| location.admin_api(env));
-        let variables = location.identity(&facts.prefix).likely_variables();
-        // The logs may quote secrets.
-        let _reading = timeout(HTTP_TIMEOUT, read_secrets(admin, &variables)).await;
+        let _reading = timeout(HTTP_TIMEOUT, read_secrets(&facts, location, env)).await;
     }
     // Read the logs after the requests, because a failing Admin API writes its error there.
     read_logs(&mut facts, location, env, tree.as_ref());
@@ -175,10 +173,18 @@ fn uses_database(file: Option<&ConfFile>, env: Option<&KongEnv>) -> bool {
     home == Some(ConfigHome::Database)
 }
 
-async fn read_secrets(admin: Option<AdminApi>, variables: &Variables) -> Option<Reading> {
-    let workspaces = admin.as_ref()?.open_workspaces().await.ok()?;
+/// Teaches the masker the values that the logs may quote.
+async fn read_secrets(facts: &Facts, location: &KongLocation, env: &KongEnv) -> Option<Reading> {
+    let variables = location.identity(&facts.prefix).likely_variables();
     let unmarked = Default::default();
-    Reading::take(&workspaces, admin.as_ref(), &unmarked, variables)
+    let Some(admin) = facts.root().and_then(|_| location.admin_api(env)) else {
+        let stores = stored::read(&facts.prefix, env, &Kind::ALL)?;
+        return Reading::take(&stores, None, &unmarked, &variables)
+            .await
+            .ok();
+    };
+    let workspaces = admin.open_workspaces().await.ok()?;
+    Reading::take(&workspaces, Some(&admin), &unmarked, &variables)
         .await
         .ok()
 }

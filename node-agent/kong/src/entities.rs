@@ -9,3 +9,4 @@ pub mod ingress;
 pub mod licence;
 pub mod plane_baselines;
 pub mod schemas;
+pub mod stored;

@@ -209,7 +209,8 @@ fn shared_pattern(existing: &LuaError, new: &LuaError) -> String {
 /// in Lua's quotes stay.
 pub fn pattern(message: &str) -> String {
     let varies = |word: &str| {
-        let is_value = word.contains(MASK) || signs::looks_generated(word);
+        let mut parts = signs::split_words(word);
+        let is_value = word.contains(MASK) || parts.any(|(_, part)| signs::looks_generated(part));
         (is_value || word.contains(|c: char| c.is_ascii_digit())) && !word.starts_with('\'')
     };
     message

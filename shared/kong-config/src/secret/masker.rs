@@ -23,7 +23,6 @@ static CODE_QUOTE: LazyLock<Regex> = LazyLock::new(|| {
 });
 /// Lua names configured code by its beginning, which matches no whole value.
 static CONFIGURED_CODE: LazyLock<Regex> = LazyLock::new(|| compile(r#"\[string ".*?"\]"#));
-static WORD: LazyLock<Regex> = LazyLock::new(|| compile(r#"[^\s"'(),;=&<>\[\]{}]+"#));
 
 /// Text from Kong or from a plugin, which may quote any value. It cannot be formatted or
 /// serialized, so it gets into a message, a log or a report only through a [`Masker`].
@@ -128,12 +127,11 @@ impl Masker {
             }
         }
         let mut previous = "";
-        for word in WORD.find_iter(text) {
-            let core = word.as_str().trim_end_matches([':', '.']);
-            if signs::looks_generated(core) && is_suspect(previous, core) {
-                ranges.push(word.start()..word.start() + core.len());
+        for (start, word) in signs::split_words(text) {
+            if signs::looks_generated(word) && is_suspect(previous, word) {
+                ranges.push(start..start + word.len());
             }
-            previous = core;
+            previous = word;
         }
         let plugins = self.values_by_plugin.keys().map(String::as_str);
         let phrases = plugins.chain(self.spared.iter().copied());

@@ -62,10 +62,21 @@ pub fn leads_to_secret(path: &[String]) -> bool {
     telling.is_some_and(|name| names_secret(name))
 }
 
+/// The words of a message, each with its offset, and without the punctuation after them.
+pub fn split_words(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    let words = text.split(|sign: char| sign.is_whitespace() || "\"'(),;=&<>[]{}".contains(sign));
+    let find_offset = |word: &str| word.as_ptr().addr() - text.as_ptr().addr();
+    let words = words.map(|word| word.trim_end_matches([':', '.', '!', '?']));
+    words
+        .filter(|word| !word.is_empty())
+        .map(move |word| (find_offset(word), word))
+}
+
 /// Whether `word` is more like a key than like a word, a number or a path.
 pub fn looks_generated(word: &str) -> bool {
     let has = |is_kind: fn(char) -> bool| word.chars().skip(1).any(is_kind);
-    let is_mixed = has(char::is_numeric) || (has(char::is_lowercase) && has(char::is_uppercase));
+    let has_symbol = has(|sign| !sign.is_alphabetic() && !"-_./:".contains(sign));
+    let is_mixed = has_symbol || (has(char::is_lowercase) && has(char::is_uppercase));
     let min_bytes = if is_mixed {
         MIN_DISTINCTIVE_BYTES
     } else {

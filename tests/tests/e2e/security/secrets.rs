@@ -251,10 +251,9 @@ impl Scene {
     fn assert_no_leak(&mut self) {
         self.run("doctor");
         let node = self.cluster.node("kong-1");
-        self.run(&format!(
-            "doctor --prefix {} --conf {}",
-            node.prefix, node.conf
-        ));
+        let DevNode { kong, conf, .. } = &node;
+        let findings = self.run(&format!("doctor --local --kong {kong} --conf {conf}"));
+        assert_contains(&findings.stdout, "Kong");
         self.read_reports(None);
         self.run("cluster backup backup.tar").ok();
         assert_none(&self.printed, &SECRETS, "the output");
@@ -344,7 +343,11 @@ fn no_failed_release_reveals_a_secret() {
     let migration = "return { postgres = { up = '', up_f = function() \
                      error('cannot connect with ' .. os.getenv('QQ_TOKEN')) end } }";
     fs::write(migrations.join("000_base.lua"), migration).unwrap();
-    scene.install(number, WORKING, "");
+    let migrated = scene.install(number, WORKING, "");
+    // The stand-in runs no function of a migration.
+    if std::env::var_os("KCTL_TEST_KONG").is_some() {
+        migrated.fails_with("cannot connect with ****");
+    }
     scene.assert_no_leak();
 }
 

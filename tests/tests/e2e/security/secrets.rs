@@ -140,10 +140,7 @@ impl Scene {
         let file = json!({ "_format_version": "3.0", "plugins": plugins }).to_string();
         let file = file.replace(r#"\"DECK_GAMMA\""#, r#""DECK_GAMMA""#);
         fs::write(scene.cluster.temp().join("kong.yml"), file).unwrap();
-        assert_contains(
-            &scene.run("diff -f kong.yml -o markdown").stdout,
-            "Authorization: ****",
-        );
+        scene.run("diff -f kong.yml -o markdown");
         scene.run("diff -f kong.yml -o json");
         scene.run("apply -f kong.yml --yes").ok();
         let key = format!("apikey: {CREDENTIAL}\r\n");
@@ -257,6 +254,7 @@ impl Scene {
         self.read_reports(None);
         self.run("cluster backup backup.tar").ok();
         assert_none(&self.printed, &SECRETS, "the output");
+        assert_contains(&self.printed, "Authorization: ****");
 
         let mut files = vec![self.cluster.temp().join("backup.tar")];
         list_files(&self.cluster.dir.join("members"), &mut files);

@@ -53,6 +53,8 @@ pub use catalog::GatewayChange;
 pub use document::{list_needed_plugins, rewrite_configs, to_declarative};
 pub use samples::MAX_SAMPLES;
 
+pub(crate) const INVENTED_TAG: &str = "kctl-rehearsal";
+
 /// The plugins to rehearse.
 pub type Tasks = BTreeMap<PluginName, RehearsalTask>;
 

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::errors::{CHUNK_POSITION, ConfiguredCode, split_position};
 use crate::explore::list_secrets;
 use crate::plan::{Plan, Request};
+use crate::planner::INVENTED_TAG;
 use crate::run::Call;
 
 /// A shorter word of a request is part of some value by chance.
@@ -25,7 +26,7 @@ impl Mask {
         add_documents(&mut masker, plan);
         add_probes(&mut masker, plan);
         let sent = request.map_or_else(Finder::default, |request| find_sent_values(plan, request));
-        for secret in sent.values() {
+        for secret in sent.values().iter().chain(&plan.secrets) {
             masker.add_secret(secret);
         }
         Self { masker, sent }
@@ -90,15 +91,15 @@ fn find_sent_values(plan: &Plan, request: &Request) -> Finder {
         .collect()
 }
 
-/// Adds the values of the plan's configurations, credentials and variables.
+/// Adds the values of the plan's configurations, and of the credentials that are not invented.
 pub fn add_documents(masker: &mut Masker, plan: &Plan) {
-    for secret in &plan.secrets {
-        masker.add_secret(secret);
-    }
     // A document has one list for each kind of entity.
     let documents = plan.list_documents().into_iter();
     let lists = documents.filter_map(Value::as_object).flatten();
-    for entity in lists.filter_map(|(_, list)| list.as_array()).flatten() {
+    let entities = lists.filter_map(|(_, list)| list.as_array()).flatten();
+    let is_invented =
+        |entity: &Value| entity["config"].is_null() && entity["tags"][0] == INVENTED_TAG;
+    for entity in entities.filter(|entity| !is_invented(entity)) {
         masker.add_entity(entity, &Secrets::NONE);
         if entity["config"].is_object() {
             let unknown = entity.as_object().map(unknown_fields::select);

@@ -6,10 +6,10 @@ use serde_json::{Value, json};
 
 use super::guard::{Guard, Mechanism};
 use crate::entities::{Kind, Source, row};
+use crate::planner::INVENTED_TAG;
 
 /// The start of 2024. Otherwise, each Kong of a rehearsal would fill in its own time.
 pub const CREATED_AT: u64 = 1_704_067_200;
-const TAG: &str = "kctl-rehearsal";
 /// With so many hexadecimal digits, a name differs from all others in the document.
 const NAME_DIGITS: usize = 12;
 const OAUTH2_CLIENTS: &str = "oauth2_credentials";
@@ -56,7 +56,7 @@ impl Account {
             "created_at": CREATED_AT,
             "username": self.name,
             "custom_id": format!("{}-id", self.name),
-            "tags": [TAG],
+            "tags": [INVENTED_TAG],
         })
     }
 
@@ -127,7 +127,7 @@ impl Account {
         row["id"] = json!(named_id(table, &self.name));
         row["created_at"] = json!(CREATED_AT);
         row["consumer"] = json!(self.consumer_id);
-        row["tags"] = json!([TAG]);
+        row["tags"] = json!([INVENTED_TAG]);
         InventedRow {
             table,
             consumer_id: self.consumer_id.clone(),

@@ -7,9 +7,9 @@ use std::path::Path;
 use kctl_shared::digest::Digest;
 use kctl_tests::kong_nodes::{create_entity, restart_with_settings};
 use kctl_tests::output::wait_for_status;
-use kctl_tests::plugins;
 use kctl_tests::resources::status_kib;
 use kctl_tests::workers::Workers;
+use kctl_tests::{plugins, until};
 use serde_json::{Value, json};
 
 use super::many_routes::{CPU_TARGET, ROUTES, STAND_IN_ROUTES};
@@ -44,7 +44,7 @@ pub fn run(report: &mut Report, real_kong: Option<RealKong<'_>>) {
     restart_with_settings(node, &[]);
 
     let prefix = Path::new(&node.prefix);
-    let worker = *Workers::of(prefix).serving.first().unwrap();
+    let worker = until("a worker", || Workers::of(prefix).serving.pop_first());
     let error_log = OpenOptions::new()
         .append(true)
         .open(prefix.join("logs/error.log"))

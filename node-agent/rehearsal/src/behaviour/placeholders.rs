@@ -13,9 +13,7 @@ use std::ops::Range;
 use std::sync::LazyLock;
 
 use base64::engine::GeneralPurpose;
-use base64::prelude::{
-    BASE64_STANDARD, BASE64_STANDARD_NO_PAD, BASE64_URL_SAFE_NO_PAD, Engine as _,
-};
+use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine as _};
 use kctl_kong_config::secret::mask_ranges;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use regex::Regex;
@@ -26,7 +24,7 @@ use super::requests::Missing;
 use super::secrets::Secrets;
 
 /// Stands for a secret in an encoding that no placeholder can restore.
-const ENCODED_SECRET: &str = "encoded secret";
+const ENCODED_SECRET: &str = "${encoded secret}";
 /// Padding never makes a text longer than this.
 const MAX_PADDED_BYTES: usize = 16 << 20;
 const ESCAPED_IN_URL: &AsciiSet = &NON_ALPHANUMERIC
@@ -67,7 +65,7 @@ pub(super) fn list_spellings(name: &str, value: &str) -> Vec<Spelling> {
         ("|lower", value.to_lowercase()),
         ("|upper", value.to_uppercase()),
         ("|hex", digits.concat()),
-        ("|base64", BASE64_STANDARD_NO_PAD.encode(value)),
+        ("|base64", BASE64_STANDARD.encode(value)),
         ("|base64url", BASE64_URL_SAFE_NO_PAD.encode(value)),
     ];
     forms
@@ -156,10 +154,16 @@ impl Secrets {
     fn find_in(&self, text: &str) -> Vec<Replacement> {
         let ranges = self.finder.find_words(text, is_word).into_iter();
         let to_replacement = |range: Range<usize>| {
-            let mut spellings = self.spellings.iter();
-            let spelling = spellings.find(|spelling| spelling.text == text[range.clone()]);
-            let name = spelling.map_or(ENCODED_SECRET, |spelling| &spelling.name);
-            (range, format!("${{{name}}}"))
+            // The padding of Base64 belongs to the secret, because it changes with its length.
+            let padding = text[range.end..].bytes().take_while(|byte| *byte == b'=');
+            let padded = range.start..range.end + padding.count();
+            let find_name = |range: &Range<usize>| {
+                let mut spellings = self.spellings.iter();
+                let spelling = spellings.find(|spelling| spelling.text == text[range.clone()])?;
+                Some((range.clone(), format!("${{{}}}", spelling.name)))
+            };
+            let named = find_name(&padded).or_else(|| find_name(&range));
+            named.unwrap_or((padded, ENCODED_SECRET.into()))
         };
         ranges.map(to_replacement).collect()
     }

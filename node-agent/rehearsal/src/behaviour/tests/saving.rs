@@ -227,4 +227,9 @@ fn a_secret_in_base64_stays_out_within_a_longer_word() {
         assert!(!file.contains("Blbi1zZXNh"), "{file}");
         assert!(gateway.compare(&file, &send(value)).differences.is_empty());
     }
+
+    let file = gateway.save(&send("v1-b3Blbi1zZXNhbWU="));
+    let rotated = Gateway::with_config(json!({"key": "open-sesame-2"}));
+    let comparison = rotated.compare(&file, &send("v1-b3Blbi1zZXNhbWUtMg=="));
+    assert!(comparison.differences.is_empty(), "{comparison:?}");
 }

@@ -17,8 +17,8 @@ const MIN_VALUE_BYTES: usize = 3;
 /// The place of an error and Lua's own words for its cause. They quote only code.
 static CODE_QUOTE: LazyLock<Regex> = LazyLock::new(|| {
     compile(
-        r"(?x) [\w./-]+ \.(?:lua|go) :\d+ | bad\ argument\ \#\d+\ to\ '\w+'
-    | attempt\ to\ [a-z\ ]{4,32} (?:'\w+'\ \()? a\ \w+\ value",
+        r"(?x) [[:word:]./-]+ \.(?:lua|go) :[0-9]+ | bad\ argument\ \#[0-9]+\ to\ '[[:word:]]+'
+    | attempt\ to\ [a-z\ ]{4,32} (?:'[[:word:]]+'\ \()? a\ [[:word:]]+\ value",
     )
 });
 /// Lua names configured code by its beginning, which matches no whole value.

@@ -30,15 +30,16 @@ static SETTING_NAME: LazyLock<Regex> = LazyLock::new(|| {
 /// A token behind its scheme, a password in a URL, or a JWT.
 static CREDENTIAL: LazyLock<Regex> = LazyLock::new(|| {
     compile(
-        r"(?x) (?:[Bb]earer|Basic) \s+ ([\w+/.~-]+=*) $ | :// [^/:@\s]* : ([^/@\s]+) @
-    | \b (eyJ[\w-]+ \. [\w-]+ \. [\w-]+)",
+        r"(?x) (?:[Bb]earer|Basic) \s+ ([[:word:]+/.~-]+=*) $ | :// [^/:@\s]* : ([^/@\s]+) @
+    | (?-u:\b) (eyJ[[:word:]-]+ \. [[:word:]-]+ \. [[:word:]-]+)",
     )
 });
 /// An argument in a query or a form.
-static ARGUMENT: LazyLock<Regex> = LazyLock::new(|| compile(r#"([\w.-]+)=([^&;\s"]+)"#));
+static ARGUMENT: LazyLock<Regex> = LazyLock::new(|| compile(r#"([[:word:].-]+)=([^&;\s"]+)"#));
 /// An item of a plugin such as `request-transformer`. A host with its port is no header.
-static HEADER: LazyLock<Regex> = LazyLock::new(|| compile(r"^([\w-]+): ?(.{6,})$"));
-static VAULT_KEY: LazyLock<Regex> = LazyLock::new(|| compile(r"\{vault://[\w-]+/([\w-]+)"));
+static HEADER: LazyLock<Regex> = LazyLock::new(|| compile(r"^([[:word:]-]+): ?(.{6,})$"));
+static VAULT_KEY: LazyLock<Regex> =
+    LazyLock::new(|| compile(r"\{vault://[[:word:]-]+/([[:word:]-]+)"));
 
 /// The fields of a consumer's credentials that are secret.
 pub const CREDENTIAL_FIELDS: [&str; 6] = [
@@ -50,6 +51,7 @@ pub const CREDENTIAL_FIELDS: [&str; 6] = [
     "refresh_token",
 ];
 
+/// The patterns here use `[:word:]`, because Unicode's `\w` takes megabytes of an agent's heap.
 pub fn compile(pattern: &str) -> Regex {
     Regex::new(pattern).expect("the pattern is valid")
 }

@@ -25,12 +25,14 @@ const PAUSE_PER_ROW: Duration = Duration::from_millis(30);
 const FREE_ROWS: usize = 100;
 /// The pause after a failed reading, and the time for which the words of an error are reused.
 const INTERVAL: Duration = Duration::from_secs(10);
+/// After so many kinds of errors in one interval, the errors of one line count as one kind.
+const MAX_KINDS: usize = 200;
 
 #[derive(Debug, Default)]
 pub(crate) struct SecretState {
     pub marked: SecretFields,
     paused_until: Option<Instant>,
-    /// The masked words of recent errors, by their plugin and pattern.
+    /// The masked words of recent errors, by their plugin and kind.
     words: HashMap<(String, KongText), String>,
     words_expire_at: Option<Instant>,
 }
@@ -79,11 +81,14 @@ impl Kong {
             state.words.clear();
             state.words_expire_at = Some(Instant::now() + INTERVAL);
         }
-        let to_key = |error: &RawError| {
-            (
-                error.place.plugin.clone(),
-                pattern(error.text.expose()).into(),
-            )
+        let is_flood = self.secrets.lock().words.len() >= MAX_KINDS;
+        let to_key = |RawError { place, text, .. }: &RawError| {
+            let kind = if is_flood {
+                format!("{}:{}", place.file, place.line)
+            } else {
+                pattern(text.expose())
+            };
+            (place.plugin.clone(), kind.into())
         };
         let keys = Vec::from_iter(errors.iter().map(to_key));
         let mut reading = None;

@@ -1,7 +1,8 @@
 //! The secrets of this node's Kong, and the functions that mask them in its words.
 //!
 //! One masker serves the whole process, as one log does. A caller that could bring its own could
-//! also bring an empty one. It never forgets a value, because Kong's workers may still quote a replaced one.
+//! also bring an empty one. It never forgets a value, because Kong's workers may still
+//! quote a replaced one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;

@@ -188,6 +188,10 @@ impl Secrets {
     }
 
     fn mask_below(&self, path: &mut Vec<String>, value: &mut Value) {
+        // Most plugins mark no field, and a listing has thousands of configurations.
+        if self.paths.is_empty() {
+            return;
+        }
         visit_leaves(path, value, &mut |path, leaf| {
             if self.is_within_secret(path) {
                 mask(leaf);

@@ -35,7 +35,10 @@ pub fn read(
         let (text, log_idle_time) = error_log::tail(path, log::TAIL_BYTES);
         let errors = error_log::recent_entries(&text, log_idle_time)
             .filter_map(|entry| uncaught::parse(&entry, env.dialect.version, &handlers))
-            .map(|error| error.clone().with_message(error.mask(None)))
+            .map(|error| {
+                let message = error.mask(None);
+                error.with_message(message)
+            })
             .filter(|error| {
                 !error.plugin.is_empty() && tree.serving().any(|worker| worker.pid == error.pid)
             });

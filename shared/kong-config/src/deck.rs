@@ -135,13 +135,15 @@ pub fn read(
     files: &[Source<'_>],
     env: &dyn Fn(&str) -> Option<String>,
 ) -> Result<DeckContents, Vec<DeckProblem>> {
-    read_with_roots(files, env).map(|(contents, _)| contents)
+    let no_ignored_fields = [];
+    read_with_roots(files, env, &no_ignored_fields).map(|(contents, _)| contents)
 }
 
-/// Also returns the parsed files.
+/// Also returns the parsed files. `ignored_fields` are fields at the top.
 fn read_with_roots(
     files: &[Source<'_>],
     env: &dyn Fn(&str) -> Option<String>,
+    ignored_fields: &[&str],
 ) -> Result<(DeckContents, Vec<Node>), Vec<DeckProblem>> {
     let mut problems = DeckProblems::new(files.iter().map(|source| source.name));
     let mut budget = Budget::new();
@@ -160,6 +162,9 @@ fn read_with_roots(
     let mut header = Header::default();
     let mut entities = Entities::default();
     for (key, node) in roots.iter().flat_map(Node::entries) {
+        if ignored_fields.contains(&key.text.as_str()) {
+            continue;
+        }
         if HEADER_FIELDS.contains(&key.text.as_str()) {
             header.read(&key.text, node, &mut problems);
         } else {

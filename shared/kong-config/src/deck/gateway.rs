@@ -18,7 +18,8 @@ pub fn read_gateway(
     files: &[Source<'_>],
     env: &dyn Fn(&str) -> Option<String>,
 ) -> Result<Value, Vec<DeckProblem>> {
-    let (contents, roots) = read_with_roots(files, env)?;
+    // The result is written to no gateway, so it does not matter for which one the files are.
+    let (contents, roots) = read_with_roots(files, env, &["_konnect"])?;
     let mut problems = DeckProblems::new(files.iter().map(|source| source.name));
     let mut gateway = Map::new();
     let mut defaults = Value::Null;

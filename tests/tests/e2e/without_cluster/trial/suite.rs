@@ -163,3 +163,11 @@ fn a_stray_word_gets_a_hint() {
     let empty_server = format!("--rocks-server=file://{}", temp.path().display());
     try_plugin(&source, &["header", "X-Foo", &empty_server]).fails_with("write FIELD=VALUE");
 }
+
+#[test]
+fn a_file_for_konnect_is_tried_like_any_other() {
+    let temp = tempfile::tempdir().unwrap();
+    let source = plugins::with_code(temp.path(), "greeter", "1.0.0", GREETER);
+    let gateway = format!("{GATEWAY}_konnect: {{control_plane_name: europe}}\n");
+    assert_contains(&try_on_gateway(&source, &gateway, &[]).ok(), "/cart → 200");
+}

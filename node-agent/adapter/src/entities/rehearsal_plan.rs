@@ -92,6 +92,11 @@ fn describe_for_planner(change: &ChangeRehearsal) -> GatewayChange {
         deleted: deletions.map(|config| config.id.clone()).collect(),
         removed: change.request.removed.clone(),
         replaced: change.request.list_coming_plugins(),
+        scope_names: change
+            .configs
+            .iter()
+            .map(|config| (config.scope.clone(), config.names.clone()))
+            .collect(),
     }
 }
 

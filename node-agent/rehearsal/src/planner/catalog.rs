@@ -43,6 +43,8 @@ pub struct Catalog {
     bytes: usize,
     /// The Admin API's JSON (*rows*) of the vaults that read environment variables.
     pub env_vaults: Vec<Value>,
+    /// See [`GatewayChange::scope_names`].
+    pub scope_names: BTreeMap<Scope, Scope>,
 }
 
 impl Catalog {

@@ -129,22 +129,28 @@ impl Gaps {
 
 /// Names a configuration by the first entity that it is attached to, such as `route pay`.
 async fn describe_scope(lookup: &Lookup<'_>, scope: &Scope) -> Result<String, Failure> {
+    let names = lookup.catalog.scope_names.get(scope).unwrap_or(scope);
     let parts = [
-        ("route", Kind::Routes, &scope.route),
-        ("service", Kind::Services, &scope.service),
-        ("consumer", Kind::Consumers, &scope.consumer),
+        ("route", Kind::Routes, &scope.route, &names.route),
+        ("service", Kind::Services, &scope.service, &names.service),
+        (
+            "consumer",
+            Kind::Consumers,
+            &scope.consumer,
+            &names.consumer,
+        ),
     ];
-    for (word, kind, id) in parts {
+    for (word, kind, id, name) in parts {
         if let Some(id) = id {
             let found = lookup.get(kind, id).await?;
             let label = found
                 .as_ref()
-                .map_or_else(|| row::printable(id), row::label);
+                .map_or_else(|| row::printable(name.as_ref().unwrap_or(id)), row::label);
             return Ok(format!("{word} {label}"));
         }
     }
-    Ok(match &scope.consumer_group {
-        Some(id) => format!("consumer group {}", row::printable(id)),
+    Ok(match &names.consumer_group {
+        Some(name) => format!("consumer group {}", row::printable(name)),
         None => "the global configuration".into(),
     })
 }

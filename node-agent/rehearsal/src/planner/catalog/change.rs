@@ -1,7 +1,8 @@
 //! Enters a change of the gateway into the catalog, by giving each configuration its [`Role`].
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_kong_config::Scope;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 use serde_json::Value;
@@ -23,6 +24,9 @@ pub struct GatewayChange {
     pub removed: BTreeSet<PluginName>,
     /// These plugins get another release, so all their configurations count as changed.
     pub replaced: BTreeSet<PluginName>,
+    /// The scopes of the written rows by name, with their ids as the key. Kong cannot name a route
+    /// that it does not have yet.
+    pub scope_names: BTreeMap<Scope, Scope>,
 }
 
 impl GatewayChange {
@@ -34,6 +38,7 @@ impl GatewayChange {
 impl Catalog {
     pub async fn read_change(source: &dyn Source, change: &GatewayChange) -> Result<Self, Failure> {
         let mut catalog = Self::new(change.replaced.iter());
+        catalog.scope_names.clone_from(&change.scope_names);
         // Only the scan tells to which plugins the deleted ids belong, so all settings are kept.
         catalog.read_configs(source, |_| true).await?;
         catalog.mark_deleted(change);

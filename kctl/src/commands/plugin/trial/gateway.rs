@@ -13,6 +13,19 @@ pub const NAME: &str = "try";
 const SERVICE_ID: &str = "00000000-0000-4000-8000-000000000001";
 pub const ROUTE_ID: &str = "00000000-0000-4000-8000-000000000002";
 const FIRST_PLUGIN_NUMBER: usize = 3;
+/// Those of Kong and Kong Enterprise.
+const PROTOCOLS: [&str; 10] = [
+    "http",
+    "https",
+    "grpc",
+    "grpcs",
+    "tcp",
+    "tls",
+    "tls_passthrough",
+    "udp",
+    "ws",
+    "wss",
+];
 
 /// `config` has the values of `FIELD=VALUE`. They replace the files' values.
 pub fn build(files: Option<&Value>, plugins: &[StagedPlugin<'_>], config: &Value) -> Value {
@@ -87,6 +100,38 @@ pub fn fill_in_protocols(gateway: &mut Value) {
         if route["protocols"].is_null() {
             route["protocols"] = json!(["http", "https"]);
         }
+    }
+}
+
+/// Describes each field that should name a protocol and does not, such as `url: ${URL}`. The
+/// planner takes such an entity for one without HTTP, so Kong never gets to reject it.
+pub fn list_unknown_protocols(gateway: &Value) -> Vec<String> {
+    let mut mistakes = Vec::new();
+    for entity in Entities::new(gateway).iter() {
+        let fields: &[&str] = match entity.kind {
+            "services" => &["url", "protocol"],
+            "routes" | "plugins" => &["protocols"],
+            _ => &[],
+        };
+        for field in fields {
+            if entity.fields.get(*field).is_some_and(has_unknown_protocol) {
+                let kind = entity.kind.trim_end_matches('s');
+                let name = entity.name().unwrap_or("without a name");
+                // The value is left out, because a URL may have a password.
+                mistakes.push(format!(
+                    "{kind} {name}: `{field}` has no protocol that Kong knows"
+                ));
+            }
+        }
+    }
+    mistakes
+}
+
+fn has_unknown_protocol(value: &Value) -> bool {
+    match value {
+        Value::Array(protocols) => protocols.iter().any(has_unknown_protocol),
+        Value::String(text) => !PROTOCOLS.contains(&text.split("://").next().unwrap_or_default()),
+        _ => false,
     }
 }
 

@@ -120,6 +120,14 @@ pub fn leave_out_missing_plugins(plan: &mut Plan, is_available: impl Fn(&str) ->
     }
 }
 
+/// Whether the planner found a route for none of the enabled configurations of some plugin.
+pub fn has_plugin_without_route(plan: &Plan) -> bool {
+    plan.coverage.iter().any(|(plugin, coverage)| {
+        let mut generated = plan.requests.iter().filter(|request| !request.is_probe());
+        !coverage.gaps.is_empty() && !generated.any(|request| request.plugin == *plugin)
+    })
+}
+
 fn build_probe_requests(plugins: &[PluginName], probes: &[ProbeWithBody]) -> Vec<Request> {
     let mut requests = Vec::new();
     for plugin in plugins {

@@ -6,12 +6,14 @@ use kctl_kong::scratch::rehearsal::Setup;
 use kctl_kong_config::declarative::Entities;
 use kctl_rehearsal::entities::Kind;
 use kctl_rehearsal::plan::Plan;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
 use super::files::DeckFiles;
 use super::input::Input;
 use super::kong::TrialKong;
 use super::staged::Staged;
+use super::text::escape;
 use super::{fields, gateway, plan};
 use crate::fail::Outcome;
 
@@ -67,11 +69,31 @@ impl<'a> Prepared<'a> {
             warnings: BTreeSet::new(),
         };
         if let Some(files) = files {
+            prepared.check_protocols(files)?;
             prepared.warn_of_tried_plugins(files);
             prepared.warn_of_left_out_plugins(kong);
             prepared.warn_of_left_out_entities(files);
         }
         Ok(prepared)
+    }
+
+    /// An unknown protocol only warns, unless a plugin is left without a route.
+    fn check_protocols(&mut self, files: &DeckFiles) -> Result<(), Fault> {
+        let mistakes = gateway::list_unknown_protocols(&files.gateway);
+        let Some(first) = mistakes.first() else {
+            return Ok(());
+        };
+        let mut message = escape(first);
+        if mistakes.len() > 1 {
+            message += &format!(" (and {} more)", mistakes.len() - 1);
+        }
+        if plan::has_plugin_without_route(&self.plan) {
+            return Err(Fault::new(Code::CONFIG_REJECTED, message).hint(
+                "correct the files of -f; fill in placeholders first, for example with envsubst",
+            ));
+        }
+        self.warnings.insert(message);
+        Ok(())
     }
 
     fn warn_of_tried_plugins(&mut self, files: &DeckFiles) {

@@ -171,3 +171,33 @@ fn a_file_for_konnect_is_tried_like_any_other() {
     let gateway = format!("{GATEWAY}_konnect: {{control_plane_name: europe}}\n");
     assert_contains(&try_on_gateway(&source, &gateway, &[]).ok(), "/cart → 200");
 }
+
+#[test]
+fn a_placeholder_in_place_of_a_protocol_is_named() {
+    let temp = tempfile::tempdir().unwrap();
+    let source = plugins::with_code(temp.path(), "greeter", "1.0.0", GREETER);
+    for (filled, unfilled, place) in [
+        ("host: 127.0.0.1", "url: $BACKEND", "service shop: `url`"),
+        (
+            "host: 127.0.0.1",
+            "protocol: $SCHEME",
+            "service shop: `protocol`",
+        ),
+        (
+            "paths: [/cart]",
+            "protocols: [$SCHEME]",
+            "route cart: `protocols`",
+        ),
+    ] {
+        try_on_gateway(&source, &GATEWAY.replace(filled, unfilled), &[]).fails_with(place);
+    }
+}
+
+#[test]
+fn a_placeholder_in_a_service_without_the_plugin_only_warns() {
+    let temp = tempfile::tempdir().unwrap();
+    let source = plugins::with_code(temp.path(), "greeter", "1.0.0", GREETER);
+    let gateway = GATEWAY.replace("services:", "services:\n- {name: mail, url: $MAILER}");
+    let text = try_on_gateway(&source, &gateway, &["-ojson"]).ok();
+    assert_contains(&text, "service mail: `url`");
+}

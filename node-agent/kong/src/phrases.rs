@@ -59,6 +59,8 @@ phrases! {
     IN_ENTRY = "in entry ";
     /// It follows that number if the entity is a plugin. The rejected fields come next.
     OF_PLUGINS = " of 'plugins':";
+    /// A route has an expression, and `router_flavor` is not `expressions`.
+    EXPRESSION_UNKNOWN = "in 'expression': unknown field";
     /// The error is inside a plugin's `config`.
     IN_CONFIG = "in 'config'";
 
@@ -95,6 +97,13 @@ phrases! {
     PERMISSION_DENIED = "Permission denied";
     KEY_UNUSABLE = "failed loading key";
     CERTIFICATE_UNUSABLE = "failed loading certificate";
+
+    // The sandbox for code in configurations.
+
+    NOT_IN_SANDBOX = "not allowed within sandbox";
+    UNTRUSTED_LUA_OFF = "loading of untrusted Lua code disabled";
+    /// As in "attempt to index global 'io' (a nil value)".
+    OF_GLOBAL = " global '";
 
     // How entries of the error log begin.
 

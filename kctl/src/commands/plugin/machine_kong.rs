@@ -31,9 +31,6 @@ use crate::output::prefix_lines;
 /// The kong.conf of a temporary Kong, without the plugins.
 const BASE_SETTINGS: &str = "database = off\nanonymous_reports = off\n";
 
-/// A temporary Kong gets none of the user's `KONG_*` variables, which are meant for another Kong.
-static NO_SETTINGS: Environment = Environment::new();
-
 /// A Kong executable with a kong.conf and a prefix of its own. Dropping it deletes them.
 pub struct TemporaryKong {
     /// The agent's adapter, to which the work directory looks like a node whose Kong is down.
@@ -84,8 +81,14 @@ impl TemporaryKong {
         Cli::new(&self.config.bin, Arc::new(with_variables))
     }
 
-    /// What a rehearsal needs to start this Kong.
-    pub fn launcher<'a>(&'a self, cli: &'a Cli, dialect: Dialect) -> Launcher<'a> {
+    /// What a rehearsal needs to start this Kong. It gets no settings from `KONG_*` variables
+    /// besides `settings`.
+    pub fn launcher<'a>(
+        &'a self,
+        cli: &'a Cli,
+        dialect: Dialect,
+        settings: &'a Environment,
+    ) -> Launcher<'a> {
         let limits = Limits::default();
         Launcher {
             cli,
@@ -94,7 +97,7 @@ impl TemporaryKong {
             // Lua also searches the working directory. If that were the user's, Kong could load
             // modules from there, and so hide that the release lacks them.
             working_dir: self.work_dir(),
-            environment: &NO_SETTINGS,
+            environment: settings,
             timeout: limits.command,
             required_memory: limits.scratch_memory,
         }

@@ -4,7 +4,7 @@
 //! | Module | Job |
 //! |---|---|
 //! | [`input`], [`probes`], [`files`] | Check the command line, pack the sources, read decK files |
-//! | [`kong`] | Finds this machine's Kong, or else the stand-in |
+//! | [`kong`], [`settings`] | Find this machine's Kong, or else the stand-in, and choose its settings |
 //! | [`lint`], [`staged`] | Check the releases, and put them where Kong can load them |
 //! | [`prepared`], [`gateway`], [`fields`], [`plan`] | Make up the gateway and the requests |
 //! | [`requests`], [`verdict`], [`reach`], [`start_error`] | Decide what fails a trial |
@@ -30,6 +30,7 @@ mod reach;
 mod report;
 mod requests;
 mod saved;
+mod settings;
 mod staged;
 mod start_error;
 mod summary;
@@ -82,7 +83,7 @@ pub(crate) async fn run(printer: &Printer, args: &TryArgs) -> Outcome {
             args: &args,
             input,
             baseline,
-            kong: TrialKong::find().await?,
+            kong: TrialKong::find(!args.files.is_empty()).await?,
         };
         if args.watch {
             trial.repeat_after_edits().await

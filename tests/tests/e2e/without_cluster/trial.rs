@@ -79,3 +79,38 @@ fn a_trial_fails_for_a_status_a_field_an_error_or_an_opened_route() {
         "401 → 200",
     );
 }
+
+#[test]
+fn kong_takes_settings_for_requests_from_variables_but_stays_apart() {
+    let temp = tempfile::tempdir().unwrap();
+    let code = "function Handler:access()
+  kong.service.request.set_header('x-lua', kong.configuration.untrusted_lua)
+end";
+    let source = plugins::with_code(temp.path(), "curious", "1.0.0", code);
+    let other_prefix = temp.path().join("other-prefix");
+    let mut command = build_command(&source, &["-ojson"]);
+    command.env("KONG_PREFIX", &other_prefix).envs([
+        ("KONG_UNTRUSTED_LUA", "on"),
+        ("KONG_DATABASE", "no-such-database"),
+        ("KONG_PLUGINS", "no-such-plugin"),
+        ("KONG_PROXY_LISTEN", "no-address"),
+        ("KONG_LUA_PACKAGE_PATH", "/nowhere/?.lua"),
+        ("KONG_SSL_CERT", "/nowhere/cert.pem"),
+    ]);
+
+    let text = KctlOutput::from(command.output().unwrap()).ok();
+    let result: Value = serde_json::from_str(&text).unwrap();
+    assert_eq!(
+        result["requests"][0]["upstream"]["headers"]["x-lua"][0],
+        "on"
+    );
+    assert!(!other_prefix.exists());
+}
+
+#[test]
+fn an_error_of_kongs_sandbox_names_the_variable() {
+    let temp = tempfile::tempdir().unwrap();
+    let code = r#"function Handler:log() error("require 'lfs' not allowed within sandbox") end"#;
+    let source = plugins::with_code(temp.path(), "scripted", "1.0.0", code);
+    try_plugin(&source, &[]).fails_with("KONG_UNTRUSTED_LUA_SANDBOX_REQUIRES=");
+}

@@ -5,14 +5,17 @@ use kctl_conf_editor::dialect::Dialect;
 use kctl_kong::environment::Environment;
 use kctl_kong::installation::cli::Cli;
 use kctl_kong::installation::locate;
+use kctl_kong::process::utf8_variables;
 use kctl_kong::scratch::rehearsal::{Confinement, Rehearser};
 use kctl_lint::KongTarget;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::spec::Failure;
 
+use super::settings;
 use crate::commands::plugin::machine_kong::TemporaryKong;
 use crate::fail::Outcome;
+use crate::output::plain_note;
 
 const STAND_IN_WARNING: &str =
     "▲ no `kong` in PATH: using kctl's stand-in, which has only a part of Kong's API";
@@ -21,12 +24,14 @@ pub struct TrialKong {
     pub is_stand_in: bool,
     pub dialect: Dialect,
     cli: Cli,
+    /// As `KONG_*` variables.
+    settings: Environment,
     kong: TemporaryKong,
 }
 
 impl TrialKong {
     /// Fails for a Kong that is broken or too old. Using the stand-in then would hide the problem.
-    pub async fn find() -> Outcome<Self> {
+    pub async fn find(has_files: bool) -> Outcome<Self> {
         let installed = locate::bin().ok();
         let is_stand_in = installed.is_none();
         let kong = match installed {
@@ -42,10 +47,16 @@ impl TrialKong {
             let message = format!("{}: {}", cli.bin.display(), failure.message);
             Fault::new(failure.code, message).hint("put a Kong 3.x that works first in PATH")
         })?;
+        let settings = settings::select(utf8_variables(std::env::vars_os()).collect(), has_files);
+        if !settings.is_empty() {
+            let names = Vec::from_iter(settings.keys().map(String::as_str));
+            plain_note!("Using {} from the environment", names.join(", "));
+        }
         Ok(Self {
             is_stand_in,
             dialect,
             cli,
+            settings,
             kong,
         })
     }
@@ -62,7 +73,9 @@ impl TrialKong {
 
     pub fn rehearser(&self, confinement: Confinement) -> Rehearser<'_> {
         Rehearser {
-            launcher: self.kong.launcher(&self.cli, self.dialect.clone()),
+            launcher: self
+                .kong
+                .launcher(&self.cli, self.dialect.clone(), &self.settings),
             confinement,
             // The author sees all that the plugin logs.
             log_level: "debug",

@@ -12,7 +12,7 @@ use super::prepared::Prepared;
 use super::staged::{Staged, StagedPlugin};
 use super::text::escape;
 use super::verdict::{FIX_HINT, describe_need};
-use super::{fields, gateway};
+use super::{fields, gateway, settings};
 
 const FILES_HINT: &str = "correct the files of -f";
 
@@ -42,8 +42,9 @@ fn explain_failure(failure: Failure, prepared: &Prepared<'_>) -> Fault {
     let reason = escape(&prepared.staged.quote(&reason.into()));
     if let Some((_, entry)) = reason.split_once(phrases::IN_ENTRY) {
         return explain_rejected_config(entry, prepared).unwrap_or_else(|| {
-            Fault::new(Code::CONFIG_REJECTED, format!("Kong rejects entry {entry}"))
-                .hint(FILES_HINT)
+            Fault::new(Code::CONFIG_REJECTED, format!("Kong rejects entry {entry}")).hint(
+                settings::suggest_for_rejection(entry).unwrap_or_else(|| FILES_HINT.to_owned()),
+            )
         });
     }
     let plugins = join_names(&prepared.staged);
@@ -70,10 +71,12 @@ fn explain_rejected_config(entry: &str, prepared: &Prepared<'_>) -> Option<Fault
         .unwrap_or_default();
     let fields = fields.trim().trim_start_matches("in 'config': ");
     let message = format!("Kong rejects the configuration of {plugin}{place}: {fields}");
-    let hint = prepared.staged.find(plugin).map_or_else(
-        || FILES_HINT.to_owned(),
-        |plugin| suggest_fields(plugin, &entity["config"]),
-    );
+    let hint = settings::suggest_for_error(plugin, fields).unwrap_or_else(|| {
+        prepared.staged.find(plugin).map_or_else(
+            || FILES_HINT.to_owned(),
+            |plugin| suggest_fields(plugin, &entity["config"]),
+        )
+    });
     Some(Fault::new(Code::CONFIG_REJECTED, message).hint(hint))
 }
 

@@ -11,6 +11,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::rehearsal::{Difference, DifferenceKind, IntendedEffects, RehearsalReport};
 use kctl_shared::rehearsal_text::accepting_word;
 
+use super::settings::suggest_for_error;
 use super::staged::Staged;
 use super::text::escape;
 
@@ -40,7 +41,8 @@ fn describe_error(call: &Call, error: &str) -> Fault {
     let timer = if call.is_timer { "a timer of " } else { "" };
     let phase = phase_name(call.phase);
     let message = format!("{} throws in {timer}{phase}: {error}", call.plugin);
-    Fault::new(code, message).hint(describe_first_need(call).unwrap_or_else(|| FIX_HINT.to_owned()))
+    let hint = describe_first_need(call).or_else(|| suggest_for_error(&call.plugin, &error));
+    Fault::new(code, message).hint(hint.unwrap_or_else(|| FIX_HINT.to_owned()))
 }
 
 fn phase_name(phase: Phase) -> &'static str {

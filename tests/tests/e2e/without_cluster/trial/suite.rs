@@ -201,3 +201,11 @@ fn a_placeholder_in_a_service_without_the_plugin_only_warns() {
     let text = try_on_gateway(&source, &gateway, &["-ojson"]).ok();
     assert_contains(&text, "service mail: `url`");
 }
+
+#[test]
+fn a_rejected_expression_names_the_variable_of_the_router() {
+    let temp = tempfile::tempdir().unwrap();
+    let source = plugins::with_code(temp.path(), "greeter", "1.0.0", GREETER);
+    let gateway = GATEWAY.replace("paths: [/cart]", r#"expression: http.path ^= "/basket""#);
+    try_on_gateway(&source, &gateway, &[]).fails_with("KONG_ROUTER_FLAVOR=expressions");
+}

@@ -28,7 +28,7 @@ use kctl_agent_core::gateway::{Entities, POSTED_CONFIG_NAME};
 use kctl_host::durable;
 use kctl_kong::admin_api::AdminApi;
 use kctl_kong::entities::declarative_plugins;
-use kctl_kong_config::fit::fit;
+use kctl_kong_config::fit::fit_entity;
 use kctl_kong_config::ordering::Dependent;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
@@ -162,7 +162,7 @@ async fn drop_unknown_fields(api: &AdminApi, entity: &Entity) -> Option<Entity> 
     let Ok(Some(schema)) = api.schema(default_workspace, body["name"].as_str()?).await else {
         return None;
     };
-    let dropped_values = fit(&schema, body.get_mut("config")?.as_object_mut()?);
+    let dropped_values = fit_entity(&schema, &mut body);
     if dropped_values.is_empty() {
         return None;
     }

@@ -29,6 +29,17 @@ pub fn fit(schema: &Schema, config: &mut Map<String, Value>) -> Vec<Dropped> {
     fit_record(&schema.config, config, &["config".to_owned()])
 }
 
+/// Like [`fit`], for the `config` of a plugin entity that Kong is to get.
+pub fn fit_entity(schema: &Schema, entity: &mut Value) -> Vec<Dropped> {
+    let Value::Object(entity) = entity else {
+        return Vec::new();
+    };
+    let config = entity.get_mut("config").and_then(Value::as_object_mut);
+    let dropped = config.map(|config| fit(schema, config));
+    schema.drop_undeclared_config(entity);
+    dropped.unwrap_or_default()
+}
+
 fn fit_record(record: &Record, given: &mut Map<String, Value>, path: &[String]) -> Vec<Dropped> {
     let mut dropped = Vec::new();
     given.retain(|name, value| {

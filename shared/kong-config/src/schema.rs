@@ -27,6 +27,8 @@ const DEFAULT_PROTOCOLS: [&str; 4] = ["grpc", "grpcs", "http", "https"];
 #[derive(Clone, Debug, PartialEq)]
 pub struct Schema {
     pub config: Record,
+    /// False if the plugin declares no field `config`. The record above is then empty.
+    pub has_config: bool,
     /// Protocols of an entity that names none.
     pub protocols: BTreeSet<String>,
     /// What the plugin cannot be limited to.
@@ -110,6 +112,7 @@ impl Schema {
         let forbidden = ScopeKind::ALL.into_iter().filter(is_forbidden).collect();
         Ok(Self {
             config,
+            has_config: fields.contains_key("config"),
             protocols,
             forbidden_scopes: forbidden,
             secrets: BTreeSet::new(),
@@ -121,9 +124,19 @@ impl Schema {
     pub fn of_entity(answer: &Value) -> Self {
         Self {
             config: Record::parse(answer),
+            has_config: true,
             protocols: BTreeSet::new(),
             forbidden_scopes: BTreeSet::new(),
             secrets: BTreeSet::new(),
+        }
+    }
+
+    /// Removes an empty `config` from `entity` if the plugin declares none. Kong would reject it
+    /// with "abstract field was not specialized".
+    pub fn drop_undeclared_config(&self, entity: &mut Map<String, Value>) {
+        let config = entity.get("config").and_then(Value::as_object);
+        if !self.has_config && config.is_some_and(Map::is_empty) {
+            entity.shift_remove("config");
         }
     }
 

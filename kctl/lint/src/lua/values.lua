@@ -64,7 +64,8 @@ for _, entry in ipairs(schema.fields or {}) do
   local name, field = next(entry)
   top_fields[name] = field
 end
-if not (top_fields.config and top_fields.config.fields) then
+local declares_no_config = schema.fields and not top_fields.config
+if not (declares_no_config or top_fields.config and top_fields.config.fields) then
   return give_up("its fields come from a module that only Kong has")
 end
 
@@ -73,6 +74,10 @@ local records, validation = require("kong.standin.records"), require("kong.stand
 records.require_records(schema.fields)
 
 local function validate(body)
+  -- kctl sends Kong no empty `config` for such a plugin.
+  if declares_no_config and type(body.config) == "table" and next(body.config) == nil then
+    body.config = nil
+  end
   -- Only the shorthand fields of the configuration can fail here.
   local entity, errors = records.complete(schema, body, "insert")
   return errors and { config = errors } or validation.record(schema, entity, true)

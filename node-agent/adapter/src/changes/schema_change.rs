@@ -19,7 +19,7 @@ use kctl_kong::entities::schemas::SchemaStore;
 use kctl_kong::process::ProcessTree;
 use kctl_kong::scratch::preflight::ExistingConfigs;
 use kctl_kong_config::declarative::{WHOLE_CONFIG_KEY, refit};
-use kctl_kong_config::fit::{find_losses, fit};
+use kctl_kong_config::fit::{find_losses, fit_entity};
 use kctl_kong_config::schema::Schema;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
@@ -93,11 +93,11 @@ impl Kong {
             };
             let may_drop = check.may_drop_values
                 || loses_only_defaults(config, running_schema.as_ref(), &new_schema);
-            let removed_values = fit(&new_schema, config);
-            if removed_values.is_empty() {
+            let removed_values = fit_entity(&new_schema, &mut draft);
+            if removed_values.is_empty() && new_schema.has_config {
                 continue;
             }
-            if may_drop {
+            if may_drop || removed_values.is_empty() {
                 entity.body = draft.to_string();
             } else {
                 configs.has_unknown_fields = true;

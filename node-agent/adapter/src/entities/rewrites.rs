@@ -225,10 +225,12 @@ async fn select_rejected(
 ) -> Result<Vec<Rewrite>, Failure> {
     let mut rejected = Vec::new();
     for rewrite in rewrites {
-        let config = rewrite.config.as_object().cloned().unwrap_or_default();
-        let errors = api
-            .validate(&json!({"name": plugin.as_str(), "config": config}))
-            .await?;
+        let mut body = json!({"name": plugin.as_str()});
+        // Kong rejects even an empty `config` if the schema declares none.
+        if rewrite.config.is_object() {
+            body["config"] = rewrite.config.clone();
+        }
+        let errors = api.validate(&body).await?;
         // Kong rejects the name of a plugin that it does not run yet.
         if errors.contains_key("name") {
             break;

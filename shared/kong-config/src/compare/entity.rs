@@ -46,6 +46,7 @@ pub(super) fn build_body(
     }
 
     body.extend(entry.choose_unknown_fields(live));
+    wanted.schema.drop_undeclared_config(&mut body);
     body
 }
 

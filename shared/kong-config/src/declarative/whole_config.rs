@@ -44,4 +44,5 @@ pub(super) fn fit_row(schema: &Schema, row: &mut Map<String, Value>) {
         row.shift_remove(IGNORE);
     }
     row.insert("config".to_owned(), config.into());
+    schema.drop_undeclared_config(row);
 }

@@ -134,6 +134,12 @@ pub fn remove_foreign_fields(config: &mut Value, own: &Schema, other: &Schema) -
     removed
 }
 
+/// Whether the plugin surely declares no `config`.
+pub fn lacks_config(plugin: &StagedPlugin<'_>) -> bool {
+    let schema = plugin.schema.as_ref();
+    schema.is_some_and(|schema| !may_have_field(schema, "config"))
+}
+
 /// The schema comes from the linter, which only simulates some of Kong's modules. The parts that
 /// depend on those may have any field.
 fn may_have_field(schema: &Schema, path: &str) -> bool {

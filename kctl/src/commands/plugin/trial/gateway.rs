@@ -151,6 +151,20 @@ pub fn list_configs_mut<'a>(gateway: &'a mut Value, plugin: &str) -> Vec<&'a mut
         .collect()
 }
 
+/// Kong rejects even an empty `config` for a plugin that declares none.
+pub fn drop_undeclared_configs(gateway: &mut Value, plugins: &[StagedPlugin<'_>]) {
+    for plugin in plugins.iter().filter(|plugin| fields::lacks_config(plugin)) {
+        for entity in list_mut(gateway, "plugins") {
+            if entity["name"] == plugin.name().as_str()
+                && entity["config"] == json!({})
+                && let Value::Object(fields) = entity
+            {
+                fields.shift_remove("config");
+            }
+        }
+    }
+}
+
 /// The entities of this kind at the top.
 pub fn list<'a>(gateway: &'a Value, kind: &str) -> &'a [Value] {
     gateway[kind].as_array().map_or(&[], Vec::as_slice)

@@ -54,6 +54,7 @@ impl<'a> Prepared<'a> {
             },
         };
         gateway::fill_in_protocols(&mut plan.document);
+        gateway::drop_undeclared_configs(&mut plan.document, &staged.plugins);
         plan::leave_out_missing_plugins(&mut plan, |name| {
             staged.find(name).is_some() || kong.dialect.bundles(name)
         });
@@ -142,6 +143,7 @@ impl<'a> Prepared<'a> {
                 removed.extend(fields::remove_foreign_fields(config, schema, other_schema));
             }
         }
+        gateway::drop_undeclared_configs(&mut self.plan.document, &self.staged.plugins);
         self.setup.document.clone_from(&self.plan.document);
         removed
     }

@@ -98,6 +98,9 @@ fn strip_loader_prefixes(mut reason: &str) -> &str {
 fn suggest_fields(plugin: &StagedPlugin<'_>, config: &Value) -> String {
     const COMMAND: &str = "kctl plugin try … FIELD=VALUE";
 
+    if fields::lacks_config(plugin) {
+        return "its schema has no `config`, so give it no fields".into();
+    }
     if let Some(schema) = &plugin.schema
         && let Some(correction) = fields::suggest_correction(schema, "config", config)
     {

@@ -13,7 +13,7 @@ use kctl_kong::installation::cli::Cli;
 use kctl_kong::process::ProcessTree;
 use kctl_kong::scratch::rehearsal::{Confinement, GoPlugin, Rehearser, name_lua_modules};
 use kctl_kong::servers::Server;
-use kctl_kong_config::fit::fit;
+use kctl_kong_config::fit::fit_entity;
 use kctl_kong_config::ordering;
 use kctl_kong_config::schema::Schema;
 use kctl_rehearsal::compare::add_documents;
@@ -114,10 +114,8 @@ impl Kong {
 pub(super) fn fit_to_schemas(mut document: Value, schemas: &BTreeMap<String, Schema>) -> Value {
     let entities = document.get_mut("plugins").and_then(Value::as_array_mut);
     for entity in entities.into_iter().flatten() {
-        if let Some(schema) = entity["name"].as_str().and_then(|name| schemas.get(name))
-            && let Some(Value::Object(config)) = entity.get_mut("config")
-        {
-            fit(schema, config);
+        if let Some(schema) = entity["name"].as_str().and_then(|name| schemas.get(name)) {
+            fit_entity(schema, entity);
         }
     }
     document

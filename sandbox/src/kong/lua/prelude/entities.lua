@@ -152,7 +152,8 @@ local made = setmetatable({}, { __mode = "k" })
 -- The schema for entities of one plugin, whose own schema is `own`.
 function M.plugin_schema(own)
   if not made[own] then
-    local replaced = { config = { type = "record", required = true, fields = {} } }
+    -- Without a `config` of the plugin's own, the field stays abstract, and Kong rejects every value but null.
+    local replaced = {}
     for _, entry in ipairs(own.fields) do
       local name, field = next(entry)
       replaced[name] = field

@@ -130,7 +130,7 @@ impl Config {
     /// # Errors
     /// `CONFIG_INVALID`, `INSECURE_ADDRESS`, `ADDRESS_INVALID`.
     pub fn load(path: &Path) -> Result<Self, Fault> {
-        let text = std::fs::read_to_string(path).map_err(|e| read_error(path, &e))?;
+        let text = kctl_net::file::read_settings(path).map_err(|e| read_error(path, &e))?;
         let mut config: Self = toml::from_str(&text).map_err(|e| syntax_error(path, &text, e))?;
 
         // A join token names the members to ask, so it stands in for `join`. A file with several
@@ -237,7 +237,8 @@ impl Config {
             ));
         }
 
-        let text = std::fs::read_to_string(path).map_err(|e| key_file_error(e.to_string()))?;
+        let text =
+            kctl_net::file::read_settings(path).map_err(|e| key_file_error(e.to_string()))?;
         parse_sealing_keys(&text).ok_or_else(|| {
             key_file_error(
                 "each line must have 64 hex digits; create them with: openssl rand -hex 32".into(),

@@ -71,7 +71,7 @@ impl Context {
         let trusted = match self.ca.as_deref() {
             None => String::new(),
             Some(pem) if pem.trim_start().starts_with("-----BEGIN") => pem.to_owned(),
-            Some(path) => std::fs::read_to_string(path).map_err(|e| {
+            Some(path) => kctl_net::file::read_settings(path).map_err(|e| {
                 Fault::new(
                     Code::CERTIFICATE_INVALID,
                     format!("cannot read {path}: {e}"),
@@ -135,7 +135,7 @@ pub fn invalid_config(path: &Path, why: impl std::fmt::Display) -> Fault {
 
 /// The text of the configuration file; empty if there is no file yet.
 fn read_text(path: &Path) -> Result<String, Fault> {
-    match std::fs::read_to_string(path) {
+    match kctl_net::file::read_settings(path) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(String::new()),
         read => read.map_err(|e| invalid_config(path, format!("cannot read it: {e}"))),
     }

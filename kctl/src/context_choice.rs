@@ -59,7 +59,7 @@ pub fn token_from_environment() -> Result<Option<String>, Fault> {
     let Some(path) = std::env::var_os("KCTL_TOKEN_FILE").filter(|path| !path.is_empty()) else {
         return Ok(None);
     };
-    let token = std::fs::read_to_string(&path).map_err(|e| {
+    let token = kctl_net::file::read_settings(&path).map_err(|e| {
         Fault::new(
             Code::CONFIG_INVALID,
             format!("cannot read {}: {e}", Path::new(&path).display()),

@@ -196,7 +196,7 @@ impl Config {
     /// # Errors
     /// `CONFIG_INVALID`, `INSECURE_ADDRESS`, `ADDRESS_INVALID`.
     pub fn load(path: &Path) -> Result<Self, Fault> {
-        let text = std::fs::read_to_string(path)
+        let text = kctl_net::file::read_settings(path)
             .map_err(|e| invalid(format!("cannot read {}: {e}", path.display())))?;
         let mut config = Self::parse(&text, path)?;
         if let Some(safe) = relocation::choose_safe_lua_dir(&config.lua_dir, &config.state_dir) {

@@ -48,8 +48,8 @@ pub(crate) fn invalid(why: impl fmt::Display) -> Fault {
 }
 
 fn read_file(key: &str, path: &Path) -> Result<String, Fault> {
-    let text =
-        std::fs::read_to_string(path).map_err(|e| invalid(format!("cannot read {key}: {e}")))?;
+    let text = kctl_net::file::read_settings(path)
+        .map_err(|e| invalid(format!("cannot read {key}: {e}")))?;
     Ok(text.trim_start_matches(BYTE_ORDER_MARK).into())
 }
 

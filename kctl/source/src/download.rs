@@ -9,6 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use kctl_net::http;
+use kctl_package::limits::MAX_ARTIFACT;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
@@ -286,7 +287,10 @@ pub fn file_name(url: &Url) -> Option<String> {
 
 /// Checks a file against --sha256.
 pub fn check_file_digest(path: &Path, expected: Digest) -> Result<(), Fault> {
-    let bytes = std::fs::read(path).map_err(|e| {
+    let bytes = kctl_net::file::read(path, MAX_ARTIFACT).map_err(|e| {
+        if e.kind() == std::io::ErrorKind::FileTooLarge {
+            return too_large_error(&path.to_string_lossy(), MAX_ARTIFACT);
+        }
         Fault::at_path(Code::SOURCE_UNREADABLE, path, e)
             .hint("--sha256 works only with one file: a rock or an archive")
     })?;

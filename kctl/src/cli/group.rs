@@ -60,7 +60,7 @@ fn parse_secret_fields(text: &str) -> Result<SecretFields, String> {
 
 /// Reads a key from a file, or the text as a key.
 fn read_public_key(text: &str) -> Result<String, String> {
-    let read = std::fs::read_to_string(text).unwrap_or_else(|_| text.to_owned());
+    let read = kctl_net::file::read_settings(text).unwrap_or_else(|_| text.to_owned());
     signature::parse_public_key(&read).map_err(|fault| fault.message)
 }
 

@@ -88,13 +88,18 @@ pub(crate) async fn run(
     )
 }
 
+/// Enough for about two million records.
+const MAX_FILE_BYTES: u64 = 1 << 30;
+
 /// Reads the output of `kctl audit -o json` (one array) or `-o jsonl` (a record on each line).
 fn read_records(path: &Path) -> Outcome<Vec<AuditRecord>> {
     let read_error = |why: String| {
         Fault::at_path(Code::AUDIT_UNREADABLE, path, why)
             .hint("name a file that kctl audit -o jsonl wrote")
     };
-    let text = std::fs::read_to_string(path).map_err(|e| read_error(e.to_string()))?;
+    let text = kctl_net::file::read(path, MAX_FILE_BYTES)
+        .and_then(kctl_net::file::decode)
+        .map_err(|e| read_error(e.to_string()))?;
     if text.trim_start().starts_with('[') {
         return Ok(serde_json::from_str(&text).map_err(|e| read_error(e.to_string()))?);
     }

@@ -7,6 +7,7 @@ pub mod token;
 
 use std::io::IsTerminal as _;
 
+use kctl_net::file;
 use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::{CallerView, LoginRequest, LogoutRequest, NewToken};
 
@@ -70,7 +71,8 @@ fn read_token(token: Option<String>) -> Outcome<String> {
     if std::io::stdin().is_terminal() {
         return Ok(confirmation::ask("Token: ")?);
     }
-    Ok(std::io::read_to_string(std::io::stdin())?.trim().to_owned())
+    let bytes = file::read_stream(std::io::stdin(), file::MAX_SETTINGS_BYTES)?;
+    Ok(file::decode(bytes)?.trim().to_owned())
 }
 
 /// Logs in, and stores the token, the cluster's authorities and its members as a context.
@@ -103,7 +105,7 @@ pub(crate) async fn login(global: &Global, args: LoginArgs) -> Outcome {
         current_name
     };
     let ca = match args.ca_file {
-        Some(path) => Some(std::fs::read_to_string(path)?),
+        Some(path) => Some(file::read_settings(path)?),
         // The token may not name the authority that an earlier login has stored.
         None => contexts
             .get(&name)

@@ -2,7 +2,6 @@
 //!
 //! The paths that it finds are stored in local.toml, so that later commands need no `--conf`.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use kctl_doctor::discovery::{self, Installation};
@@ -34,7 +33,7 @@ pub(crate) async fn find(
 ) -> Outcome<(Config, DirectoryLock)> {
     let path = directory.config();
     let text = if path.exists() {
-        fs::read_to_string(&path)?
+        kctl_net::file::read_settings(&path)?
     } else {
         NEW_CONFIG.to_owned()
     };

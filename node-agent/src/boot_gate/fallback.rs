@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use async_trait::async_trait;
 use kctl_agent_core::ledger_state::LedgerState;
 use kctl_net::blob::Blob;
+use kctl_package::limits::MAX_TOTAL_BYTES;
 use kctl_package::{Package, hash_tree};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -71,7 +72,8 @@ impl Fallback {
 }
 
 fn read_manifest(dir: &Path) -> Result<Manifest, String> {
-    let text = fs::read(dir.join(MANIFEST)).map_err(|error| error.to_string())?;
+    let text = kctl_net::file::read(dir.join(MANIFEST), MAX_TOTAL_BYTES)
+        .map_err(|error| error.to_string())?;
     serde_json::from_slice(&text).map_err(|error| error.to_string())
 }
 

@@ -9,7 +9,7 @@
 //!    variables ([`KongSettings::start_variables`]).
 
 use std::collections::BTreeSet;
-use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use kctl_conf_editor::kong_conf::{KongConf, servers};
@@ -179,12 +179,13 @@ fn may_be_changed_for_plugin(key: &str) -> bool {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, Fault> {
-    fs::read(path).map_err(|error| {
-        let is_missing = error.kind() == std::io::ErrorKind::NotFound;
-        let code = if is_missing {
-            Code::CONF_MISSING
-        } else {
-            Code::CONF_UNREADABLE
+    kctl_net::file::read(path, kctl_conf_editor::kong_conf::MAX_BYTES as u64).map_err(|error| {
+        let code = match error.kind() {
+            ErrorKind::NotFound => Code::CONF_MISSING,
+            ErrorKind::FileTooLarge => {
+                return Fault::at_path(Code::CONF_TOO_LARGE, path, error).hint("check the path");
+            }
+            _ => Code::CONF_UNREADABLE,
         };
         Fault::new(code, format!("cannot read {}: {error}", path.display()))
             .hint("mount the file so that the container's user can read it")

@@ -7,7 +7,6 @@
 //! Before Kong starts, the *boot gate* asks a member of the control plane for the node's plugins. A
 //! *fallback* directory supplies plugins if no member answers.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -294,7 +293,7 @@ pub fn value_or_file(variables: &Variables, name: &str) -> Result<Option<String>
         (Some(_), Some(_)) => {
             Err(invalid(format!("both {name} and {name}_FILE are set")).hint("unset one"))
         }
-        (None, Some(file)) => match fs::read_to_string(file) {
+        (None, Some(file)) => match kctl_net::file::read_settings(file) {
             Ok(text) => Ok(Some(text.trim_end().to_owned()).filter(|text| !text.is_empty())),
             Err(error) => Err(invalid(format!("{name}_FILE: cannot read {file}: {error}"))
                 .hint("mount the file so that the container's user can read it")),
@@ -313,7 +312,7 @@ fn parse_bool(name: &str, value: &str) -> Result<bool, Fault> {
 
 fn read_table(file: &Path) -> Result<Table, Fault> {
     let shown = file.display();
-    let text = fs::read_to_string(file)
+    let text = kctl_net::file::read_settings(file)
         .map_err(|error| invalid(format!("cannot read {shown}: {error}")))?;
     text.parse()
         .map_err(|error| invalid(format!("{shown}: {error}")))

@@ -36,6 +36,7 @@ use std::sync::Arc;
 
 pub use self::gateway::read_gateway;
 pub use self::problem::{DeckProblem, FilePosition};
+pub use self::text::MAX_FILE_BYTES;
 pub use self::write::{to_plugin_fields, write, write_requirements};
 
 use self::budget::Budget;

@@ -1,14 +1,59 @@
-//! Replaces files atomically and durably: write a temporary file, sync it, rename it, sync the
-//! directory.
+//! Reads a user's files up to a limit, and replaces files atomically and durably: write a temporary
+//! file, sync it, rename it, sync the directory.
 //!
 //! The agent's module `durable` has its own copy of these steps, because tests interrupt them.
 
 use std::fs::{File, Permissions};
-use std::io;
+use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use tempfile::NamedTempFile;
+
+const MIB: u64 = 1 << 20;
+/// The limit for settings, tokens, keys and certificates. A bundle of all public authorities has
+/// less than a tenth of it.
+pub const MAX_SETTINGS_BYTES: u64 = 4 * MIB;
+
+/// Reads a file, a pipe or a device of at most `limit` bytes. A larger file is not read at all.
+///
+/// # Errors
+/// Those of the file system, and [`io::ErrorKind::FileTooLarge`].
+pub fn read(path: impl AsRef<Path>, limit: u64) -> io::Result<Vec<u8>> {
+    read_open(&File::open(path)?, limit)
+}
+
+/// As [`read`], for a file that is open.
+pub fn read_open(file: &File, limit: u64) -> io::Result<Vec<u8>> {
+    check_size(file.metadata()?.len(), limit)?;
+    read_stream(file, limit)
+}
+
+/// As [`read`], for input of unknown size. It stops at the first byte past the limit.
+pub fn read_stream(stream: impl Read, limit: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    stream.take(limit + 1).read_to_end(&mut bytes)?;
+    check_size(bytes.len() as u64, limit)?;
+    Ok(bytes)
+}
+
+/// As [`read`], for a text of at most [`MAX_SETTINGS_BYTES`].
+pub fn read_settings(path: impl AsRef<Path>) -> io::Result<String> {
+    read(path, MAX_SETTINGS_BYTES).and_then(decode)
+}
+
+/// Takes the bytes that were read for a text in UTF-8.
+pub fn decode(bytes: Vec<u8>) -> io::Result<String> {
+    String::from_utf8(bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+}
+
+fn check_size(size: u64, limit: u64) -> io::Result<()> {
+    if size <= limit {
+        return Ok(());
+    }
+    let message = format!("the file is larger than {} MiB", limit / MIB);
+    Err(io::Error::new(io::ErrorKind::FileTooLarge, message))
+}
 
 /// Replaces `path` by a file that `fill` writes. It is created with `mode`, less the umask.
 ///

@@ -8,7 +8,7 @@
 //! - [`endpoint`]: which addresses may be bound or dialled.
 //! - [`http`]: HTTP clients, for Kong's Admin API and for downloads.
 //! - [`cookies`]: the cookies of a browser's request.
-//! - [`file`], [`disk`]: atomic writes; free space.
+//! - [`file`], [`disk`]: limited reads and atomic writes; free space.
 //! - [`blob`]: artifacts in transit, in memory or in a file.
 //! - [`daemon`]: command line, log and signals of a member or an agent.
 //!

@@ -69,7 +69,7 @@ pub fn is_host(text: &str) -> bool {
 /// # Errors
 /// `CERTIFICATE_INVALID`.
 pub fn read(path: &Path) -> Result<String, Fault> {
-    std::fs::read_to_string(path).map_err(|e| {
+    crate::file::read_settings(path).map_err(|e| {
         Fault::new(
             Code::CERTIFICATE_INVALID,
             format!("cannot read {}: {e}", path.display()),

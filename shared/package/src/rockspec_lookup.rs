@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use kctl_shared::fault::Fault;
 
-use super::error::read_error;
+use super::error::{file_too_large, read_error};
 use super::layout::MAX_ROCKSPECS;
 use super::limits::MAX_FILE_BYTES;
 use super::path::ENTRY_POINTS;
@@ -35,6 +35,10 @@ pub(super) fn read_with_source_dir(
 ) -> Result<(PathBuf, RockspecFile), Fault> {
     let to_fault = |e| read_error(&e, &rockspec.to_string_lossy());
     let real_path = fs::canonicalize(rockspec).map_err(to_fault)?;
+    let size = fs::metadata(&real_path).map_err(to_fault)?.len();
+    if size > MAX_FILE_BYTES {
+        return Err(file_too_large(&rockspec.to_string_lossy(), size));
+    }
     let file = read(&real_path, lua).map_err(to_fault)?;
     let rockspec_dir = real_path.parent().unwrap_or(Path::new("/")).to_path_buf();
     let source_dir = file

@@ -51,7 +51,7 @@ impl Credentials {
             Fault::at_path(Code::CONFIG_INVALID, file, why)
                 .hint("a file of [rocks.credentials] has one line: USER:PASSWORD, or a token")
         };
-        let text = std::fs::read_to_string(file).map_err(|e| invalid(e.to_string()))?;
+        let text = kctl_net::file::read_settings(file).map_err(|e| invalid(e.to_string()))?;
         let secret = text.trim_start_matches('\u{feff}').trim();
         if secret.is_empty() || secret.contains(char::is_control) {
             return Err(invalid("it is empty or has several lines".into()));

@@ -82,7 +82,8 @@ fn read_lock_file(path: Option<&Path>) -> Result<Option<LockFile>, Fault> {
         return Ok(None);
     };
     let label = format!("the lock {}", path.display());
-    let lock = parse_lock(&label, std::fs::read(path).map_err(|e| e.to_string()))?;
+    let bytes = kctl_net::file::read(path, kctl_net::file::MAX_SETTINGS_BYTES);
+    let lock = parse_lock(&label, bytes.map_err(|e| e.to_string()))?;
     Ok(Some(LockFile {
         label,
         lock,

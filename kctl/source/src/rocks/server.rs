@@ -7,7 +7,6 @@
 //! A *manifest* is the file in which a server lists its rocks. A *bundle* is an archive of rocks;
 //! once unpacked, it is read like a directory. [`super::servers`] chooses which server to ask.
 
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use kctl_rocks::{MAX_MANIFEST, Manifest};
@@ -336,12 +335,11 @@ fn join(base: &Url, name: &str) -> Url {
 }
 
 pub(super) fn read_local_file(path: &Path, limit: u64) -> Result<Vec<u8>, Failure> {
-    let mut bytes = Vec::new();
-    match std::fs::File::open(path).and_then(|file| file.take(limit + 1).read_to_end(&mut bytes)) {
-        Ok(length) if length as u64 > limit => {
+    match kctl_net::file::read(path, limit) {
+        Err(e) if e.kind() == std::io::ErrorKind::FileTooLarge => {
             Err(FailureKind::Refused.of(download::too_large_error(&path.to_string_lossy(), limit)))
         }
-        Ok(_) => Ok(bytes),
+        Ok(bytes) => Ok(bytes),
         Err(e) => {
             let fault = Fault::at_path(Code::SOURCE_UNREADABLE, path, &e);
             let kind = if e.kind() == std::io::ErrorKind::NotFound {

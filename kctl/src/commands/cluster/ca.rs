@@ -30,7 +30,7 @@ async fn rotate(ctx: &CommandContext, args: RotateArgs) -> Outcome {
         reason,
     } = args;
     let read_or_empty = |file: Option<PathBuf>| {
-        file.map(std::fs::read_to_string)
+        file.map(kctl_net::file::read_settings)
             .transpose()
             .map(Option::unwrap_or_default)
     };

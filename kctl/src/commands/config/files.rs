@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, Read as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use kctl_kong_config::deck::{
@@ -261,10 +261,9 @@ fn list_files(root: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 fn read_file_or_stdin(path: &Path) -> io::Result<Vec<u8>> {
-    if path != Path::new("-") {
-        return std::fs::read(path);
+    if path == Path::new("-") {
+        kctl_net::file::read_stream(io::stdin(), deck::MAX_FILE_BYTES)
+    } else {
+        kctl_net::file::read(path, deck::MAX_FILE_BYTES)
     }
-    let mut bytes = Vec::new();
-    io::stdin().lock().read_to_end(&mut bytes)?;
-    Ok(bytes)
 }

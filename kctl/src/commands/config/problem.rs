@@ -75,14 +75,18 @@ impl From<Fault> for ProblemOutput {
 
 impl ProblemOutput {
     pub fn from_read_error(file: String, error: &std::io::Error) -> Self {
+        let (message, hint) = match error.kind() {
+            std::io::ErrorKind::FileTooLarge => (error.to_string(), "split the file"),
+            _ => (format!("cannot read the file: {error}"), "check the path"),
+        };
         Self {
             code: Code::CONFIG_FILE_INVALID,
-            message: format!("cannot read the file: {error}"),
+            message,
             place: FilePosition {
                 file,
                 ..FilePosition::default()
             },
-            hint: "check the path".into(),
+            hint: hint.into(),
             awaits_deck: false,
         }
     }

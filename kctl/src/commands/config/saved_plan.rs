@@ -232,6 +232,9 @@ pub fn save(path: &Path, files: &Files, plugin_changes: &PluginChanges, plan: &P
     Ok(file::create(path, 0o600, &text).map_err(write_error)?)
 }
 
+/// A plan has the old and the new values of decK files, and so may be larger than they are.
+const MAX_PLAN_BYTES: u64 = 256 << 20;
+
 /// # Errors
 /// `CONFIG_PLAN_INVALID`.
 pub fn load(path: &Path) -> Result<SavedPlan, Fault> {
@@ -239,7 +242,7 @@ pub fn load(path: &Path) -> Result<SavedPlan, Fault> {
         Fault::at_path(Code::CONFIG_PLAN_INVALID, path, why)
             .hint("make a plan: kctl diff -f FILE --plan-out PLAN")
     };
-    let text = std::fs::read(path).map_err(|e| invalid(e.to_string()))?;
+    let text = kctl_net::file::read(path, MAX_PLAN_BYTES).map_err(|e| invalid(e.to_string()))?;
     let plan: SavedPlan =
         serde_json::from_slice(&text).map_err(|e| invalid(format!("not a plan of kctl: {e}")))?;
     if [COMPARISON_FORMAT, FORECAST_FORMAT].contains(&plan.kctl_plan) {

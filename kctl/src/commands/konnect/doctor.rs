@@ -73,7 +73,7 @@ pub(crate) async fn compare_local(facts: &Facts) -> Comparison {
     for (plugin, files) in &facts.plugins {
         if let Some(path) = files.schemas.first()
             && path.is_file()
-            && let Ok(text) = std::fs::read_to_string(path)
+            && let Ok(text) = kctl_net::file::read_settings(path)
         {
             schemas.insert(plugin.clone(), Some(text));
         }

@@ -76,7 +76,7 @@ fn read_token() -> Result<String, Fault> {
         None => Ok(String::new()),
         Some(TokenSource::Text(text)) => Ok(text.clone()),
         // The message omits the path, which may be a misplaced token.
-        Some(TokenSource::File(path)) => std::fs::read_to_string(path).map_err(|error| {
+        Some(TokenSource::File(path)) => kctl_net::file::read_settings(path).map_err(|error| {
             let message = format!("cannot read the file of {TOKEN_FILE}: {error}");
             Fault::new(Code::CONFIG_INVALID, message).hint(format!("correct {TOKEN_FILE}"))
         }),

@@ -125,7 +125,8 @@ fn read_rock(path: &Path) -> Result<(RockFile, Vec<u8>), Fault> {
     };
     let file = RockFile::parse(&format!("{}-{}.{extension}", info.name, info.version))
         .ok_or_else(not_a_rock)?;
-    let bytes = fs::read(path).map_err(|e| Fault::at_path(Code::SOURCE_UNREADABLE, path, e))?;
+    let bytes = kctl_net::file::read(path, kctl_package::limits::MAX_ARTIFACT)
+        .map_err(|e| Fault::at_path(Code::SOURCE_UNREADABLE, path, e))?;
     Ok((file, bytes))
 }
 
@@ -144,16 +145,17 @@ fn load_manifests(directory: &Path) -> Outcome<Vec<(&'static str, Manifest)>> {
     for name in MANIFESTS {
         let path = directory.join(name);
         if path.exists() {
-            let manifest = Manifest::parse(&fs::read(&path)?).map_err(|why| {
-                Fault::new(
-                    Code::NOT_WRITTEN,
-                    format!(
-                        "{} is no manifest: {why}; nothing was changed",
-                        path.display()
-                    ),
-                )
-                .hint("delete it, and kctl lists the directory's rocks again")
-            })?;
+            let manifest = Manifest::parse(&kctl_net::file::read(&path, kctl_rocks::MAX_MANIFEST)?)
+                .map_err(|why| {
+                    Fault::new(
+                        Code::NOT_WRITTEN,
+                        format!(
+                            "{} is no manifest: {why}; nothing was changed",
+                            path.display()
+                        ),
+                    )
+                    .hint("delete it, and kctl lists the directory's rocks again")
+                })?;
             manifests.push((name, manifest));
         } else if REQUIRED_MANIFESTS.contains(&name) {
             manifests.push((name, new_manifest.clone()));

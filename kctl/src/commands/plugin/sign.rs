@@ -81,7 +81,7 @@ pub fn run(printer: &Printer, args: &SignArgs, source: &Source) -> Outcome {
 
 /// Reads the key. minisign asks for the password of a protected one, unless a variable has it.
 fn read_secret_key(path: &Path) -> Result<SecretKey, Fault> {
-    let text = fs::read_to_string(path).map_err(|e| signing_error(path.display(), e))?;
+    let text = kctl_net::file::read_settings(path).map_err(|e| signing_error(path.display(), e))?;
     if let Some(key) = parse_key_without_checksum(&text) {
         return Ok(key);
     }
@@ -170,7 +170,7 @@ pub fn find_signature(
 /// # Errors
 /// `SIGNING_FAILED`; `SIGNATURE_INVALID` if it was made for other files.
 pub fn read_signature(path: &Path, package: &Package) -> Result<String, Fault> {
-    let text = fs::read_to_string(path).map_err(|e| signing_error(path.display(), e))?;
+    let text = kctl_net::file::read_settings(path).map_err(|e| signing_error(path.display(), e))?;
     signature::check_subject(&text, &package.plugin, &package.digest()).map_err(|fault| Fault {
         message: format!("{}: {}", path.display(), fault.message),
         ..fault

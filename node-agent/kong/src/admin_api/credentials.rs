@@ -5,6 +5,7 @@
 use std::path::PathBuf;
 
 use kctl_host::guarded;
+use kctl_net::file;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use reqwest::header::HeaderValue;
@@ -45,7 +46,10 @@ impl Credentials {
         let unusable =
             |why: &dyn std::fmt::Display| Failure::at_path(Code::ADMIN_TOKEN_UNREADABLE, path, why);
 
-        let text = guarded::read_to_string(path).map_err(|e| unusable(&e))?;
+        let text = guarded::open(path)
+            .and_then(|opened| file::read_open(&opened, file::MAX_SETTINGS_BYTES))
+            .and_then(file::decode)
+            .map_err(|e| unusable(&e))?;
         let mut value =
             HeaderValue::from_str(text.trim()).map_err(|_| unusable(&"not a valid token"))?;
         value.set_sensitive(true);

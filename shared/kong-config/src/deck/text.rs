@@ -1,7 +1,7 @@
 //! Decodes the bytes of a file to text, whichever encoding and line ends its editor used.
 
 /// Larger files are rejected. Dumps of gateways with 100,000 routes are smaller.
-const MAX_BYTES: usize = 64 << 20;
+pub const MAX_FILE_BYTES: u64 = 64 << 20;
 
 #[derive(Debug, PartialEq)]
 pub(super) struct DecodeError {
@@ -12,7 +12,7 @@ pub(super) struct DecodeError {
 
 /// Decodes UTF-8 and UTF-16, with or without a byte order mark, and turns every line end into `\n`.
 pub(super) fn decode(bytes: &[u8]) -> Result<String, DecodeError> {
-    if bytes.len() > MAX_BYTES {
+    if bytes.len() as u64 > MAX_FILE_BYTES {
         return Err(DecodeError {
             line: 1,
             message: "the file is larger than 64 MiB",

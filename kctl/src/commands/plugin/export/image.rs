@@ -208,7 +208,7 @@ fn read_conf(path: &Path) -> Result<BTreeMap<String, String>, Fault> {
     if is_managed_by_kctl {
         return Ok(BTreeMap::new());
     }
-    let text = match fs::read(path) {
+    let text = match kctl_net::file::read(path, kctl_net::file::MAX_SETTINGS_BYTES) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
             eprintln!(
                 "▲ kong.env may override settings of {}, which is unreadable: {error}",

@@ -8,14 +8,16 @@
 //! {"item": 7}
 //! ```
 
-use std::fs;
-
+use kctl_net::file;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::probe::Probe;
 use serde_json::Value;
 
 use crate::cli::{ProbeArgs, TryArgs};
+
+/// Each probe holds a copy of the body, and the report has it again.
+const MAX_BODY_BYTES: u64 = 64 << 20;
 
 pub struct ProbeWithBody {
     pub head: Probe,
@@ -35,13 +37,15 @@ fn read_body(argument: &str) -> Result<String, Fault> {
     let Some(path) = argument.strip_prefix('@') else {
         return Ok(argument.to_owned());
     };
-    fs::read_to_string(path).map_err(|error| {
-        Fault::new(
-            Code::SOURCE_UNREADABLE,
-            format!("--probe-body: cannot read {path}: {error}"),
-        )
-        .hint("name a file with text in UTF-8")
-    })
+    file::read(path, MAX_BODY_BYTES)
+        .and_then(file::decode)
+        .map_err(|error| {
+            Fault::new(
+                Code::SOURCE_UNREADABLE,
+                format!("--probe-body: cannot read {path}: {error}"),
+            )
+            .hint("name a file with text in UTF-8")
+        })
 }
 
 /// The probe's own status, headers and body replace the shared ones.

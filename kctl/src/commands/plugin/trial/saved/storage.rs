@@ -19,7 +19,7 @@ const OPTION: &str = "--save";
 const MAX_MIB: usize = 32;
 const MAX_BYTES: usize = MAX_MIB << 20;
 /// Enough for the line with the version, after some comments.
-const HEAD_BYTES: usize = 8 << 10;
+const HEAD_BYTES: u64 = 8 << 10;
 /// No rock has such a name, so kctl must not look for one if the file is missing.
 const FILE_EXTENSIONS: [&str; 5] = ["yaml", "yml", "json", "snap", "txt"];
 /// The text files that can stand for a release.
@@ -44,16 +44,16 @@ pub fn read(path: &Path) -> Result<Behaviour, Fault> {
     let invalid = |problem: &str| {
         Fault::new(Code::BEHAVIOUR_FILE_INVALID, format!("{name} {problem}")).hint(RENEW_HINT)
     };
-    let bytes = read_up_to(path, MAX_BYTES + 1).map_err(|error| {
+    let bytes = kctl_net::file::read(path, MAX_BYTES as u64).map_err(|error| {
+        if error.kind() == io::ErrorKind::FileTooLarge {
+            return invalid(&format!("is larger than {MAX_MIB} MiB"));
+        }
         Fault::new(
             Code::SOURCE_UNREADABLE,
             format!("cannot read {name}: {error}"),
         )
         .hint(format!("to write it: kctl plugin try … --save {name}"))
     })?;
-    if bytes.len() > MAX_BYTES {
-        return Err(invalid(&format!("is larger than {MAX_MIB} MiB")));
-    }
     let text = String::from_utf8(bytes).map_err(|_| invalid("is not a text in UTF-8"))?;
     Behaviour::parse(&text).map_err(|error| match error {
         FileError::OtherKind => invalid("is neither a release nor a file of --save"),
@@ -101,13 +101,7 @@ pub fn write(path: &Path, behaviour: &Behaviour) -> Outcome {
 }
 
 fn read_head(path: &Path) -> io::Result<String> {
-    Ok(String::from_utf8_lossy(&read_up_to(path, HEAD_BYTES)?).into_owned())
-}
-
-fn read_up_to(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    File::open(path)?
-        .take(limit as u64)
-        .read_to_end(&mut bytes)?;
-    Ok(bytes)
+    File::open(path)?.take(HEAD_BYTES).read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }

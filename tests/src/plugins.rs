@@ -60,6 +60,21 @@ pub fn with_code(root: &Path, name: &str, version: &str, code: &str) -> PathBuf 
     )
 }
 
+/// A plugin whose schema declares no `config`.
+pub fn without_config(root: &Path, name: &str, version: &str) -> PathBuf {
+    let handler = format!(
+        "return {{ PRIORITY = 801, VERSION = '{version}', access = function() kong.log.debug('ran') end }}"
+    );
+    let schema = "return { name = 'NAME', fields = {} }";
+    write(
+        root,
+        &format!("{name}-{version}"),
+        name,
+        Some(&handler),
+        Some(schema),
+    )
+}
+
 /// Like [`with_code`], but the Kong of a rehearsal skips `code`. So a harmful release reaches a
 /// node, where the checks on live traffic must find it.
 pub fn with_live_code(root: &Path, name: &str, version: &str, code: &str) -> PathBuf {

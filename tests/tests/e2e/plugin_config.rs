@@ -509,3 +509,29 @@ fn deleting_only_a_suspended_configuration_names_no_undo() {
     assert_contains(&result, "Kong has revision");
     assert!(!result.contains("undo:"), "{result}");
 }
+
+#[test]
+fn with_a_database_a_plugin_without_a_config_is_rejected_before_the_write() {
+    let cluster = Cluster::start(1, 1);
+    cluster
+        .install(&plugins::without_config(cluster.temp(), "bare", "1.0.0"))
+        .ok();
+
+    let output = cluster.kctl(&["config", "set", "bare", "-y"]);
+    assert_eq!(output.code, 1, "{output:?}");
+    assert_contains(&output.stdout, "its schema has no field `config`");
+    assert_contains(&output.stdout, "nothing was changed");
+
+    // Kong itself has no way either.
+    let url = format!("{}/plugins", admin_url(&cluster));
+    for (body, error) in [
+        (json!({"name": "bare"}), "primary key violation"),
+        (
+            json!({"name": "bare", "config": {}}),
+            "abstract field was not specialized",
+        ),
+    ] {
+        let (_, answer) = request(Method::POST, &url, Some(body)).unwrap();
+        assert_contains(&answer.to_string(), error);
+    }
+}

@@ -161,6 +161,9 @@ impl Questions {
             kong.digest
         };
 
+        let unstorable = list_unstorable(&answer.comparison, kong);
+        answer.comparison.problems.extend(unstorable);
+
         // Only changes that have passed kctl's own checks go on to Kong's.
         let is_rejected = !answer.comparison.problems.is_empty();
         if is_rejected || answer.comparison.changes.is_empty() {
@@ -248,6 +251,27 @@ impl Questions {
         }
         Ok(problems)
     }
+}
+
+/// Kong's database demands a `config`, and Kong rejects any for a plugin that declares none. Its
+/// validator misses that, and the write would fail as a "primary key violation".
+fn list_unstorable(comparison: &Comparison, kong: &KongSnapshot) -> Vec<EntryProblem> {
+    let mut problems = Vec::new();
+    for change in &comparison.changes {
+        if !kong.declarative
+            && let Some(entry) = change.entry
+            && let Some(schema) = kong.schemas.get(&change.plugin)
+            && !schema.has_config
+        {
+            let message = format!(
+                "a Kong with a database cannot store {}, because its schema has no field `config`; \
+                 add {{ config = {{ type = \"record\", fields = {{}} }} }} to the fields in schema.lua",
+                change.plugin
+            );
+            problems.push(EntryProblem::new(Code::CONFIG_REJECTED, entry, "", message));
+        }
+    }
+    problems
 }
 
 /// Fails if a blind question would compare a value with a secret.

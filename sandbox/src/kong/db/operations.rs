@@ -134,6 +134,10 @@ impl Data {
 
     /// Inserts or replaces an entity, after checking its unique and foreign keys.
     pub fn put(&mut self, kind: &str, entity: Value) -> Result<Value, ApiError> {
+        // The column is `NOT NULL`, and Kong reports each such violation as one of the primary key.
+        if kind == "plugins" && entity["config"].is_null() {
+            return Err(ApiError::duplicate_key("id", id_of(&entity)));
+        }
         self.check_unique(kind, &entity)?;
         for field in ["route", "service", "consumer"] {
             self.check_reference(&entity, field)?;

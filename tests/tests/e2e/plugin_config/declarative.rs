@@ -274,3 +274,28 @@ fn a_release_and_the_file_change_together_and_go_back_together() {
     let backup = declarative_file(node).with_extension("yml.rolled-back");
     assert_eq!(fs::read_to_string(backup).unwrap(), owners_text);
 }
+
+#[test]
+fn a_plugin_without_a_config_is_configured_and_keeps_the_values_of_another_release() {
+    let cluster = start_cluster(&[SHOP_YAML]);
+    let node = cluster.node("kong-1");
+    let configured_header =
+        || cluster.entities(&node, "bare").unwrap()[0]["config"]["header"].clone();
+    cluster
+        .install(&plugins::without_config(cluster.temp(), "bare", "1.0.0"))
+        .ok();
+    cluster.kctl(&["config", "set", "bare", "-y"]).ok();
+    assert_eq!(configured_header(), json!(null));
+
+    cluster
+        .install(&plugins::working(cluster.temp(), "bare", "2.0.0"))
+        .ok();
+    cluster
+        .kctl(&["config", "set", "bare", "header=x-kept", "-y"])
+        .ok();
+    cluster
+        .kctl(&["plugin", "undo", "bare", "--all-nodes", "-y"])
+        .ok();
+    assert_eq!(configured_header(), json!(null));
+    assert!(read_file(&node).contains("x-kept"));
+}

@@ -114,3 +114,15 @@ fn an_error_of_kongs_sandbox_names_the_variable() {
     let source = plugins::with_code(temp.path(), "scripted", "1.0.0", code);
     try_plugin(&source, &[]).fails_with("KONG_UNTRUSTED_LUA_SANDBOX_REQUIRES=");
 }
+
+#[test]
+fn a_plugin_without_a_config_is_tried_and_compared() {
+    let temp = tempfile::tempdir().unwrap();
+    let bare = plugins::without_config(temp.path(), "bare", "1.0.0");
+    assert_contains(&try_plugin(&bare, &[]).ok(), "GET / → 200");
+    try_plugin(&bare, &["header=x-v"]).fails_with("its schema has no `config`");
+
+    let configurable = plugins::working(temp.path(), "bare", "2.0.0");
+    let against = format!("--against={}", bare.display());
+    try_plugin(&configurable, &["header=x-v", &against]).ok();
+}

@@ -206,7 +206,7 @@ function M.unset_optional(schema, record)
   for _, entry in ipairs(schema.fields or {}) do
     local name, field = next(entry)
     local value, inner = record[name], field.values or field.elements
-    if value == nil and field.required ~= true and not field.nilable then
+    if value == nil and field.required ~= true and not field.nilable and not field.abstract then
       record[name] = null
     elseif type(value) == "table" and field.type == "record" then
       M.unset_optional(field, value)

@@ -141,3 +141,25 @@ fn the_preview_of_a_removal_names_a_plugin_that_would_throw_at_its_start() {
     gateway.add_route("shop", json!({}));
     assert_contains(&cluster.kctl(&removal).ok(), "uncaught error in audit");
 }
+
+#[test]
+fn entities_that_kong_still_lacks_have_their_names_from_the_file() {
+    let gateway = start_gateway();
+    let file = gateway.cluster.temp().join("coming.json");
+    let route =
+        json!({"name": "refunds", "paths": ["/refunds"], "plugins": [{"name": "key-auth"}]});
+    let text = json!({
+        "_format_version": "3.0",
+        "services": [{"name": "bank", "host": "127.0.0.1", "plugins": [{"name": "cors"}], "routes": [route]}],
+        "consumers": [{"username": "zoe", "plugins": [{"name": "request-termination"}]}],
+    });
+    std::fs::write(&file, text.to_string()).unwrap();
+
+    let plan = gateway
+        .cluster
+        .kctl(&["diff", "-f", file.to_str().unwrap(), "--rehearse"])
+        .ok();
+    for place in ["route refunds", "service bank", "consumer zoe"] {
+        assert_contains(&plan, &format!("{place}: not rehearsed"));
+    }
+}

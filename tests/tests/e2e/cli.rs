@@ -473,3 +473,46 @@ fn a_development_cluster_names_the_process_that_does_not_start() {
     let line = format!("dev --detach --members 1 --nodes 1 --port {port}");
     kctl_offline(&Vec::from_iter(line.split(' '))).fails_with("member-1 has exited");
 }
+
+#[test]
+fn a_huge_file_or_an_endless_stream_is_rejected_for_its_size() {
+    let temp = tempfile::tempdir().unwrap();
+    let source = plugins::working(temp.path(), "probe", "1.0.0");
+    let source = source.to_str().unwrap();
+    // No machine could hold this sparse file in memory.
+    let huge = temp.path().join("huge.yaml");
+    std::fs::File::create(&huge)
+        .unwrap()
+        .set_len(1 << 40)
+        .unwrap();
+    let huge = huge.to_str().unwrap();
+    let body = format!("--probe-body=@{huge}");
+
+    for (args, code) in [
+        (
+            &["plugin", "try", source, "-f", huge][..],
+            "CONFIG_FILE_INVALID",
+        ),
+        (
+            &["plugin", "try", source, "-f", "/dev/zero"],
+            "CONFIG_FILE_INVALID",
+        ),
+        (
+            &["plugin", "try", source, "--probe=/", &body],
+            "SOURCE_UNREADABLE",
+        ),
+        (
+            &["plugin", "try", source, "--against", huge],
+            "BEHAVIOUR_FILE_INVALID",
+        ),
+        (
+            &["plugin", "sign", source, "--key", "/dev/zero"],
+            "SIGNING_FAILED",
+        ),
+        (&["audit", "verify", "--file", huge], "AUDIT_UNREADABLE"),
+    ] {
+        let output = kctl_offline(args);
+        assert!(output.stderr.contains(code), "{output:?}");
+        output.fails_with("is larger than");
+    }
+}

@@ -44,7 +44,7 @@ fn read_body(argument: &str) -> Result<String, Fault> {
                 Code::SOURCE_UNREADABLE,
                 format!("--probe-body: cannot read {path}: {error}"),
             )
-            .hint("name a file with text in UTF-8")
+            .hint("name a file with text in UTF-8, of at most 64 MiB")
         })
 }
 

@@ -1,4 +1,4 @@
-//! Writes the files that a command makes.
+//! Writes the files that a command makes, and reads the small ones that it is given.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -36,6 +36,13 @@ impl Target {
             Ok(Self::File(path.to_owned()))
         }
     }
+}
+
+/// Reads a certificate or a key.
+pub fn read_pem(path: &Path) -> Result<String, Fault> {
+    kctl_net::file::read_settings(path).map_err(|error| {
+        Fault::at_path(Code::IO, path, error).hint("name a file in the format PEM")
+    })
 }
 
 /// Writes to a path that the user gave with the flag `option`. It follows links, and replaces a

@@ -9,6 +9,7 @@ use std::io::IsTerminal as _;
 
 use kctl_net::file;
 use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{CallerView, LoginRequest, LogoutRequest, NewToken};
 
 use crate::cli::{AuthCommand, LoginArgs};
@@ -71,8 +72,11 @@ fn read_token(token: Option<String>) -> Outcome<String> {
     if std::io::stdin().is_terminal() {
         return Ok(confirmation::ask("Token: ")?);
     }
-    let bytes = file::read_stream(std::io::stdin(), file::MAX_SETTINGS_BYTES)?;
-    Ok(file::decode(bytes)?.trim().to_owned())
+    let bytes = file::read_stream(std::io::stdin(), file::MAX_SETTINGS_BYTES);
+    let text = bytes.and_then(file::decode).map_err(|error| {
+        Fault::new(Code::IO, format!("standard input: {error}")).hint("pass only the token")
+    })?;
+    Ok(text.trim().to_owned())
 }
 
 /// Logs in, and stores the token, the cluster's authorities and its members as a context.
@@ -105,7 +109,7 @@ pub(crate) async fn login(global: &Global, args: LoginArgs) -> Outcome {
         current_name
     };
     let ca = match args.ca_file {
-        Some(path) => Some(file::read_settings(path)?),
+        Some(path) => Some(crate::file::read_pem(&path)?),
         // The token may not name the authority that an earlier login has stored.
         None => contexts
             .get(&name)

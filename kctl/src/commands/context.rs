@@ -51,7 +51,7 @@ fn set(name: &str, endpoints: Vec<String>, ca_file: Option<PathBuf>) -> Outcome 
     }
     context.endpoints = endpoints;
     if let Some(ca_file) = ca_file {
-        context.ca = Some(kctl_net::file::read_settings(ca_file)?);
+        context.ca = Some(crate::file::read_pem(&ca_file)?);
     }
 
     let path = context::store(name, &context)?;

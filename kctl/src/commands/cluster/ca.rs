@@ -30,7 +30,7 @@ async fn rotate(ctx: &CommandContext, args: RotateArgs) -> Outcome {
         reason,
     } = args;
     let read_or_empty = |file: Option<PathBuf>| {
-        file.map(kctl_net::file::read_settings)
+        file.map(|path| crate::file::read_pem(&path))
             .transpose()
             .map(Option::unwrap_or_default)
     };

@@ -1426,6 +1426,8 @@ pub struct RehearsalReport {
     pub changed_lines: ::core::option::Option<ChangedLines>,
     #[prost(bool, tag = "7")]
     pub is_cut_short: bool,
+    #[prost(bool, tag = "8")]
+    pub none_passed: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangedLines {
@@ -1446,6 +1448,10 @@ pub struct LineRange {
     pub last: u32,
     #[prost(uint32, tag = "4")]
     pub count: u32,
+    #[prost(bool, tag = "5")]
+    pub is_removed: bool,
+    #[prost(bool, tag = "6")]
+    pub is_beyond_probes: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Difference {

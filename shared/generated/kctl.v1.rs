@@ -829,8 +829,11 @@ pub struct RehearsalView {
     #[prost(bool, tag = "9")]
     #[serde(default)]
     pub is_cut_short: bool,
+    /// Why the lack of differences means little, such as "no changed line ran". Empty if the release was really tested.
+    #[prost(string, tag = "10")]
+    pub untested: ::prost::alloc::string::String,
 }
-/// The lines of code that the new release adds or changes, and how many of them ran in the rehearsal.
+/// The lines of code that the new release adds, changes or removes, and how many of them ran in the rehearsal.
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangedLinesView {
@@ -855,6 +858,12 @@ pub struct LineRangeView {
     /// How many changed lines of code the range has.
     #[prost(uint32, tag = "4")]
     pub count: u32,
+    /// The lines are those of the former release, which did not run them either.
+    #[prost(bool, tag = "5")]
+    pub is_removed: bool,
+    /// Not the request decides whether they run, so `--probe` does not help.
+    #[prost(bool, tag = "6")]
+    pub is_beyond_probes: bool,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -862,7 +871,7 @@ pub struct DifferenceView {
     /// "failure" (it stops the upgrade), "warning" or "note".
     #[prost(string, tag = "1")]
     pub severity: ::prost::alloc::string::String,
-    /// "opened", "error", "hang", "denied", "status", "order", "target", "header" or "body".
+    /// "opened", "error", "hang", "denied", "status", "wait", "order", "target", "header", "body" or "output".
     #[prost(string, tag = "2")]
     pub kind: ::prost::alloc::string::String,
     /// Such as "route pay", "GET without credentials" and "401 → 200".

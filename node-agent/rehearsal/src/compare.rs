@@ -5,7 +5,7 @@
 //! |---|---|
 //! | Find the *noise*: results that vary even with the former release | `noise` |
 //! | Look for new errors outside of requests | `background` |
-//! | Compare each request | `requests`, `rounds`, `gaps` |
+//! | Compare each request | `requests`, `rounds`, `details`, `outputs`, `gaps` |
 //! | Find the *assumptions*: invented parts on which a change may depend | `evidence`, `history`, `blame` |
 //! | Decide whether the change stops the upgrade | `severity` |
 //! | Compare the order in which Kong calls the plugins | `order` |
@@ -33,6 +33,7 @@ mod lines;
 mod noise;
 mod order;
 mod outcome;
+mod outputs;
 pub(crate) mod parts;
 mod report;
 mod requests;
@@ -69,14 +70,8 @@ pub struct Verdict {
     pub reports: BTreeMap<PluginName, RehearsalReport>,
     /// The requests whose differences another run must check, by their position in the plan.
     pub suspects: BTreeSet<usize>,
-}
-
-impl Verdict {
-    pub fn has_failures(&self) -> bool {
-        self.reports
-            .values()
-            .any(|report| report.failures().next().is_some())
-    }
+    /// A second run of the new release must show some of these differences too.
+    pub needs_confirmation: bool,
 }
 
 /// Judges the upgrade of each plugin in `tasks`. A failure counts if every run in `new` shows it.
@@ -91,14 +86,33 @@ pub fn compare(
     for (plugin, task) in tasks {
         let findings = examine_runs(plugin, task.intended, plan, &noise, former, new);
         verdict.suspects.extend(findings.list_suspects(plan));
+        verdict.needs_confirmation |= findings.needs_confirmation(plan);
         let mut report = report::condense(findings, plan, &[plugin]);
         if let Some((former, new)) = former.first().zip(new.first()) {
             report.changed_lines = lines::measure(former, new, plugin.as_str());
+            report.none_passed = !has_passed_request(plan, plugin.as_str(), [former, new]);
         }
         report.is_cut_short = is_cut_short(former, new);
         verdict.reports.insert(plugin.clone(), report);
     }
     verdict
+}
+
+/// Whether either release has let one of the plugin's requests through, or served it. Many plugins
+/// let a browser's preflight pass before they do their work.
+fn has_passed_request(plan: &Plan, plugin: &str, runs: [&Run; 2]) -> bool {
+    let requests = plan.requests.iter().enumerate();
+    requests
+        .filter(|(_, request)| {
+            request.plugin.as_str() == plugin && request.head.method != "OPTIONS"
+        })
+        .flat_map(|(position, _)| runs.map(|run| run.exchanges_of(position)))
+        .flatten()
+        .map(Exchange::bypassed)
+        .any(|exchange| match exchange.answered_by() {
+            Some(_) => exchange.status().is_some_and(|status| status < 300),
+            None => exchange.route_id.is_some(),
+        })
 }
 
 fn is_cut_short(former: &[Run], new: &[Run]) -> bool {
@@ -133,12 +147,13 @@ fn examine_runs(
         })
     });
     let mut findings = findings_by_run
-        .reduce(Findings::demote_unconfirmed_failures)
+        .reduce(|findings, other| findings.confirm(other, plan))
         .unwrap_or_default();
     if intended.findings {
         findings.accept_failures();
     }
     findings.drop_gaps_beside_failures(plan);
+    findings.drop_outputs_beside_failures();
     findings
 }
 

@@ -7,8 +7,9 @@
 //! |---|---|
 //! | See what a request has shown | `observation`, `novelty`, `search` |
 //! | Collect values from the code and the configuration | `constants`, `configured`, `lua_pattern` |
-//! | List the variants of a parent | `inputs`, `choices`, `formats`, `offspring`, `upstream`, `service` |
+//! | List the variants of a parent | `inputs`, `choices`, `formats`, `sizes`, `offspring`, `upstream`, `service` |
 //! | Take the most promising variant that is safe to send | `queue`, `base`, `hazards` |
+//! | Repeat a request for a plugin that keeps state | `series` |
 //! | Turn it into a request | `recipe`, `text`, `assemble`, `fields` |
 //! | Show a request to people | `naming`, `command`, `keys_in_code` |
 
@@ -31,11 +32,13 @@ mod offspring;
 mod queue;
 mod recipe;
 mod search;
+mod series;
 mod service;
+mod sizes;
 mod text;
 mod upstream;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 
 pub use self::command::write_command;
@@ -44,6 +47,7 @@ pub use self::naming::{describe, measure};
 use self::queue::{Cost, MAX_COST, SHRINKING};
 use self::recipe::{Edit, Edits};
 use self::search::Search;
+pub use self::series::Series;
 use crate::plan::{Plan, Request};
 use crate::run::{Input, Run};
 use crate::stubs::Stage;
@@ -52,6 +56,8 @@ use crate::stubs::Stage;
 pub const MAX_VARIANTS: usize = 400;
 /// A change of configurations has less time, and mostly concerns a few inputs.
 const MAX_VARIANTS_FOR_CONFIGS: usize = 100;
+/// All series together have this share of the budget in addition.
+const SERIES_PERCENT: usize = 75;
 /// If a plugin calls a service, this share of the budget is saved for a denial of each configuration.
 const FALSE_FIELDS_PERCENT: usize = 14;
 /// And this share for the code that runs only after an approval.
@@ -71,6 +77,7 @@ pub struct Variant {
     base_name: Option<String>,
     /// A variant from a behaviour file has this in place of edits.
     saved_name: Option<String>,
+    pub(crate) series: Option<Series>,
 }
 
 impl Variant {
@@ -82,12 +89,14 @@ impl Variant {
             serial: None,
             base_name: None,
             saved_name: None,
+            series: None,
         }
     }
 
-    pub(crate) fn restore(base: usize, name: String) -> Self {
+    pub(crate) fn restore(base: usize, name: String, series: Option<Series>) -> Self {
         Self {
             saved_name: Some(name),
+            series,
             ..Self::of(base)
         }
     }
@@ -97,6 +106,14 @@ impl Variant {
         self.edits.iter().any(|(input, edit)| {
             inputs::is_of_client(input) && *input != Input::Method && edit.is_unusual()
         })
+    }
+
+    /// Its only edit, if that is exactly a value that the configuration lists as allowed.
+    pub(crate) fn find_allowed_value(&self) -> Option<&str> {
+        let [edit] = Vec::from_iter(self.edits.values())[..] else {
+            return None;
+        };
+        configured::read_allowed_value(edit.text().filter(|_| !edit.is_unusual())?)
     }
 
     /// The values that its edits take or derive from configurations and variables.
@@ -115,6 +132,10 @@ pub struct Explorer {
     stage: Stage,
     budget: usize,
     spent: usize,
+    /// How many more requests the series may send.
+    series_budget: usize,
+    /// The rest of the present series.
+    series: VecDeque<Request>,
     /// The search that waits for the result of the plan's last request.
     waiting: Option<usize>,
 }
@@ -136,14 +157,17 @@ impl Explorer {
         let searches = plugins
             .into_iter()
             .map(|plugin| Search::start(plan, plugin, [former, new]));
+        let budget = if plan.changes_configs() {
+            MAX_VARIANTS_FOR_CONFIGS
+        } else {
+            MAX_VARIANTS
+        };
         Self {
             searches: searches.collect(),
             stage: Stage::Refusal,
-            budget: if plan.changes_configs() {
-                MAX_VARIANTS_FOR_CONFIGS
-            } else {
-                MAX_VARIANTS
-            },
+            budget,
+            series_budget: budget * SERIES_PERCENT / 100,
+            series: VecDeque::new(),
             spent: 0,
             waiting: None,
         }
@@ -153,8 +177,13 @@ impl Explorer {
     /// `None` ends the exploration. It is enough if one of the runs has the variants.
     pub fn extend(&mut self, plan: &mut Plan, former: &Run, new: &Run) -> Option<usize> {
         let repeat = self.learn(plan, [former, new]);
-        let request = repeat.or_else(|| self.choose(plan))?;
-        self.spent += 1;
+        let request = repeat
+            .or_else(|| self.continue_series(plan))
+            .or_else(|| self.choose(plan))?;
+        match request.series() {
+            Some(series) => self.series_budget -= series.times,
+            None => self.spent += 1,
+        }
         plan.requests.push(request);
         Some(plan.requests.len() - 1)
     }
@@ -191,6 +220,15 @@ impl Explorer {
         let is_kept = search.learn_from_last(plan, runs);
         let request = plan.requests.last()?;
         (is_kept && self.spent < self.budget).then(|| request.clone())
+    }
+
+    fn continue_series(&mut self, plan: &Plan) -> Option<Request> {
+        for search in &mut self.searches {
+            if self.series.is_empty() {
+                self.series = search.take_series(plan, self.series_budget).into();
+            }
+        }
+        self.series.pop_front()
     }
 
     fn choose(&mut self, plan: &Plan) -> Option<Request> {

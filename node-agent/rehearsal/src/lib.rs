@@ -8,6 +8,7 @@
 //! | [`planner`] | Chooses routes and requests from these entities |
 //! | [`plan`] | Its result: a declarative configuration, and the requests |
 //! | [`run`] | What one Kong did with these requests |
+//! | [`outputs`] | What plugins sent, wrote and logged besides |
 //! | [`stubs`] | What the upstream and the services of plugins answer |
 //! | [`explore`] | Varies the requests and these answers, guided by what the plugin read and ran |
 //! | [`compare`] | Turns the runs of both sides into a report |
@@ -23,6 +24,7 @@ pub mod compare;
 pub mod entities;
 pub mod explore;
 mod matching;
+pub mod outputs;
 pub mod plan;
 pub mod planner;
 pub mod route_table;

@@ -14,6 +14,7 @@ use kctl_shared::probe::Probe;
 use kctl_shared::rehearsal::Gap;
 use serde_json::Value;
 
+use crate::explore::Series;
 use crate::run::{Input, Run};
 use crate::stubs::StubAnswers;
 
@@ -37,6 +38,10 @@ pub struct Plan {
     pub body_buffer_bytes: Option<usize>,
     /// What the plugins have read. A command turns off curl's own headers if they are among these.
     pub read_inputs: BTreeSet<Input>,
+    /// The consumers that configurations name, and that the gateway lacks.
+    pub absent_consumers: BTreeSet<String>,
+    /// The Kongs record no outputs and skip no waits, as when kctl 0.5.0 saved a behaviour.
+    pub omits_outputs: bool,
 }
 
 impl Plan {
@@ -179,6 +184,10 @@ pub enum Holder {
     NewlyDenied,
     /// The former `acl` denies its group, and the new one admits it.
     NewlyAdmitted,
+    /// It sends the credential in a less usual place.
+    Elsewhere,
+    /// Its token has this algorithm, as those of some real consumers do.
+    Signing(&'static str),
 }
 
 impl Request {
@@ -216,6 +225,21 @@ impl Request {
             && own.consumer_id == others.consumer_id
     }
 
+    pub fn series(&self) -> Option<&Series> {
+        self.variant.as_ref()?.series.as_ref()
+    }
+
+    /// How often it is sent in a row.
+    pub fn times(&self) -> usize {
+        self.series().map_or(1, |series| series.times)
+    }
+
+    /// Whether time passes after it, so that the plugins' timers run. The planner's requests and a
+    /// series must meet the state that earlier requests have left.
+    pub fn runs_timers(&self) -> bool {
+        self.variant.is_some() && self.series().is_none()
+    }
+
     pub fn is_probe(&self) -> bool {
         self.origin == Origin::Probe
     }
@@ -243,6 +267,8 @@ pub struct Sample {
     pub route_id: String,
     /// For the configuration of a consumer. Kong treats the request as that consumer's.
     pub consumer_id: Option<String>,
+    /// Another route has the same configuration and plugins.
+    pub is_spare: bool,
     /// How many equal configurations this sample covers. If they are tested on several routes, only
     /// the first sample counts them and the others have 0, so that a sum counts each once.
     pub configurations: u32,

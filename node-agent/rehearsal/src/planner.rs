@@ -121,6 +121,7 @@ pub async fn plan_change(source: &impl Source, change: &GatewayChange) -> Result
         routes: contents.describe_routes(&catalog),
         requests,
         coverage,
+        absent_consumers: contents.absent_consumers,
         ..Plan::default()
     })
 }
@@ -163,8 +164,9 @@ async fn plan_workspace(
         }
         if configurations_here > 0 {
             let configs = samples::list_usable(lookup.catalog, plugin, &mut gaps);
-            samples
-                .extend(samples::choose(lookup, plugin, &configs, MAX_SAMPLES, &mut gaps).await?);
+            let chosen = samples::choose(lookup, plugin, &configs, MAX_SAMPLES, &mut gaps).await?;
+            let spares = affected::find_spares(lookup, plugin, &configs, &chosen).await?;
+            samples.extend(chosen.into_iter().chain(spares));
             let probes = &tasks[plugin].probes;
             let requests = probes::plan(lookup, plugin, probes, &mut contents, &mut gaps).await?;
             probe_requests.extend(requests);
@@ -186,6 +188,7 @@ async fn plan_workspace(
         routes: contents.describe_routes(lookup.catalog),
         requests,
         coverage,
+        absent_consumers: contents.absent_consumers,
         // The caller adds the rest, because only it knows Kong's variables and ports.
         ..Plan::default()
     })
@@ -208,8 +211,15 @@ async fn plan_samples(
             Methods::All => visit.requests.as_slice(),
             Methods::First => visit.requests.get(..1).unwrap_or_default(),
         };
-        let attempts = logins.plan_attempts(sample, drafts).await;
-        requests.extend(list_requests(sample, visit.route.id(), attempts));
+        let mut sample = sample.clone();
+        let attempts = if logins.is_for_anonymous(&sample).await {
+            // Kong itself makes a request without credentials that consumer's.
+            sample.consumer_id = None;
+            drafts.iter().map(Attempt::without_credentials).collect()
+        } else {
+            logins.plan_attempts(&sample, drafts).await
+        };
+        requests.extend(list_requests(&sample, visit.route.id(), attempts));
     }
     contents.inventions = logins.inventions;
     requests
@@ -219,20 +229,27 @@ fn list_requests(choice: &Choice, route_id: &str, attempts: Vec<Attempt>) -> Vec
     let sample = Sample {
         route_id: route_id.to_owned(),
         consumer_id: choice.consumer_id.clone(),
+        is_spare: matches!(choice.methods, Methods::First),
         configurations: choice.configurations,
     };
     attempts
         .into_iter()
-        .map(|Attempt { draft, credentials }| Request {
-            plugin: choice.plugin.clone(),
-            origin: Origin::Generated(sample.clone()),
-            head: draft.to_head(),
-            body: draft.body().to_owned(),
-            is_https: draft.scheme == Scheme::Https,
-            credentials,
-            stubs: StubAnswers::default(),
-            variant: None,
-        })
+        .map(
+            |Attempt {
+                 draft,
+                 body,
+                 credentials,
+             }| Request {
+                plugin: choice.plugin.clone(),
+                origin: Origin::Generated(sample.clone()),
+                head: draft.to_head(),
+                body,
+                is_https: draft.scheme == Scheme::Https,
+                credentials,
+                stubs: StubAnswers::default(),
+                variant: None,
+            },
+        )
         .collect()
 }
 

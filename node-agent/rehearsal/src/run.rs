@@ -8,6 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::secret::KongText;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::outputs::Outputs;
 
 /// The record of one Kong, from its start to its end.
 #[derive(Clone, Debug, Default)]
@@ -28,6 +31,8 @@ pub struct Run {
     pub sources: BTreeMap<String, BTreeMap<String, SourceFile>>,
     /// The lines that ran outside of requests, also while modules loaded.
     pub background_lines: Lines,
+    /// Without those of timers that ran at a time of their own.
+    pub background_outputs: Outputs,
     /// Why the run lacks requests, if it does.
     pub early_end: Option<EarlyEnd>,
 }
@@ -81,6 +86,10 @@ pub enum Input {
     /// The plugin has tried to connect to a service.
     Service,
     ServiceField(String),
+    /// The plugin has a timer that waits for its time.
+    Timers,
+    /// The plugin has written to a shared dictionary, or to a variable that outlasts the request.
+    State,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -91,6 +100,8 @@ pub struct LoadedPlugin {
     pub version: String,
     /// The handler's `PRIORITY`, rounded down.
     pub priority: Option<i64>,
+    /// The defaults of a tested plugin's schema, in the form of its `config`.
+    pub defaults: Value,
 }
 
 /// One request on its way through Kong.
@@ -99,6 +110,8 @@ pub struct Exchange {
     pub answer: Answer,
     /// `None` if the request did not reach the upstream.
     pub upstream: Option<UpstreamRequest>,
+    /// Those of the tested plugins and their timers.
+    pub outputs: Outputs,
     /// `None` if no route matched, or if the worker could not tell any more.
     pub route_id: Option<String>,
     pub calls: Vec<Call>,
@@ -162,8 +175,11 @@ pub struct Call {
     pub has_answered: bool,
     /// An uncaught error, as Lua words it.
     pub error: Option<KongText>,
-    /// With an error: the texts in the plugin's configuration, including values from vaults.
+    /// With an error or an output: the texts in the plugin's configuration, including values from
+    /// vaults.
     pub secrets: Vec<String>,
+    /// The plugin's configuration names this consumer, which the node lacks.
+    pub absent_consumer: Option<String>,
     /// What the call used before it returned, answered or threw.
     pub needs: BTreeSet<Need>,
 }
@@ -218,6 +234,8 @@ pub enum Need {
     SharedValue,
     /// An environment variable that the node's Kong has, and a scratch Kong must not inherit.
     Variable,
+    /// A setting in `kong.configuration` that has another value on the node.
+    Setting,
 }
 
 impl Need {
@@ -233,6 +251,7 @@ impl Need {
             Self::Captures => "the captures of the route",
             Self::SharedValue => "a value from another plugin",
             Self::Variable => "a variable of the node's Kong",
+            Self::Setting => "a setting of the node's Kong",
         }
     }
 }
@@ -260,6 +279,13 @@ impl Exchange {
             Answer::Response { status, .. } => Some(status),
             Answer::Broken | Answer::TimedOut | Answer::Crashed => None,
         }
+    }
+
+    /// The consumer that the node lacks, if the plugin that needs it has failed the request.
+    pub fn find_absent_consumer(&self) -> Option<&str> {
+        let call = self.calls.iter().find(|call| call.has_answered)?;
+        let has_failed = self.status() == Some(500);
+        call.absent_consumer.as_deref().filter(|_| has_failed)
     }
 
     /// The plugin that answered in place of the upstream.

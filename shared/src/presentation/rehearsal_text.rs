@@ -23,8 +23,9 @@ use crate::spec::Failure;
 
 pub use self::change::{describe_rehearsed_change, is_among, summarize_change};
 pub use self::findings::{Finding, PROMPT, list_findings, list_findings_of};
-pub use self::lines::describe_lines_run;
-pub use self::summary::{describe_outcome, describe_warnings, qualify_success, summarize};
+pub use self::summary::{
+    describe_joint_outcome, describe_outcome, describe_warnings, qualify_success, summarize,
+};
 
 /// The failure with which the report stops the upgrade, if it does.
 pub fn describe_failure(plugin: &PluginName, report: &RehearsalReport) -> Option<Failure> {
@@ -83,7 +84,7 @@ pub fn accepting_word(kind: DifferenceKind) -> Option<&'static str> {
     match kind {
         DifferenceKind::Opened => Some("open"),
         DifferenceKind::Denied => Some("4xx"),
-        DifferenceKind::Hang => Some("slower"),
+        DifferenceKind::Hang | DifferenceKind::Wait => Some("slower"),
         _ => None,
     }
 }

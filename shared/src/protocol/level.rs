@@ -33,7 +33,8 @@ impl Level {
     /// 0.5.0: operations and revisions belong to changes, whose steps the leader starts; reports of
     /// rehearsals have changed lines, assumptions and commands.
     pub const SIX: Self = Self(6);
-    /// 0.6.0: a revision of configurations is a list of edits; repairs of drift are changes.
+    /// 0.6.0: a revision of configurations is a list of edits; repairs of drift are changes; reports of
+    /// rehearsals have outputs, removed lines, and whether a request passed.
     pub const SEVEN: Self = Self(7);
     /// The highest level of this build.
     pub const SUPPORTED: Self = Self::SEVEN;

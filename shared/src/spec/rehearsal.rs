@@ -53,9 +53,12 @@ pub struct RehearsalReport {
     /// The time limit ended the rehearsal, so another one may find more.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_cut_short: bool,
+    /// Both releases denied or failed every request, so their real work was not compared.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub none_passed: bool,
 }
 
-/// The lines of code that the new release adds or changes, and which of them ran.
+/// The lines of code that the new release adds, changes or removes, and which of them ran.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangedLines {
     pub total: u32,
@@ -76,6 +79,12 @@ pub struct LineRange {
     pub last: u32,
     /// How many changed lines of code it has.
     pub count: u32,
+    /// The lines are those of the former release, which did not run them either.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_removed: bool,
+    /// Not the request decides whether they run, but a service, a configuration or the phase.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_beyond_probes: bool,
 }
 
 impl RehearsalReport {
@@ -175,12 +184,16 @@ word_enum! {
         /// A request that passed is now denied. `--accept 4xx` allows it.
         Denied = "denied",
         Status = "status",
+        /// The plugin sleeps much longer or shorter. A saved behaviour needs `--accept slower`.
+        Wait = "wait",
         /// The plugin has another place among the plugins of a route.
         Order = "order",
         /// The upstream's address, or the method or path that it gets.
         Target = "target",
         Header = "header",
         Body = "body",
+        /// What the plugin sends to services, writes to shared dictionaries or logs.
+        Output = "output",
     }
 }
 

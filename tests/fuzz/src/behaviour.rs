@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 
 use kctl_rehearsal::behaviour::format::{Behaviour, Kong};
 use kctl_rehearsal::behaviour::{Recording, Secrets, compare, restore_plan};
+use kctl_rehearsal::outputs::Outputs;
 use kctl_rehearsal::plan::{Plan, Route};
 use kctl_rehearsal::run::{Answer, Exchange, Lines, Message, Run};
 use kctl_shared::rehearsal::IntendedEffects;
@@ -72,6 +73,7 @@ fn answer_all(plan: &Plan, status: u16) -> Run {
         calls: Vec::new(),
         inputs: Vec::new(),
         lines: Lines::new(),
+        outputs: Outputs::default(),
         log: String::new(),
         bypass: None,
     };

@@ -131,7 +131,7 @@ fn has_shared_dict(directives: &[Directive], name: &str) -> bool {
 }
 
 /// Whether [`isolate`] is needed for the setting `nginx_<block>_<directive> = value`: it could make
-/// a scratch Kong use a port, file or peer of the running one.
+/// a scratch Kong use a port, file or peer of the running one, or it limits requests.
 pub fn is_needed_for_setting(key: &str, value: &str) -> bool {
     let Some((_block, name)) = key
         .strip_prefix("nginx_")
@@ -142,7 +142,12 @@ pub fn is_needed_for_setting(key: &str, value: &str) -> bool {
     // A value can add further directives, as in `a 1m; access_log /log`.
     nginx_conf::parse(&format!("{name} {value};"))
         .iter()
-        .any(|directive| names_external_resource(&directive.name))
+        .any(|directive| names_external_resource(&directive.name) || is_limit(&directive.name))
+}
+
+/// All requests of a rehearsal come from one address, and would soon exceed such a limit.
+fn is_limit(directive: &str) -> bool {
+    matches!(directive, "limit_req" | "limit_conn" | "limit_rate")
 }
 
 /// Whether a directive can make nginx use a port, file or program outside its prefix, even if no
@@ -226,6 +231,7 @@ impl Isolation<'_> {
             "error_log" => set_value("logs/error.log notice"),
             "access_log" => set_value("off"),
             "lmdb_environment_path" => set_value("dbless.lmdb"),
+            _ if is_limit(name) => Rewrite::Delete,
             _ if names_directory(name) => self.move_directory(directive),
             // Deleting the head of a block would leave its closing brace behind.
             _ if is_block => Rewrite::Keep,

@@ -140,7 +140,8 @@ impl Rehearser<'_> {
     /// Kongs, with variants of them.
     ///
     /// If the releases seem to differ, the former one runs again. That shows what depends on the
-    /// process, the clock or chance. A failure must also repeat in a second run of the new one.
+    /// process, the clock or chance. A failure must also repeat in a second run of the new one, and
+    /// so must a difference in outputs or in a series.
     pub async fn compare(
         &self,
         former: &Setup,
@@ -155,7 +156,7 @@ impl Rehearser<'_> {
         let first_verdict = compare(plan, tasks, &former_runs, &new_runs);
 
         let differing_requests = &first_verdict.suspects;
-        if differing_requests.is_empty() && !first_verdict.has_failures() {
+        if differing_requests.is_empty() && !first_verdict.needs_confirmation {
             tokio::join!(first.former.stop(), first.new.stop());
             return Ok(Comparison::new(first_verdict, new_runs));
         }
@@ -164,7 +165,7 @@ impl Rehearser<'_> {
         // The rerun of the former release repeats the requests whose results differed.
         let with_repeats = schedule.repeating(differing_requests);
         let rerun_former = self.rerun_and_stop(&mut first.former, former, &with_repeats);
-        if first_verdict.has_failures() {
+        if first_verdict.needs_confirmation {
             let rerun_new = self.rerun_and_stop(&mut first.new, new, &schedule);
             let (former_result, new_result) = run_both(rerun_former, rerun_new).await;
             former_runs.push(former_result.map_err(blame_former)?.run);

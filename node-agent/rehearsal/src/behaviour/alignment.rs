@@ -11,6 +11,7 @@ use super::format::{Behaviour, Details, Effect, OPTIONAL, REMOVED, Status, VARIE
 use super::stable::Stabilizer;
 use super::{Recording, effects};
 use crate::explore;
+use crate::outputs::Outputs;
 use crate::plan::Request;
 use crate::run::{Answer, Bypass, Call, Exchange, Lines};
 
@@ -76,6 +77,7 @@ impl<'a> Aligner<'a> {
         let mut new = Exchange {
             answer: rebuilt.answer,
             upstream: rebuilt.upstream,
+            outputs: rebuilt.outputs,
             bypass: None,
             ..exchange.clone()
         };
@@ -94,6 +96,20 @@ impl<'a> Aligner<'a> {
             }));
         }
         (former, new)
+    }
+
+    /// Returns the former and the new outputs outside of requests.
+    pub fn align_background(&mut self) -> [Outputs; 2] {
+        let saved = &self.behaviour.background_outputs;
+        let mut details = saved.clone();
+        if !self.recording.plan.omits_outputs {
+            let now =
+                details::list_outputs(&self.recording.run.background_outputs, &self.stabilizer);
+            for name in BTreeSet::from_iter(saved.keys().chain(now.keys())) {
+                self.apply_change(name, now.get(name).map(String::as_str), false, &mut details);
+            }
+        }
+        [saved, &details].map(details::build_outputs)
     }
 
     /// Whether the call has thrown, and the file has an error for its plugin and phase too.
@@ -134,23 +150,34 @@ impl<'a> Aligner<'a> {
     /// Gives the former `details` the values that the plugins have changed since.
     fn apply_changes(&mut self, saved: &Effect, now: &Effect, details: &mut Details) {
         for name in BTreeSet::from_iter(saved.from_plugins.keys().chain(now.from_plugins.keys())) {
-            let former = details.get(name).map(String::as_str);
-            let new = now.find_detail(name);
-            if self.is_match(former, new) {
-                continue;
-            }
-            if self.is_other_kong()
-                && (is_worded_by_kong(name, saved, now) || self.differs_by_version(former, new))
-            {
-                note(&mut self.by_kong, name, former, new);
-                continue;
-            }
-            note(&mut self.by_plugins, name, former, new);
-            match new {
-                Some(value) => details.insert(name.clone(), value.to_owned()),
-                None => details.remove(name),
-            };
+            let is_kongs = is_worded_by_kong(name, saved, now);
+            self.apply_change(name, now.find_detail(name), is_kongs, details);
         }
+    }
+
+    fn apply_change(
+        &mut self,
+        name: &str,
+        new: Option<&str>,
+        is_kongs: bool,
+        details: &mut Details,
+    ) {
+        let former = details.get(name).map(String::as_str);
+        if self.is_match(former, new) {
+            return;
+        }
+        // Plugins send and log what Kong tells them, and no control shows that.
+        let may_quote_kong = details::is_output(name) && !details::is_count_of_sending(name);
+        if self.is_other_kong()
+            && (is_kongs || may_quote_kong || self.differs_by_version(former, new))
+        {
+            return note(&mut self.by_kong, name, former, new);
+        }
+        note(&mut self.by_plugins, name, former, new);
+        match new {
+            Some(value) => details.insert(name.to_owned(), value.to_owned()),
+            None => details.remove(name),
+        };
     }
 
     fn note_kongs_details(&mut self, saved: &Effect, now: &Effect) {
@@ -234,6 +261,7 @@ fn build_exchange(effect: &Effect, details: &Details) -> Exchange {
         upstream: effect
             .reaches_upstream
             .then(|| details::build_upstream_request(details)),
+        outputs: details::build_outputs(details),
         route_id: None,
         calls: errors.chain(answers).collect(),
         inputs: Vec::new(),

@@ -105,12 +105,14 @@ fn rebuild_runs(
     new.background.clone_from(&recording.run.background);
     new.background
         .retain(|call| !aligner.is_known_in_background(call));
+    [former.background_outputs, new.background_outputs] = aligner.align_background();
 
     for (position, expected) in restored.expectations.iter().enumerate() {
         let request = &recording.plan.requests[position];
         let results = expected
             .results
             .iter()
+            .flat_map(|result| std::iter::repeat_n(result, usize::from(result.repeats) + 1))
             .chain(expected.results.last().into_iter().cycle());
         let sent = std::iter::zip(
             recording.run.exchanges_of(position),
@@ -134,7 +136,7 @@ fn start_run(versions: &BTreeMap<PluginName, String>) -> Run {
     let plugins = versions.iter().map(|(name, version)| LoadedPlugin {
         name: name.to_string(),
         version: version.clone(),
-        priority: None,
+        ..LoadedPlugin::default()
     });
     Run {
         plugins: plugins.collect(),
@@ -156,7 +158,7 @@ fn rate(kind: DifferenceKind, intended: IntendedEffects) -> Severity {
     let is_intended = match kind {
         DifferenceKind::Opened => intended.open,
         DifferenceKind::Denied => intended.rejections,
-        DifferenceKind::Hang => intended.slower,
+        DifferenceKind::Hang | DifferenceKind::Wait => intended.slower,
         _ => false,
     };
     if is_intended || intended.findings {

@@ -9,6 +9,7 @@ use super::compile;
 use super::format::Details;
 use super::stable::Stabilizer;
 use crate::compare::parts::{self, Detail, Part, Receiver};
+use crate::outputs::{Channel, Output, Outputs};
 use crate::run::{Answer, Exchange, Message, UpstreamRequest};
 
 pub(super) const CLIENT_HEADER: &str = "client header ";
@@ -31,9 +32,68 @@ pub(super) fn list(exchange: &Exchange, stabilizer: &Stabilizer<'_>) -> Details 
     let mut exchange = exchange.clone();
     let mut details = take_request_ids(&mut exchange);
     for (detail, value) in parts::split(&exchange) {
-        details.insert(name(&detail, stabilizer), stabilizer.convert_value(&value));
+        let name = name(&detail, |text| stabilizer.convert_text(text));
+        details.insert(name, stabilizer.convert_value(&value));
     }
     details
+}
+
+pub(super) fn list_outputs(outputs: &Outputs, stabilizer: &Stabilizer<'_>) -> Details {
+    // A secret would not be recognised once its line is split into words.
+    let hidden = outputs.list_recorded().iter().map(|output| Output {
+        address: stabilizer.hide(&output.address),
+        text: stabilizer.hide(output.text.expose()).into(),
+        ..output.clone()
+    });
+    let mut details = Details::new();
+    for (detail, value) in parts::split_outputs(&Outputs::Recorded(hidden.collect())).iter() {
+        let name = name(detail, |text| stabilizer.stabilize_text(text));
+        details.insert(name, stabilizer.stabilize_value(value));
+    }
+    details
+}
+
+pub(super) fn is_output(name: &str) -> bool {
+    parse_output(name).is_some()
+}
+
+/// Whether the detail tells only if, and how often, the plugins send something.
+pub(super) fn is_count_of_sending(name: &str) -> bool {
+    parse_output(name).is_some_and(|detail| {
+        detail.part == Part::Count && detail.receiver != Receiver::Output(Channel::Log)
+    })
+}
+
+pub(super) fn build_outputs(details: &Details) -> Outputs {
+    let parsed = details
+        .iter()
+        .filter_map(|(name, value)| Some((parse_output(name)?, value.clone())));
+    Outputs::Restored(parsed.collect())
+}
+
+/// Undoes [`name`] for the detail of an output.
+fn parse_output(name: &str) -> Option<Detail> {
+    let (receiver, rest) = name.split_once(' ')?;
+    let mut channels = Channel::ALL.into_iter();
+    let channel = channels.find(|channel| channel.as_str() == receiver)?;
+    let part = match (
+        rest.strip_prefix("body"),
+        rest.split_once(' ').unwrap_or((rest, "")),
+    ) {
+        (Some(""), _) => Part::Body(String::new()),
+        (Some(path), _) => Part::Body(format!("${path}")),
+        (_, ("address", _)) => Part::Address,
+        (_, ("method", _)) => Part::Method,
+        (_, ("path", _)) => Part::Path,
+        (_, ("count", _)) => Part::Count,
+        (_, ("argument", name)) => Part::QueryArgument(name.to_owned()),
+        (_, ("header", name)) => Part::Header(name.to_owned()),
+        (_, ("line", shape)) => Part::Message(shape.to_owned()),
+        (_, ("number", place)) => Part::Number(place.to_owned()),
+        _ => return None,
+    };
+    let receiver = Receiver::Output(channel);
+    Some(Detail { receiver, part })
 }
 
 /// Whether Kong puts the detail on its messages anyway, so that no control is needed.
@@ -80,10 +140,11 @@ fn take_request_ids(exchange: &mut Exchange) -> Details {
         .collect()
 }
 
-fn name(detail: &Detail, stabilizer: &Stabilizer<'_>) -> String {
+fn name(detail: &Detail, convert: impl Fn(&str) -> String) -> String {
     let receiver = match detail.receiver {
         Receiver::Client => "client",
         Receiver::Upstream => "upstream",
+        Receiver::Output(channel) => channel.as_str(),
     };
     let (kind, name) = match &detail.part {
         Part::Address => ("address", ""),
@@ -92,8 +153,11 @@ fn name(detail: &Detail, stabilizer: &Stabilizer<'_>) -> String {
         Part::QueryArgument(name) => ("argument ", name.as_str()),
         Part::Header(name) => ("header ", name.as_str()),
         Part::Body(path) => ("body", path.trim_start_matches('$')),
+        Part::Count => ("count", ""),
+        Part::Message(shape) => ("line ", shape.as_str()),
+        Part::Number(place) => ("number ", place.as_str()),
     };
-    format!("{receiver} {kind}{}", stabilizer.convert_text(name))
+    format!("{receiver} {kind}{}", convert(name))
 }
 
 pub(super) fn build_response(details: &Details) -> Message {

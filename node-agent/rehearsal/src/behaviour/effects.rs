@@ -81,8 +81,10 @@ pub(super) fn describe(
             }
         }
     }
+    from_plugins.extend(details::list_outputs(&exchange.outputs, stabilizer));
     Effect {
         status: ending.status,
+        repeats: 0,
         status_without_plugins: (ending != control_ending).then_some(control_ending.status),
         random_statuses: BTreeSet::new(),
         reaches_upstream: ending.reaches_upstream,

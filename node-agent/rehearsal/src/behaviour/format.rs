@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::run::Phase;
 
-pub const VERSION: u32 = 1;
+/// Version 1 has no outputs and no series.
+pub const VERSION: u32 = 2;
 
 /// The detail is present, with any value.
 pub(super) const VARIES: &str = "${varies}";
@@ -18,7 +19,7 @@ pub(super) const OPTIONAL: &str = "${optional}";
 /// Only the control has the detail.
 pub(super) const REMOVED: &str = "${removed}";
 
-/// Values by names such as `upstream header x-user` or `client body.user.id`.
+/// Values by names such as `upstream header x-user`, `client body.user.id` or `udp count`.
 pub type Details = BTreeMap<String, String>;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -36,6 +37,9 @@ pub struct Behaviour {
     /// Errors in timers and outside of requests.
     #[serde(default, skip_serializing_if = "is_default")]
     pub background_errors: BTreeSet<UncaughtError>,
+    /// What the plugins send, write and log outside of requests.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub background_outputs: Details,
     pub groups: Vec<Group>,
     /// The last line. YAML that has lost its end is often still valid.
     #[serde(default)]
@@ -110,8 +114,18 @@ pub struct SavedRequest {
     /// `None` if services refuse connections.
     #[serde(default, skip_serializing_if = "is_default")]
     pub service_answers: Option<ServiceReply>,
-    /// One for each time that it was sent; the last stands for all later times.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub series: Option<SavedSeries>,
+    /// In the order of sending; the last stands for all later times.
     pub results: Vec<Effect>,
+}
+
+/// The requests of a series are sent one after the other, first the repeated one.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SavedSeries {
+    pub id: u16,
+    pub times: u16,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -145,6 +159,9 @@ pub enum Meaning {
 #[serde(deny_unknown_fields)]
 pub struct Effect {
     pub status: Status,
+    /// How many of the next times led to the same.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub repeats: u16,
     /// The control's status, if the request ended in another way there.
     #[serde(default, skip_serializing_if = "is_default")]
     pub status_without_plugins: Option<Status>,

@@ -10,8 +10,9 @@ use std::sync::LazyLock;
 use regex::Regex;
 
 use super::compile;
+use super::details::is_output;
 use super::effects::Ending;
-use super::format::{Effect, OPTIONAL, REMOVED, Status, VARIES};
+use super::format::{Details, Effect, OPTIONAL, REMOVED, Status, VARIES};
 use crate::run::Run;
 
 static CLOCK_CALL: LazyLock<Regex> = LazyLock::new(|| {
@@ -26,6 +27,10 @@ static CLOCK_NAME: LazyLock<Regex> = LazyLock::new(|| {
     | minute | hour | day | week | month | year | [-_.]date ) $",
     )
 });
+
+/// Kong measures these for the plugins that log. A size includes the digits of the times.
+static MEASURED_NAME: LazyLock<Regex> =
+    LazyLock::new(|| compile(r"latenc|duration|elapsed|time|_at\b|\bms\b|size|bandwidth|bytes"));
 
 pub(super) struct Noise {
     reads_clock: bool,
@@ -125,10 +130,27 @@ impl Noise {
         }
     }
 
+    /// Joins the outputs that two runs had outside of requests.
+    pub fn mark_background(&self, first: &Details, second: &Details) -> Details {
+        let names = first.keys().chain(second.keys());
+        let mark = |name: &str| match (first.get(name), second.get(name)) {
+            (Some(one), Some(other)) if one == other && !self.may_vary_later(name, one) => {
+                one.as_str()
+            }
+            (Some(_), Some(_)) => VARIES,
+            _ => OPTIONAL,
+        };
+        names
+            .map(|name| (name.clone(), mark(name).to_owned()))
+            .collect()
+    }
+
     /// An hour, a duration of 0 ms and the machine's name are the same in two quick runs.
     fn may_vary_later(&self, name: &str, value: &str) -> bool {
         let name = name.to_lowercase();
-        let is_of_clock = self.reads_clock && CLOCK_NAME.is_match(&name) && !name.contains("limit");
+        let is_of_clock =
+            (self.reads_clock && CLOCK_NAME.is_match(&name) && !name.contains("limit"))
+                || (is_output(&name) && !value.is_empty() && MEASURED_NAME.is_match(&name));
         let mut words =
             value.split(|sign: char| !sign.is_alphanumeric() && !matches!(sign, '-' | '.'));
         is_of_clock || words.any(|word| self.hostname.as_deref() == Some(word))

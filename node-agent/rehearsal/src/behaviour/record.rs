@@ -8,7 +8,7 @@ use super::format::{Arguments, Behaviour, Effect, Group, VERSION};
 use super::noise::Noise;
 use super::selection::REPEATS;
 use super::stable::{Stabilizer, digest};
-use super::{Recording, effects, requests};
+use super::{Recording, details, effects, requests};
 use crate::entities::row::list_rows;
 use crate::run::{Call, Run};
 
@@ -43,6 +43,10 @@ pub fn record(
         arguments,
         configurations: digest_configurations(recording),
         background_errors: effects::list_errors(background, &stabilizer),
+        background_outputs: noise.mark_background(
+            &details::list_outputs(&recording.run.background_outputs, &stabilizer),
+            &details::list_outputs(&rerun.background_outputs, &stabilizer),
+        ),
         groups: build_groups(recording, results, &noise),
         complete: true,
     }
@@ -87,7 +91,7 @@ fn build_groups(
         for effect in &mut results {
             noise.mark(route_id, effect);
         }
-        results.dedup();
+        merge_equal_results(&mut results);
         let base = if let Some(variant) = &request.variant {
             results.iter_mut().for_each(drop_kongs_details);
             variant.base
@@ -102,6 +106,19 @@ fn build_groups(
             .push(requests::save_request(request, results, recording.secrets));
     }
     groups
+}
+
+fn merge_equal_results(results: &mut Vec<Effect>) {
+    results.dedup_by(|next, kept| {
+        next.repeats = kept.repeats;
+        let is_equal = next == kept;
+        next.repeats = 0;
+        kept.repeats += u16::from(is_equal);
+        is_equal
+    });
+    if let Some(last) = results.last_mut() {
+        last.repeats = 0;
+    }
 }
 
 fn drop_kongs_details(effect: &mut Effect) {

@@ -2,10 +2,12 @@
 
 use kctl_shared::probe::Probe;
 
-use super::format::{Behaviour, Effect, Group, Meaning, SavedReply, SavedRequest, ServiceReply};
+use super::format::{
+    Behaviour, Effect, Group, Meaning, SavedReply, SavedRequest, SavedSeries, ServiceReply,
+};
 use super::secrets::Secrets;
 use super::selection::find_turn;
-use crate::explore::{self, Variant};
+use crate::explore::{self, Series, Variant};
 use crate::plan::{Holder, InventedCredential, Origin, Plan, Request, Sample};
 use crate::stubs::{Reply, ServiceAnswer, StubAnswers};
 
@@ -64,6 +66,10 @@ pub(super) fn save_request(
         expected_status: request.head.status,
         upstream_answers: (*upstream != Reply::default()).then(|| save_reply(upstream, secrets)),
         service_answers: save_service(&request.stubs.service, secrets),
+        series: request.series().map(|series| SavedSeries {
+            id: u16::try_from(series.id).unwrap_or(u16::MAX),
+            times: u16::try_from(series.times).unwrap_or(u16::MAX),
+        }),
         results,
     }
 }
@@ -109,7 +115,9 @@ pub fn restore_plan<'a>(
         let origin = restore_origin(group, route_id.as_deref(), present);
         for (index, saved) in group.requests.iter().enumerate() {
             let mut request = restore_request(group, origin.clone(), saved, secrets)?;
-            request.variant = (index > 0).then(|| Variant::restore(base, saved.name.clone()));
+            let series = saved.series.map(restore_series);
+            request.variant =
+                (index > 0).then(|| Variant::restore(base, saved.name.clone(), series));
             let expectation = Expectation {
                 route_id: route_id.clone(),
                 results: &saved.results,
@@ -121,6 +129,7 @@ pub fn restore_plan<'a>(
     let (requests, expectations) = pairs.into_iter().unzip();
     let plan = Plan {
         requests,
+        omits_outputs: behaviour.version < 2,
         ..present.clone()
     };
     Ok(Restored {
@@ -128,6 +137,15 @@ pub fn restore_plan<'a>(
         behaviour,
         expectations,
     })
+}
+
+fn restore_series(saved: SavedSeries) -> Series {
+    Series {
+        id: saved.id.into(),
+        times: saved.times.into(),
+        // The saved name has it.
+        remark: String::new(),
+    }
 }
 
 fn find_route(group: &Group, present: &Plan, secrets: &Secrets) -> Result<Option<String>, Missing> {
@@ -159,6 +177,7 @@ fn restore_origin(group: &Group, route_id: Option<&str>, present: &Plan) -> Orig
     Origin::Generated(Sample {
         route_id: route_id.to_owned(),
         consumer_id: group.consumer.clone(),
+        is_spare: planned.is_some_and(|sample| sample.is_spare),
         configurations: planned.map_or(0, |sample| sample.configurations),
     })
 }

@@ -49,7 +49,7 @@ pub fn select_requests(explored: &Plan, run: &Run, secrets: &Secrets) -> Plan {
         if request.variant.is_none() {
             continue;
         }
-        if facts.len() > known_facts {
+        if facts.len() > known_facts || request.series().is_some() {
             chosen.insert(position);
         } else if !explored.requests[..position]
             .iter()
@@ -97,10 +97,18 @@ fn keep_variants(explored: &Plan, positions: &BTreeSet<usize>) -> Plan {
     plan
 }
 
-/// Sorts the requests of a file: first the bases, then the variants of each stage.
-pub(super) fn find_turn(request: &Request) -> Option<(Stage, usize)> {
+/// Sorts the requests of a file: first the bases, then the series and the variants of each stage.
+pub(super) fn find_turn(request: &Request) -> Option<impl Ord + use<>> {
     let variant = request.variant.as_ref()?;
-    Some((request.stubs.service.stage(), variant.base))
+    let series = request
+        .series()
+        .map(|series| (series.id, series.times == 1));
+    Some((
+        request.stubs.service.stage(),
+        series.is_none(),
+        series,
+        variant.base,
+    ))
 }
 
 /// A hang or a crash would end each replay. A request without a route tests nothing.

@@ -74,7 +74,12 @@ impl<'a> Stabilizer<'a> {
     }
 
     pub fn convert_value(&self, value: &str) -> String {
-        let text = sort_fields(&self.convert_text(value));
+        self.stabilize_value(&self.hide(value))
+    }
+
+    /// For a value that has no secrets any more.
+    pub fn stabilize_value(&self, value: &str) -> String {
+        let text = sort_fields(&self.stabilize_text(value));
         if text.len() > MAX_VALUE_BYTES || text.contains(char::REPLACEMENT_CHARACTER) {
             return format!("${{about {} bytes, digest {}}}", text.len(), digest(&text));
         }
@@ -90,8 +95,15 @@ impl<'a> Stabilizer<'a> {
     }
 
     pub fn convert_text(&self, text: &str) -> String {
-        let text = self.secrets.hide(text);
-        let text = LUA_POSITION.replace_all(&text, "$1");
+        self.stabilize_text(&self.hide(text))
+    }
+
+    pub fn hide(&self, text: &str) -> String {
+        self.secrets.hide(text)
+    }
+
+    pub fn stabilize_text(&self, text: &str) -> String {
+        let text = LUA_POSITION.replace_all(text, "$1");
         let text = PLUGINS_DIR.replace_all(&text, "kong/plugins/");
         let text = self.replace_unless_given(&text, &UUID, "${uuid}");
         let text = self.replace_unless_given(&text, &ADDRESS, "${address}");

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use super::format::{Arguments, Behaviour, Kong};
 use super::{Comparison, Recording, SchemaFields, Secrets, compare, record, restore_plan};
 use crate::explore::Variant;
+use crate::outputs::Outputs;
 use crate::plan::{Origin, Plan, Request, Route};
 use crate::run::{Answer, Call, Exchange, Lines, Message, Run, UpstreamRequest};
 use crate::stubs::StubAnswers;
@@ -122,6 +123,7 @@ impl Gateway {
             }],
             inputs: Vec::new(),
             lines: Lines::new(),
+            outputs: Outputs::default(),
             log: String::new(),
             bypass: None,
         }

@@ -64,6 +64,15 @@ impl Assumption {
     /// Names a part for which the rehearsal has no stand-in. Continues "not rehearsed, because".
     pub fn describe_gap(&self) -> Option<String> {
         match self {
+            // The scratch Kong has a value of its own.
+            Self::Lacks {
+                need: Need::Setting,
+                ..
+            }
+            | Self::LacksInBackground {
+                need: Need::Setting,
+                ..
+            } => None,
             Self::Lacks { plugin, need } => Some(format!("{plugin} needs {}", need.describe())),
             Self::LacksInBackground { plugin, need } => Some(format!(
                 "{plugin} needs {} in the background",
@@ -87,6 +96,11 @@ impl Assumption {
 pub(super) fn is_resource(need: Need) -> bool {
     matches!(
         need,
-        Need::Network | Need::Service | Need::Database | Need::Files | Need::Variable
+        Need::Network
+            | Need::Service
+            | Need::Database
+            | Need::Files
+            | Need::Variable
+            | Need::Setting
     )
 }

@@ -1,9 +1,11 @@
-//! Finds a new uncaught error outside of requests: in `init_worker`, `configure` or their timers.
+//! Finds new uncaught errors and other outputs outside of requests: in `init_worker`, `configure`
+//! or their timers.
 
 use serde_json::Value;
 
 use super::assumptions::{Assumption, Assumptions};
 use super::findings::{Change, Findings};
+use super::outputs::{self, Side};
 use super::upgrade::Upgrade;
 use super::{blame, errors, evidence};
 use crate::plan::Plan;
@@ -12,6 +14,13 @@ use crate::run::{Call, Run};
 const PLACE: &str = "outside of requests";
 
 pub(super) fn compare(upgrade: &Upgrade<'_>, findings: &mut Findings) {
+    let [former, new] = [upgrade.former, upgrade.new].map(|run| Side {
+        outputs: &run.background_outputs,
+        calls: &run.background,
+    });
+    for change in outputs::compare(upgrade, &former, &new) {
+        findings.add(PLACE.into(), change);
+    }
     let thrown = list_errors(upgrade.new, upgrade.plugin);
     let Some(call) = thrown.into_iter().find(|call| is_new(upgrade, call)) else {
         return;
@@ -56,6 +65,10 @@ pub(super) fn compare_other_plugins(
 fn is_new(upgrade: &Upgrade<'_>, call: &Call) -> bool {
     let plan = upgrade.plan;
     let is_first_config = plan.changes_configs() && !configures(&plan.document, upgrade.plugin);
+    // A timer may have run at its own time on one side, and after a request on the other.
+    if call.is_timer && !is_first_config && upgrade.noise.errors.contains(call) {
+        return false;
+    }
     let runs = upgrade.all_former_runs.iter();
     runs.flat_map(|run| list_errors(run, upgrade.plugin))
         .all(|former| is_first_config && errors::locate(former) != errors::locate(call))

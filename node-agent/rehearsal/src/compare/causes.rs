@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_shared::rehearsal::Difference;
 
 use super::findings::{Cause, Finding, Quote};
+use super::parts::Part;
 use super::report::{count, shorten};
 use super::secrets::Mask;
 use crate::explore;
@@ -212,9 +213,20 @@ fn describe(finding: &Finding, mask: Mask) -> String {
         None => vec![text],
         Some(Quote::Error(call)) => vec![text, mask.describe_error(call)],
         Some(Quote::Panic(panic)) => vec![text, mask.apply(panic)],
+        Some(Quote::Line {
+            text: line,
+            secrets,
+        }) => {
+            vec![format!("{text}: {}", mask.quote_line(line, secrets))]
+        }
         Some(Quote::Names(names)) => {
             let plural = if names.len() > 1 { "s" } else { "" };
-            vec![format!("{text}{plural} {}", mask.apply_to_names(names))]
+            let names = match finding.change.output.as_ref().map(|detail| &detail.part) {
+                // A field may be the key of a map, and so a value.
+                Some(Part::Body(_)) => mask.apply(&names.join(", ").into()),
+                _ => mask.apply_to_names(names),
+            };
+            vec![format!("{text}{plural} {names}")]
         }
     };
     if finding.is_unconfirmed {

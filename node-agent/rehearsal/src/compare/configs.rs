@@ -23,6 +23,8 @@ pub struct ChangeVerdict {
     pub report: RehearsalReport,
     /// As [`super::Verdict::suspects`].
     pub suspects: BTreeSet<usize>,
+    /// As [`super::Verdict::needs_confirmation`].
+    pub needs_confirmation: bool,
 }
 
 /// Judges all changed configurations of `plan`. A failure counts if every run in `new` shows it.
@@ -41,11 +43,16 @@ pub fn compare_change(
     background::compare_other_plugins(plan, former, new, &mut findings);
     drop_consequences(plan, &mut findings.differences);
     let suspects = findings.list_suspects(plan);
+    let needs_confirmation = findings.needs_confirmation(plan);
     let report = RehearsalReport {
         is_cut_short: is_cut_short(former, new),
         ..report::condense(findings, plan, &plugins)
     };
-    ChangeVerdict { report, suspects }
+    ChangeVerdict {
+        report,
+        suspects,
+        needs_confirmation,
+    }
 }
 
 /// The counts and gaps of a plan without requests.
@@ -86,7 +93,8 @@ pub(super) fn reconsider(case: &Case<'_>, round: Round<'_>, change: &mut Change)
         // The line names all its routes, so both statuses must hold for each.
         change.cause = Cause::Replaced(former.generalize(), new.generalize());
     }
-    if !may_stop(case, change, new) {
+    let lacks_consumer = change.is_fault() && round.new.find_absent_consumer().is_some();
+    if !lacks_consumer && !may_stop(case, change, new) {
         change.demote_failure();
     }
 }
@@ -100,7 +108,9 @@ fn has_migrated_credential(case: &Case<'_>) -> bool {
 fn is_deliberate(case: &Case<'_>, round: Round<'_>) -> bool {
     let former_error = case.find_error(round.former).map(errors::locate);
     let new_error = case.find_error(round.new).map(errors::locate);
-    round.new.status().is_some() && (new_error.is_none() || new_error == former_error)
+    round.new.status().is_some()
+        && round.new.find_absent_consumer().is_none()
+        && (new_error.is_none() || new_error == former_error)
 }
 
 fn may_stop(case: &Case<'_>, change: &Change, new: Outcome) -> bool {

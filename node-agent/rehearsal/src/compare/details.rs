@@ -2,34 +2,64 @@
 //! and the new release of a plugin: its headers, bodies and upstream. Any value may be secret, so a
 //! change names the detail and never quotes it.
 
+use std::collections::BTreeMap;
+
 use kctl_shared::rehearsal::DifferenceKind;
 
 use super::findings::Change;
+use super::outcome::Outcome;
+use super::outputs::name_receiver;
 use super::parts::{self, Detail, Details, Part, Receiver};
 use super::upgrade::{Case, Round, Upgrade};
 use crate::run::Run;
 
 /// What the new release does to a detail.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Edit {
+pub(super) enum Edit {
     Added,
     Removed,
     Changed,
 }
 
-/// Returns the changes that show in every *round*: one sending of the request to both releases.
-/// Rounds with different outcomes are skipped, because their details cannot be compared.
-pub(super) fn compare(case: &Case<'_>) -> Vec<Change> {
-    let mut changes_by_round = case
-        .rounds
-        .iter()
-        .filter(|round| case.outcome_of(round.former) == case.outcome_of(round.new))
-        .map(|round| compare_round(case.upgrade, *round));
-    let mut common_changes = changes_by_round.next().unwrap_or_default();
-    for changes in changes_by_round {
-        common_changes.retain(|change| changes.iter().any(|other| other.cause == change.cause));
+impl Edit {
+    pub fn adverb(self) -> &'static str {
+        match self {
+            Self::Added | Self::Changed => "now",
+            Self::Removed => "no longer",
+        }
     }
-    common_changes
+
+    pub fn verb(self) -> &'static str {
+        match self {
+            Self::Added => "now gets",
+            Self::Removed => "no longer gets",
+            Self::Changed => "gets another value in",
+        }
+    }
+}
+
+/// Returns the changes that show in every *round* with one outcome. A round is one sending of the
+/// request to both releases. If their outcomes differ, its details cannot be compared.
+pub(super) fn compare(case: &Case<'_>) -> Vec<Change> {
+    let mut by_outcome = BTreeMap::<Outcome, Vec<Change>>::new();
+    for round in case.list_rounds_with_equal_outcomes() {
+        let changes = compare_round(case.upgrade, round);
+        by_outcome
+            .entry(case.outcome_of(round.new))
+            .and_modify(|common| {
+                common.retain(|change| changes.iter().any(|other| other.cause == change.cause));
+            })
+            .or_insert(changes);
+    }
+    by_outcome.into_values().flatten().collect()
+}
+
+pub(super) fn list_all<'a>(
+    former: &'a Details,
+    new: &'a Details,
+) -> impl Iterator<Item = &'a Detail> {
+    let added = new.keys().filter(|detail| !former.contains_key(detail));
+    former.keys().chain(added)
 }
 
 fn compare_round(upgrade: &Upgrade<'_>, round: Round<'_>) -> Vec<Change> {
@@ -38,9 +68,8 @@ fn compare_round(upgrade: &Upgrade<'_>, round: Round<'_>) -> Vec<Change> {
     }
     let former = parts::split(round.former);
     let new = parts::split(round.new);
-    let added = new.keys().filter(|detail| !former.contains_key(detail));
     let mut changes = Vec::new();
-    for detail in former.keys().chain(added) {
+    for detail in list_all(&former, &new) {
         if let Some(edit) = find_edit(upgrade, detail, &former, &new) {
             changes.push(Change {
                 is_in_code: is_in_code(upgrade, detail, &former, &new),
@@ -77,7 +106,7 @@ fn has_constant(run: &Run, text: &str) -> bool {
 }
 
 /// Ignores *noise*: what varies even between the runs of the former release.
-fn find_edit(
+pub(super) fn find_edit(
     upgrade: &Upgrade<'_>,
     detail: &Detail,
     former: &Details,
@@ -87,7 +116,7 @@ fn find_edit(
         return None;
     }
     let Some(former_value) = former.get(detail) else {
-        return Some(Edit::Added);
+        return new.contains_key(detail).then_some(Edit::Added);
     };
     let Some(new_value) = new.get(detail) else {
         return Some(Edit::Removed);
@@ -106,9 +135,9 @@ fn is_equivalent(upgrade: &Upgrade<'_>, part: &Part, former: &str, new: &str) ->
     }
     let updated = update_versions(upgrade, former);
     match part {
-        Part::Address | Part::Method | Part::Path => updated == new,
+        Part::Address | Part::Method | Part::Path | Part::Count => updated == new,
         // These may list the fields of a Lua table, whose order differs in each process.
-        Part::QueryArgument(_) | Part::Header(_) | Part::Body(_) => {
+        _ => {
             let new_fields = sort_fields(new);
             // Try the original too: text that merely looks like the version stays as it was.
             sort_fields(former) == new_fields || sort_fields(&updated) == new_fields
@@ -146,28 +175,34 @@ fn is_from_lua_error(word: &str) -> bool {
     word.contains(".lua:") || word.starts_with("0x")
 }
 
-fn describe(detail: &Detail, edit: Edit, new: &Details) -> Change {
+pub(super) fn describe(detail: &Detail, edit: Edit, new: &Details) -> Change {
     let receiver = match detail.receiver {
         Receiver::Client => "the client",
         Receiver::Upstream => "the upstream",
+        Receiver::Output(channel) => name_receiver(channel),
     };
-    let gets = match edit {
-        Edit::Added => "now gets",
-        Edit::Removed => "no longer gets",
-        Edit::Changed => "gets another value in",
+    let gets = edit.verb();
+    // An output has no status, so its fields are what matters.
+    let field = match (&detail.part, detail.receiver) {
+        (Part::Body(path), Receiver::Output(_)) => path.split_once('.').map(|(_, name)| name),
+        _ => None,
     };
     let has_body = new
         .keys()
         .any(|other| other.receiver == detail.receiver && matches!(other.part, Part::Body(_)));
 
     let text = match &detail.part {
-        Part::Address => "it goes to another upstream".to_owned(),
+        Part::Address if detail.receiver == Receiver::Upstream => {
+            "it goes to another upstream".to_owned()
+        }
+        Part::Address => format!("{receiver} has another address"),
         Part::Method => format!("{receiver} gets another method"),
         Part::Path => format!("{receiver} gets another path"),
         Part::QueryArgument(_) => format!("{receiver} {gets} the query argument"),
         Part::Header(_) => format!("{receiver} {gets} the header"),
-        Part::Body(_) if has_body => format!("{receiver} gets another body"),
-        Part::Body(_) => format!("{receiver} gets an empty body"),
+        _ if field.is_some() => format!("{receiver} {gets} the field"),
+        _ if has_body => format!("{receiver} gets another body"),
+        _ => format!("{receiver} gets an empty body"),
     };
     let kind = match detail.part {
         Part::Header(_) => DifferenceKind::Header,
@@ -176,7 +211,7 @@ fn describe(detail: &Detail, edit: Edit, new: &Details) -> Change {
     };
     let name = match &detail.part {
         Part::QueryArgument(name) | Part::Header(name) => Some(name.clone()),
-        _ => None,
+        _ => field.map(str::to_owned),
     };
     Change::note(kind, text, name)
 }

@@ -113,7 +113,10 @@ impl RouteError {
 impl KnownErrors {
     pub fn collect(plan: &Plan, runs: &[Run]) -> Self {
         let exchanges = runs.iter().flat_map(super::list_exchanges);
-        let calls = exchanges.flat_map(|exchange| &exchange.calls);
+        let background = runs.iter().flat_map(|run| &run.background);
+        let calls = exchanges
+            .flat_map(|exchange| &exchange.calls)
+            .chain(background.filter(|call| call.is_timer));
         let mut known = Self {
             all: calls.filter_map(keep_stable_words).collect(),
             ..Self::default()

@@ -206,6 +206,7 @@ impl Evidence<'_> {
             | Need::Database
             | Need::Files
             | Need::Variable
+            | Need::Setting
             | Need::Handshake
             | Need::Captures => {
                 vec![Assumption::Lacks { plugin, need }]

@@ -8,6 +8,7 @@ use kctl_shared::rehearsal::{DifferenceKind, Gap, Severity};
 
 use super::assumptions::Assumptions;
 use super::outcome::{End, Outcome};
+use super::parts::Detail;
 use super::upgrade::Case;
 use super::{errors, severity};
 use crate::plan::{Plan, Request};
@@ -31,6 +32,8 @@ pub(super) struct Change {
     pub assumptions: Assumptions,
     /// The code of the releases spells out the difference, so it cannot be chance.
     pub is_in_code: bool,
+    /// The detail that differs, if it belongs to an output.
+    pub output: Option<Detail>,
 }
 
 /// Changes with the same cause share a line of the report.
@@ -52,8 +55,13 @@ pub(super) enum Cause {
 pub(super) enum Quote {
     Error(Call),
     Panic(KongText),
-    /// Of headers or query arguments.
+    /// Of headers, query arguments or fields.
     Names(Vec<String>),
+    /// A line of an output, with the texts of the plugin's configuration.
+    Line {
+        text: KongText,
+        secrets: Vec<String>,
+    },
 }
 
 impl Change {
@@ -66,6 +74,7 @@ impl Change {
             quote: name.map(|name| Quote::Names(vec![name])),
             assumptions: Assumptions::new(),
             is_in_code: false,
+            output: None,
         }
     }
 
@@ -80,6 +89,7 @@ impl Change {
             quote: Some(Quote::Error(call.clone())),
             assumptions,
             is_in_code: false,
+            output: None,
         }
     }
 
@@ -126,6 +136,17 @@ impl Finding {
         plan.requests.get(self.position?)
     }
 
+    /// Timers, queues and the windows of limits depend on the clock more often than a second run of
+    /// the former release can show. So such a finding counts only if the new release repeats it.
+    fn may_be_timing(&self, plan: &Plan) -> bool {
+        let is_of_series = self.find_request(plan).and_then(Request::series).is_some();
+        self.change.output.is_some() || (is_of_series && !self.change.is_alarming())
+    }
+
+    fn identify(&self) -> (Option<usize>, &Cause, &Option<Detail>) {
+        (self.position, &self.change.cause, &self.change.output)
+    }
+
     pub fn is_of_variant(&self, plan: &Plan) -> bool {
         self.find_request(plan)
             .is_some_and(|request| request.variant.is_some())
@@ -137,6 +158,8 @@ pub(super) struct Findings {
     pub differences: Vec<Finding>,
     /// By the request's position in the plan.
     pub gaps: BTreeMap<usize, Gap>,
+    /// Gaps in spite of which a configuration counts as rehearsed.
+    pub remarks: Vec<Gap>,
 }
 
 impl Findings {
@@ -164,12 +187,29 @@ impl Findings {
     pub fn extend(&mut self, other: Self) {
         self.differences.extend(other.differences);
         self.gaps.extend(other.gaps);
+        self.remarks.extend(other.remarks);
+    }
+
+    /// Whether a second run of the new release has to confirm a finding.
+    pub fn needs_confirmation(&self, plan: &Plan) -> bool {
+        self.differences.iter().any(|finding| {
+            finding.change.severity == Severity::Failure || finding.may_be_timing(plan)
+        })
+    }
+
+    /// Keeps what `other_run` confirms.
+    pub fn confirm(mut self, other_run: Self, plan: &Plan) -> Self {
+        let repeated = BTreeSet::from_iter(other_run.differences.iter().map(Finding::identify));
+        self.differences.retain(|finding| {
+            !finding.may_be_timing(plan) || repeated.contains(&finding.identify())
+        });
+        self.demote_unconfirmed_failures(other_run)
     }
 
     /// Turns each failure into a warning, unless `other_run` has a failure with the same cause. That
     /// may be for another request, because a fault can strike at random. Any two faults of the same
     /// request confirm each other too: a lack of memory may end as a hang, an error or a crash.
-    pub fn demote_unconfirmed_failures(mut self, mut other_run: Self) -> Self {
+    fn demote_unconfirmed_failures(mut self, mut other_run: Self) -> Self {
         let confirmed: BTreeSet<Cause> = other_run
             .failures()
             .map(|finding| finding.change.cause.clone())
@@ -209,6 +249,13 @@ impl Findings {
         });
     }
 
+    /// Other outputs mostly follow from the failure on their route.
+    pub fn drop_outputs_beside_failures(&mut self) {
+        let failed = BTreeSet::from_iter(self.failures().map(|finding| finding.place.clone()));
+        self.differences
+            .retain(|finding| finding.change.output.is_none() || !failed.contains(&finding.place));
+    }
+
     fn failures(&mut self) -> impl Iterator<Item = &mut Finding> {
         self.differences
             .iter_mut()
@@ -222,7 +269,7 @@ impl Findings {
         for finding in self
             .differences
             .iter()
-            .filter(|finding| !finding.change.is_in_code)
+            .filter(|finding| !finding.change.is_in_code || finding.may_be_timing(plan))
         {
             let positions = by_cause.entry(&finding.change.cause).or_default();
             positions.extend(finding.position);

@@ -9,7 +9,7 @@ use super::history::has_need;
 use super::rounds::explain_inconclusive;
 use super::upgrade::{Case, Round};
 use crate::explore;
-use crate::run::Need;
+use crate::run::{Need, Phase};
 
 const ENDED_EARLY: &str = "a hang, a crash or the time limit ended the rehearsal";
 
@@ -25,6 +25,30 @@ pub(super) fn find(as_sent: &Case<'_>, bypassed: Option<&Case<'_>>) -> Option<Ga
         let place = as_sent.name_route();
         reason.map(|reason| Gap { place, reason })
     }
+}
+
+/// Directives of the node, such as `deny`, may keep variants from the plugins. Other statuses come
+/// from variants that are too odd or too large for any nginx.
+pub(super) fn find_refusal_by_nginx(case: &Case<'_>) -> Option<Gap> {
+    let status = case.rounds.first()?.new.status()?;
+    matches!(status, 403 | 429 | 503).then(|| Gap {
+        place: "some variants".into(),
+        reason: format!("nginx answers them with {status} before any plugin"),
+    })
+}
+
+/// The request counts as rehearsed, but a difference in what the plugin does afterwards may not show.
+pub(super) fn find_unseen_output(case: &Case<'_>) -> Option<Gap> {
+    let plugin = case.upgrade.plugin;
+    let calls = case.rounds.first()?.new.calls.iter();
+    let mut needs = calls
+        .filter(|call| call.plugin == plugin && (call.is_timer || call.phase == Phase::Log))
+        .flat_map(|call| &call.needs);
+    let need = needs.find(|need| matches!(need, Need::Files | Need::Network | Need::Database))?;
+    Some(Gap {
+        place: "the work after the answer".into(),
+        reason: format!("{plugin} needs {} for it", need.describe()),
+    })
 }
 
 fn explain(case: &Case<'_>) -> Option<String> {

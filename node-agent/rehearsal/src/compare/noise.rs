@@ -12,11 +12,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::errors::KnownErrors;
 use super::outcome::{End, Outcome};
-use super::parts::{self, Detail, Details};
+use super::parts::{self, Detail, Details, Receiver, split_outputs};
 use super::upgrade::Case;
 use super::{ROUNDS, list_exchanges};
+use crate::outputs::Channel;
 use crate::plan::{Plan, Request};
-use crate::run::{Exchange, Run};
+use crate::run::{Exchange, Input, Run};
 use crate::stubs::ServiceAnswer;
 
 const TOO_MANY_REQUESTS: u16 = 429;
@@ -33,6 +34,8 @@ pub(super) struct Noise {
     random_approved_outcomes: BTreeSet<BTreeSet<Outcome>>,
     /// All outcomes of each variant, by its position in the plan.
     variant_outcomes: BTreeSet<(usize, Outcome)>,
+    /// The positions of the series on which the runs disagree.
+    random_series: BTreeSet<usize>,
     pub errors: KnownErrors,
     varying_details: BTreeSet<Detail>,
     intermittent_details: BTreeSet<Detail>,
@@ -44,6 +47,10 @@ impl Noise {
             errors: KnownErrors::collect(plan, former_runs),
             ..Self::default()
         };
+        if let [first, second, ..] = former_runs {
+            let outputs = [first, second].map(|run| split_outputs(&run.background_outputs));
+            noise.learn_differences(&outputs[0], &outputs[1]);
+        }
         for (position, request) in plan.requests.iter().enumerate() {
             let plugin = request.plugin.as_str();
             let as_sent: Vec<Series> = former_runs
@@ -73,6 +80,14 @@ impl Noise {
     /// Whether the former release alone gives one request both of these outcomes.
     pub fn explains(&self, case: &Case<'_>, former: Outcome, new: Outcome) -> bool {
         let pair = BTreeSet::from([former.generalize(), new.generalize()]);
+        if case.request.series().is_some() {
+            // A series begins with empty counters, so only chance can move its limit.
+            return self.random_series.contains(&case.position)
+                || self
+                    .random_outcomes
+                    .iter()
+                    .any(|outcomes| pair.is_subset(outcomes));
+        }
         let mut random = Vec::from_iter(&self.random_outcomes);
         if is_approved(case.request) {
             random.extend(&self.random_approved_outcomes);
@@ -97,6 +112,7 @@ impl Noise {
         if exchanges.len() > 1 {
             self.learn_outcomes(series_by_run, plan, position);
             self.learn_details(&exchanges, plan, &plan.requests[position]);
+            self.learn_channels(series_by_run, &plan.requests[position]);
         }
     }
 
@@ -110,11 +126,9 @@ impl Noise {
             self.variant_outcomes
                 .extend(runs.iter().flatten().map(|outcome| (position, *outcome)));
         }
-        let runs_disagree = (0..ROUNDS).any(|round| disagree_in_round(&runs, round));
-        // 200, 500, 200 is chance. A single switch, as in 200, 429, 429, is not: a limit was used
-        // up, or a cache was filled.
-        let switches_often = runs.iter().any(|run| count_switches(run) > 1);
-        if runs_disagree || switches_often {
+        if request.series().is_some() && runs.windows(2).any(|pair| pair[0] != pair[1]) {
+            self.random_series.insert(position);
+        } else if request.series().is_none() && is_random(&runs, series_by_run) {
             let random = if is_approved(request) {
                 &mut self.random_approved_outcomes
             } else {
@@ -124,17 +138,34 @@ impl Noise {
         }
     }
 
-    /// Compares each exchange with the first that has the same outcome. Those with another outcome
+    /// Finds the channels that a plugin uses only by chance, as when it samples requests.
+    fn learn_channels(&mut self, series_by_run: &[Series], request: &Request) {
+        if request.series().is_some() {
+            return;
+        }
+        for channel in Channel::ALL {
+            let is_used = |exchange: &&Exchange| exchange.outputs.uses(channel);
+            let runs = series_by_run.iter();
+            let runs =
+                Vec::from_iter(runs.map(|series| Vec::from_iter(series.iter().map(is_used))));
+            if is_random(&runs, series_by_run) {
+                self.intermittent_details.insert(Detail::count_of(channel));
+            }
+        }
+    }
+
+    /// Compares each exchange with the first that has the same outcome and channels. The others
     /// differ anyway.
     fn learn_details(&mut self, exchanges: &[&Exchange], plan: &Plan, request: &Request) {
-        let mut first_by_outcome = BTreeMap::<Outcome, Details>::new();
+        let mut first_by_outcome = BTreeMap::<(Outcome, Option<Channel>), Details>::new();
         for exchange in exchanges {
             let outcome = Outcome::of(exchange, plan, request);
-            let details = parts::split(exchange);
-            if let Some(first) = first_by_outcome.get(&outcome) {
-                self.learn_differences(first, &details);
-            } else {
-                first_by_outcome.insert(outcome, details);
+            for (channel, details) in split_by_channel(exchange) {
+                if let Some(first) = first_by_outcome.get(&(outcome, channel)) {
+                    self.learn_differences(first, &details);
+                } else {
+                    first_by_outcome.insert((outcome, channel), details);
+                }
             }
         }
     }
@@ -148,6 +179,20 @@ impl Noise {
             }
         }
     }
+}
+
+/// `None` has the details of the client and the upstream.
+fn split_by_channel(exchange: &Exchange) -> BTreeMap<Option<Channel>, Details> {
+    let mut by_channel = BTreeMap::from([(None, parts::split(exchange))]);
+    for (detail, value) in split_outputs(&exchange.outputs).into_owned() {
+        if let Receiver::Output(channel) = detail.receiver {
+            by_channel
+                .entry(Some(channel))
+                .or_default()
+                .insert(detail, value);
+        }
+    }
+    by_channel
 }
 
 /// Replaces each exchange that another plugin has answered with its *bypass*: the same request with
@@ -187,14 +232,21 @@ fn limits_rate(run: &Run) -> bool {
         .any(|exchange| exchange.upstream.is_none() && exchange.status() == Some(TOO_MANY_REQUESTS))
 }
 
-fn disagree_in_round(runs: &[Vec<Outcome>], round: usize) -> bool {
-    let outcomes: BTreeSet<_> = runs.iter().filter_map(|run| run.get(round)).collect();
-    outcomes.len() > 1
-}
-
-fn count_switches(outcomes: &[Outcome]) -> usize {
-    outcomes
-        .windows(2)
-        .filter(|pair| pair[0] != pair[1])
-        .count()
+/// `runs` has a result for each exchange in `series_by_run`.
+fn is_random<T: Ord>(runs: &[Vec<T>], series_by_run: &[Series]) -> bool {
+    let runs_disagree = (0..ROUNDS).any(|round| {
+        let results = BTreeSet::from_iter(runs.iter().filter_map(|run| run.get(round)));
+        results.len() > 1
+    });
+    // Counters begin anew after the rounds.
+    let mut exchanges = series_by_run.iter().flatten();
+    let has_state = exchanges.any(|exchange| exchange.inputs.contains(&Input::State));
+    let start = if has_state { ROUNDS } else { 0 };
+    // 200, 500, 200 is chance. A single switch, as in 200, 429, 429, is not: a limit was used up, or
+    // a cache was filled.
+    let switches_often = runs.iter().any(|run| {
+        let pairs = run.get(start..).unwrap_or_default().windows(2);
+        pairs.filter(|pair| pair[0] != pair[1]).count() > 1
+    });
+    runs_disagree || switches_often
 }

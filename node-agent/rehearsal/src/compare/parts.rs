@@ -1,10 +1,14 @@
-//! Splits what the client and the upstream got into *details* that can be compared one by one, such
+//! Splits what the client, the upstream and others got into *details* that can be compared one by one, such
 //! as "the upstream's header `x-user`". So a request id in one place does not hide all other changes.
+
+mod outputs;
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
+pub(crate) use self::outputs::{find_message, split_outputs};
+use crate::outputs::Channel;
 use crate::run::{Answer, Exchange, Message, UpstreamRequest};
 
 /// These follow from the body, the clock or chance, so they tell nothing more about a plugin.
@@ -25,23 +29,24 @@ const COUNTERS: [&str; 3] = [
 ];
 
 /// The value of each detail. The values of a repeated header or argument are joined with commas.
-pub(crate) type Details = BTreeMap<Detail, String>;
+pub type Details = BTreeMap<Detail, String>;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Detail {
+pub struct Detail {
     pub receiver: Receiver,
     pub part: Part,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Receiver {
+pub enum Receiver {
     Client,
     Upstream,
+    Output(Channel),
 }
 
-/// A part of an HTTP message.
+/// A part of an HTTP message, or of an output.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Part {
+pub enum Part {
     Address,
     Method,
     Path,
@@ -49,8 +54,24 @@ pub(crate) enum Part {
     Header(String),
     /// With a path into a JSON body, such as `$.user.roles[]`. Any other body has an empty path.
     Body(String),
+    /// The number of outputs on a channel. It is absent without any.
+    Count,
+    /// A line of text, by its *shape*: its words, with `N` for those that have digits. It has no value.
+    Message(String),
+    /// A word with digits, by the shape of its line and the word before it.
+    Number(String),
 }
 
+impl Detail {
+    pub(crate) fn count_of(channel: Channel) -> Self {
+        Self {
+            receiver: Receiver::Output(channel),
+            part: Part::Count,
+        }
+    }
+}
+
+/// Leaves out the outputs.
 pub(crate) fn split(exchange: &Exchange) -> Details {
     let mut details = Details::new();
     if let Answer::Response { message, .. } = &exchange.answer {

@@ -37,7 +37,7 @@ pub(super) fn condense(
     let differences = write_lines(plan, &groups);
     let omitted = count(groups.len() - differences.len());
 
-    let mut gaps = merge_gaps(findings.gaps.into_values());
+    let mut gaps = merge_gaps(findings.gaps.into_values().chain(findings.remarks));
     // Add the gaps that were already known when the rehearsal was planned.
     for gap in coverages.iter().flat_map(|coverage| &coverage.gaps) {
         if !gaps.contains(gap) {

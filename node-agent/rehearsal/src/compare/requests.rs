@@ -17,6 +17,9 @@ pub(super) fn compare(upgrade: &Upgrade<'_>, findings: &mut Findings) {
         let is_variant = request.variant.is_some();
         // The real gateway has more routes, and one of them may take this request.
         if is_variant && as_sent.matches_no_route() {
+            findings
+                .remarks
+                .extend(gaps::find_refusal_by_nginx(&as_sent));
             continue;
         }
         let bypassed = as_sent.bypass();
@@ -36,5 +39,6 @@ pub(super) fn compare(upgrade: &Upgrade<'_>, findings: &mut Findings) {
         if !is_variant && let Some(gap) = gaps::find(&as_sent, bypassed.as_ref()) {
             findings.gaps.insert(position, gap);
         }
+        findings.remarks.extend(gaps::find_unseen_output(&as_sent));
     }
 }

@@ -1,7 +1,8 @@
 //! Finds the changes in the rounds of one request.
 //!
 //! 1. If the request has another *outcome*, such as another status or a crash, that is the change.
-//! 2. Otherwise its *details* are compared: headers, bodies and the upstream's address.
+//! 2. Otherwise its *details* are compared: headers, bodies and the upstream's address. So are the
+//!    *outputs* of the plugin.
 
 use kctl_shared::rehearsal::{DifferenceKind, Severity};
 
@@ -10,6 +11,7 @@ use super::evidence::{self, Effect};
 use super::findings::{Cause, Change, Quote};
 use super::history::{History, has_need};
 use super::outcome::{End, Outcome};
+use super::outputs::{self, Side};
 use super::upgrade::{Case, Round};
 use super::{configs, details, errors, severity};
 use crate::run::{Answer, Exchange, Need};
@@ -47,12 +49,38 @@ pub(super) fn compare(case: &Case<'_>, history: &mut History) -> Vec<Change> {
         && let Some(&round) = case.rounds.first()
     {
         changes = details::compare(case);
+        changes.extend(compare_outputs(case));
         for change in &mut changes {
-            change.assumptions = history.assume(case, round, Effect::Answer);
+            change
+                .assumptions
+                .extend(history.assume(case, round, Effect::Answer));
         }
     }
     for &round in &case.rounds {
         changes.extend(find_timer_error(case, round, history));
+    }
+    changes
+}
+
+/// One round is enough for a change, because a cache saves the later rounds their calls.
+fn compare_outputs(case: &Case<'_>) -> Vec<Change> {
+    let mut changes = Vec::<Change>::new();
+    for round in case.list_rounds_with_equal_outcomes() {
+        let [former, new] = [round.former, round.new].map(|exchange| Side {
+            outputs: &exchange.outputs,
+            calls: &exchange.calls,
+        });
+        let plugin = case.upgrade.plugin;
+        let service = has_need(round.new, plugin, Need::Service).then(|| Assumption::Service {
+            plugin: plugin.to_owned(),
+            answer: case.request.stubs.service.clone(),
+        });
+        for mut change in outputs::compare(case.upgrade, &former, &new) {
+            if changes.iter().all(|other| other.output != change.output) {
+                change.assumptions.extend(service.clone());
+                changes.push(change);
+            }
+        }
     }
     changes
 }
@@ -158,10 +186,13 @@ pub(super) fn build_change(
         (_, DifferenceKind::Status) => Cause::Replaced(former.generalize(), new.generalize()),
         _ => Cause::Gained(new.end),
     };
-    let text = match quote {
+    let mut text = match quote {
         Some(_) => format!("{former} → {new}"),
         None => describe_change(former, new),
     };
+    if let Some(consumer) = round.new.find_absent_consumer() {
+        text += &format!(", because the consumer {consumer} does not exist");
+    }
     Change {
         severity,
         kind,
@@ -170,6 +201,7 @@ pub(super) fn build_change(
         quote,
         assumptions,
         is_in_code: false,
+        output: None,
     }
 }
 

@@ -43,17 +43,26 @@ impl Mask {
     }
 
     /// Words the uncaught error of `call`.
-    pub fn describe_error(mut self, call: &Call) -> String {
+    pub fn describe_error(self, call: &Call) -> String {
         let (position, message) = split_error(call);
-        for secret in &call.secrets {
+        let headline = self.quote_line(&message.into(), &call.secrets);
+        format!("uncaught error in {position}: {headline}")
+    }
+
+    /// The first line of `text`, without these further secrets.
+    pub fn quote_line(mut self, text: &KongText, secrets: &[String]) -> String {
+        // An output is quoted by its lines, and so may have a single line of a secret.
+        for secret in secrets
+            .iter()
+            .flat_map(|secret| secret.lines().chain([secret.as_str()]))
+        {
             self.masker.add_secret(secret);
         }
-        // A secret may have several lines, so the message is cut only afterwards.
-        let message = self.apply(&message.into());
-        let headline = message.lines().next().unwrap_or_default();
+        // A secret may have several lines, so the text is cut only afterwards.
+        let text = self.apply(text);
+        let headline = text.lines().next().unwrap_or_default();
         // A colon would announce the lines that were cut.
-        let headline = headline.trim_end_matches(':');
-        format!("uncaught error in {position}: {headline}")
+        headline.trim_end_matches(':').to_owned()
     }
 }
 

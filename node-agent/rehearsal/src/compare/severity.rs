@@ -5,6 +5,8 @@ use kctl_shared::rehearsal::{DifferenceKind, Severity};
 use super::assumptions::{Assumption, Assumptions};
 use super::outcome::{End, Outcome};
 use super::upgrade::Case;
+use crate::explore::Variant;
+use crate::plan::Holder;
 use crate::run::Need;
 use crate::stubs::ServiceAnswer;
 
@@ -59,13 +61,37 @@ pub(super) fn is_acceptable(case: &Case<'_>, kind: DifferenceKind, new: Outcome)
     let intended = case.upgrade.intended;
     let is_unvaried_probe = case.request.is_probe() && case.request.variant.is_none();
     let is_intended = match kind {
-        DifferenceKind::Opened => intended.open,
+        DifferenceKind::Opened => intended.open || is_meant_to_pass(case),
         DifferenceKind::Hang => intended.slower,
         // Only the user's probes have real credentials. Other requests may be denied rightly.
         DifferenceKind::Denied => intended.rejections || !is_unvaried_probe,
         _ => false,
     };
     is_intended || is_expected(case, new)
+}
+
+/// Whether the configuration itself admits the request, so that the former denial was the fault.
+fn is_meant_to_pass(case: &Case<'_>) -> bool {
+    let mut holders = case.request.credentials.iter().map(|login| login.holder);
+    // A real opening shows for the usual credential too.
+    if holders.any(|holder| matches!(holder, Holder::Elsewhere | Holder::Signing(_))) {
+        return true;
+    }
+    let Some(value) = case
+        .request
+        .variant
+        .as_ref()
+        .and_then(Variant::find_allowed_value)
+    else {
+        return false;
+    };
+    // If the former release honours the value elsewhere, it now counts in a wrong place.
+    !case.upgrade.requests().any(|(position, request)| {
+        let mut variants = request.variant.iter();
+        let mut former = case.upgrade.former.exchanges_of(position).iter();
+        variants.any(|variant| variant.list_secrets().any(|sent| sent == value))
+            && former.any(|exchange| exchange.bypassed().upstream.is_some())
+    })
 }
 
 /// Whether the user has asked for this change of a probe's answer, with `--probe-status`. The

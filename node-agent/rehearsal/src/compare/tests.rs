@@ -14,6 +14,7 @@ use kctl_shared::rehearsal::{RehearsalReport, RehearsalTask, Severity};
 use serde_json::json;
 
 use crate::explore::Variant;
+use crate::outputs::Outputs;
 use crate::plan::{Origin, Plan, Request, Route, Sample};
 use crate::run::{Answer, Call, Exchange, Lines, Message, Need, Phase, Run, UpstreamRequest};
 use crate::stubs::{Reply, ServiceAnswer, StubAnswers};
@@ -116,6 +117,7 @@ fn generated() -> Request {
         origin: Origin::Generated(Sample {
             route_id: "1".into(),
             consumer_id: None,
+            is_spare: false,
             configurations: 3,
         }),
         head: Probe::parse("/pay", "", &[], 0).unwrap(),
@@ -197,6 +199,7 @@ fn answer_after(needs: &[Need], status: u16) -> Exchange {
         }],
         inputs: Vec::new(),
         lines: Lines::new(),
+        outputs: Outputs::default(),
         log: String::new(),
         bypass: None,
     }

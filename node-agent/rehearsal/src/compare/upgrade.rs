@@ -63,7 +63,7 @@ impl Upgrade<'_> {
         let new = self.new.exchanges_of(position);
         std::iter::zip(former, new)
             .map(|(former, new)| Round { former, new })
-            .take(ROUNDS)
+            .take(ROUNDS.max(self.plan.requests[position].times()))
             .collect()
     }
 }
@@ -152,6 +152,11 @@ impl<'a> Case<'a> {
 
     pub fn find_error<'e>(&self, exchange: &'e Exchange) -> Option<&'e Call> {
         errors::find(exchange, self.upgrade.plan, self.upgrade.plugin)
+    }
+
+    pub fn list_rounds_with_equal_outcomes(&self) -> impl Iterator<Item = Round<'a>> {
+        let rounds = self.rounds.iter().copied();
+        rounds.filter(|round| self.outcome_of(round.former) == self.outcome_of(round.new))
     }
 
     pub fn has_other_outcome(&self) -> bool {

@@ -5,7 +5,7 @@ use kctl_shared::probe::Probe;
 use super::fields::{
     edit_arguments, edit_cookies, edit_json, escape, find_header, list_values, set_header,
 };
-use super::recipe::{Edit, Edits, FORM, JSON};
+use super::recipe::{Edit, Edits, FORM, Framing, JSON};
 use crate::plan::Request;
 use crate::run::Input;
 
@@ -46,6 +46,9 @@ fn edit_body(request: &mut Request, input: &Input, edit: &Edit, serial: Option<u
                 "content-type",
                 payload.content_type.map(String::from),
             );
+            if payload.framing == Framing::Chunked {
+                set_header(headers, "transfer-encoding", ["chunked".to_owned()]);
+            }
         }
         (Input::BodyField(name), _) if find_header(headers, "content-type") == Some(FORM) => {
             request.body = edit_arguments(&request.body, name, edit, serial);
@@ -73,6 +76,10 @@ fn edit_head(head: &mut Probe, input: &Input, edit: &Edit, serial: Option<usize>
         }
         (Input::Path, Edit::WholePath(text)) => {
             head.path = join_target(&escape(&text.spell(serial)), query);
+        }
+        (Input::Arguments, Edit::Set(text)) => {
+            let separator = if query.is_empty() { "" } else { "&" };
+            head.path = format!("{path}?{query}{separator}{}", text.spell(serial));
         }
         (Input::Argument(name), _) => {
             head.path = join_target(path, &edit_arguments(query, name, edit, serial));

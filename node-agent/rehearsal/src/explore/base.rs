@@ -14,7 +14,7 @@ use crate::matching::draft::is_same_header;
 use crate::matching::draft::{DEFAULT_HEADERS, Draft};
 use crate::matching::route::Route;
 use crate::plan::{Plan, Request};
-use crate::run::Input;
+use crate::run::{Input, Run};
 
 /// The start of the headers that pin a request to its route, or instruct the observer.
 pub const OWN_HEADERS: &str = "x-kctl";
@@ -56,7 +56,7 @@ pub struct Base {
 }
 
 impl Base {
-    pub fn new(plan: &Plan, position: usize, observation: &Observation) -> Self {
+    pub fn new(plan: &Plan, position: usize, observation: &Observation, runs: [&Run; 2]) -> Self {
         let request = &plan.requests[position];
         let planned_route = request.sample().map(|sample| sample.route_id.clone());
         let route_id = planned_route.or_else(|| observation.route_id.clone());
@@ -65,7 +65,7 @@ impl Base {
         let condition = route.map(|row| Route::unchanged(row.clone()).condition());
         Self {
             request: request.clone(),
-            configured: Configured::find(plan, request, route.unwrap_or(&Value::Null)),
+            configured: Configured::find(plan, request, route.unwrap_or(&Value::Null), runs),
             with_body: find_sibling_with_body(plan, request).unwrap_or(position),
             route_id,
             condition: condition.filter(|condition| may_match(condition, request)),
@@ -133,7 +133,7 @@ impl Base {
         }
     }
 
-    fn accepts_target(&self, target: &str) -> bool {
+    pub fn accepts_target(&self, target: &str) -> bool {
         let (own_path, _) = split_target(&self.request.head.path);
         let (path, _) = split_target(target);
         let has_dots = path.split('/').any(|segment| matches!(segment, "." | ".."));

@@ -2,8 +2,9 @@
 
 use super::constants::{Ranked, extend_distinct};
 use super::inputs::is_named_by_client;
-use super::recipe::{Edit, FORM, JSON, OBJECT, Payload};
+use super::recipe::{Edit, FORM, Framing, JSON, OBJECT, Payload};
 use super::service::Stance;
+use super::sizes::{Size, wrap_in_json};
 use super::text::{Claims, Core, Text};
 use super::upstream;
 use crate::run::Input;
@@ -35,6 +36,8 @@ const BEARER: &str = "Bearer ";
 const SCHEMES: [&str; 5] = ["bearer ", "token ", "apikey ", "key ", "jwt "];
 const MULTIPART: &str =
     "--x\r\nContent-Disposition: form-data; name=\"name\"\r\n\r\nexample\r\n--x--\r\n";
+/// Neither sorted nor likely to come out of a Lua table in this order.
+const SEVERAL_ARGUMENTS: &str = "m=1&z=2&a=3&y=4&b=5";
 const DEFAULT_BODY_BUFFER_BYTES: usize = 8 << 10;
 /// A body above a larger buffer would take too much time and memory.
 const MAX_BODY_BUFFER_BYTES: usize = 1 << 20;
@@ -46,6 +49,8 @@ const PREREAD_BYTES: usize = 10 << 10;
 pub struct Choices {
     pub constants: Ranked,
     pub configured: Vec<Text>,
+    /// The most promising come first.
+    pub sizes: Vec<Size>,
     pub body_buffer_bytes: Option<usize>,
 }
 
@@ -54,12 +59,19 @@ impl Choices {
         match input {
             Input::Method => self.list_methods(),
             Input::Path => self.list_paths(),
-            Input::Body => self.list_bodies(),
-            Input::UpstreamStatus => upstream::list_replies(&self.constants.values)
+            Input::Arguments => vec![Edit::Set(Text::fixed(SEVERAL_ARGUMENTS))],
+            Input::Body => interleave([
+                self.list_bodies(),
+                self.list_sized_bodies(&[Framing::ContentLength, Framing::Chunked]),
+            ]),
+            Input::UpstreamBody => self.list_sized_bodies(&[Framing::ContentLength]),
+            Input::UpstreamStatus => upstream::list_replies(self.list_statuses())
                 .into_iter()
                 .map(Edit::Upstream)
                 .collect(),
-            Input::Service => Stance::ALL.map(Edit::Service).into(),
+            Input::Service => Stance::list(self.list_statuses())
+                .map(Edit::Service)
+                .collect(),
             _ => interleave([
                 list_general(input),
                 self.list_words().into_iter().map(Edit::Set).collect(),
@@ -70,6 +82,19 @@ impl Choices {
 
     pub fn list_words(&self) -> Vec<Text> {
         interleave([self.configured.clone(), self.constants.values.clone()])
+    }
+
+    /// The numbers in the code and the configuration that may be statuses.
+    fn list_statuses(&self) -> impl Iterator<Item = u16> {
+        let words = self.list_words().into_iter();
+        words
+            .filter_map(|text| text.spell(None).parse().ok())
+            .filter(|status| (201..600).contains(status))
+    }
+
+    fn list_sized_bodies(&self, framings: &[Framing]) -> Vec<Edit> {
+        let sizes = self.sizes.iter();
+        sizes.flat_map(|size| size.list_bodies(framings)).collect()
     }
 
     /// `text` in the form that `input` most likely needs.
@@ -110,6 +135,9 @@ impl Choices {
         ) {
             texts = interleave([texts, list_tokens(scheme)]);
         }
+        // The values of the code's own sizes are among its constants.
+        let sizes = self.sizes.iter().filter(|size| size.source.is_some());
+        texts = interleave([texts, sizes.flat_map(Size::list_values).collect()]);
         let mut edits = Vec::from_iter(texts.into_iter().map(Edit::Set));
         for text in configured.into_iter().filter(|text| !text.is_number()) {
             edits.push(self.dress(input, &text.before("x")));
@@ -162,11 +190,7 @@ impl Choices {
         let padding = Text::from(Core::Padding(self.choose_large_body_bytes()));
         let bodies = [
             ("a JSON body", Some(JSON), Text::fixed(OBJECT)),
-            (
-                "a large body",
-                Some(JSON),
-                padding.after(r#"{"padding":""#).before(r#""}"#),
-            ),
+            ("a large body", Some(JSON), wrap_in_json(&padding)),
             ("an empty body", Some(JSON), Text::fixed("")),
             ("malformed JSON", Some(JSON), Text::fixed(r#"{"name":"#)),
             ("a form", Some(FORM), Text::fixed("name=example")),
@@ -188,15 +212,24 @@ impl Choices {
             ),
             ("a large form", Some(FORM), padding.after("padding=")),
         ];
-        bodies
-            .map(|(label, content_type, text)| {
+        let chunked = [
+            ("a chunked body", Some(JSON), Text::fixed(OBJECT)),
+            ("a large chunked body", Some(JSON), wrap_in_json(&padding)),
+        ];
+        let frame = |framing: Framing| {
+            move |(label, content_type, text): (&str, _, _)| {
                 Edit::Body(Payload {
                     text,
                     content_type,
-                    label,
+                    framing,
+                    label: label.to_owned(),
                 })
-            })
-            .into()
+            }
+        };
+        interleave([
+            bodies.map(frame(Framing::ContentLength)).into(),
+            chunked.map(frame(Framing::Chunked)).into(),
+        ])
     }
 
     /// nginx keeps a body in memory until it exceeds the buffer by a quarter.

@@ -10,7 +10,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use self::shell::Shell;
 use super::assemble::{self, join_target, split_target};
 use super::base::{OWN_HEADERS, has_default_header};
-use super::fields::find_header;
+use super::fields::{edit_json, find_header};
 use super::recipe::Edit;
 use super::text::{Core, Text, join_login};
 use crate::matching::draft::DEFAULT_HEADERS;
@@ -48,7 +48,10 @@ pub fn write_command(plan: &Plan, request: &Request) -> String {
     } else if !body.is_empty() {
         words.push(format!("-d {}", shell.quote(body)));
     }
-    let command = words.join(" ");
+    let mut command = words.join(" ");
+    if request.times() > 1 {
+        command = format!("for _ in $(seq {}); do {command}; done", request.times());
+    }
     if command.len() > MAX_COMMAND_BYTES {
         String::new()
     } else {
@@ -77,6 +80,7 @@ fn mask_text(text: &mut Text, serial: Option<usize>, shell: &mut Shell) {
     let placeholder = match &mut text.core {
         Core::Secret { source, value } => shell.hide(source, value),
         Core::Padding(bytes) => shell.generate_zeros(*bytes),
+        Core::ConfiguredPadding(padding) => shell.generate_configured_zeros(padding),
         Core::Login { user, password } if has_secret => {
             mask_text(user, serial, shell);
             mask_text(password, serial, shell);
@@ -96,6 +100,16 @@ fn mask_base(plan: &Plan, request: &Request, shell: &mut Shell) -> Request {
     let mut masked = request.clone();
     let (path, query) = split_target(&request.head.path);
     masked.head.path = join_target(path, &mask_pairs(query, '&', shell).join("&"));
+    for input in request
+        .credentials
+        .iter()
+        .flat_map(|credential| &credential.inputs)
+    {
+        if let Input::BodyField(name) = input {
+            let variable = Edit::Set(Text::fixed(&shell.hide(name, name)));
+            masked.body = edit_json(&masked.body, name, &variable, None).unwrap_or_default();
+        }
+    }
     masked.head.headers.retain(|(name, _)| {
         let is_left_to_curl = has_default_header(request, name) && !is_read(plan, name);
         !is_left_to_curl && !name.starts_with(OWN_HEADERS)

@@ -4,15 +4,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use serde_json::Value;
+use kctl_shared::name::PluginName;
+use serde_json::{Value, json};
 
 use super::constants::extend_distinct;
 use super::inputs::find_name;
 use super::lua_pattern::invent_match;
-use super::text::{Core, Text};
-use crate::entities::row::{list_rows, sort_fields};
+use super::sizes::Size;
+use super::text::{Core, Text, list_neighbours};
+use crate::entities::row::{for_each_leaf, list_rows, sort_fields};
 use crate::plan::{Plan, Request};
-use crate::run::Input;
+use crate::run::{Input, Run};
 
 /// Longer values are certificates or templates, which no client sends.
 const MAX_VALUE_BYTES: usize = 1024;
@@ -20,9 +22,28 @@ const MAX_VALUE_BYTES: usize = 1024;
 const MAX_ITEMS: usize = 6;
 /// Parts of the names of fields that clients must match.
 const CREDENTIAL_WORDS: [&str; 6] = ["key", "token", "secret", "pass", "allow", "deny"];
+/// The beginnings of the names of fields that list what may pass.
+const ALLOW_WORDS: [&str; 2] = [".allow", ".whitelist"];
 /// The ends of the names of fields that name a header or an argument.
 const HEADER_FIELDS: [&str; 4] = ["header", "header_name", "key_name", "headername"];
 const ARGUMENT_FIELDS: [&str; 4] = ["param", "param_name", "arg", "arg_name"];
+/// Parts of the names of fields that may limit a length.
+const SIZE_WORDS: [&str; 7] = ["size", "length", "_len", "bytes", "_kb", "_mb", "max_body"];
+/// Parts of the names of other numbers that count no requests.
+const UNCOUNTED_WORDS: [&str; 12] = [
+    "port",
+    "time",
+    "ttl",
+    "status",
+    "code",
+    "delay",
+    "interval",
+    "expir",
+    "_ms",
+    "seconds",
+    "database",
+    "keepalive",
+];
 
 /// What one configuration offers.
 #[derive(Debug, Default)]
@@ -31,42 +52,71 @@ pub struct Configured {
     pub values: Vec<Text>,
     /// The headers and arguments that it seems to name.
     pub inputs: Vec<Input>,
+    pub sizes: Vec<Size>,
+    /// The numbers that may limit how often a client is served.
+    pub limits: BTreeSet<usize>,
     /// The values that only one side of a change has, in lower case.
     changed: Vec<String>,
 }
 
 impl Configured {
-    /// Reads the configurations that apply to `request` on `route`, a row of the document.
-    pub fn find(plan: &Plan, request: &Request, route: &Value) -> Self {
-        if !plan.changes_configs() {
-            return Self::read(find_entity(
-                &plan.document,
-                request.plugin.as_str(),
-                request,
-                route,
-            ));
+    /// Reads the configurations that apply to `request` on `route`, a row of the document. The runs
+    /// of the two sides know their defaults.
+    pub fn find(plan: &Plan, request: &Request, route: &Value, runs: [&Run; 2]) -> Self {
+        let mut plugins = vec![&request.plugin];
+        if plan.changes_configs() {
+            plugins = Vec::from_iter(plan.coverage.keys());
         }
         let mut configured = Self::default();
-        let mut entities = Vec::new();
-        for plugin in plan.coverage.keys() {
-            let former = find_entity(&plan.document, plugin.as_str(), request, route);
-            let new = find_entity(plan.new_document(), plugin.as_str(), request, route);
+        let mut wholes = Vec::new();
+        for plugin in plugins.into_iter().map(PluginName::as_str) {
+            let former = find_entity(&plan.document, plugin, request, route);
+            let new = find_entity(plan.new_document(), plugin, request, route);
+            let former_defaults = select_defaults(former, plugin, runs[0]);
+            let new_defaults = select_defaults(new, plugin, runs[1]);
             // If a plugin comes or goes, all its values change, and their usual order is the best.
             if !former.is_null() && !new.is_null() {
                 configured.add_changed_values(new, former, "config");
                 configured.add_changed_values(former, new, "the former config");
+                configured.add(Self::read_changed_defaults(&new_defaults, &former_defaults));
             }
-            entities.extend([new, former]);
+            wholes.extend([new, former].map(Self::read));
+            wholes.extend(
+                [new_defaults, former_defaults]
+                    .iter()
+                    .map(|entity| Self::read(entity).reveal()),
+            );
         }
-        for whole in entities.into_iter().map(Self::read) {
-            configured.values.extend(whole.values);
-            extend_distinct(&mut configured.inputs, whole.inputs);
+        for whole in wholes {
+            configured.add(whole);
         }
         let mut seen = BTreeSet::new();
         configured
             .values
             .retain(|text| seen.insert(text.spell(None)));
         configured
+    }
+
+    fn add(&mut self, other: Self) {
+        self.values.extend(other.values);
+        extend_distinct(&mut self.inputs, other.inputs);
+        extend_distinct(&mut self.sizes, other.sizes);
+        self.limits.extend(other.limits);
+    }
+
+    fn read_changed_defaults(one: &Value, other: &Value) -> Self {
+        let mut changed = Self::default();
+        changed.add_changed_values(one, other, "");
+        changed.add_changed_values(other, one, "");
+        changed.reveal()
+    }
+
+    /// A default stands in the code, so a report may quote it.
+    fn reveal(mut self) -> Self {
+        for text in &mut self.values {
+            text.core = Core::Constant(text.spell(None));
+        }
+        self
     }
 
     /// Whether values have changed, and none of them names `input`.
@@ -92,9 +142,27 @@ impl Configured {
         }
     }
 
+    fn add_numbers(&mut self, field: &str, value: &Value) {
+        for_each_leaf(value, field, &mut |path, leaf| {
+            let has_word = |words: &[&str]| words.iter().any(|word| path.contains(word));
+            let Some(number @ 1..) = leaf
+                .as_u64()
+                .and_then(|number| usize::try_from(number).ok())
+            else {
+                return;
+            };
+            if has_word(&SIZE_WORDS) {
+                let source = Some(format!("config.{field}"));
+                self.sizes.push(Size { number, source });
+            } else if !has_word(&UNCOUNTED_WORDS) {
+                self.limits.insert(number);
+            }
+        });
+    }
+
     fn read(entity: &Value) -> Self {
+        let mut configured = Self::default();
         let mut ranked = Vec::new();
-        let mut inputs = Vec::new();
         for (field, value) in sort_fields(&entity["config"]) {
             let is_credential = CREDENTIAL_WORDS.iter().any(|word| field.contains(word));
             let leaves = list_leaves(value, MAX_ITEMS);
@@ -107,15 +175,24 @@ impl Configured {
                     text,
                 ));
             }
-            inputs.extend(guess_inputs(field, value));
+            configured.inputs.extend(guess_inputs(field, value));
+            configured.add_numbers(field, value);
         }
         ranked.sort_by_key(|(rank, _)| *rank);
-        Self {
-            values: ranked.into_iter().map(|(_, text)| text).collect(),
-            inputs,
-            changed: Vec::new(),
-        }
+        configured.values = ranked.into_iter().map(|(_, text)| text).collect();
+        configured
     }
+}
+
+/// The defaults that Kong adds to `entity`, in the form of an entity.
+fn select_defaults(entity: &Value, plugin: &str, run: &Run) -> Value {
+    let loaded = run.plugins.iter().find(|loaded| loaded.name == plugin);
+    let Some(Value::Object(defaults)) = loaded.map(|loaded| &loaded.defaults) else {
+        return Value::Null;
+    };
+    let mut unset = defaults.clone();
+    unset.retain(|field, _| !entity.is_null() && entity["config"].get(field).is_none());
+    json!({ "config": unset })
 }
 
 /// The configuration of `plugin` that applies to `request` on `route`, or null.
@@ -145,6 +222,15 @@ fn find_entity<'a>(
         })
         .min_by_key(|entity| scopes.map(|(scope, _)| entity[scope].is_null()))
         .unwrap_or(&Value::Null)
+}
+
+/// The value of `text`, if it is unchanged and from a field with a name like `allow_paths`.
+pub fn read_allowed_value(text: &Text) -> Option<&str> {
+    let Core::Secret { source, value } = &text.core else {
+        return None;
+    };
+    let is_allowed = ALLOW_WORDS.iter().any(|word| source.contains(word));
+    (is_allowed && text.prefix.is_empty() && text.suffix.is_empty()).then_some(value)
 }
 
 /// The texts of all configurations and variables, each with the name of its source.
@@ -218,15 +304,9 @@ fn derive_texts(source: &str, value: &str) -> Vec<Text> {
         return Vec::new();
     }
     let mut forms = vec![(source.to_owned(), value.to_owned())];
-    if let Ok(number) = value.parse::<i64>() {
-        forms.push((
-            format!("{source} plus 1"),
-            number.saturating_add(1).to_string(),
-        ));
-        forms.push((
-            format!("{source} minus 1"),
-            number.saturating_sub(1).to_string(),
-        ));
+    if let Some([above, below]) = list_neighbours(value) {
+        forms.push((format!("{source} plus 1"), above));
+        forms.push((format!("{source} minus 1"), below));
     } else if let Some((address, _)) = value.split_once('/')
         && address.parse::<IpAddr>().is_ok()
     {

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::configured::list_secrets;
 use super::lua_pattern::{invent_match, invent_prefix};
 use super::observation::Line;
-use super::text::{Core, Text};
+use super::sizes::Size;
+use super::text::{Core, Text, list_neighbours};
 use crate::compare::find_changed_lines;
 use crate::plan::Plan;
 use crate::run::{Constant, Run, SourceFile};
@@ -15,8 +16,10 @@ use crate::run::{Constant, Run, SourceFile};
 const MAX_BYTES: usize = 80;
 /// A condition is seldom further from the line that it guards.
 const NEARBY_LINES: u32 = 3;
-/// Numbers in this range may be limits on the length of a value.
-const LENGTHS: std::ops::RangeInclusive<i64> = 2..=4096;
+/// Each brings four bodies, which may be large.
+const MAX_SIZES: usize = 2;
+/// Smaller constants are seldom limits on the length of a body.
+const MIN_BODY_LIMIT: usize = 64;
 const MODULE_PREFIXES: [&str; 5] = ["kong.", "resty.", "cjson", "ngx.", "pl."];
 /// More than the budget lets a single parent try.
 const MAX_RANKED: usize = 60;
@@ -33,6 +36,7 @@ struct Entry {
     /// The first of the values is then a match.
     is_pattern: bool,
     prefix: Option<String>,
+    size: Option<Size>,
 }
 
 #[derive(Debug, Default)]
@@ -50,6 +54,7 @@ pub struct Ranked {
     pub prefixes: Vec<String>,
     /// A match of each pattern.
     pub matches: Vec<Text>,
+    pub sizes: Vec<Size>,
 }
 
 impl Constants {
@@ -98,6 +103,9 @@ impl Constants {
             if entry.is_pattern && ranked.matches.len() < MAX_MATCHES {
                 extend_distinct(&mut ranked.matches, entry.values.first().cloned());
             }
+            if ranked.sizes.len() < MAX_SIZES {
+                extend_distinct(&mut ranked.sizes, entry.size.clone());
+            }
             if ranked.values.len() < MAX_RANKED {
                 extend_distinct(&mut ranked.values, entry.values.iter().cloned());
                 extend_distinct(&mut ranked.prefixes, entry.prefix.clone());
@@ -122,6 +130,7 @@ impl Entry {
             values: derive_values(text, is_changed || !is_status),
             is_pattern: invent_match(text).is_some_and(|example| is_printable(&example)),
             prefix: derive_prefix(text),
+            size: parse_size(text).filter(|size| !is_status && size.number >= MIN_BODY_LIMIT),
         }
     }
 
@@ -163,17 +172,23 @@ pub fn is_printable(text: &str) -> bool {
     text.bytes().all(|byte| matches!(byte, b' '..=b'~'))
 }
 
+fn parse_size(text: &str) -> Option<Size> {
+    let number = text.parse().ok()?;
+    Some(Size {
+        number,
+        source: None,
+    })
+}
+
 fn derive_values(text: &str, may_be_limit: bool) -> Vec<Text> {
     let mut values = Vec::from_iter(invent_match(text).filter(|example| is_printable(example)));
     if !text.starts_with('^') {
         values.push(text.to_owned());
     }
     let mut lengths = Vec::new();
-    if may_be_limit && let Ok(number) = text.parse::<i64>() {
-        values.extend([1, -1].map(|step| number.saturating_add(step).to_string()));
-        if LENGTHS.contains(&number) {
-            lengths.extend([number, number + 1].map(|bytes| Text::of_length(bytes as usize)));
-        }
+    if may_be_limit {
+        values.extend(list_neighbours(text).into_iter().flatten());
+        lengths.extend(parse_size(text).iter().flat_map(Size::list_values));
     }
     values
         .into_iter()

@@ -10,7 +10,11 @@ const MAX_GUESSED_NAMES: usize = 3;
 
 /// Whether the client sets it, and not a stub.
 pub fn is_of_client(input: &Input) -> bool {
-    is_named_by_client(input) || matches!(input, Input::Method | Input::Path | Input::Body)
+    is_named_by_client(input)
+        || matches!(
+            input,
+            Input::Method | Input::Path | Input::Arguments | Input::Body
+        )
 }
 
 pub fn is_named_by_client(input: &Input) -> bool {
@@ -52,12 +56,20 @@ pub fn list_settable(read: &[Input], base: &Base) -> Vec<Input> {
     let mut inputs = Vec::new();
     for input in read {
         let settable = match input {
-            Input::Headers | Input::Arguments => Vec::new(),
-            Input::Header(name) if matches!(name.as_str(), "content-type" | "content-length") => {
+            Input::Headers | Input::Timers | Input::State => Vec::new(),
+            Input::Header(name)
+                if matches!(
+                    name.as_str(),
+                    "content-type" | "content-length" | "transfer-encoding"
+                ) =>
+            {
                 vec![Input::Body, input.clone()]
             }
             Input::BodyField(_) => vec![Input::Body, input.clone()],
-            Input::UpstreamBody => vec![Input::UpstreamStatus],
+            Input::UpstreamBody => vec![Input::UpstreamStatus, Input::UpstreamBody],
+            Input::UpstreamHeader(name) if name == "content-length" => {
+                vec![Input::UpstreamStatus, Input::UpstreamBody]
+            }
             Input::UpstreamHeader(_) | Input::UpstreamField(_) => {
                 vec![Input::UpstreamStatus, input.clone()]
             }

@@ -20,6 +20,13 @@ pub fn describe(request: &Request) -> String {
     {
         return name.clone();
     }
+    match request.series() {
+        Some(series) => format!("{}, {}", describe_once(request), series.remark),
+        None => describe_once(request),
+    }
+}
+
+fn describe_once(request: &Request) -> String {
     let credentials = request.credentials.iter();
     let mut features = Vec::from_iter(credentials.map(describe_credential));
     // The name of a generated request begins with its method.
@@ -60,10 +67,11 @@ pub fn describe(request: &Request) -> String {
     }
 }
 
-/// Smaller is simpler: fewer edits, fewer credentials, plainer values, and then no body.
+/// Smaller is simpler: no series, fewer edits, fewer credentials, plainer values, and then no body.
 pub fn measure(request: &Request) -> impl Ord + use<> {
     let oddity: usize = list_edits(request).map(|(_, edit)| rate_oddity(edit)).sum();
     (
+        request.series().is_some(),
         list_edits(request).count(),
         request.stubs != StubAnswers::default(),
         request.variant.is_some(),
@@ -88,7 +96,7 @@ fn rate_oddity(edit: &Edit) -> usize {
         Core::Empty | Core::Fixed(_) | Core::Constant(_) => 1,
         Core::Jwt(_) | Core::Padding(_) => 2,
         Core::Login { .. } => 2 + text.list_secrets(None).len(),
-        Core::Secret { .. } => 3,
+        Core::Secret { .. } | Core::ConfiguredPadding(_) => 3,
     };
     of_value + usize::from(matches!(edit, Edit::Repeated(_)))
 }
@@ -104,10 +112,12 @@ fn describe_credential(credential: &InventedCredential) -> String {
         _ => "credential",
     };
     let remark = match credential.holder {
-        Holder::Usual => "",
-        Holder::Migrated => " (sent the new way)",
-        Holder::NewlyDenied => " (of a newly denied group)",
-        Holder::NewlyAdmitted => " (of a newly allowed group)",
+        Holder::Usual => String::new(),
+        Holder::Migrated => " (sent the new way)".into(),
+        Holder::NewlyDenied => " (of a newly denied group)".into(),
+        Holder::NewlyAdmitted => " (of a newly allowed group)".into(),
+        Holder::Elsewhere => format!(" (in the {})", name_place(&credential.inputs[0])),
+        Holder::Signing(algorithm) => format!(" ({algorithm})"),
     };
     format!("a valid {noun}{remark}")
 }
@@ -118,6 +128,7 @@ pub(super) fn describe_edit(input: &Input, edit: &Edit) -> String {
     match edit {
         Edit::Absent => format!("no {place}"),
         Edit::Set(text) if *input == Input::Method => format!("the method {}", text.spell(None)),
+        Edit::Set(_) if *input == Input::Arguments => "several arguments".into(),
         Edit::Set(text) if *input == Input::Path && text.core == Core::Empty => {
             "a slash after the path".into()
         }
@@ -127,7 +138,7 @@ pub(super) fn describe_edit(input: &Input, edit: &Edit) -> String {
         Edit::Repeated(text) => describe_text(text, &format!("repeated {place}")),
         Edit::Valueless => format!("a valueless {place}"),
         Edit::Json(json) => format!("{json} in the {place}"),
-        Edit::Body(payload) => payload.label.into(),
+        Edit::Body(payload) => payload.label.clone(),
         Edit::Upstream(_) | Edit::Service(_) => "another answer".into(),
     }
 }
@@ -156,6 +167,10 @@ fn describe_text(text: &Text, place: &str) -> String {
         Core::Empty => return format!("an empty {place}"),
         Core::Padding(LARGE_BYTES..) => return format!("a large {place}"),
         Core::Padding(_) => format!("{} characters", text.spell(None).len()),
+        Core::ConfiguredPadding(padding) if padding.fewer == 0 => {
+            format!("more than {} characters", padding.source)
+        }
+        Core::ConfiguredPadding(padding) => format!("{} characters", padding.source),
         Core::Login { user, password } => describe_login(user, password),
         Core::Jwt(Claims::Usual) => "an invented JWT".into(),
         Core::Jwt(Claims::Expired) => "an expired JWT".into(),

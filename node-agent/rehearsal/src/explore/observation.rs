@@ -32,7 +32,7 @@ pub struct Divergence {
     endings: [Ending; 2],
     /// The file and line of the new release's error.
     error_site: Option<String>,
-    /// Only one release has sent these, to the client or to the upstream.
+    /// Only one release has sent these to the client or the upstream, or has used these channels.
     header_names: BTreeSet<String>,
 }
 
@@ -158,5 +158,10 @@ fn list_header_names(exchange: &Exchange) -> BTreeSet<String> {
         messages.push(message);
     }
     let headers = messages.into_iter().flat_map(|message| &message.headers);
-    headers.map(|(name, _)| name.clone()).collect()
+    let outputs = exchange.outputs.list_recorded().iter();
+    let channels = outputs.map(|output| output.channel.as_str().to_owned());
+    headers
+        .map(|(name, _)| name.clone())
+        .chain(channels)
+        .collect()
 }

@@ -56,6 +56,7 @@ impl<'a> Parent<'a> {
             inputs: settable,
             guessed_inputs: inputs::guess(read, base, &constants.values),
             choices: Choices {
+                sizes: [&base.configured.sizes[..], &constants.sizes].concat(),
                 constants,
                 configured,
                 body_buffer_bytes: plan.body_buffer_bytes,

@@ -27,6 +27,7 @@ pub enum Edit {
     Valueless,
     /// A field with this JSON.
     Json(&'static str),
+    /// Of the client or the upstream.
     Body(Payload),
     /// The upstream's whole reply. Its input is [`Input::UpstreamStatus`].
     Upstream(Reply),
@@ -37,8 +38,25 @@ pub enum Edit {
 pub struct Payload {
     pub text: Text,
     pub content_type: Option<&'static str>,
+    pub framing: Framing,
     /// Continues "with".
-    pub label: &'static str,
+    pub label: String,
+}
+
+/// How the receiver learns where a body ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Framing {
+    ContentLength,
+    Chunked,
+}
+
+impl Framing {
+    pub fn name_body(self) -> &'static str {
+        match self {
+            Self::ContentLength => "body",
+            Self::Chunked => "chunked body",
+        }
+    }
 }
 
 impl Edit {
@@ -62,19 +80,28 @@ impl Edit {
         match self {
             Self::Repeated(_) | Self::Valueless | Self::Json(_) => true,
             Self::Body(payload) => {
-                payload.content_type != Some(JSON) || payload.text != Text::fixed(OBJECT)
+                payload.framing == Framing::Chunked
+                    || payload.content_type != Some(JSON)
+                    || payload.text != Text::fixed(OBJECT)
             }
             Self::Set(text) | Self::WholePath(text) => matches!(
                 text.core,
-                Core::Empty | Core::Fixed(_) | Core::Padding(_) | Core::Jwt(Claims::OnlyId)
+                Core::Empty
+                    | Core::Fixed(_)
+                    | Core::Padding(_)
+                    | Core::ConfiguredPadding(_)
+                    | Core::Jwt(Claims::OnlyId)
             ),
             Self::Absent | Self::Upstream(_) | Self::Service(_) => false,
         }
     }
 
     pub fn is_large(&self) -> bool {
-        self.text()
-            .is_some_and(|text| matches!(text.core, Core::Padding(_)))
+        self.count_padding_bytes() > 0
+    }
+
+    pub fn count_padding_bytes(&self) -> usize {
+        self.text().map_or(0, Text::count_padding_bytes)
     }
 }
 

@@ -13,6 +13,7 @@ use super::observation::Observation;
 use super::offspring::Parent;
 use super::queue::{Cost, DECISIVE, Queue, SHRINKING};
 use super::recipe::{Edit, Recipe};
+use super::series::Repeater;
 use super::service::{ServiceFields, Stance};
 use super::{Variant, assemble, inputs, upstream};
 use crate::plan::{Plan, Request, Sample};
@@ -25,6 +26,8 @@ const SERVICE_COST_OF_SAMPLE: Cost = DECISIVE + Stance::ALL.len();
 const SURCHARGE_OF_COPY: Cost = 35;
 /// For an input that the changed values of a configuration do not name.
 const SURCHARGE_BESIDE_CHANGE: Cost = 3;
+/// The plan keeps all its bodies in memory.
+const MAX_PADDING_BYTES: usize = 48 << 20;
 
 pub struct Search {
     pub plugin: PluginName,
@@ -38,6 +41,9 @@ pub struct Search {
     service_fields: ServiceFields,
     novelty: Novelty,
     queue: Queue,
+    repeater: Repeater,
+    /// In all variants so far.
+    padding_bytes: usize,
     /// The fingerprints of all requests so far. Different edits can give the same request.
     sent: BTreeSet<u64>,
     /// The samples for which the plugin has called a service; `None` stands for the probes.
@@ -59,18 +65,24 @@ impl Search {
             service_fields: ServiceFields::default(),
             novelty: Novelty::default(),
             queue: Queue::default(),
+            repeater: Repeater::default(),
+            padding_bytes: 0,
             sent: BTreeSet::new(),
             service_users: BTreeSet::new(),
         };
         let mut filled_samples = BTreeSet::new();
         for ((footing, position), mut observation) in observe_bases(plan, plugin, runs) {
             let request = &plan.requests[position];
-            let base = Base::new(plan, position, &observation);
+            let base = Base::new(plan, position, &observation, runs);
             if !search.is_observed {
                 observation.inputs = inputs::list_usual(&base);
             }
+            search.repeater.learn(&base, position, &observation);
             search.bases.insert(position, base);
-            search.sent.insert(take_fingerprint(position, request));
+            // Timers run only after a variant, so the same request then shows more.
+            if !observation.inputs.contains(&Input::Timers) {
+                search.sent.insert(take_fingerprint(position, request));
+            }
             search.novelty.add_base(position, footing, &observation);
 
             let recipe = Recipe::of(position);
@@ -99,6 +111,10 @@ impl Search {
             return false;
         };
         self.hazards.note_answer(&variant.edits);
+        if variant.edits.values().all(|edit| !edit.is_large()) {
+            self.repeater
+                .learn(&self.bases[&variant.base], position, &observation);
+        }
         let recipe = Recipe {
             base: variant.base,
             edits: variant.edits.clone(),
@@ -208,23 +224,50 @@ impl Search {
         parent.combine(surcharge, &mut self.queue);
     }
 
+    /// The requests of the next series, which has at most `budget`.
+    pub fn take_series(&mut self, plan: &Plan, budget: usize) -> Vec<Request> {
+        self.repeater.take(plan, &self.bases, budget)
+    }
+
     /// The cheapest variant of `stage` that is valid, safe and new.
     pub fn take(&mut self, plan: &Plan, stage: Stage, max_cost: Cost) -> Option<Request> {
         loop {
-            let recipe = self.queue.pop(stage, max_cost)?;
+            let mut recipe = self.queue.pop(stage, max_cost)?;
+            recipe.base = self.find_base_for_path(&recipe).unwrap_or(recipe.base);
             let Some(base) = self.bases.get(&recipe.base) else {
                 continue;
             };
+            let padding: usize = recipe.edits.values().map(Edit::count_padding_bytes).sum();
+            let padding_bytes = self.padding_bytes + padding;
+            if padding_bytes > MAX_PADDING_BYTES {
+                continue;
+            }
             let draft = self.build(base, &recipe, None);
             if self.hazards.allows(&recipe.edits)
                 && base.accepts(&draft)
                 && self.sent.insert(take_fingerprint(recipe.base, &draft))
             {
                 self.spent += 1;
+                self.padding_bytes = padding_bytes;
                 let serial = recipe.stance().is_some().then_some(plan.requests.len());
                 return Some(self.build(base, &recipe, serial));
             }
         }
+    }
+
+    /// A path from the code or the configuration may belong to another route than its parent.
+    fn find_base_for_path(&self, recipe: &Recipe) -> Option<usize> {
+        let Some(Edit::WholePath(text)) = recipe.edits.get(&Input::Path) else {
+            return None;
+        };
+        let path = text.spell(None);
+        let own = self.bases.get(&recipe.base)?;
+        if own.accepts_target(&path) {
+            return None;
+        }
+        let mut others = self.bases.iter();
+        let (position, _) = others.find(|(_, base)| base.accepts_target(&path))?;
+        Some(*position)
     }
 
     fn build(&self, base: &Base, recipe: &Recipe, serial: Option<usize>) -> Request {
@@ -234,11 +277,10 @@ impl Search {
                 service: self.service_fields.build_answer(recipe),
             },
             variant: Some(Variant {
-                base: recipe.base,
                 edits: recipe.edits.clone(),
                 serial,
                 base_name: Some(base.request.head.to_string()),
-                saved_name: None,
+                ..Variant::of(recipe.base)
             }),
             ..assemble::apply(&base.request, &recipe.edits, serial)
         }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::fields::set_field;
 use super::recipe::{JSON, Recipe};
 use super::text::{FAR_FUTURE, INVENTED};
-use super::upstream::{ERROR, HTML, edit_reply};
+use super::upstream::{ERROR, HTML, edit_reply, reply_with_status};
 use crate::run::Input;
 use crate::stubs::{Reply, ServiceAnswer, Stage};
 
@@ -50,6 +50,8 @@ pub enum Stance {
     Nested,
     NoFields,
     NoJson,
+    /// A status that the plugin knows. It may mean anything, so it counts as an approval.
+    Status(u16),
 }
 
 impl Stance {
@@ -67,13 +69,22 @@ impl Stance {
         Self::Forbidden,
     ];
 
+    /// [`Self::ALL`], and then the `statuses` that those lack.
+    pub fn list(statuses: impl Iterator<Item = u16>) -> impl Iterator<Item = Self> {
+        let further = statuses.filter(|status| !matches!(status, 401 | 403 | 500));
+        Self::ALL.into_iter().chain(further.map(Self::Status))
+    }
+
     pub fn stage(self) -> Stage {
         match self {
             Self::Unauthorized | Self::Forbidden | Self::Failure => Stage::Refusal,
             Self::AllFalse | Self::FalseVerdict => Stage::FalseFields,
-            Self::Plausible | Self::AllTrue | Self::Nested | Self::NoFields | Self::NoJson => {
-                Stage::Approval
-            }
+            Self::Plausible
+            | Self::AllTrue
+            | Self::Nested
+            | Self::NoFields
+            | Self::NoJson
+            | Self::Status(_) => Stage::Approval,
         }
     }
 
@@ -156,6 +167,7 @@ impl ServiceFields {
             Stance::Nested => self.fill(stance, "with objects in its fields"),
             Stance::NoFields => Reply::new(200, JSON, "{}", "without fields"),
             Stance::NoJson => Reply::new(200, "text/html", HTML, "with HTML"),
+            Stance::Status(status) => reply_with_status(status),
         }
     }
 

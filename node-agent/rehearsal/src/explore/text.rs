@@ -3,6 +3,8 @@
 
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine as _};
 
+use super::sizes::ConfiguredPadding;
+
 /// The word in invented values and names.
 pub const INVENTED: &str = "invented";
 /// The year 2100, in seconds since 1970.
@@ -38,6 +40,7 @@ pub enum Core {
     },
     /// So many zeros, which a shell can generate.
     Padding(usize),
+    ConfiguredPadding(ConfiguredPadding),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -107,6 +110,7 @@ impl Text {
                 value.clone()
             }
             Core::Padding(bytes) => "0".repeat(*bytes),
+            Core::ConfiguredPadding(padding) => "0".repeat(padding.count_bytes()),
         };
         format!("{}{core}{}", self.prefix, self.suffix)
     }
@@ -127,8 +131,16 @@ impl Text {
         }
     }
 
+    pub fn count_padding_bytes(&self) -> usize {
+        match &self.core {
+            Core::Padding(bytes) => *bytes,
+            Core::ConfiguredPadding(padding) => padding.count_bytes(),
+            _ => 0,
+        }
+    }
+
     pub fn is_number(&self) -> bool {
-        self.spell(None).parse::<serde_json::Number>().is_ok()
+        self.count_padding_bytes() == 0 && self.spell(None).parse::<serde_json::Number>().is_ok()
     }
 }
 
@@ -146,4 +158,13 @@ fn write_jwt(claims: Claims, word: &str) -> String {
     parts
         .map(|part| BASE64_URL_SAFE_NO_PAD.encode(part))
         .join(".")
+}
+
+/// The numbers just above and below `text`, if it is one.
+pub fn list_neighbours(text: &str) -> Option<[String; 2]> {
+    if let Ok(number) = text.parse::<i64>() {
+        return Some([1, -1].map(|step| number.saturating_add(step).to_string()));
+    }
+    let fraction = text.parse::<serde_json::Number>().ok()?.as_f64()?;
+    Some([1.0, -1.0].map(|step| (fraction + step).to_string()))
 }

@@ -3,7 +3,6 @@
 use super::fields::{edit_json, list_values, set_header};
 use super::naming::describe_edit;
 use super::recipe::{Edit, Edits, JSON};
-use super::text::Text;
 use crate::run::Input;
 use crate::stubs::Reply;
 
@@ -13,8 +12,8 @@ const LARGE_BODY_BYTES: usize = 48 << 10;
 pub const HTML: &str = "<html><body>Invented</body></html>";
 pub const ERROR: &str = r#"{"error":"invented"}"#;
 
-/// The most telling come first. The `constants` of the code may name further statuses.
-pub fn list_replies(constants: &[Text]) -> Vec<Reply> {
+/// The most telling come first. The code or the configuration names `further_statuses`.
+pub fn list_replies(further_statuses: impl Iterator<Item = u16>) -> Vec<Reply> {
     let large = format!(r#"{{"message":"{}"}}"#, "x".repeat(LARGE_BODY_BYTES));
     let redirect = Reply {
         headers: vec![("location".into(), "/invented".into())],
@@ -40,18 +39,11 @@ pub fn list_replies(constants: &[Text]) -> Vec<Reply> {
         Reply::new(200, JSON, "null", "with the JSON null"),
         Reply::new(503, "text/html", HTML, "with HTML"),
     ];
-    let numbers = constants
-        .iter()
-        .filter_map(|text| text.spell(None).parse::<u16>().ok());
-    replies.extend(
-        numbers
-            .filter(|status| (201..600).contains(status))
-            .map(reply_with_status),
-    );
+    replies.extend(further_statuses.map(reply_with_status));
     replies
 }
 
-fn reply_with_status(status: u16) -> Reply {
+pub fn reply_with_status(status: u16) -> Reply {
     match status {
         204 | 205 | 304 => Reply::without_body(status),
         _ => Reply::new(status, JSON, ERROR, "with invented JSON"),
@@ -63,7 +55,7 @@ pub fn build_reply(edits: &Edits) -> Reply {
     for (input, edit) in edits {
         match (input, edit) {
             (_, Edit::Upstream(whole)) => reply.clone_from(whole),
-            (Input::UpstreamHeader(_) | Input::UpstreamField(_), _) => {
+            (Input::UpstreamHeader(_) | Input::UpstreamBody | Input::UpstreamField(_), _) => {
                 edit_reply(&mut reply, input, edit)
             }
             _ => {}
@@ -72,12 +64,15 @@ pub fn build_reply(edits: &Edits) -> Reply {
     reply
 }
 
-/// Edits a header or a field of either stub's reply. The label names the edit if it had an effect.
+/// Edits a header, a field or the body of either stub's reply. The label names the edit if it had an effect.
 pub fn edit_reply(reply: &mut Reply, input: &Input, edit: &Edit) {
     let before = reply.clone();
     match input {
         Input::UpstreamHeader(name) => {
             set_header(&mut reply.headers, name, list_values(edit, None))
+        }
+        Input::UpstreamBody if !reply.body.is_empty() => {
+            reply.body = edit.text().map(|text| text.spell(None)).unwrap_or_default();
         }
         Input::UpstreamField(path) | Input::ServiceField(path) => {
             if let Some(body) = edit_json(&reply.body, path, edit, None) {

@@ -17,6 +17,8 @@ use crate::entities::Kind;
 
 /// A person waits for this rehearsal. A route counts again for each consumer's configuration.
 pub const MAX_ROUTES: usize = 30;
+/// An upgrade with fewer samples of a plugin gets spare routes.
+const MAX_WITH_SPARES: usize = 10;
 /// The changed plugins share so many samples, which limits the lookups of a large change.
 const MAX_CANDIDATES: usize = 4 * MAX_ROUTES;
 
@@ -51,6 +53,30 @@ pub async fn choose(
             .or_default()
             .add(Reason::ManyRoutes, place);
     }
+    Ok(selection.choices)
+}
+
+/// Finds *spare* routes for an upgrade that has few `samples`. They have no other configuration, but
+/// a configured path may lead to them, and the state of one route must not reach another.
+pub async fn find_spares(
+    lookup: &Lookup<'_>,
+    plugin: &PluginName,
+    configs: &[&Config],
+    samples: &[Choice],
+) -> Result<Vec<Choice>, Failure> {
+    let room = MAX_WITH_SPARES.saturating_sub(samples.len());
+    if room == 0 {
+        return Ok(Vec::new());
+    }
+    let configs = &configs[..configs.len().min(MAX_WITH_SPARES)];
+    let mut routes = BTreeSet::from_iter(samples.iter().map(|sample| sample.route.real_id.clone()));
+    let mut choices = list_further_choices(lookup, plugin, configs).await?;
+    choices.retain(|choice| {
+        choice.consumer_id.is_none() && routes.insert(choice.route.real_id.clone())
+    });
+    choices.truncate(room);
+    let mut selection = Selection::default();
+    selection.add_usable(lookup, &choices).await?;
     Ok(selection.choices)
 }
 

@@ -160,6 +160,14 @@ impl Catalog {
         self.upgraded_plugins.contains(plugin)
     }
 
+    /// Whether a configuration falls back to the consumer with this id or username.
+    pub fn has_anonymous(&self, key: &str) -> bool {
+        let field = format!(r#""anonymous":{}"#, json!(key));
+        self.distinct_settings
+            .iter()
+            .any(|text| text.contains(&field))
+    }
+
     pub fn list_tested(&self, plugin: &PluginName) -> Vec<&Config> {
         self.all()
             .filter(|config| config.role.is_tested() && config.plugin == plugin.as_str())

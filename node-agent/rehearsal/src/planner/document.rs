@@ -26,6 +26,16 @@ use crate::plan;
 const DROPPED_FIELDS: [&str; 4] = ["client_certificate", "ca_certificates", "ws_id", "ttl"];
 /// Kong has the tables of credentials and ACL groups only if it loads these plugins.
 const CREDENTIAL_PLUGINS: [&str; 5] = ["acl", "basic-auth", "hmac-auth", "jwt", "key-auth"];
+/// The ends of the names of fields that hold the id or the username of a consumer.
+const CONSUMER_FIELDS: [&str; 5] = [
+    "anonymous",
+    "consumer",
+    "consumer_id",
+    "consumer_name",
+    "consumer_username",
+];
+/// Each costs a lookup, and the absent ones have to fit into a header for the observer.
+const MAX_NAMED_CONSUMERS: usize = 50;
 
 /// The entities that the planner has chosen for the document.
 #[derive(Default)]
@@ -33,6 +43,8 @@ pub struct Contents {
     /// By their ids in the document.
     pub routes: BTreeMap<String, Route>,
     pub consumer_ids: BTreeSet<String>,
+    /// The ids and usernames that configurations name, and that Kong lacks.
+    pub absent_consumers: BTreeSet<String>,
     pub inventions: Inventions,
     credentials: Vec<Credential>,
 }
@@ -88,22 +100,28 @@ impl Contents {
         document
     }
 
-    /// Reads the chosen consumers, and those that auth plugins fall back to in their field
-    /// `anonymous`. It skips consumers that Kong does not have.
-    async fn read_consumers(&self, lookup: &Lookup<'_>) -> Result<Vec<Value>, Failure> {
-        let mut ids_or_names = self.consumer_ids.clone();
+    /// Reads the chosen consumers and those that configurations name, and notes the absent ones.
+    async fn read_consumers(&mut self, lookup: &Lookup<'_>) -> Result<Vec<Value>, Failure> {
+        let mut named = BTreeSet::new();
         for route in self.routes.values() {
             for config in self.list_configs(lookup.catalog, route) {
-                if let Some(anonymous) = config.parse_fields()["anonymous"].as_str() {
-                    ids_or_names.insert(anonymous.to_owned());
-                }
+                named.extend(list_named_consumers(&config.parse_fields()));
             }
         }
+        let mut ids_or_names = self.consumer_ids.clone();
+        ids_or_names.extend(named.into_iter().take(MAX_NAMED_CONSUMERS));
         let lookups = ids_or_names
             .iter()
             .map(|key| lookup.get(Kind::Consumers, key))
             .collect();
-        Ok(concurrently(lookups).await?.into_iter().flatten().collect())
+        let mut consumers = Vec::new();
+        for (key, consumer) in ids_or_names.iter().zip(concurrently(lookups).await?) {
+            if consumer.is_none() {
+                self.absent_consumers.insert(key.clone());
+            }
+            consumers.extend(consumer);
+        }
+        Ok(consumers)
     }
 
     async fn read_acls(&self, lookup: &Lookup<'_>) -> Result<Vec<Value>, Failure> {
@@ -200,6 +218,21 @@ impl Contents {
         }
         configs
     }
+}
+
+fn list_named_consumers(fields: &Value) -> Vec<String> {
+    let mut names = Vec::new();
+    for (field, value) in row::sort_fields(fields) {
+        let singular = field.strip_suffix('s').unwrap_or(field);
+        if CONSUMER_FIELDS
+            .iter()
+            .any(|end| field.ends_with(end) || singular.ends_with(end))
+        {
+            names.extend(value.as_str().into_iter().chain(row::texts(value)));
+        }
+    }
+    names.retain(|name| !name.is_empty());
+    names.into_iter().map(str::to_owned).collect()
 }
 
 /// Writes the row of a configuration that applies to `route`.

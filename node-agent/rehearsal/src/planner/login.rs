@@ -7,6 +7,7 @@
 //! | `groups` | Chooses the ACL groups of the consumers |
 //! | `account` | Invents a consumer and its credentials, as Kong stores them |
 //! | `present` | Puts a credential into a request, where its guard looks for it |
+//! | `signed_tokens` | Has tokens for the algorithms of `jwt` that need a private key |
 //! | `demands` | Relaxes a guard's configuration, so that the credential is always valid |
 
 mod account;
@@ -14,9 +15,11 @@ mod demands;
 mod groups;
 mod guard;
 mod present;
+mod signed_tokens;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_shared::name::PluginName;
 use serde_json::Value;
 
 use self::account::Account;
@@ -33,13 +36,15 @@ use crate::plan::{Holder, InventedCredential};
 /// A request, and the invented credentials in it.
 pub struct Attempt {
     pub draft: Draft,
+    pub body: String,
     pub credentials: Vec<InventedCredential>,
 }
 
 impl Attempt {
-    fn without_credentials(draft: &Draft) -> Self {
+    pub fn without_credentials(draft: &Draft) -> Self {
         Self {
             draft: draft.clone(),
+            body: draft.body().to_owned(),
             credentials: Vec::new(),
         }
     }
@@ -64,6 +69,17 @@ pub struct Inventions {
 }
 
 impl Inventions {
+    /// Adds a credential, unless another consumer has its key.
+    fn claim_key(&mut self, credential: InventedRow) -> bool {
+        let is_free = self.rows.iter().all(|other| {
+            other.row["key"] != credential.row["key"] || other.consumer_id == credential.consumer_id
+        });
+        if is_free {
+            self.rows.push(credential);
+        }
+        is_free
+    }
+
     /// Drops the demands of a configuration that an invented credential cannot meet.
     pub fn relax(&self, config_id: &str, plugin_row: &mut Value) {
         if let Some(mechanism) = self.guards.get(config_id) {
@@ -77,6 +93,8 @@ pub struct Logins<'a> {
     finder: GuardFinder<'a>,
     /// By their ACL groups. One consumer is not enough: a route may deny what another allows.
     accounts: BTreeMap<Option<String>, Account>,
+    /// For each plugin, the mechanisms whose less usual logins some sample has got.
+    varied: BTreeSet<(PluginName, Mechanism)>,
     pub inventions: Inventions,
 }
 
@@ -86,6 +104,7 @@ impl<'a> Logins<'a> {
             lookup,
             finder: GuardFinder::new(lookup),
             accounts: BTreeMap::new(),
+            varied: BTreeSet::new(),
             inventions: Inventions::default(),
         }
     }
@@ -95,8 +114,7 @@ impl<'a> Logins<'a> {
         let mut attempts = Vec::from_iter(drafts.iter().map(Attempt::without_credentials));
         let former = self.finder.find(&sample.route, Side::Former).await;
         let new = self.finder.find(&sample.route, Side::New).await;
-        let is_unguarded = former.is_empty() && new.is_empty();
-        if is_unguarded || self.is_for_anonymous(sample, &new).await {
+        if former.is_empty() && new.is_empty() {
             return attempts;
         }
 
@@ -104,6 +122,9 @@ impl<'a> Logins<'a> {
         let mut logins = Vec::new();
         for (holder, account) in self.list_accounts(sample) {
             logins.extend(self.log_in(sides, holder, &account, drafts));
+            if self.lookup.catalog.is_upgraded(sample.plugin.as_str()) {
+                logins.extend(self.vary_logins(sample, &former, &account, drafts).await);
+            }
         }
         if logins.is_empty() {
             return attempts;
@@ -150,6 +171,42 @@ impl<'a> Logins<'a> {
         former_logins.chain(new_logins).collect()
     }
 
+    /// Returns the logins of less usual clients: with the credential in another place, or with
+    /// another algorithm. A plugin gets them on one route, unless it checks the credential itself.
+    async fn vary_logins(
+        &mut self,
+        sample: &Choice,
+        guards: &[Guard],
+        account: &Account,
+        drafts: &[Draft],
+    ) -> Vec<Attempt> {
+        let mut logins = Vec::new();
+        for (position, guard) in guards.iter().enumerate() {
+            let is_first = self.varied.insert((sample.plugin.clone(), guard.mechanism));
+            if !is_first && guard.plugin != sample.plugin.as_str() {
+                continue;
+            }
+            let mut others = Vec::from_iter(guards);
+            others.remove(position);
+            others.retain(|other| other.anonymous().is_none());
+            logins.extend(present::present_elsewhere(guard, &others, account, drafts));
+            if guard.mechanism != Mechanism::Jwt {
+                continue;
+            }
+            for algorithm in self.finder.list_algorithms().await {
+                let Some(token) = account.sign_with(algorithm, guard) else {
+                    continue;
+                };
+                if self.inventions.claim_key(token.row) {
+                    let login =
+                        present::present_token(guard, &others, account, drafts, &token.text);
+                    logins.extend(login.map(|login| login.held_by(Holder::Signing(algorithm))));
+                }
+            }
+        }
+        logins
+    }
+
     fn list_accounts(&mut self, sample: &Choice) -> Vec<(Holder, Account)> {
         if let Some(id) = &sample.consumer_id {
             return vec![(Holder::Usual, Account::of(id))];
@@ -161,11 +218,11 @@ impl<'a> Logins<'a> {
     }
 
     /// Whether the sample belongs to the consumer that stands for clients without credentials.
-    async fn is_for_anonymous(&self, sample: &Choice, guards: &[Guard]) -> bool {
+    pub async fn is_for_anonymous(&mut self, sample: &Choice) -> bool {
         let Some(id) = &sample.consumer_id else {
             return false;
         };
-        for guard in guards {
+        for guard in self.finder.find(&sample.route, Side::New).await {
             // The document reads this consumer too, and reports a failure.
             if let Some(key) = guard.anonymous()
                 && let Ok(Some(consumer)) = self.lookup.get(Kind::Consumers, key).await
@@ -194,8 +251,8 @@ impl<'a> Logins<'a> {
         for guard in guards {
             let rows = account.write_credential(guard, self.lookup.source);
             self.inventions.rows.extend(rows);
-            // The schema of a fork might reject the relaxed values.
-            if guard.is_bundled {
+            // The schema of a fork might reject the relaxed values, unless it has their field.
+            if guard.is_bundled || guard.fields["clock_skew"].is_number() {
                 let id = guard.config_id.clone();
                 self.inventions.guards.insert(id, guard.mechanism);
             }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use kctl_kong_config::Scope;
 use kctl_shared::spec::Failure;
 
-use super::catalog::{Config, Role};
+use super::catalog::{Catalog, Config, Role};
 use super::gaps::Reason;
 use super::lookup::{Lookup, MAX_SCANNED_ROUTES};
 use super::places::Access;
@@ -86,10 +86,33 @@ pub async fn find_obstacle(lookup: &Lookup<'_>, route: &Route) -> Result<Option<
     }
     // A declarative file may give the protocol as part of a URL, or leave it at HTTP.
     let protocol = service["url"].as_str().or(service["protocol"].as_str());
-    if protocol.is_some_and(|text| !text.starts_with("http")) {
+    if protocol.is_some_and(|text| !text.starts_with("http") && !text.starts_with("grpc")) {
         return Ok(Some(Reason::NotHttp));
     }
     Ok(None)
+}
+
+/// The id and the username of the consumer of `config`, as far as a field `anonymous` has them.
+/// Requests become that consumer's by lacking a credential, so only on the routes with such a field.
+async fn list_anonymous_keys(lookup: &Lookup<'_>, config: &Config) -> Result<Vec<String>, Failure> {
+    let Some(id) = &config.scope.consumer else {
+        return Ok(Vec::new());
+    };
+    let consumer = lookup.get(Kind::Consumers, id).await?.unwrap_or_default();
+    let keys = ["id", "username"].into_iter();
+    Ok(keys
+        .filter_map(|field| consumer[field].as_str())
+        .filter(|key| lookup.catalog.has_anonymous(key))
+        .map(str::to_owned)
+        .collect())
+}
+
+fn falls_back_to(catalog: &Catalog, route: &Route, consumer_keys: &[String]) -> bool {
+    let mut configs = catalog.matching(&route.scope()).into_iter();
+    configs.any(|config| {
+        let anonymous = config.parse_fields()["anonymous"].take();
+        consumer_keys.iter().any(|key| anonymous == **key)
+    })
 }
 
 /// Lists some routes in `area` on which `config` has an effect.
@@ -98,7 +121,11 @@ async fn list_candidates(
     config: &Config,
     area: &Scope,
 ) -> Result<Vec<Route>, Failure> {
-    let uses_config = |route: &Route| lookup.catalog.has_effect(config, &route.scope());
+    let anonymous_keys = list_anonymous_keys(lookup, config).await?;
+    let uses_config = |route: &Route| {
+        lookup.catalog.has_effect(config, &route.scope())
+            && (anonymous_keys.is_empty() || falls_back_to(lookup.catalog, route, &anonymous_keys))
+    };
     if let Some(id) = &area.route {
         let row = lookup.get(Kind::Routes, id).await?;
         let route = row.map(Route::for_rehearsal).filter(uses_config);

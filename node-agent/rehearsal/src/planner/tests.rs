@@ -123,7 +123,7 @@ fn unusable_configurations_are_gaps() {
     let file = json!({
         "services": [
             {"name": "off", "enabled": false, "routes": [route("a", &[mine(json!({"n": 1}))])]},
-            {"name": "rpc", "url": "grpc://x", "routes": [route("b", &[mine(json!({"n": 2}))])]},
+            {"name": "rpc", "url": "tcp://x:1", "routes": [route("b", &[mine(json!({"n": 2}))])]},
             {"name": "empty", "plugins": [mine(json!({}))]},
         ],
         "routes": [

@@ -2,7 +2,7 @@
 //! together. Unlike that of an upgrade, it has no operation and measures no lines.
 
 use super::findings::{PROMPT, list_findings_of};
-use super::summary::{describe_differences, describe_early_end};
+use super::summary::{describe_early_end, describe_result, name_first_difference};
 use crate::plural;
 use crate::proto::v1::{DifferenceView, GapView, RehearsalView};
 
@@ -37,10 +37,14 @@ pub fn summarize_change(rehearsal: &RehearsalView) -> String {
         // "No differences" would promise too much.
         return format!("Rehearsed 0 of {total}.");
     }
+    let mut result = describe_result(rehearsal);
+    // A single difference stands right above.
+    if rehearsal.differences.len() > 1 {
+        result += &name_first_difference(rehearsal);
+    }
     format!(
-        "Rehearsed {} of {total}: {}{}.",
+        "Rehearsed {} of {total}: {result}{}.",
         rehearsal.rehearsed,
-        describe_differences(rehearsal),
         describe_early_end(rehearsal)
     )
 }

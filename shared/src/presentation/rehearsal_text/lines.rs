@@ -1,7 +1,9 @@
 //! Words which changed lines of a release ran in its rehearsal.
 
+use std::collections::BTreeMap;
+
 use crate::plural;
-use crate::proto::v1::{ChangedLinesView, LineRangeView, RehearsalView};
+use crate::proto::v1::{ChangedLinesView, LineRangeView};
 
 /// Kong runs these parts of a plugin for its Admin API and its database, never for a probe.
 const OUTSIDE_PROXY: [&str; 4] = ["api.lua", "daos.lua", "schema.lua", "migrations/"];
@@ -17,36 +19,26 @@ pub(super) fn describe_share(lines: Option<&ChangedLinesView>) -> String {
     }
 }
 
-/// The same for several plugins together. Returns `None` without any measured change.
-pub fn describe_lines_run<'a>(
-    rehearsals: impl IntoIterator<Item = &'a RehearsalView>,
-) -> Option<String> {
-    let mut sum = ChangedLinesView::default();
-    for lines in rehearsals
-        .into_iter()
-        .flat_map(|rehearsal| &rehearsal.changed_lines)
-    {
-        sum.total = sum.total.saturating_add(lines.total);
-        sum.ran = sum.ran.saturating_add(lines.ran);
-    }
-    (sum.total > 0).then(|| describe_share(Some(&sum)))
-}
-
 /// Names the changed lines that did not run, and says whether a probe can help.
 pub(super) fn list_not_run(lines: &ChangedLinesView) -> Vec<String> {
-    let (outside_proxy, in_proxy): (Vec<_>, Vec<_>) = lines
-        .not_run
-        .iter()
-        .partition(|range| is_outside_proxy(&range.file));
+    let mut by_remark = BTreeMap::<_, Vec<&LineRangeView>>::new();
+    for range in &lines.not_run {
+        let remark = (range.is_removed, Reach::of(range));
+        by_remark.entry(remark).or_default().push(range);
+    }
     let mut texts = Vec::new();
-    for (ranges, advice) in [
-        (in_proxy, "if a request reaches them, add it with --probe"),
-        (outside_proxy, "no request through the proxy runs them"),
-    ] {
-        if !ranges.is_empty() {
-            let places = join_ranges(&ranges);
-            texts.push(format!("– changed lines not run: {places}; {advice}"));
-        }
+    for ((is_removed, reach), ranges) in by_remark {
+        let subject = if is_removed {
+            "removed lines not run by the former release"
+        } else {
+            "changed lines not run"
+        };
+        let advice = match reach {
+            Reach::Probe => "; if a request reaches them, add it with --probe",
+            Reach::BeyondProbes => "",
+            Reach::OutsideProxy => "; no request through the proxy runs them",
+        };
+        texts.push(format!("– {subject}: {}{advice}", join_ranges(&ranges)));
     }
 
     let mut unnamed = lines.total.saturating_sub(lines.ran);
@@ -60,8 +52,27 @@ pub(super) fn list_not_run(lines: &ChangedLinesView) -> Vec<String> {
     texts
 }
 
-fn is_outside_proxy(file: &str) -> bool {
-    OUTSIDE_PROXY.iter().any(|part| file.starts_with(*part))
+/// What could run a range of lines.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Reach {
+    Probe,
+    BeyondProbes,
+    OutsideProxy,
+}
+
+impl Reach {
+    fn of(range: &LineRangeView) -> Self {
+        if OUTSIDE_PROXY
+            .iter()
+            .any(|part| range.file.starts_with(*part))
+        {
+            Self::OutsideProxy
+        } else if range.is_beyond_probes {
+            Self::BeyondProbes
+        } else {
+            Self::Probe
+        }
+    }
 }
 
 /// Such as `handler.lua:12-14, 30, token.lua:7`.

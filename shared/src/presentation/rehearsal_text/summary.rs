@@ -15,7 +15,11 @@ const GRAVE_KINDS: [(DifferenceKind, &str); 3] = [
     (DifferenceKind::Hang, "hang"),
 ];
 
-/// A sentence such as `Rehearsed 3 of 4 configurations: 1 difference; ran 2 of 2 changed lines.`
+/// Enough for two statuses and the place of an error.
+const MAX_CHANGE_CHARS: usize = 70;
+
+/// A sentence such as `Rehearsed 3 of 4 configurations: 1 difference, route pay: 401 → 200; ran 2
+/// of 2 changed lines.`
 /// Returns `None` without a result, and for an unused plugin.
 pub fn summarize(operation: &OperationView) -> Option<String> {
     let rehearsal = operation.rehearsal.as_ref()?;
@@ -34,25 +38,78 @@ pub fn summarize(operation: &OperationView) -> Option<String> {
     Some(format!("Rehearsed {rehearsed} of {total}: {outcome}."))
 }
 
-/// Such as `no differences; ran 14 of 17 changed lines`. The first part alone would promise too
-/// much.
+/// Such as `no differences in what was tested; ran 14 of 17 changed lines`.
 pub fn describe_outcome(rehearsal: &RehearsalView) -> String {
-    let differences = describe_differences(rehearsal);
+    let result = describe_result(rehearsal) + &name_first_difference(rehearsal);
     let share = lines::describe_share(rehearsal.changed_lines.as_ref());
-    format!("{differences}; {share}{}", describe_early_end(rehearsal))
+    format!("{result}; {share}{}", describe_early_end(rehearsal))
 }
 
-/// Such as `2 differences (▲ 1 error)`.
-pub(super) fn describe_differences(rehearsal: &RehearsalView) -> String {
-    let mut differences = match count_differences(rehearsal) {
-        0 => "no differences".to_owned(),
-        count => plural::count(count, "difference"),
-    };
-    let warnings = list_grave_warnings([rehearsal]);
-    if !warnings.is_empty() {
-        differences += &format!(" (▲ {})", count_by_kind(&warnings));
+/// The result has one of three forms: the sides differ, they are the same in what was tested, or
+/// they were not really tested.
+pub(super) fn describe_result(rehearsal: &RehearsalView) -> String {
+    match (count_differences(rehearsal), rehearsal.untested.as_str()) {
+        (0, "") => "no differences in what was tested".to_owned(),
+        (0, reason) => format!("not really tested, because {reason}"),
+        (count, _) => {
+            let differences = plural::count(count, "difference");
+            match list_grave_warnings([rehearsal]).as_slice() {
+                [] => differences,
+                warnings => format!("{differences} (▲ {})", count_by_kind(warnings)),
+            }
+        }
     }
-    differences
+}
+
+/// Continues [`describe_result`] with the most important difference, if there is one.
+pub(super) fn name_first_difference(rehearsal: &RehearsalView) -> String {
+    match &rehearsal.differences[..] {
+        [] => String::new(),
+        [only] => format!(", {}", name_briefly(only)),
+        [first, ..] => format!(", above all {}", name_briefly(first)),
+    }
+}
+
+/// Such as `route pay: 401 → 200`. The line of the difference has its request and all of a quote.
+fn name_briefly(difference: &DifferenceView) -> String {
+    let mut change = difference.change.clone();
+    if let Some((limit, _)) = change.char_indices().nth(MAX_CHANGE_CHARS) {
+        let end = change[..limit].rfind(' ').unwrap_or(limit);
+        change.replace_range(end.., " […]");
+    }
+    format!("{}: {change}", difference.place)
+}
+
+/// As [`describe_outcome`], for several plugins together; `None` if none was rehearsed.
+pub fn describe_joint_outcome<'a>(
+    rehearsals: impl IntoIterator<Item = &'a RehearsalView>,
+) -> Option<String> {
+    let mut joint: Option<RehearsalView> = None;
+    for rehearsal in rehearsals {
+        if rehearsal.rehearsed == 0 && rehearsal.differences.is_empty() {
+            continue;
+        }
+        let joint = joint.get_or_insert_default();
+        joint.differences.extend_from_slice(&rehearsal.differences);
+        joint.omitted = joint.omitted.saturating_add(rehearsal.omitted);
+        joint.is_cut_short |= rehearsal.is_cut_short;
+        if joint.untested.is_empty() {
+            joint.untested.clone_from(&rehearsal.untested);
+        }
+        if let Some(lines) = &rehearsal.changed_lines {
+            let sum = joint.changed_lines.get_or_insert_default();
+            sum.total = sum.total.saturating_add(lines.total);
+            sum.ran = sum.ran.saturating_add(lines.ran);
+        }
+    }
+    let mut joint = joint?;
+    joint.differences.sort_by_key(|found| {
+        (
+            Severity::parse(&found.severity),
+            DifferenceKind::parse(&found.kind),
+        )
+    });
+    Some(describe_outcome(&joint))
 }
 
 pub(super) fn describe_early_end(rehearsal: &RehearsalView) -> &'static str {

@@ -16,6 +16,8 @@ fn build_range(file: &str, first: u32, last: u32) -> LineRange {
         first,
         last,
         count: last - first + 1,
+        is_removed: false,
+        is_beyond_probes: false,
     }
 }
 
@@ -71,7 +73,8 @@ fn findings_have_assumptions_commands_and_the_lines_that_did_not_run() {
 fn the_outcome_names_errors_lines_and_an_early_end() {
     assert_eq!(
         describe_outcome(&RehearsalView::from(&build_report())),
-        "1 difference (▲ 1 error); ran 10 of 17 changed lines; cut short by its time limit"
+        "1 difference (▲ 1 error), route pay: 404 → 500; ran 10 of 17 changed lines; \
+         cut short by its time limit"
     );
 }
 
@@ -86,7 +89,10 @@ fn no_differences_never_stands_alone() {
             ..RehearsalReport::default()
         };
         let outcome = describe_outcome(&RehearsalView::from(&report));
-        assert_eq!(outcome, format!("no differences; {share}"));
+        assert_eq!(
+            outcome,
+            format!("no differences in what was tested; {share}")
+        );
     }
 }
 
@@ -112,6 +118,22 @@ fn at_level_five_the_text_keeps_assumptions_and_the_early_end() {
             "– further requests: not rehearsed, because the time limit cut the rehearsal short",
         ]
     );
+}
+
+#[test]
+fn at_level_six_the_text_keeps_removed_lines_and_that_nothing_passed() {
+    let mut report = build_report();
+    report.none_passed = true;
+    report.differences[0].kind = DifferenceKind::Output;
+    report.changed_lines.as_mut().unwrap().not_run[0].is_removed = true;
+    assert_eq!(report.level(), Level::SEVEN);
+
+    let report = report.at_level(Level::SIX);
+    assert_eq!(report.level(), Level::SIX);
+    assert_eq!(report.differences[0].kind, DifferenceKind::Body);
+    let text = render_findings(&report).join("\n");
+    assert!(text.contains("the former handler.lua:12-14"), "{text}");
+    assert!(text.contains("no request passed"), "{text}");
 }
 
 #[test]

@@ -15,7 +15,18 @@ impl From<&RehearsalReport> for RehearsalView {
             gaps: report.gaps.iter().map(view_gap).collect(),
             changed_lines: report.changed_lines.as_ref().map(view_lines),
             is_cut_short: report.is_cut_short,
+            untested: explain_untested(report).to_owned(),
         }
+    }
+}
+
+fn explain_untested(report: &RehearsalReport) -> &'static str {
+    match report.changed_lines {
+        _ if report.none_passed => "no request passed, before or after",
+        Some(ChangedLines {
+            total: 1.., ran: 0, ..
+        }) => "no changed line ran",
+        _ => "",
     }
 }
 
@@ -55,5 +66,7 @@ fn view_range(range: &LineRange) -> LineRangeView {
         first: range.first,
         last: range.last,
         count: range.count,
+        is_removed: range.is_removed,
+        is_beyond_probes: range.is_beyond_probes,
     }
 }

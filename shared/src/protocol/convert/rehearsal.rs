@@ -42,7 +42,7 @@ entry!(RehearsalTask {
 });
 
 message! {
-    RehearsalReport { configurations, rehearsed, omitted, changed_lines, is_cut_short }
+    RehearsalReport { configurations, rehearsed, omitted, changed_lines, is_cut_short, none_passed }
     to_wire(report) { differences: report.differences.to_wire(), gaps: report.gaps.to_wire() }
     from_wire(proto) {
         differences: read_first(proto.differences, Self::MAX_DIFFERENCES)?,
@@ -57,7 +57,7 @@ message! {
 }
 
 message! {
-    LineRange { first, last, count }
+    LineRange { first, last, count, is_removed, is_beyond_probes }
     to_wire(range) { file: range.file.clone() }
     from_wire(proto) { file: sanitize_line(&proto.file) }
 }

@@ -4,6 +4,7 @@ mod configs;
 mod exploration;
 mod gateway;
 mod limits;
+mod node_facts;
 
 use kctl_tests::cluster::Cluster;
 use kctl_tests::go::{self, Mode};

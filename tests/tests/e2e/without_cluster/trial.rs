@@ -1,6 +1,9 @@
 //! `kctl plugin try`, which sends requests through a plugin in a temporary Kong.
 
+mod inputs;
+mod outputs;
 mod suite;
+mod upgrade;
 
 use std::path::Path;
 use std::process::Command;

@@ -9,7 +9,7 @@ use kctl_shared::operation::OperationKind;
 use kctl_shared::proto::v1::{
     ChangeView, ConfigChange, ConfigHistoryRequest, OperationAccepted, OperationView, RehearsalView,
 };
-use kctl_shared::rehearsal_text::{describe_lines_run, qualify_success};
+use kctl_shared::rehearsal_text::{describe_joint_outcome, qualify_success};
 use serde_json::json;
 
 use crate::cli::{FlowArgs, TargetArgs};
@@ -244,12 +244,12 @@ impl<'a> Results<'a> {
             if warnings.is_empty() {
                 warnings = qualify_success(rehearsals.clone());
             }
-            let lines_run = match describe_lines_run(rehearsals) {
-                Some(share) => format!(" The rehearsal {share}."),
+            let outcome = match describe_joint_outcome(rehearsals) {
+                Some(outcome) => format!(" Rehearsed: {outcome}."),
                 None => String::new(),
             };
             let id = change.id;
-            let line = format!("✔ Change {id} is complete{warnings}.{lines_run}   undo: {undo}\n");
+            let line = format!("✔ Change {id} is complete{warnings}.{outcome}   undo: {undo}\n");
             self.ctx.printer.print_text(&adapt_suggestions(&line))?;
         }
         Ok(())

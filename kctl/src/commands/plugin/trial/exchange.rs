@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use kctl_rehearsal::explore;
+use kctl_rehearsal::outputs::{Channel, Output};
 use kctl_rehearsal::plan::{Plan, Request};
 use kctl_rehearsal::run::{Answer, Exchange, Message};
 use kctl_shared::fault::Fault;
@@ -26,8 +27,19 @@ pub struct RequestReport {
     pub response: Option<ResponseReport>,
     /// `None` if the request did not reach the upstream.
     pub upstream: Option<UpstreamReport>,
+    /// What the plugins sent or wrote elsewhere.
+    pub outputs: Vec<OutputReport>,
     pub log: Vec<LogLine>,
     pub problems: Vec<Fault>,
+}
+
+#[derive(Serialize)]
+pub struct OutputReport {
+    pub channel: Channel,
+    pub address: String,
+    /// Empty for a connection that was refused.
+    pub text: String,
+    pub times: usize,
 }
 
 #[derive(Serialize)]
@@ -95,10 +107,25 @@ impl RequestReport {
             login: is_authenticated.then(|| explore::describe(request)),
             response,
             upstream,
+            outputs: list_outputs(exchange.outputs.list_recorded(), release),
             log: log::select(&exchange.log, &exchange.calls, release),
             problems,
         }
     }
+}
+
+/// The report shows the log and the upstream's query by themselves.
+fn list_outputs(outputs: &[Output], release: &Staged<'_>) -> Vec<OutputReport> {
+    outputs
+        .iter()
+        .filter(|output| !matches!(output.channel, Channel::Log | Channel::Reordering))
+        .map(|output| OutputReport {
+            channel: output.channel,
+            address: output.address.clone(),
+            text: release.quote(&output.text),
+            times: output.times,
+        })
+        .collect()
 }
 
 impl From<&Message> for Content {

@@ -143,6 +143,7 @@ fn build_default_requests(plugin: &PluginName) -> Vec<Request> {
     let sample = Sample {
         route_id: ROUTE_ID.into(),
         consumer_id: None,
+        is_spare: false,
         configurations: 1,
     };
     let head = Probe {

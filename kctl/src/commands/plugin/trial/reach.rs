@@ -100,6 +100,8 @@ mod tests {
     use serde_json::Value;
 
     use super::super::plan::for_own_route;
+    use kctl_rehearsal::outputs::Outputs;
+
     use super::*;
 
     #[test]
@@ -119,6 +121,7 @@ mod tests {
             }],
             inputs: Vec::new(),
             lines: Lines::new(),
+            outputs: Outputs::default(),
             log: String::new(),
             bypass: None,
         };

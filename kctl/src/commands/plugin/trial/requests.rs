@@ -14,7 +14,8 @@ pub fn list_plain(plan: &Plan, run: &Run) -> Vec<usize> {
     let has_probes = plan.requests.iter().any(Request::is_probe);
     let mut positions = Vec::new();
     for (position, request) in plan.requests.iter().enumerate() {
-        if request.variant.is_some() || (has_probes && !request.is_probe()) {
+        let is_spare = request.sample().is_some_and(|sample| sample.is_spare);
+        if request.variant.is_some() || is_spare || (has_probes && !request.is_probe()) {
             continue;
         }
         let is_copy = plan.requests[..position]

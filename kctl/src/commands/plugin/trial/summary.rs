@@ -2,13 +2,15 @@
 
 use kctl_shared::plural;
 use kctl_shared::proto::v1::RehearsalView;
-use kctl_shared::rehearsal_text::{describe_lines_run, describe_warnings};
+use kctl_shared::rehearsal_text::{describe_outcome, describe_warnings};
 
 use super::report::Report;
 
 /// Such as `✔ gate 1.0.0 on Kong 3.9.1: 2 requests, no errors`.
 pub fn describe_success(report: &Report, comparison: Option<&RehearsalView>) -> String {
-    let symbol = if report.plugins.iter().all(|plugin| plugin.reached) {
+    let is_untested = comparison
+        .is_some_and(|result| result.differences.is_empty() && !result.untested.is_empty());
+    let symbol = if report.plugins.iter().all(|plugin| plugin.reached) && !is_untested {
         '✔'
     } else {
         '▲'
@@ -27,8 +29,8 @@ pub fn describe_success(report: &Report, comparison: Option<&RehearsalView>) -> 
         [] => "no errors".to_owned(),
         caveats => format!("but {}", caveats.join(", and ")),
     };
-    if let Some(share) = describe_lines_run(comparison) {
-        result += &format!("; {share}");
+    if let Some(comparison) = comparison {
+        result += &format!("; {}", describe_outcome(comparison));
     }
     format!(
         "{symbol} {} on {stand_in}Kong {}: {}, {result}",

@@ -1,10 +1,11 @@
 //! Formats the report of a trial for a terminal. Pure.
 
+use kctl_rehearsal::outputs::Channel;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::RehearsalView;
 use kctl_shared::rehearsal_text::{PROMPT, describe_outcome, list_findings_of};
 
-use super::exchange::{Content, RequestReport};
+use super::exchange::{Content, OutputReport, RequestReport};
 use super::lines::FileLines;
 use super::log::LogLine;
 use super::report::Report;
@@ -76,6 +77,20 @@ fn describe_context(request: &RequestReport) -> String {
     format!("   ({})", parts.join(", "))
 }
 
+/// Such as `udp 127.0.0.1:8125 requests:1|c`.
+fn format_output(output: &OutputReport) -> String {
+    let times = format!("({} times)", output.times);
+    let text = match (output.channel, output.text.trim_end()) {
+        (Channel::Service, "") => "refused".to_owned(),
+        (Channel::Wait, seconds) => format!("{seconds} s"),
+        (_, text) => text.to_owned(),
+    };
+    let mut words = vec![output.channel.as_str(), &output.address, &text];
+    words.extend((output.times > 1).then_some(times.as_str()));
+    words.retain(|word| !word.is_empty());
+    words.join(" ") + "\n"
+}
+
 /// Such as `Added 40 invented requests; ran 12 of 13 lines.`
 fn describe_exploration(report: &Report) -> String {
     let requests = plural::count(report.invented_requests, "invented request");
@@ -130,6 +145,10 @@ impl Page<'_> {
         if let Some(response) = &request.response {
             self.add_block("answer", &self.format_content(&response.content));
         }
+        self.add_block(
+            "outputs",
+            &String::from_iter(request.outputs.iter().map(format_output)),
+        );
         self.add_log(&request.log);
     }
 

@@ -1,5 +1,5 @@
-//! Rehearses a change of configurations. Its answers nearly always differ, so only a failure costs
-//! a reload.
+//! Rehearses a change of configurations. Its answers nearly always differ, so only a finding
+//! that needs a second run costs a reload.
 
 use std::collections::BTreeSet;
 use std::{mem, slice};
@@ -34,11 +34,10 @@ impl Rehearser<'_> {
             slice::from_ref(&first.former.run),
             &new_runs,
         );
-        let has_failures = verdict.report.failures().next().is_some();
 
         let repeat =
             Box::pin(self.repeat_and_stop(&mut first.former, former, plan, &verdict.suspects));
-        let former_result = if has_failures {
+        let former_result = if verdict.needs_confirmation {
             let schedule = Schedule::new(plan, ROUNDS).ending_with(&verdict.suspects);
             let rerun_new = Box::pin(self.rerun_and_stop(&mut first.new, new, &schedule));
             let (former_result, new_result) = run_both(repeat, rerun_new).await;

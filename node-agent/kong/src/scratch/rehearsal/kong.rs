@@ -15,7 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_host::seal::Seal;
-use kctl_rehearsal::plan::Request;
+use kctl_rehearsal::outputs::{Output, Outputs};
+use kctl_rehearsal::plan::{Plan, Request};
 use kctl_rehearsal::run::{Answer, Call, Exchange, Need, Run, UpstreamRequest};
 use kctl_rehearsal::stubs::{ServiceAnswer, StubAnswers};
 use rustix::process::Signal;
@@ -137,15 +138,22 @@ impl RehearsalKong {
             run.plugins = trace.plugins;
             run.sources.extend(trace.sources);
             run.background_lines = trace.lines;
+            run.background_outputs = Outputs::Recorded(trace.outputs);
             run.background = [trace.calls, self.server_needs.clone()].concat();
         }
     }
 
     /// Sends `request`, for which Kong does not call the plugins in `skip`.
-    pub async fn send(&mut self, request: &Request, skip: &BTreeSet<String>) -> Exchange {
+    pub async fn send(
+        &mut self,
+        plan: &Plan,
+        request: &Request,
+        skip: &BTreeSet<String>,
+    ) -> Exchange {
         self.prepare_stubs(&request.stubs);
         let refusals_before = self.count_refusals();
-        let (mut answer, trace) = self.send_and_trace(request, skip).await;
+        let instructions = Instructions::new(plan, request, skip, self.service_generation);
+        let (mut answer, trace) = self.send_and_trace(request, instructions).await;
 
         let log = self.take_log_of_request().await;
         if self.servers.iter_mut().any(GoServer::has_exited) {
@@ -170,12 +178,21 @@ impl RehearsalKong {
         let mut trace = trace.unwrap_or_default();
         trace.calls.extend(unreported_needs);
 
+        let upstream = self.upstream.take_request().map(|request| UpstreamRequest {
+            address: trace.address.unwrap_or_default(),
+            ..request
+        });
+        let mut outputs = trace.outputs;
+        outputs.extend(Output::of_wait(trace.waited_seconds));
+        outputs.extend(Output::of_reordering(&request.head.path, upstream.as_ref()));
+        if plan.omits_outputs {
+            outputs.clear();
+        }
+
         Exchange {
             answer,
-            upstream: self.upstream.take_request().map(|request| UpstreamRequest {
-                address: trace.address.unwrap_or_default(),
-                ..request
-            }),
+            upstream,
+            outputs: Outputs::Recorded(outputs),
             route_id: trace.route_id,
             calls: trace.calls,
             inputs: trace.inputs,
@@ -211,12 +228,11 @@ impl RehearsalKong {
     async fn send_and_trace(
         &mut self,
         request: &Request,
-        skip: &BTreeSet<String>,
+        instructions: Instructions,
     ) -> (Answer, Option<Trace>) {
         if self.worker == Worker::Crashed {
             return (Answer::Crashed, None);
         }
-        let instructions = Instructions::new(request, skip, self.service_generation);
         let answer = match self.instruct(&instructions).await {
             Ok(()) => self.observer.send(request).await,
             Err(answer) => answer,

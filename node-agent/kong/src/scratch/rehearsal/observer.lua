@@ -20,19 +20,23 @@ if SETUP.ruleset and not io.open(SETUP.reload_mark) then
   assert(ffi.C.kctl_syscall(LANDLOCK_RESTRICT_SELF, SETUP.ruleset, 0) == 0, "cannot limit the access to files")
 end
 
+local clock = require "kctl.clock"
 local connection = require "kctl.connection"
 local context = require "kctl.context"
 local control = require "kctl.control"
 local database = require "kctl.database"
+local dictionaries = require "kctl.dictionaries"
 local environment = require "kctl.environment"
 local files = require "kctl.files"
 local handlers = require "kctl.handlers"
 local json = require "kctl.json"
 local loading = require "kctl.loading"
+local outputs = require "kctl.outputs"
 local records = require "kctl.records"
 local request = require "kctl.request"
 local response = require "kctl.response"
 local services = require "kctl.services"
+local settings = require "kctl.settings"
 local sources = require "kctl.sources"
 local spy = require "kctl.spy"
 local startup = require "kctl.startup"
@@ -48,9 +52,10 @@ local function observe_pdk()
   end
   is_pdk_observed = true
   startup.resume_compiler()
-  for _, part in ipairs { connection, context, environment, request, response } do
+  for _, part in ipairs { connection, context, environment, request, response, settings } do
     part.observe_pdk()
   end
+  timers.observe_queues()
   spy.hide_metatables()
 end
 
@@ -66,9 +71,12 @@ end
 sources.read()
 if SETUP.ruleset then
   files.observe()
-  services.redirect_cosockets()
   services.redirect_luasocket()
 end
+services.observe_cosockets()
+clock.observe()
+dictionaries.observe()
+outputs.observe_log()
 environment.observe_getenv()
 json.observe()
 request.observe_nginx()

@@ -10,7 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
-use kctl_rehearsal::plan::Request;
+use kctl_rehearsal::outputs::Output;
+use kctl_rehearsal::plan::{Plan, Request};
 use kctl_rehearsal::run::{Answer, Call, Input, Lines, LoadedPlugin, Message, SourceFile};
 use reqwest::header::CONNECTION;
 use reqwest::{Client, Method, redirect};
@@ -52,10 +53,23 @@ pub struct Instructions {
     service_body_bytes: Option<usize>,
     /// Changes with the answer of services. Kong then drops the former answer from its cache.
     service_generation: u32,
+    /// After the request, the timers of the tested plugins run without waiting for their time.
+    runs_timers: bool,
+    /// The [id](kctl_rehearsal::explore::Series::id) of the request's series.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    series: Option<usize>,
+    absent_consumers: BTreeSet<String>,
+    /// As [`Plan::omits_outputs`].
+    omits_outputs: bool,
 }
 
 impl Instructions {
-    pub fn new(request: &Request, skip: &BTreeSet<String>, service_generation: u32) -> Self {
+    pub fn new(
+        plan: &Plan,
+        request: &Request,
+        skip: &BTreeSet<String>,
+        service_generation: u32,
+    ) -> Self {
         let credential_names = request
             .credentials
             .iter()
@@ -72,6 +86,10 @@ impl Instructions {
             upstream_body_bytes: request.stubs.upstream.body.len(),
             service_body_bytes: request.stubs.service.reply().map(|reply| reply.body.len()),
             service_generation,
+            runs_timers: request.runs_timers() && !plan.omits_outputs,
+            series: request.series().map(|series| series.id),
+            absent_consumers: plan.absent_consumers.clone(),
+            omits_outputs: plan.omits_outputs,
         }
     }
 }
@@ -90,6 +108,11 @@ pub struct Trace {
     pub plugins: Vec<LoadedPlugin>,
     #[serde(default)]
     pub inputs: Vec<Input>,
+    #[serde(default)]
+    pub outputs: Vec<Output>,
+    /// How long the handlers have slept.
+    #[serde(default)]
+    pub waited_seconds: f64,
     #[serde(default)]
     pub lines: Lines,
     #[serde(default)]

@@ -83,9 +83,11 @@ impl Recorder {
         deadline: Deadline,
     ) -> Result<(), EarlyEnd> {
         let kong = self.kong.as_deref_mut().ok_or(EarlyEnd::HangOrCrash)?;
-        let exchange =
-            send_in_time(kong, &plan.requests[index], &SKIP_NO_PLUGINS, deadline).await?;
-        self.run.exchanges.entry(index).or_default().push(exchange);
+        let request = &plan.requests[index];
+        for _ in 0..request.times() {
+            let exchange = send_in_time(kong, plan, request, &SKIP_NO_PLUGINS, deadline).await?;
+            self.run.exchanges.entry(index).or_default().push(exchange);
+        }
         Ok(())
     }
 
@@ -108,12 +110,13 @@ impl Recorder {
     ) -> Result<(), EarlyEnd> {
         let kong = self.kong.as_deref_mut().ok_or(EarlyEnd::HangOrCrash)?;
         let request = &plan.requests[index];
-        let Some(exchanges) = self.run.exchanges.get_mut(&index) else {
+        // A series counts its requests.
+        let (None, Some(exchanges)) = (request.series(), self.run.exchanges.get_mut(&index)) else {
             return Ok(());
         };
         for exchange in exchanges {
             if exchange.lacks_bypass(request.plugin.as_str()) && !plan.has_twin(index) {
-                add_bypass(kong, request, exchange, deadline).await?;
+                add_bypass(kong, plan, request, exchange, deadline).await?;
             }
         }
         Ok(())
@@ -122,6 +125,7 @@ impl Recorder {
 
 async fn send_in_time(
     kong: &mut RehearsalKong,
+    plan: &Plan,
     request: &Request,
     skip: &BTreeSet<String>,
     deadline: Deadline,
@@ -132,12 +136,13 @@ async fn send_in_time(
     if deadline.has_passed() {
         return Err(EarlyEnd::TimeLimit);
     }
-    Ok(kong.send(request, skip).await)
+    Ok(kong.send(plan, request, skip).await)
 }
 
 /// As long as another plugin answers the request, sends it again without that plugin.
 async fn add_bypass(
     kong: &mut RehearsalKong,
+    plan: &Plan,
     request: &Request,
     exchange: &mut Exchange,
     deadline: Deadline,
@@ -153,7 +158,7 @@ async fn add_bypass(
             break;
         }
         skipped.insert(plugin.to_owned());
-        last_retry = Some(send_in_time(kong, request, &skipped, deadline).await?);
+        last_retry = Some(send_in_time(kong, plan, request, &skipped, deadline).await?);
     }
     exchange.bypass = last_retry.map(|exchange| Box::new(Bypass { skipped, exchange }));
     Ok(())

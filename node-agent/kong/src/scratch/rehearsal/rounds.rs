@@ -57,12 +57,7 @@ impl<'a> Schedule<'a> {
             rounds: 0,
             bases: Vec::new(),
             variants: Vec::new(),
-            repeats: suspects
-                .iter()
-                .copied()
-                .cycle()
-                .take(QUICK_REPEATS)
-                .collect(),
+            repeats: list_repeats(plan, suspects, QUICK_REPEATS),
         }
     }
 
@@ -77,7 +72,7 @@ impl<'a> Schedule<'a> {
     /// [`MAX_REPEATS`].
     pub fn repeating(&self, suspects: &BTreeSet<usize>) -> Self {
         Self {
-            repeats: suspects.iter().copied().cycle().take(MAX_REPEATS).collect(),
+            repeats: list_repeats(self.plan, suspects, MAX_REPEATS),
             ..self.clone()
         }
     }
@@ -134,4 +129,12 @@ impl<'a> Schedule<'a> {
         }
         Ok(())
     }
+}
+
+/// A request of a series means nothing without the others.
+fn list_repeats(plan: &Plan, suspects: &BTreeSet<usize>, count: usize) -> Vec<usize> {
+    let single = suspects
+        .iter()
+        .filter(|index| plan.requests[**index].series().is_none());
+    single.copied().cycle().take(count).collect()
 }

@@ -14,10 +14,10 @@ use std::time::Duration;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
-use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
-use hyper_util::rt::TokioIo;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto;
 use kctl_rehearsal::run::{Message, UpstreamRequest};
 use kctl_rehearsal::stubs::Reply;
 use parking_lot::Mutex;
@@ -84,10 +84,11 @@ async fn serve(listener: UnixListener, role: Role, state: SharedState) {
 
 async fn serve_connection(stream: UnixStream, role: Role, state: SharedState) {
     let service = service_fn(move |request| answer(request, Arc::clone(&state)));
-    let connection = http1::Builder::new()
-        // A plugin may send several requests on its connection.
-        .keep_alive(role == Role::Service)
-        .serve_connection(TokioIo::new(stream), service);
+    // Kong speaks HTTP/2 to a service for gRPC.
+    let mut server = auto::Builder::new(TokioExecutor::new());
+    // A plugin may send several requests on its connection.
+    server.http1().keep_alive(role == Role::Service);
+    let connection = server.serve_connection(TokioIo::new(stream), service);
     // Kong's answer to the client shows a broken request.
     match role {
         Role::Upstream => {
@@ -110,7 +111,11 @@ async fn answer(
         // Only Kong knows which upstream it meant. The caller of `take_request` fills that in.
         address: String::new(),
         method: head.method.to_string(),
-        path: head.uri.to_string(),
+        path: head
+            .uri
+            .path_and_query()
+            .map(ToString::to_string)
+            .unwrap_or_default(),
         message: Message {
             headers: list_headers(&head.headers),
             body,

@@ -45,8 +45,8 @@ fn a_truncated_a_newer_and_a_foreign_file_are_rejected() {
         assert!(Behaviour::parse(&FIXTURE[..end]).is_err(), "{end}");
     }
     assert_eq!(
-        Behaviour::parse("kctl_behaviour: 2\nnew: 1"),
-        Err(FileError::NewerVersion(2))
+        Behaviour::parse("kctl_behaviour: 3\nnew: 1"),
+        Err(FileError::NewerVersion(3))
     );
     assert_eq!(Behaviour::parse("services: []"), Err(FileError::OtherKind));
 }

@@ -3,6 +3,13 @@
 //! LuaJIT has no code for many lines, such as the constant fields of a table. A change in such a
 //! line counts for a line that can run.
 
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::LazyLock;
+
+use kctl_kong_config::secret::signs::compile;
+use regex::Regex;
+
 use super::tokens::{self, Token};
 use crate::run::SourceFile;
 
@@ -14,11 +21,27 @@ const OPERATORS: [&str; 19] = [
 const BLOCK_OPENERS: [&str; 5] = ["function", "do", "then", "else", "repeat"];
 const BLOCK_CLOSERS: [&str; 4] = ["end", "else", "elseif", "until"];
 
+// These patterns match tokens with spaces between them.
+/// Every release changes it.
+static VERSION: LazyLock<Regex> = LazyLock::new(|| compile(r#"VERSION = (?:"[^"]*"|'[^']*')"#));
+/// The head of a phase that no request of a rehearsal runs.
+static OTHER_PHASE: LazyLock<Regex> = LazyLock::new(|| {
+    compile(r"^function [^(]+ (?:init_worker|configure|certificate|preread|ws_[a-z_]+) \(")
+});
+/// A condition with nothing but fields of the configuration and constants.
+static CONFIGURED_CONDITION: LazyLock<Regex> = LazyLock::new(|| {
+    compile(
+        r#"(?x) ^(?:else)?if \x20 (?:(?: conf(?:ig)? (?:\x20\.\x20[A-Za-z0-9_]+)+ | "[^"]*" | '[^']*'
+        | [0-9.]+ | not | and | or | nil | true | false | [=~<>]= | [<>()\#] ) \x20)+ then$"#,
+    )
+});
+
 /// The lines that have tokens.
 pub(super) struct Outline(Vec<Line>);
 
 struct Line {
     text: String,
+    number: u32,
     /// Its number, if it can run.
     code: Option<u32>,
     begins_with_closer: bool,
@@ -70,8 +93,10 @@ impl Outline {
                 scope.advance(token, &mut outer);
             }
             follows_operator = OPERATORS.contains(&last.text);
+            let text = Vec::from_iter(tokens.iter().map(|token| token.text)).join(" ");
             lines.push(Line {
-                text: Vec::from_iter(tokens.iter().map(|token| token.text)).join(" "),
+                text: VERSION.replace(&text, "VERSION").into_owned(),
+                number: first.line,
                 code: file
                     .code_lines
                     .range(first.line..=last.last_line)
@@ -89,8 +114,35 @@ impl Outline {
         self.0.iter().map(|line| line.text.as_str()).collect()
     }
 
-    /// The number of the line of code that stands for the line at `index`.
-    pub fn find_code_for_line(&self, index: usize) -> Option<u32> {
+    /// The numbers of the lines of code that stand for the lines at these positions.
+    pub fn find_code(&self, positions: Range<usize>) -> BTreeSet<u32> {
+        positions
+            .filter_map(|index| self.find_code_for_line(index))
+            .collect()
+    }
+
+    /// Whether the code at `number` is in another phase, or behind a condition that only another
+    /// configuration can meet. `ran` has the lines that ran.
+    pub fn is_beyond_requests(&self, number: u32, ran: &BTreeSet<u32>) -> bool {
+        let find_line = |number: u32| self.0.iter().rfind(|line| line.number <= number);
+        let mut line = find_line(number);
+        // A block begins in an earlier line, or is the whole file.
+        while let Some(inner) = line.filter(|line| line.start.block > 0) {
+            let Some(head) = find_line(inner.start.block) else {
+                break;
+            };
+            let was_not_entered = !inner.code.is_some_and(|code| ran.contains(&code));
+            if OTHER_PHASE.is_match(&head.text)
+                || (was_not_entered && CONFIGURED_CONDITION.is_match(&head.text))
+            {
+                return true;
+            }
+            line = (head.number < inner.number).then_some(head);
+        }
+        false
+    }
+
+    fn find_code_for_line(&self, index: usize) -> Option<u32> {
         let line = &self.0[index];
         let code = line
             .code
@@ -101,17 +153,6 @@ impl Outline {
         }
         // Such as `else`, or the head of a function.
         self.find_in_block(line.end.block, index)
-    }
-
-    /// The number of the line of code that stands for deleted lines before `index`.
-    pub fn find_code_for_deletion(&self, index: usize) -> Option<u32> {
-        let Some(next) = self.0.get(index) else {
-            return self.find_in_block(0, index);
-        };
-        if next.start.open_brackets > 0 {
-            return self.find_code_for_line(index);
-        }
-        self.find_in_block(next.start.block, index)
     }
 
     fn find_in_statement(&self, statement: u32) -> Option<u32> {

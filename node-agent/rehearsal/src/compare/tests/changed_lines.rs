@@ -68,11 +68,7 @@ fn an_edit_counts_for_a_line_that_can_run_even_in_a_renamed_file() {
     for (from, to, line) in [
         ("a -- b", "a --  b", 11_u32),
         ("PUT", "POST", 1),
-        ("   PUT = 2,\n", "", 1),
         ("access(conf)", "access(_, conf)", 9),
-        (">  check()\n", "", 9),
-        (">    flush()\n", "", 11),
-        (" local function unused()\n>  wait()\n>end\n", "", 12),
     ] {
         for name in ["handler.lua", "access.lua"] {
             assert_eq!(
@@ -81,6 +77,27 @@ fn an_edit_counts_for_a_line_that_can_run_even_in_a_renamed_file() {
                 "{from}"
             );
         }
+    }
+}
+
+#[test]
+fn removed_lines_count_as_run_only_if_the_former_release_ran_them() {
+    let mut former = load("handler.lua", HANDLER);
+    former.background_lines = [(
+        "guard".into(),
+        [("handler.lua".into(), [1, 9, 10].into())].into(),
+    )]
+    .into();
+    for (from, ran, not_run) in [
+        ("   PUT = 2,\n", 1, None),
+        (">  check()\n", 1, None),
+        (">    flush()\n", 0, Some(12)),
+    ] {
+        let new = load("handler.lua", &HANDLER.replace(from, ""));
+        let lines = crate::compare::lines::measure(&former, &new, "guard").unwrap();
+        assert_eq!((lines.total, lines.ran), (1, ran), "{from}");
+        let removed = lines.not_run.iter().find(|range| range.is_removed);
+        assert_eq!(removed.map(|range| range.first), not_run, "{from}");
     }
 }
 
@@ -94,7 +111,10 @@ fn the_report_names_the_changed_lines_that_did_not_run() {
     };
     let mut scene = Scene::of(
         generated(),
-        answer(200),
+        Exchange {
+            lines: ran(9),
+            ..answer(200)
+        },
         Exchange {
             lines: ran(9),
             ..answer(200)
@@ -107,12 +127,15 @@ fn the_report_names_the_changed_lines_that_did_not_run() {
         .fold(HANDLER.to_owned(), |text, name| text.replace(name, "other"));
     scene.former[0].sources = load("handler.lua", HANDLER).sources;
     scene.new[0].sources = load("handler.lua", &edited).sources;
+    scene.former[0].background_lines = ran(1);
     scene.new[0].background_lines = ran(1);
     let not_run = vec![LineRange {
         file: "handler.lua".into(),
         first: 11,
         last: 12,
         count: 2,
+        is_removed: false,
+        is_beyond_probes: true,
     }];
     assert_eq!(
         scene.report().changed_lines,

@@ -101,6 +101,7 @@ fn a_line_names_ten_of_the_routes_that_change_for_the_same_clients() {
         let sample = Sample {
             route_id: label.clone(),
             consumer_id: None,
+            is_spare: false,
             configurations: 0,
         };
         scene.plan.routes.insert(

@@ -145,7 +145,7 @@ fn another_order_is_named_but_the_plugins_own_version_is_not() {
     let load = |name: &str, version: &str| LoadedPlugin {
         name: name.into(),
         version: version.into(),
-        priority: None,
+        ..LoadedPlugin::default()
     };
     let mut scene = Scene::of(
         generated(),

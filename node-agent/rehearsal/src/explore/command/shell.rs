@@ -1,5 +1,7 @@
 //! Quotes words for a POSIX shell, and turns the placeholders in them into expansions.
 
+use crate::explore::sizes::ConfiguredPadding;
+
 /// The first placeholder. All have the same length, and no real value has these digits.
 const FIRST_PLACEHOLDER: u64 = 731_058_294_610_000;
 /// A shell has set these, and a pasted command must not send their values.
@@ -18,6 +20,14 @@ pub struct Shell {
 impl Shell {
     /// Returns the placeholder of a variable that is named after `source`.
     pub fn hide(&mut self, source: &str, value: &str) -> String {
+        let expansion = self.add_variable(source, value);
+        // JSON must quote the placeholder only if it would quote the value.
+        let is_number = value.parse::<serde_json::Number>().is_ok();
+        self.add(if is_number { "" } else { "v" }, expansion)
+    }
+
+    /// Returns its expansion.
+    fn add_variable(&mut self, source: &str, value: &str) -> String {
         let name = name_variable(source);
         let namesakes = self.variables.iter().filter(|(other, _)| *other == name);
         let expansion = match namesakes.take_while(|(_, other)| other != value).count() {
@@ -25,13 +35,17 @@ impl Shell {
             earlier => format!("${{{name}_{}}}", earlier + 1),
         };
         self.variables.push((name, value.to_owned()));
-        // JSON must quote the placeholder only if it would quote the value.
-        let is_number = value.parse::<serde_json::Number>().is_ok();
-        self.add(if is_number { "" } else { "v" }, expansion)
+        expansion
     }
 
     /// Returns the placeholder for so many zeros.
     pub fn generate_zeros(&mut self, count: usize) -> String {
+        self.add("v", format!("$(printf %0{count}d 0)"))
+    }
+
+    pub fn generate_configured_zeros(&mut self, padding: &ConfiguredPadding) -> String {
+        let number = self.add_variable(&padding.source, &padding.number.to_string());
+        let count = format!("$(({number}*{}-{}))", padding.unit, padding.fewer);
         self.add("v", format!("$(printf %0{count}d 0)"))
     }
 

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use crate::explore::{Explorer, measure};
 use crate::matching::draft::DEFAULT_HEADERS;
+use crate::outputs::Outputs;
 use crate::plan::{Origin, Plan, Request, Sample};
 use crate::run::{
     Answer, Call, Constant, Exchange, Input, Message, Run, SourceFile, UpstreamRequest,
@@ -75,6 +76,7 @@ pub fn build_plan(configs: &[Value]) -> Plan {
             origin: Origin::Generated(Sample {
                 route_id: id,
                 consumer_id: None,
+                is_spare: false,
                 configurations: 1,
             }),
             body: String::new(),
@@ -223,6 +225,7 @@ fn serve(document: &Value, request: &Request, release: Plugin) -> Exchange {
             plugin.to_owned(),
             BTreeMap::from([(FILE.to_owned(), context.lines)]),
         )]),
+        outputs: Outputs::default(),
         log: String::new(),
         bypass: None,
     }

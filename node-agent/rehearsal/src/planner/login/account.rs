@@ -5,8 +5,10 @@ use kctl_kong_config::compare::named_id;
 use serde_json::{Value, json};
 
 use super::guard::{Guard, Mechanism};
+use super::{present, signed_tokens};
 use crate::entities::{Kind, Source, row};
 use crate::planner::INVENTED_TAG;
+use crate::planner::credentials::read_key_claim;
 
 /// The start of 2024. Otherwise, each Kong of a rehearsal would fill in its own time.
 pub const CREATED_AT: u64 = 1_704_067_200;
@@ -20,6 +22,12 @@ pub struct InventedRow {
     pub table: &'static str,
     pub consumer_id: String,
     pub row: Value,
+}
+
+/// A token for `jwt`, and the credential that Kong needs to accept it.
+pub struct Token {
+    pub text: String,
+    pub row: InventedRow,
 }
 
 #[derive(Clone)]
@@ -83,6 +91,25 @@ impl Account {
             ),
         };
         vec![self.complete(kind.table(), row)]
+    }
+
+    /// A token with a less usual algorithm; `None` if kctl has none that `guard` accepts.
+    pub fn sign_with(&self, algorithm: &str, guard: &Guard) -> Option<Token> {
+        let signer = Self {
+            name: format!("{}-{algorithm}", self.name),
+            ..self.clone()
+        };
+        let mut row = json!({"key": signer.name, "secret": self.secret, "algorithm": algorithm});
+        let text = if algorithm.starts_with("HS") {
+            present::write_jwt(guard, &signer, algorithm)
+        } else {
+            let token = signed_tokens::find(algorithm, read_key_claim(&guard.fields))?;
+            row["key"] = json!(token.name_key());
+            row["rsa_public_key"] = json!(token.write_pem());
+            token.text.to_owned()
+        };
+        let row = signer.complete(Kind::Jwts.table(), row);
+        Some(Token { text, row })
     }
 
     /// Kong hashes all passwords of a document or none, so this one follows those of `source`.

@@ -1,16 +1,19 @@
 //! Finds the *guards* of a route: the plugins that look up a credential in one of Kong's tables.
 //! A guard is one of Kong's bundled plugins, or probably a *fork* of one.
 
-use std::collections::BTreeMap;
-use std::ops::ControlFlow;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use crate::entities::{Kind, Query};
+use super::signed_tokens;
+use crate::entities::{Kind, Query, stop_if};
 use crate::matching::route::Route;
 use crate::planner::catalog::{Config, Side};
 use crate::planner::credentials::guess_kind;
 use crate::planner::lookup::Lookup;
+
+/// One page of the Admin API shows which algorithms are in use.
+const MAX_SCANNED_TOKENS: usize = 1000;
 
 /// An earlier mechanism has the first claim to the header `authorization`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,15 +83,15 @@ impl Guard {
 
 pub struct GuardFinder<'a> {
     lookup: &'a Lookup<'a>,
-    /// The results of [`Self::has_credentials`].
-    checked_tables: BTreeMap<Kind, bool>,
+    /// The results of [`Self::scan_algorithms`].
+    scanned_tables: BTreeMap<Kind, BTreeSet<String>>,
 }
 
 impl<'a> GuardFinder<'a> {
     pub fn new(lookup: &'a Lookup<'a>) -> Self {
         Self {
             lookup,
-            checked_tables: BTreeMap::new(),
+            scanned_tables: BTreeMap::new(),
         }
     }
 
@@ -136,20 +139,36 @@ impl<'a> GuardFinder<'a> {
     /// Whether the gateway stores any such credential. If not, a fork reads something else, and
     /// Kong may even reject a document with that table.
     async fn has_credentials(&mut self, mechanism: Mechanism) -> bool {
-        let Some(kind) = mechanism.kind() else {
-            return false;
-        };
-        if let Some(has_rows) = self.checked_tables.get(&kind) {
-            return *has_rows;
+        match mechanism.kind() {
+            Some(kind) => !self.scan_algorithms(kind).await.is_empty(),
+            None => false,
         }
-        let mut has_rows = false;
-        let mut notice = |_row: Value| {
-            has_rows = true;
-            ControlFlow::Break(())
-        };
-        // The agent may lack the right to read credentials. The rehearsal then does without.
-        let _may_be_denied = self.lookup.source.scan(Query::All(kind), &mut notice).await;
-        self.checked_tables.insert(kind, has_rows);
-        has_rows
+    }
+
+    /// The algorithms of real consumers for `jwt`, except the usual HS256.
+    pub async fn list_algorithms(&mut self) -> Vec<&'static str> {
+        let in_use = self.scan_algorithms(Kind::Jwts).await;
+        let with_key_pairs = signed_tokens::list().map(|token| token.algorithm);
+        let known = ["HS384", "HS512"].into_iter().chain(with_key_pairs);
+        known
+            .filter(|algorithm| in_use.contains(*algorithm))
+            .collect()
+    }
+
+    /// The algorithms of the first stored credentials. One without any has an empty text.
+    async fn scan_algorithms(&mut self, kind: Kind) -> &BTreeSet<String> {
+        if !self.scanned_tables.contains_key(&kind) {
+            let mut algorithms = BTreeSet::new();
+            let mut count = 0;
+            let mut notice = |row: Value| {
+                algorithms.insert(row["algorithm"].as_str().unwrap_or_default().to_owned());
+                count += 1;
+                stop_if(kind != Kind::Jwts || count == MAX_SCANNED_TOKENS)
+            };
+            // The agent may lack the right to read credentials. The rehearsal then does without.
+            let _may_be_denied = self.lookup.source.scan(Query::All(kind), &mut notice).await;
+            self.scanned_tables.insert(kind, algorithms);
+        }
+        &self.scanned_tables[&kind]
     }
 }

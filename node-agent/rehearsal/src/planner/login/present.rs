@@ -2,9 +2,9 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use hmac::{Hmac, KeyInit as _, Mac as _};
+use hmac::{Hmac, KeyInit, Mac};
 use serde_json::{Value, json};
-use sha2::Sha256;
+use sha2::{Sha256, Sha384, Sha512};
 
 use super::Attempt;
 use super::account::{Account, CREATED_AT};
@@ -23,10 +23,15 @@ const DATE: &str = "Mon, 01 Jan 2024 00:00:00 GMT";
 /// About sixty years, in seconds.
 pub const LIFETIME: u64 = 2_000_000_000;
 
+/// A configuration may list many names for each place.
+const MAX_FURTHER_PLACES: usize = 4;
+
 /// One way to send a credential.
+#[derive(Clone)]
 struct Carrier {
     input: Input,
-    field: Field,
+    /// `None` for a field of the body.
+    field: Option<Field>,
     value: String,
 }
 
@@ -36,7 +41,7 @@ impl Carrier {
         let name = name.to_lowercase().replace('_', "-");
         Self {
             input: Input::Header(name.clone()),
-            field: Field::Header(name),
+            field: Some(Field::Header(name)),
             value: value.to_owned(),
         }
     }
@@ -44,7 +49,7 @@ impl Carrier {
     fn argument(name: &str, value: &str) -> Self {
         Self {
             input: Input::Argument(name.to_owned()),
-            field: Field::Query(name.to_owned()),
+            field: Some(Field::Query(name.to_owned())),
             value: value.to_owned(),
         }
     }
@@ -56,14 +61,28 @@ impl Carrier {
         }
     }
 
-    /// `None` if the route or another credential needs the field, or if nginx would reject it.
-    fn add_to(self, draft: &mut Draft) -> Option<Input> {
-        let mut changed = draft.clone();
-        changed.set(&self.field, self.value);
-        if !draft.values(&self.field).is_empty() || !changed.is_sendable() {
-            return None;
+    fn body_field(name: &str, value: &str) -> Self {
+        Self {
+            input: Input::BodyField(name.to_owned()),
+            field: None,
+            value: value.to_owned(),
         }
-        *draft = changed;
+    }
+
+    /// `None` if the route or another credential needs the field, or if nginx would reject it.
+    fn add_to(self, attempt: &mut Attempt) -> Option<Input> {
+        if let Input::BodyField(name) = &self.input {
+            let mut body: Value = serde_json::from_str(&attempt.body).ok()?;
+            body[name] = json!(self.value);
+            attempt.body = body.to_string();
+        } else if let Some(field) = &self.field {
+            let mut changed = attempt.draft.clone();
+            changed.set(field, self.value);
+            if !attempt.draft.values(field).is_empty() || !changed.is_sendable() {
+                return None;
+            }
+            attempt.draft = changed;
+        }
         Some(self.input)
     }
 }
@@ -84,24 +103,74 @@ fn present_in_order<'a>(
     account: &Account,
     draft: &Draft,
 ) -> Attempt {
-    let mut draft = draft.clone();
-    let credentials = guards
-        .filter_map(|guard| present(guard, account, &mut draft))
-        .collect();
-    Attempt { draft, credentials }
+    let mut attempt = Attempt::without_credentials(draft);
+    for guard in guards {
+        present(guard, rank_carriers(guard, account), &mut attempt);
+    }
+    attempt
 }
 
-fn present(guard: &Guard, account: &Account, draft: &mut Draft) -> Option<InventedCredential> {
-    let mut carriers = rank_carriers(guard, account).into_iter();
-    let mut inputs = vec![carriers.find_map(|carrier| carrier.add_to(draft))?];
+/// Returns a request for each further place in which `guard` accepts its credential. The `others`
+/// get theirs as usual.
+pub fn present_elsewhere(
+    guard: &Guard,
+    others: &[&Guard],
+    account: &Account,
+    drafts: &[Draft],
+) -> Vec<Attempt> {
+    let carriers = rank_carriers(guard, account).into_iter();
+    carriers
+        .skip(1)
+        .filter_map(|carrier| present_last(guard, &[carrier], others, account, drafts))
+        .map(|attempt| attempt.held_by(Holder::Elsewhere))
+        .take(MAX_FURTHER_PLACES)
+        .collect()
+}
+
+/// As [`present_elsewhere`], with another token for `jwt` in its usual place.
+pub fn present_token(
+    guard: &Guard,
+    others: &[&Guard],
+    account: &Account,
+    drafts: &[Draft],
+    token: &str,
+) -> Option<Attempt> {
+    let carriers = list_jwt_carriers(&guard.fields, token);
+    present_last(guard, &carriers, others, account, drafts)
+}
+
+/// Takes the first of `drafts` that has room for the credential.
+fn present_last(
+    guard: &Guard,
+    carriers: &[Carrier],
+    others: &[&Guard],
+    account: &Account,
+    drafts: &[Draft],
+) -> Option<Attempt> {
+    drafts.iter().find_map(|draft| {
+        let mut attempt = present_in_order(others.iter().copied(), account, draft);
+        present(guard, carriers.to_vec(), &mut attempt).then_some(attempt)
+    })
+}
+
+/// Uses the first carrier that fits, and returns whether there was one.
+fn present(guard: &Guard, carriers: Vec<Carrier>, attempt: &mut Attempt) -> bool {
+    let Some(input) = carriers
+        .into_iter()
+        .find_map(|carrier| carrier.add_to(attempt))
+    else {
+        return false;
+    };
+    let mut inputs = vec![input];
     if guard.mechanism == Mechanism::Hmac {
-        inputs.extend(Carrier::header("date", DATE).add_to(draft));
+        inputs.extend(Carrier::header("date", DATE).add_to(attempt));
     }
-    Some(InventedCredential {
+    attempt.credentials.push(InventedCredential {
         plugin: guard.plugin.clone(),
         inputs,
         holder: Holder::Usual,
-    })
+    });
+    true
 }
 
 /// The ways that the change closes come first, because some clients may use them.
@@ -116,7 +185,7 @@ fn rank_carriers(guard: &Guard, account: &Account) -> Vec<Carrier> {
 fn list_carriers(guard: &Guard, fields: &Value, account: &Account) -> Vec<Carrier> {
     match guard.mechanism {
         Mechanism::Key => list_key_carriers(fields, &account.secret),
-        Mechanism::Jwt => list_jwt_carriers(fields, &write_jwt(guard, account)),
+        Mechanism::Jwt => list_jwt_carriers(fields, &write_jwt(guard, account, "HS256")),
         Mechanism::Oauth2 => {
             let name = fields["auth_header_name"].as_str().unwrap_or(AUTHORIZATION);
             let token = account.derive_token(guard);
@@ -127,7 +196,8 @@ fn list_carriers(guard: &Guard, fields: &Value, account: &Account) -> Vec<Carrie
             list_authorizations(&format!("Basic {pair}"))
         }
         Mechanism::Hmac => {
-            let signature = sign(account.secret.as_bytes(), &format!("date: {DATE}"));
+            let signature =
+                sign::<Hmac<Sha256>>(account.secret.as_bytes(), &format!("date: {DATE}"));
             list_authorizations(&format!(
                 r#"hmac username="{}", algorithm="hmac-sha256", headers="date", signature="{}""#,
                 account.name,
@@ -149,6 +219,9 @@ fn list_key_carriers(fields: &Value, key: &str) -> Vec<Carrier> {
         }
         if fields["key_in_query"] != false {
             carriers.push(Carrier::argument(name, key));
+        }
+        if fields["key_in_body"] == true {
+            carriers.push(Carrier::body_field(name, key));
         }
     }
     carriers
@@ -173,9 +246,10 @@ fn list_names<'a>(fields: &'a Value, list: &str, default: &'a str) -> Vec<&'a st
     fields.get(list).map_or_else(|| vec![default], row::texts)
 }
 
-fn write_jwt(guard: &Guard, account: &Account) -> String {
+/// `algorithm` is HS256, HS384 or HS512.
+pub fn write_jwt(guard: &Guard, account: &Account, algorithm: &str) -> String {
     let fields = &guard.fields;
-    let mut header = json!({"alg": "HS256", "typ": "JWT", "kid": account.name});
+    let mut header = json!({"alg": algorithm, "typ": "JWT", "kid": account.name});
     let mut claims = json!({
         "iss": account.name,
         "sub": account.name,
@@ -198,7 +272,12 @@ fn write_jwt(guard: &Guard, account: &Account) -> String {
     };
     let parts = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string()));
     let content = parts.join(".");
-    format!("{content}.{}", URL_SAFE_NO_PAD.encode(sign(&key, &content)))
+    let signature = match algorithm {
+        "HS384" => sign::<Hmac<Sha384>>(&key, &content),
+        "HS512" => sign::<Hmac<Sha512>>(&key, &content),
+        _ => sign::<Hmac<Sha256>>(&key, &content),
+    };
+    format!("{content}.{}", URL_SAFE_NO_PAD.encode(signature))
 }
 
 fn list_demanded_claims(fields: &Value) -> Vec<&str> {
@@ -207,9 +286,9 @@ fn list_demanded_claims(fields: &Value) -> Vec<&str> {
     claims
 }
 
-fn sign(key: &[u8], text: &str) -> Vec<u8> {
+fn sign<M: Mac + KeyInit>(key: &[u8], text: &str) -> Vec<u8> {
     // HMAC takes a key of any length, so this never fails.
-    Hmac::<Sha256>::new_from_slice(key)
+    M::new_from_slice(key)
         .map(|mac| mac.chain_update(text).finalize().into_bytes().to_vec())
         .unwrap_or_default()
 }

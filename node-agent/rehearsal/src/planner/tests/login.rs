@@ -1,6 +1,8 @@
 //! Kong 3.4 and 3.9 accept the signatures and the hash in these tests.
 
 use super::*;
+use crate::explore::describe;
+use crate::plan::{Holder, Request};
 use crate::run::Input;
 
 fn plugin(name: &str, config: Value) -> Value {
@@ -11,10 +13,17 @@ fn write_file(guards: &[Value]) -> Value {
     json!({"routes": [route("a", guards)], "plugins": [{"name": "mine"}]})
 }
 
-/// Each request as its method and the plugins for which it has credentials.
+fn list_usual_requests(plan: &Plan) -> impl Iterator<Item = &Request> {
+    plan.requests.iter().filter(|request| {
+        let mut credentials = request.credentials.iter();
+        credentials.all(|credential| credential.holder == Holder::Usual)
+    })
+}
+
+/// Each usual request as its method and the plugins for which it has credentials.
 fn list_logins(plan: &Plan) -> Vec<String> {
     let mut logins = Vec::new();
-    for request in &plan.requests {
+    for request in list_usual_requests(plan) {
         let mut words = vec![request.head.method.as_str()];
         words.extend(
             request
@@ -28,7 +37,7 @@ fn list_logins(plan: &Plan) -> Vec<String> {
 }
 
 fn read_last_header<'a>(plan: &'a Plan, wanted: &str) -> &'a str {
-    let headers = &plan.requests.last().unwrap().head.headers;
+    let headers = &list_usual_requests(plan).last().unwrap().head.headers;
     &headers.iter().find(|(name, _)| name == wanted).unwrap().1
 }
 
@@ -81,6 +90,34 @@ fn a_credential_goes_where_its_plugin_looks() {
         let plan = plan_file(write_file(&[plugin(name, config)]));
         assert_eq!(plan.requests[1].credentials[0].inputs, [input]);
     }
+}
+
+#[test]
+fn further_logins_use_each_place_and_each_algorithm_of_real_consumers() {
+    let guards = [
+        plugin("jwt", json!({"cookie_names": ["t"]})),
+        plugin(
+            "key-auth",
+            json!({"key_in_query": false, "key_in_body": true}),
+        ),
+    ];
+    let mut file = write_file(&guards);
+    let secrets = ["ES256", "HS512"].map(|name| json!({"key": name, "algorithm": name}));
+    file["consumers"] = json!([{"username": "u", "jwt_secrets": secrets}]);
+    let plan = plan_file(file);
+    assert_eq!(
+        Vec::from_iter(plan.requests[3..].iter().map(describe)),
+        [
+            "GET with a valid key and a valid token (in the cookie t)",
+            "GET with a valid key and a valid token (in the argument jwt)",
+            "GET with a valid key and a valid token (HS512)",
+            "GET with a valid key and a valid token (ES256)",
+            "POST with a valid token and a valid key (in the field apikey)",
+        ]
+    );
+    let mut algorithms = column(&plan, "jwt_secrets", "algorithm");
+    algorithms.sort_unstable();
+    assert_eq!(algorithms, ["ES256", "HS256", "HS512"]);
 }
 
 #[test]

@@ -76,8 +76,12 @@ handlers["key-auth"] = function(handler)
   end
   function handler:access(conf)
     local key = key_of(conf)
+    local credential = key and kong.db.keyauth_credentials:select_by_key(key)
+    if not credential and conf.anonymous then
+      local guest = kong.db.consumers:select_by_username(conf.anonymous) or kong.client.load_consumer(conf.anonymous)
+      return kong.client.authenticate(guest or error("either credential or consumer must be provided"))
+    end
     if not key then return refuse("No API key found in request") end
-    local credential = kong.db.keyauth_credentials:select_by_key(key)
     if not credential then return refuse("Unauthorized") end
     local consumer = kong.db.consumers:select(credential.consumer)
     kong.client.authenticate(consumer, credential)

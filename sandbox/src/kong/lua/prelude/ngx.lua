@@ -31,6 +31,11 @@ function ngx.log(level, ...)
   local where = info and (info.short_src:match("([^/]+)$") .. ":" .. info.currentline .. ": ") or ""
   host.log(LEVELS[level] or "error", "[lua] " .. where .. table.concat(parts))
 end
+package.loaded["ngx.errlog"] = { raw_log = function(level, text)
+  local current = request.current
+  local is_in_plugin = current and current.plugin_name
+  host.log(LEVELS[level] or "error", is_in_plugin and ("*5 " .. text .. host.request_tail(current)) or text)
+end }
 function _G.print(...) return ngx.log(ngx.NOTICE, ...) end
 
 ngx.now, ngx.time = host.now, function() return math.floor(host.now()) end

@@ -1,5 +1,6 @@
 -- The global `kong`: Kong's plugin development kit, as far as a request through the stand-in can serve it.
 local host = require "kong.standin.host"
+local errlog = require "ngx.errlog"
 local request = require "kong.standin.request"
 
 local M = {}
@@ -28,8 +29,7 @@ local function logger(namespace)
     local r = request.current
     local name = namespace or (r and r.plugin_name)
     local prefix = name and ("[" .. name .. "] ") or ""
-    local connection = r and r.plugin_name and "*5 " or ""
-    host.log(level, connection .. "[kong] " .. where .. " " .. prefix .. table.concat(parts) .. (r and r.plugin_name and host.request_tail(r) or ""))
+    errlog.raw_log(ngx[level == "error" and "ERR" or level:upper()], "[kong] " .. where .. " " .. prefix .. table.concat(parts))
   end
   local log = {}
   for name, level in pairs { debug = "debug", info = "info", notice = "notice", warn = "warn", err = "error",
@@ -131,7 +131,8 @@ local MESSAGES = { [400] = "Bad request", [401] = "Unauthorized", [403] = "Forbi
 -- The PDK for a configuration. Parts that only exist later (db, cache, timer) are added by the caller.
 function M.new(configuration)
   local kong = {
-    version = host.version, version_num = host.version_num, configuration = configuration,
+    version = host.version, version_num = host.version_num, configuration = setmetatable({}, { __index = function(_, key) return configuration[key] end }),
+   
     pdk_major_version = 1, pdk_version = "1.0.0", log = logger(),
   }
   kong.ctx = {

@@ -82,7 +82,14 @@ local function tcp()
   return setmetatable({}, Socket)
 end
 
-return setmetatable({ tcp = tcp, stream = tcp }, { __index = function(_, name)
+local function refuse_udp() return nil, "UDP is not part of the stand-in" end
+
+local function udp()
+  check_phase()
+  return setmetatable({}, { __index = function() return refuse_udp end })
+end
+
+return setmetatable({ tcp = tcp, stream = tcp, udp = udp }, { __index = function(_, name)
   return function()
     check_phase()
     error("ngx.socket." .. name .. " is not part of the stand-in", 2)

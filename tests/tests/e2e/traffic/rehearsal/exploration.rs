@@ -160,15 +160,20 @@ fn a_changed_line_is_named_until_a_probe_runs_it() {
     let gateway = Gateway::start(1, HANDLER);
     gateway.add_route("public", json!({}));
 
-    // The line with the version has changed too.
     let text = gateway.rehearse(CHECKS_TICKET, &[]).ok();
-    assert_contains(&text, "no differences; ran 2 of 3 changed lines");
+    assert_contains(
+        &text,
+        "no differences in what was tested; ran 1 of 2 changed lines",
+    );
     assert_contains(&text, "changed lines not run: handler.lua:13;");
     assert_contains(&text, "--probe");
 
     let probe = ["--probe=GET /public", "--probe-header=x-ticket: letmein"];
     let text = gateway.rehearse(CHECKS_TICKET, &probe).ok();
-    assert_contains(&text, "no differences; ran 3 of 3 changed lines");
+    assert_contains(
+        &text,
+        "no differences in what was tested; ran 2 of 2 changed lines",
+    );
 }
 
 #[test]

@@ -7,8 +7,9 @@ local bytecode = {}
 
 -- The opcodes of LuaJIT 2.1 (lj_bc.h). Its module with their names is not always installed.
 local OP = {
-  ISEQS = 6, ISNES = 7, ISEQN = 8, ISNEN = 9, ISF = 15, KSTR = 39, KSHORT = 41, KNUM = 42, USETS = 47, USETN = 48,
-  UCLO = 50, FNEW = 51, TDUP = 53, GGET = 54, TGETS = 57, CALLMT = 67, CALLT = 68, ISNEXT = 72, RETM = 73, RET = 74,
+  ISEQS = 6, ISNES = 7, ISEQN = 8, ISNEN = 9, ISF = 15, MOV = 18, KSTR = 39, KSHORT = 41, KNUM = 42, UGET = 45,
+  USETV = 46, USETS = 47, USETN = 48, USETP = 49, UCLO = 50, FNEW = 51, TDUP = 53, GGET = 54, TGETV = 56, TGETS = 57,
+  TSETV = 60, TSETS = 61, TSETB = 62, CALLMT = 67, CALLT = 68, ISNEXT = 72, RETM = 73, RET = 74,
   RET0 = 75, RET1 = 76, FORI = 77, FORL = 79, ITERL = 82, JMP = 88,
 }
 local JUMP_BIAS = 0x8000
@@ -30,11 +31,14 @@ local NEVER_CONTINUES = select_opcodes "JMP UCLO ISNEXT CALLMT CALLT RETM RET RE
 local MAY_BE_IMPLICIT = select_opcodes "JMP UCLO RET0"
 local HAS_STRING = select_opcodes "KSTR ISEQS ISNES USETS"
 local HAS_NUMBER = select_opcodes "KNUM ISEQN ISNEN USETN"
+local SETS_UPVALUE = select_opcodes "USETV USETS USETN USETP"
+local GETS_FIELD = select_opcodes "TGETV TGETS"
+local SETS_FIELD = select_opcodes "TSETV TSETS TSETB"
 
--- Returns the opcode and the operand D.
+-- Returns the opcode, and the operands D and A. The upper byte of D is also the operand B.
 local function decode(code, position)
   local instruction = util.funcbc(code, position)
-  return bit.band(instruction, 0xff), bit.rshift(instruction, 16)
+  return bit.band(instruction, 0xff), bit.rshift(instruction, 16), bit.band(bit.rshift(instruction, 8), 0xff)
 end
 
 local function get_object(code, operand)
@@ -116,10 +120,25 @@ local function is_module_name(code, position)
   return opcode == OP.GGET and get_object(code, operand) == "require"
 end
 
+-- Whether the instruction changes a variable or a table that outlasts the function, or calls its `set`
+-- as for a cache. `lasting` has the registers that hold such a table.
+local function is_store(code, position, lasting)
+  local opcode, operand, register = decode(code, position)
+  local is_on_lasting = lasting[bit.rshift(operand, 8)]
+  if SETS_UPVALUE[opcode] or SETS_FIELD[opcode] then
+    return SETS_UPVALUE[opcode] or is_on_lasting
+  elseif opcode > OP.ISF then
+    lasting[register] = opcode == OP.UGET or (opcode == OP.MOV and lasting[operand]) or (GETS_FIELD[opcode] and is_on_lasting)
+  end
+  return opcode == OP.TGETS and is_on_lasting and get_object(code, bit.band(operand, 0xff)) == "set"
+end
+
 local function add_function(facts, code)
+  local lasting = {}
   for _, position in ipairs(list_reachable(code)) do
     local opcode, operand = decode(code, position)
     local line = util.funcinfo(code, position).currentline
+    facts.stores[line] = is_store(code, position, lasting) or facts.stores[line]
     if is_statement(opcode, facts.texts[line] or "") then
       facts.code_lines[line] = true
     end
@@ -147,13 +166,14 @@ end
 
 -- Returns nil unless `text` is valid source code. Otherwise returns a table with:
 -- `code_lines`, a set; `constants`, as in `run.rs`; `fields`, the names that each line looks up;
--- `headers`, the line of each function's header, by the first line that a call runs.
+-- `headers`, the line of each function's header, by the first line that a call runs;
+-- `stores`, the set of lines that keep state in the worker.
 function bytecode.analyse(text)
   local chunk = load(text, "=source", "t")
   if not chunk then
     return nil
   end
-  local facts = { texts = {}, code_lines = {}, constants = {}, fields = {}, headers = {} }
+  local facts = { texts = {}, code_lines = {}, constants = {}, fields = {}, headers = {}, stores = {} }
   for line in (text .. "\n"):gmatch("(.-)\n") do
     table.insert(facts.texts, line)
   end

@@ -48,21 +48,48 @@ local function finish(call, outer_call, succeeded, ...)
   return ...
 end
 
-function calls.create(record, plugin, phase, config)
-  local call = { record = record, plugin = plugin, phase = phase, config = config, needs = {} }
+-- A timer that never ends serves one record after the other.
+function calls.move(call, record)
+  call.record = record
   if #record.calls < MAX_CALLS then
     table.insert(record.calls, call)
   end
+end
+
+function calls.create(record, plugin, phase, config)
+  local call = { plugin = plugin, phase = phase, config = config, needs = {} }
+  calls.move(call, record)
   return call
+end
+
+local function pass_on(succeeded, ...)
+  if not succeeded then
+    local call = records.get_call()
+    if call then
+      record_error(call, tostring((...)))
+    end
+    error((...), 0)
+  end
+  return ...
+end
+
+-- Counts an error of `callback` for the present call, even if Kong catches it.
+function calls.run_inside(callback, ...)
+  return pass_on(pcall(callback, ...))
+end
+
+function calls.measure(call)
+  if SETUP.measured[call.plugin] then
+    lines.start(call)
+  end
 end
 
 function calls.run(call, callback, ...)
   call.refusals_before = refusals:seek("end")
+  call.thread = coroutine.running()
   local outer_call = records.get_call()
   records.set_call(call)
-  if SETUP.measured[call.plugin] then
-    lines.start(call)
-  end
+  calls.measure(call)
   return finish(call, outer_call, pcall(callback, ...))
 end
 
@@ -72,10 +99,12 @@ function calls.describe(record)
     calls.stop_counting(call)
     -- Kong's start reports the errors of loading.
     local message = call.phase ~= "load" and call.error or nil
+    local is_quoted = message or call.has_output
     if call.phase ~= "load" or next(call.needs) then
       table.insert(descriptions, {
-        plugin = call.plugin, phase = call.phase, is_timer = call.is_timer, has_answered = call.has_answered,
-        error = message, secrets = message and records.unless_empty(records.list_config_texts(call)),
+        plugin = call.plugin, phase = call.phase, is_timer = call.timer ~= nil, has_answered = call.has_answered,
+        error = message, secrets = is_quoted and records.unless_empty(records.list_config_texts(call)),
+        absent_consumer = call.absent_consumer,
         needs = records.unless_empty(records.sort_keys(call.needs)),
       })
     end

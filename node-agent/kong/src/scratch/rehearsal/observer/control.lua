@@ -1,17 +1,22 @@
 -- Answers the agent's control requests. `observer.rs` has the other side.
 local cache = require "kctl.cache"
 local calls = require "kctl.calls"
+local clock = require "kctl.clock"
+local dictionaries = require "kctl.dictionaries"
 local lines = require "kctl.lines"
+local outputs = require "kctl.outputs"
 local records = require "kctl.records"
+local schemas = require "kctl.schemas"
 local sources = require "kctl.sources"
+local timers = require "kctl.timers"
 -- Plugins may change the settings of the shared instance.
 local cjson = require("cjson").new()
 
 local control = {}
 
 local PAUSE_SECONDS = 0.001
--- A timer that has not ended after so many pauses probably never ends.
-local MAX_TIMER_PAUSES = 30
+-- A timer that neither ends nor sleeps within so many pauses probably never ends.
+local MAX_TIMER_PAUSES = 256
 -- If each request sets such a timer, the pauses add up. So they get fewer, down to this number.
 local MIN_TIMER_PAUSES = 4
 -- nginx runs the phase `log` of an early answer only when it has the whole request.
@@ -34,16 +39,37 @@ local function wait_until(is_done, max_pauses)
   return is_done()
 end
 
+local function wait_for_timers(record)
+  if not wait_until(function() return not next(record.due_timers) end, timer_pauses) then
+    record.due_timers = {}
+    timer_pauses = math.max(timer_pauses / 2, MIN_TIMER_PAUSES)
+  end
+end
+
+-- Runs the timers that wait, and their retries. The counters of rate limits then begin anew.
+local function pass_time(record)
+  local has_started_timers = timers.start_pending(record, true)
+  while has_started_timers do
+    wait_for_timers(record)
+    has_started_timers = timers.start_pending(record, false)
+  end
+  dictionaries.expire("incr")
+end
+
 local function describe_record(record)
   wait_until(function() return not record.awaits_log end, MAX_LOG_PAUSES)
-  if not wait_until(function() return record.due_timers <= 0 end, timer_pauses) then
-    record.due_timers = 0
-    timer_pauses = math.max(timer_pauses - MIN_TIMER_PAUSES, MIN_TIMER_PAUSES)
+  wait_for_timers(record)
+  if record.instructions.runs_timers and record.last_call then
+    pass_time(record)
+  end
+  if timers.are_pending() then
+    table.insert(record.inputs, { kind = "timers" })
   end
   lines.reset()
   return {
     worker = ngx.worker.pid(), route_id = record.route_id, address = record.address,
     calls = calls.describe(record), inputs = records.unless_empty(record.inputs), lines = lines.describe(record),
+    outputs = outputs.describe(record), waited_seconds = record.waited_seconds,
   }
 end
 
@@ -52,6 +78,7 @@ local function describe_plugin(plugin)
   return {
     name = plugin.name, version = tostring(plugin.handler.VERSION or ""),
     priority = math.max(-MAX_PRIORITY, math.min(priority, MAX_PRIORITY)),
+    defaults = SETUP.measured[plugin.name] and schemas.list_defaults(plugin.name),
   }
 end
 
@@ -73,8 +100,19 @@ end
 local function turn(instructions)
   local last = records.request
   local trace = describe_record(last)
-  records.request = records.create(instructions)
-  cache.turn(last, records.request)
+  local upcoming = records.create(instructions)
+  records.request = upcoming
+  cache.turn(last, upcoming)
+  if instructions.series ~= last.instructions.series then
+    dictionaries.expire()
+    clock.set_stopped(instructions.series ~= nil)
+  end
+  -- What earlier requests have left for the timers is no output of this one.
+  if instructions.runs_timers and not last.instructions.runs_timers then
+    upcoming.is_muted = true
+    pass_time(upcoming)
+    upcoming.is_muted = false
+  end
   return trace
 end
 

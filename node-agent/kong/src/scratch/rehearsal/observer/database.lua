@@ -3,6 +3,18 @@ local records = require "kctl.records"
 
 local database = {}
 
+-- The agent has looked up on the node the consumers that configurations name.
+local function is_absent_on_node(key_or_field, value)
+  return records.request.absent_consumers[type(key_or_field) == "table" and key_or_field.id or value]
+end
+
+function database.check_config(call)
+  local absent = call.record.absent_consumers
+  for _, text in ipairs(next(absent) and records.list_config_texts(call) or {}) do
+    call.absent_consumer = absent[text] and text or call.absent_consumer
+  end
+end
+
 -- This Kong has only a few of the gateway's entities, so an empty result proves nothing.
 function database.observe(db)
   local function check(result, ...)
@@ -11,7 +23,7 @@ function database.observe(db)
     end
     return result, ...
   end
-  local function observe_strategy(strategy)
+  local function observe_strategy(strategy, has_consumers)
     return setmetatable({}, { __index = function(_, key)
       local member = strategy[key]
       if type(member) ~= "function" then
@@ -19,12 +31,15 @@ function database.observe(db)
         return (check(member))
       end
       return function(_, ...)
+        if has_consumers and is_absent_on_node(...) then
+          return member(strategy, ...)
+        end
         return check(member(strategy, ...))
       end
     end })
   end
-  for _, dao in pairs(db.daos) do
-    dao.strategy = observe_strategy(dao.strategy)
+  for name, dao in pairs(db.daos) do
+    dao.strategy = observe_strategy(dao.strategy, name == "consumers")
   end
   -- The tables of plugins that this Kong does not load.
   setmetatable(db.daos, { __index = function() records.add_need("database") end })

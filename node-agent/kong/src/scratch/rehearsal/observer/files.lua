@@ -1,6 +1,7 @@
 -- Notes when a plugin may meet the seal's limit on files. The refusal often shows only later, and in
 -- other words than "Permission denied".
 local ffi = require "ffi"
+local outputs = require "kctl.outputs"
 local records = require "kctl.records"
 local spy = require "kctl.spy"
 
@@ -87,16 +88,18 @@ local function require_if_present(name)
 end
 
 -- The C library writes to the node's syslog, which only a recent kernel can refuse.
-local function silence_syslog()
+local function redirect_syslog()
   local syslog = require_if_present("lsyslog")
   if type(syslog) == "table" then
     syslog.open = function() end
-    syslog.log = function() end
+    syslog.log = function(priority, text)
+      outputs.add("log", outputs.join_arguments(" ", "syslog", priority, text))
+    end
   end
 end
 
 function files.observe()
-  silence_syslog()
+  redirect_syslog()
   os.tmpname = create_temporary_file
   io.open = open_or_substitute
   spy.before(os, "rename remove", note_paths)

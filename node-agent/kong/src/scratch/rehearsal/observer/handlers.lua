@@ -1,6 +1,7 @@
 -- Wraps the handlers of all plugins, so that each phase becomes a call.
 local calls = require "kctl.calls"
 local context = require "kctl.context"
+local database = require "kctl.database"
 local environment = require "kctl.environment"
 local lines = require "kctl.lines"
 local records = require "kctl.records"
@@ -33,6 +34,7 @@ local function observe_phase(plugin, handler, phase)
     call.has_answered = MAY_ANSWER[phase]
     record.last_call = call
     environment.check_config(call)
+    database.check_config(call)
     return calls.run(call, method, self, config, ...)
   end
 end

@@ -24,6 +24,9 @@ local function record_line(file, line)
   local by_file = (call and call.record or records.background).lines
   by_file[file] = by_file[file] or {}
   by_file[file][line] = true
+  if file.stores[line] then
+    records.add_input("state")
+  end
   if file.fields[line] then
     context.note_fields(file.fields[line])
   end

@@ -1,4 +1,4 @@
--- The observer's state. A *record* has the calls, inputs and lines of one request, or of the
+-- The observer's state. A *record* has the calls, inputs, outputs and lines of one request, or of the
 -- *background*: everything outside of requests. A *call* is one run of a plugin's handler or timer.
 local records = {}
 
@@ -21,7 +21,9 @@ end
 function records.create(instructions)
   return {
     instructions = instructions, skip = to_set(instructions.skip), credential_names = to_set(instructions.credential_names),
-    calls = {}, inputs = {}, known_inputs = {}, lines = {}, new_cache_keys = {}, due_timers = 0,
+    absent_consumers = to_set(instructions.absent_consumers),
+    calls = {}, inputs = {}, known_inputs = {}, outputs = {}, lines = {}, new_cache_keys = {}, due_timers = {},
+    waited_seconds = 0, skipped_seconds = 0,
   }
 end
 

@@ -9,24 +9,29 @@ use kctl_shared::name::PluginName;
 
 const MAIN: &str = include_str!("../observer.lua");
 /// Lua loads each of them with `require "kctl.NAME"`.
-const PARTS: [(&str, &str); 21] = [
+const PARTS: [(&str, &str); 26] = [
     ("bytecode", include_str!("bytecode.lua")),
     ("cache", include_str!("cache.lua")),
     ("calls", include_str!("calls.lua")),
+    ("clock", include_str!("clock.lua")),
     ("connection", include_str!("connection.lua")),
     ("context", include_str!("context.lua")),
     ("control", include_str!("control.lua")),
     ("database", include_str!("database.lua")),
+    ("dictionaries", include_str!("dictionaries.lua")),
     ("environment", include_str!("environment.lua")),
     ("files", include_str!("files.lua")),
     ("handlers", include_str!("handlers.lua")),
     ("json", include_str!("json.lua")),
     ("lines", include_str!("lines.lua")),
     ("loading", include_str!("loading.lua")),
+    ("outputs", include_str!("outputs.lua")),
     ("records", include_str!("records.lua")),
     ("request", include_str!("request.lua")),
     ("response", include_str!("response.lua")),
+    ("schemas", include_str!("schemas.lua")),
     ("services", include_str!("services.lua")),
+    ("settings", include_str!("settings.lua")),
     ("sources", include_str!("sources.lua")),
     ("spy", include_str!("spy.lua")),
     ("startup", include_str!("startup.lua")),

@@ -74,6 +74,18 @@ function spy.before(owner, names, note)
   end)
 end
 
+-- As `spy.before`, but also if the plugin uses them through Kong.
+function spy.on_any_call(owner, names, note)
+  replace(owner, names, function(original)
+    return function(...)
+      if get_call() then
+        note(...)
+      end
+      return original(...)
+    end
+  end)
+end
+
 local function pack(...)
   return { count = select("#", ...), ... }
 end
@@ -95,13 +107,16 @@ function spy.after(owner, names, note)
   end)
 end
 
--- Calls `notes[key]` before a plugin reads a computed field, such as `ngx.status`.
+-- Calls `notes[key](caller)` before a plugin reads a computed field, such as `ngx.status`.
 function spy.on_properties(object, notes)
   local metatable = get_metatable(object)
   local read = metatable.__index
   metatable.__index = function(self, key)
-    if notes[key] and get_call() and is_used_by_plugin() then
-      notes[key]()
+    if get_call() and notes[key] then
+      local is_plugin, caller = is_used_by_plugin()
+      if is_plugin then
+        notes[key](caller)
+      end
     end
     return read(self, key)
   end

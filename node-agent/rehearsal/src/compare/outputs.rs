@@ -1,0 +1,191 @@
+//! Compares the *outputs* of both releases: what they send to services, write to shared
+//! dictionaries and log, and how long they wait. No such difference stops a change.
+
+use kctl_shared::plural;
+use kctl_shared::rehearsal::DifferenceKind;
+
+use super::details::{self, Edit};
+use super::findings::{Cause, Change, Quote};
+use super::parts::{Detail, Details, Part, Receiver, find_message, split_outputs};
+use super::upgrade::Upgrade;
+use crate::outputs::{Channel, LONG_WAIT_SECONDS, Outputs};
+use crate::run::Call;
+
+/// The outputs of one release for one request, or outside of requests.
+pub(super) struct Side<'a> {
+    pub outputs: &'a Outputs,
+    /// They know the secrets that the outputs may have.
+    pub calls: &'a [Call],
+}
+
+pub(super) fn compare(upgrade: &Upgrade<'_>, former: &Side<'_>, new: &Side<'_>) -> Vec<Change> {
+    let comparison = Comparison {
+        upgrade,
+        former,
+        new,
+        former_details: &split_outputs(former.outputs),
+        new_details: &split_outputs(new.outputs),
+    };
+    let channels = Channel::ALL.into_iter();
+    channels
+        .flat_map(|channel| comparison.compare_channel(channel))
+        .collect()
+}
+
+struct Comparison<'a> {
+    upgrade: &'a Upgrade<'a>,
+    former: &'a Side<'a>,
+    new: &'a Side<'a>,
+    former_details: &'a Details,
+    new_details: &'a Details,
+}
+
+impl Comparison<'_> {
+    fn compare_channel(&self, channel: Channel) -> Vec<Change> {
+        let count = Detail::count_of(channel);
+        let is_on_one_side =
+            self.former_details.contains_key(&count) != self.new_details.contains_key(&count);
+        let count_edit = self.find_edit(&count);
+        if channel == Channel::Wait {
+            return Vec::from_iter(self.compare_waits(count_edit));
+        }
+        if is_on_one_side {
+            return Vec::from_iter(count_edit.map(|edit| self.describe_use(channel, edit)));
+        }
+
+        let mut changes = Vec::new();
+        for detail in details::list_all(self.former_details, self.new_details) {
+            if detail.receiver == count.receiver && *detail != count {
+                let edit = self.find_edit(detail);
+                changes.extend(edit.and_then(|edit| self.describe_content(channel, detail, edit)));
+            }
+        }
+        if changes.is_empty() && count_edit.is_some() {
+            changes.push(self.describe_count(channel));
+        }
+        changes
+    }
+
+    fn find_edit(&self, detail: &Detail) -> Option<Edit> {
+        details::find_edit(self.upgrade, detail, self.former_details, self.new_details)
+    }
+
+    fn compare_waits(&self, count_edit: Option<Edit>) -> Option<Change> {
+        let seconds = Detail {
+            receiver: Receiver::Output(Channel::Wait),
+            part: Part::Body(String::new()),
+        };
+        let [former, new] = [self.former_details, self.new_details].map(|details| {
+            details
+                .get(&seconds)
+                .and_then(|text| text.parse::<f64>().ok())
+        });
+        let text = match (former, new) {
+            (None, Some(new)) if count_edit.is_some() => format!("the request now waits {new} s"),
+            (Some(former), None) if count_edit.is_some() => {
+                format!("the request no longer waits {former} s")
+            }
+            (Some(former), Some(new))
+                if (new - former).abs() >= LONG_WAIT_SECONDS
+                    && self.find_edit(&seconds).is_some() =>
+            {
+                format!("the request waits {new} s instead of {former} s")
+            }
+            _ => return None,
+        };
+        Some(Change {
+            cause: Cause::Note(format!("wait {}", new > former), None),
+            output: Some(seconds),
+            ..Change::note(DifferenceKind::Wait, text, None)
+        })
+    }
+
+    /// For a channel that only one release uses.
+    fn describe_use(&self, channel: Channel, edit: Edit) -> Change {
+        let details = match edit {
+            Edit::Removed => self.former_details,
+            Edit::Added | Edit::Changed => self.new_details,
+        };
+        let count = Detail::count_of(channel);
+        let mut lines = details.keys().filter(|detail| {
+            detail.receiver == count.receiver && matches!(detail.part, Part::Message(_))
+        });
+        let (kind, action) = match channel {
+            Channel::Reordering => (DifferenceKind::Target, "reorders the query arguments"),
+            Channel::Service => (DifferenceKind::Output, "calls a service"),
+            Channel::Udp => (DifferenceKind::Output, "sends over UDP"),
+            Channel::Dictionary => (DifferenceKind::Output, "writes to a shared dictionary"),
+            Channel::Log | Channel::Wait => (DifferenceKind::Output, "logs"),
+        };
+        Change {
+            quote: lines.next().and_then(|line| self.quote(line, edit)),
+            output: Some(count),
+            ..Change::note(kind, format!("it {} {action}", edit.adverb()), None)
+        }
+    }
+
+    fn describe_content(&self, channel: Channel, detail: &Detail, edit: Edit) -> Option<Change> {
+        let change = match (&detail.part, edit) {
+            // The line itself has come or gone.
+            (Part::Number(_), Edit::Added | Edit::Removed) => return None,
+            (Part::Message(_) | Part::Number(_), _) => {
+                let text = format!("{} {} a line", name_receiver(channel), edit.verb());
+                Change {
+                    quote: self.quote(detail, edit),
+                    ..Change::note(DifferenceKind::Output, text, None)
+                }
+            }
+            _ => Change {
+                kind: DifferenceKind::Output,
+                ..details::describe(detail, edit, self.new_details)
+            },
+        };
+        Some(Change {
+            output: Some(detail.clone()),
+            ..change
+        })
+    }
+
+    fn describe_count(&self, channel: Channel) -> Change {
+        let count = Detail::count_of(channel);
+        let [former, new] = [self.former_details, self.new_details]
+            .map(|details| details[&count].parse::<usize>().unwrap_or_default());
+        let noun = match channel {
+            Channel::Service => "call",
+            Channel::Udp => "datagram",
+            Channel::Dictionary => "write",
+            Channel::Log | Channel::Wait | Channel::Reordering => "line",
+        };
+        let receiver = name_receiver(channel);
+        let text = format!(
+            "{receiver} gets {} instead of {former}",
+            plural::count(new, noun)
+        );
+        Change {
+            cause: Cause::Note(format!("{noun} {}", new > former), None),
+            output: Some(count),
+            ..Change::note(DifferenceKind::Output, text, None)
+        }
+    }
+
+    fn quote(&self, detail: &Detail, edit: Edit) -> Option<Quote> {
+        let side = match edit {
+            Edit::Removed => self.former,
+            Edit::Added | Edit::Changed => self.new,
+        };
+        Some(Quote::Line {
+            text: find_message(side.outputs, detail)?.into(),
+            secrets: Vec::from_iter(side.calls.iter().flat_map(|call| call.secrets.clone())),
+        })
+    }
+}
+
+pub(super) fn name_receiver(channel: Channel) -> &'static str {
+    match channel {
+        Channel::Service => "a service",
+        Channel::Udp => "a UDP peer",
+        Channel::Dictionary => "a shared dictionary",
+        Channel::Log => "the log",
+        Channel::Wait | Channel::Reordering => "the upstream",
+    }
+}

@@ -1,0 +1,188 @@
+//! Splits outputs into details. A line of a log or a metric mixes stable words with times and
+//! counts, so each number is a detail of its own.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
+
+use kctl_kong_config::secret::signs::compile;
+use regex::Regex;
+use serde_json::Value;
+
+use super::{Detail, Details, Part, Receiver, Splitter};
+use crate::outputs::{Channel, Output, Outputs};
+use crate::run::{Message, UpstreamRequest};
+
+/// A batch may have thousands, which mostly repeat the shapes of the first.
+const MAX_LINES: usize = 200;
+/// Kong fills these in with the time at which it read its document.
+const LOAD_TIMES: [&str; 2] = [".created_at", ".updated_at"];
+
+static WORD: LazyLock<Regex> = LazyLock::new(|| compile(r"[A-Za-z0-9_-]+(?:\.[A-Za-z0-9_-]+)*"));
+/// Also an id, a fraction, a version or an address.
+static NUMBER: LazyLock<Regex> =
+    LazyLock::new(|| compile(r"[A-Za-z_-]*[0-9][A-Za-z0-9_-]*(?:\.[0-9][A-Za-z0-9_-]*)*"));
+
+/// A detail of several outputs has their distinct values, so that a retry changes only the count.
+pub(crate) fn split_outputs(outputs: &Outputs) -> Cow<'_, Details> {
+    let outputs = match outputs {
+        Outputs::Recorded(outputs) => outputs,
+        Outputs::Restored(details) => return Cow::Borrowed(details),
+    };
+    let mut values = BTreeMap::<Detail, BTreeSet<String>>::new();
+    let mut counts = BTreeMap::<Channel, usize>::new();
+    for output in outputs {
+        *counts.entry(output.channel).or_default() += output.times;
+        for (detail, value) in split_output(output) {
+            values.entry(detail).or_default().insert(value);
+        }
+    }
+    let values = values
+        .into_iter()
+        .map(|(detail, values)| (detail, Vec::from_iter(values).join(",")));
+    let counts = counts
+        .into_iter()
+        .map(|(channel, count)| (Detail::count_of(channel), count.to_string()));
+    Cow::Owned(values.chain(counts).collect())
+}
+
+/// The first line of the outputs that has this detail.
+pub(crate) fn find_message<'a>(outputs: &'a Outputs, detail: &Detail) -> Option<&'a str> {
+    let on_channel = outputs.list_recorded().iter();
+    on_channel
+        .filter(|output| detail.receiver == Receiver::Output(output.channel))
+        .flat_map(|output| output.text.expose().lines().take(MAX_LINES))
+        .find(|line| {
+            let mut details = Details::new();
+            Splitter::new(detail.receiver, &mut details).add_line(line);
+            details.contains_key(detail)
+        })
+}
+
+fn split_output(output: &Output) -> Details {
+    let mut details = Details::new();
+    let mut splitter = Splitter::new(Receiver::Output(output.channel), &mut details);
+    let text = output.text.expose();
+    if let Some((request, body)) = parse_request(output) {
+        splitter.add_request(&request);
+        splitter.add_text(body);
+    } else if output.channel == Channel::Wait {
+        splitter.add(Part::Body(String::new()), text);
+    } else {
+        if !output.address.is_empty() {
+            splitter.add(Part::Address, &output.address);
+        }
+        splitter.add_text(text);
+    }
+    details.retain(|detail, _| !is_load_time(&detail.part));
+    details
+}
+
+fn is_load_time(part: &Part) -> bool {
+    matches!(part, Part::Body(path) if LOAD_TIMES.iter().any(|end| path.ends_with(end)))
+}
+
+/// Returns the request without its body, and the body.
+fn parse_request(output: &Output) -> Option<(UpstreamRequest, &str)> {
+    let (head, body) = output.text.expose().split_once("\r\n\r\n")?;
+    let mut lines = head.lines();
+    let (method, rest) = lines.next()?.split_once(' ')?;
+    let (path, _) = rest.rsplit_once(" HTTP/1")?;
+    let headers = lines
+        .filter_map(|line| line.split_once(':'))
+        .map(|(name, value)| (name.to_lowercase(), value.trim().to_owned()));
+    let request = UpstreamRequest {
+        address: output.address.clone(),
+        method: method.to_owned(),
+        path: path.to_owned(),
+        message: Message {
+            headers: headers.collect(),
+            body: Vec::new(),
+        },
+    };
+    Some((request, body))
+}
+
+impl Splitter<'_> {
+    fn add_text(&mut self, text: &str) {
+        if let Ok(json @ (Value::Object(_) | Value::Array(_))) = serde_json::from_str(text) {
+            self.add_json("$", &json);
+        } else if text.contains(is_binary) {
+            self.add(Part::Body(String::new()), text);
+        } else {
+            for line in text.lines().take(MAX_LINES) {
+                self.add_line(line);
+            }
+        }
+    }
+
+    /// A line may end with JSON, as those for syslog do.
+    fn add_line(&mut self, line: &str) {
+        let (start, rest) = line.split_at(line.find('{').unwrap_or(line.len()));
+        match serde_json::from_str(rest) {
+            Ok(json) => {
+                self.add_json("$", &json);
+                self.add_words(start);
+            }
+            Err(_) => self.add_words(line),
+        }
+    }
+
+    fn add_words(&mut self, line: &str) {
+        let line = line.replace(", ", ",");
+        // Any edit may move the position in an error that a plugin passes on.
+        let chunks = Vec::from_iter(line.split(' ').filter(|chunk| !chunk.contains(".lua:")));
+        let shape = write_shape(&chunks);
+        if shape.is_empty() {
+            return;
+        }
+        // The numbers in a log are mostly times and ids.
+        if self.receiver != Receiver::Output(Channel::Log) {
+            let mut before = Cow::Borrowed("the start");
+            for word in chunks.iter().flat_map(|chunk| list_words(chunk)) {
+                let masked = mask_numbers(word);
+                if masked != word {
+                    self.add(Part::Number(format!("after {before} in {shape}")), word);
+                }
+                before = masked;
+            }
+        }
+        let detail = Detail {
+            receiver: self.receiver,
+            part: Part::Message(shape),
+        };
+        self.details.insert(detail, String::new());
+    }
+}
+
+/// The words of lists and pairs come last and sorted, because Lua walks a table in another order in
+/// each process.
+fn write_shape(chunks: &[&str]) -> String {
+    let mut words = Vec::new();
+    let mut listed = BTreeSet::new();
+    for chunk in chunks {
+        let masked = list_words(chunk).map(mask_numbers);
+        if chunk
+            .trim_end_matches(':')
+            .contains([',', ';', '&', '=', ':', '|'])
+        {
+            listed.extend(masked);
+        } else {
+            words.extend(masked);
+        }
+    }
+    words.extend(listed);
+    words.join(" ")
+}
+
+fn is_binary(sign: char) -> bool {
+    sign == char::REPLACEMENT_CHARACTER || (sign.is_control() && !sign.is_whitespace())
+}
+
+fn list_words(chunk: &str) -> impl Iterator<Item = &str> {
+    WORD.find_iter(chunk).map(|word| word.as_str())
+}
+
+fn mask_numbers(word: &str) -> Cow<'_, str> {
+    NUMBER.replace_all(word, "N")
+}

@@ -1,0 +1,121 @@
+//! Tests a plugin that keeps state. A *series* sends one request more often than the limits in its
+//! configuration allow, and then asks the plugin's other routes whether they still answer as before.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Variant;
+use super::base::Base;
+use super::observation::Observation;
+use crate::plan::{Plan, Request, Sample};
+use crate::run::Input;
+
+/// The first request beyond a limit may get another answer than the next.
+const BEYOND_LIMIT: usize = 2;
+const MAX_NEIGHBOURS: usize = 5;
+
+/// What a request of a series has besides its edits.
+#[derive(Clone, Debug)]
+pub struct Series {
+    /// The same for all its requests. Counters are empty at its start, and its clock stands still.
+    pub id: usize,
+    /// How often this request is sent in a row.
+    pub times: usize,
+    /// Continues the request's name.
+    pub(crate) remark: String,
+}
+
+#[derive(Default)]
+pub struct Repeater {
+    /// Each sample gets a series with a request that passes, and one with a request that does not.
+    seen: BTreeSet<(Option<Sample>, bool)>,
+    /// The positions of the requests to repeat, by their lowest limit.
+    waiting: BTreeSet<(usize, usize)>,
+}
+
+impl Repeater {
+    pub fn learn(&mut self, base: &Base, position: usize, observation: &Observation) {
+        if observation.inputs.contains(&Input::State)
+            && !observation.is_intercepted
+            && let Some(lowest) = base.configured.limits.first()
+            && self
+                .seen
+                .insert((base.request.sample().cloned(), observation.has_passed()))
+        {
+            self.waiting.insert((*lowest, position));
+        }
+    }
+
+    /// The next series that exceeds a limit with at most `budget` requests; otherwise nothing.
+    pub fn take(
+        &mut self,
+        plan: &Plan,
+        bases: &BTreeMap<usize, Base>,
+        budget: usize,
+    ) -> Vec<Request> {
+        while let Some((_, position)) = self.waiting.pop_first() {
+            let request = &plan.requests[position];
+            let base = request
+                .variant
+                .as_ref()
+                .map_or(position, |variant| variant.base);
+            let neighbours = list_neighbours(request, bases);
+            let mut counts = bases[&base]
+                .configured
+                .limits
+                .iter()
+                .map(|limit| limit + BEYOND_LIMIT);
+            if let Some(times) = counts.rfind(|times| times + neighbours.len() <= budget) {
+                return build(plan, position, times, &neighbours);
+            }
+        }
+        Vec::new()
+    }
+}
+
+/// The first base of each other sample.
+fn list_neighbours(request: &Request, bases: &BTreeMap<usize, Base>) -> Vec<usize> {
+    let mut samples = BTreeSet::from([request.sample(), None]);
+    let others = bases
+        .iter()
+        .filter(|(_, base)| samples.insert(base.request.sample()));
+    others
+        .map(|(position, _)| *position)
+        .take(MAX_NEIGHBOURS)
+        .collect()
+}
+
+fn build(plan: &Plan, position: usize, times: usize, neighbours: &[usize]) -> Vec<Request> {
+    let id = plan.requests.len();
+    let repeated = &plan.requests[position];
+    let join = |position: usize, times: usize, remark: String| {
+        let request = &plan.requests[position];
+        let variant = request.variant.clone().unwrap_or(Variant::of(position));
+        Request {
+            variant: Some(Variant {
+                series: Some(Series { id, times, remark }),
+                ..variant
+            }),
+            // With other answers of the service, a replay would send it at another time.
+            stubs: repeated.stubs.clone(),
+            ..request.clone()
+        }
+    };
+    let route = repeated
+        .sample()
+        .and_then(|sample| plan.routes.get(&sample.route_id));
+    let earlier = match route {
+        Some(route) => format!("after {times} requests on route {}", route.label),
+        None => format!("after {times} times a probe"),
+    };
+    let mut requests = vec![join(
+        position,
+        times,
+        format!("sent {times} times in a row"),
+    )];
+    requests.extend(
+        neighbours
+            .iter()
+            .map(|other| join(*other, 1, earlier.clone())),
+    );
+    requests
+}

@@ -1,0 +1,97 @@
+//! Lists bodies and values on both sides of a *size*: a number in the code or the configuration that
+//! may limit their length.
+
+use std::ops::RangeInclusive;
+
+use super::recipe::{Edit, Framing, JSON, Payload};
+use super::text::{Core, Text};
+
+/// A smaller body has no room for JSON, and a larger one takes too much time and memory.
+const BODY_BYTES: RangeInclusive<usize> = 16..=10 << 20;
+/// nginx takes no longer header.
+const VALUE_BYTES: RangeInclusive<usize> = 2..=4096;
+/// A field's name seldom tells its unit.
+const UNITS: [(usize, &str); 3] = [(1, "bytes"), (1 << 10, "KiB"), (1 << 20, "MiB")];
+const BEFORE_PADDING: &str = r#"{"padding":""#;
+const AFTER_PADDING: &str = r#""}"#;
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Size {
+    pub number: usize,
+    /// Such as `config.max_size`; `None` for a constant of the code.
+    pub source: Option<String>,
+}
+
+/// So many zeros: a configured number times a unit, without the bytes around them.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ConfiguredPadding {
+    pub source: String,
+    pub number: usize,
+    pub unit: usize,
+    pub fewer: usize,
+}
+
+impl ConfiguredPadding {
+    pub fn count_bytes(&self) -> usize {
+        self.number * self.unit - self.fewer
+    }
+}
+
+impl Size {
+    /// A JSON body of this size and one of a byte more. A client may leave out the length of both,
+    /// so with `framings` they can be chunked too.
+    pub fn list_bodies(&self, framings: &[Framing]) -> Vec<Edit> {
+        let units = if self.source.is_some() {
+            &UNITS[..]
+        } else {
+            &UNITS[..1]
+        };
+        let name = self.source.clone().unwrap_or(self.number.to_string());
+        let mut bodies = Vec::new();
+        for (unit, unit_name) in units {
+            if !BODY_BYTES.contains(&self.number.saturating_mul(*unit)) {
+                continue;
+            }
+            for (extra, relation) in [(1, "just over"), (0, "exactly")] {
+                let padding = self.pad(*unit, BEFORE_PADDING.len() + AFTER_PADDING.len() - extra);
+                bodies.extend(framings.iter().map(|framing| {
+                    Edit::Body(Payload {
+                        text: wrap_in_json(&padding),
+                        content_type: Some(JSON),
+                        framing: *framing,
+                        label: format!(
+                            "a {} of {relation} {name} {unit_name}",
+                            framing.name_body()
+                        ),
+                    })
+                }));
+            }
+        }
+        bodies
+    }
+
+    /// A value of this length and one of a character more. Both begin with a letter.
+    pub fn list_values(&self) -> Vec<Text> {
+        if !VALUE_BYTES.contains(&self.number) {
+            return Vec::new();
+        }
+        Vec::from([1, 0].map(|fewer| self.pad(1, fewer).after("x")))
+    }
+
+    fn pad(&self, unit: usize, fewer: usize) -> Text {
+        let number = self.number;
+        Text::from(match self.source.clone() {
+            Some(source) => Core::ConfiguredPadding(ConfiguredPadding {
+                source,
+                number,
+                unit,
+                fewer,
+            }),
+            None => Core::Padding(number * unit - fewer),
+        })
+    }
+}
+
+pub fn wrap_in_json(padding: &Text) -> Text {
+    padding.after(BEFORE_PADDING).before(AFTER_PADDING)
+}

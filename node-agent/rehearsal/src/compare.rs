@@ -90,29 +90,32 @@ pub fn compare(
         let mut report = report::condense(findings, plan, &[plugin]);
         if let Some((former, new)) = former.first().zip(new.first()) {
             report.changed_lines = lines::measure(former, new, plugin.as_str());
-            report.none_passed = !has_passed_request(plan, plugin.as_str(), [former, new]);
         }
+        report.none_passed = has_none_passed(plan, &[plugin], former, new);
         report.is_cut_short = is_cut_short(former, new);
         verdict.reports.insert(plugin.clone(), report);
     }
     verdict
 }
 
-/// Whether either release has let one of the plugin's requests through, or served it. Many plugins
+/// Whether requests for the plugins were sent, and both sides denied or failed them all. Many plugins
 /// let a browser's preflight pass before they do their work.
-fn has_passed_request(plan: &Plan, plugin: &str, runs: [&Run; 2]) -> bool {
-    let requests = plan.requests.iter().enumerate();
-    requests
-        .filter(|(_, request)| {
-            request.plugin.as_str() == plugin && request.head.method != "OPTIONS"
-        })
-        .flat_map(|(position, _)| runs.map(|run| run.exchanges_of(position)))
-        .flatten()
-        .map(Exchange::bypassed)
-        .any(|exchange| match exchange.answered_by() {
-            Some(_) => exchange.status().is_some_and(|status| status < 300),
-            None => exchange.route_id.is_some(),
-        })
+fn has_none_passed(plan: &Plan, plugins: &[&PluginName], former: &[Run], new: &[Run]) -> bool {
+    let runs = former.iter().chain(new);
+    let by_request = runs.flat_map(|run| &run.exchanges).filter(|(position, _)| {
+        let request = &plan.requests[**position];
+        plugins.contains(&&request.plugin) && request.head.method != "OPTIONS"
+    });
+    let mut exchanges = by_request.flat_map(|(_, exchanges)| exchanges).peekable();
+    exchanges.peek().is_some() && !exchanges.map(Exchange::bypassed).any(has_passed)
+}
+
+/// A plugin may serve the request itself, and a route may lack an upstream.
+fn has_passed(exchange: &Exchange) -> bool {
+    match exchange.answered_by() {
+        Some(_) => exchange.status().is_some_and(|status| status < 300),
+        None => exchange.route_id.is_some(),
+    }
 }
 
 fn is_cut_short(former: &[Run], new: &[Run]) -> bool {

@@ -178,7 +178,7 @@ pub struct Call {
     /// With an error or an output: the texts in the plugin's configuration, including values from
     /// vaults.
     pub secrets: Vec<String>,
-    /// The plugin's configuration names this consumer, which the node lacks.
+    /// The plugin has looked for this consumer of its configuration, which the node lacks.
     pub absent_consumer: Option<String>,
     /// What the call used before it returned, answered or threw.
     pub needs: BTreeSet<Need>,

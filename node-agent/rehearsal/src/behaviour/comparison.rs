@@ -34,6 +34,8 @@ pub struct Comparison {
     pub reconfigured: BTreeSet<String>,
     /// What the requests could not test.
     pub gaps: BTreeSet<String>,
+    /// All requests for one of the plugins were denied or failed, at the save and now.
+    pub none_passed: bool,
 }
 
 impl Comparison {
@@ -45,6 +47,7 @@ impl Comparison {
 
     fn add_report(&mut self, report: RehearsalReport, intended: IntendedEffects) {
         self.omitted += report.omitted;
+        self.none_passed |= report.none_passed;
         self.gaps
             .extend(report.gaps.iter().map(ToString::to_string));
         for mut difference in report.differences {

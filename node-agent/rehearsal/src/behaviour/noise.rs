@@ -29,8 +29,9 @@ static CLOCK_NAME: LazyLock<Regex> = LazyLock::new(|| {
 });
 
 /// Kong measures these for the plugins that log. A size includes the digits of the times.
-static MEASURED_NAME: LazyLock<Regex> =
-    LazyLock::new(|| compile(r"latenc|duration|elapsed|time|_at\b|\bms\b|size|bandwidth|bytes"));
+static MEASURED_NAME: LazyLock<Regex> = LazyLock::new(|| {
+    compile(r"latenc|duration|elapsed|time|_at\b|\bms\b|size|bandwidth|bytes|free|memory|pid")
+});
 
 pub(super) struct Noise {
     reads_clock: bool,

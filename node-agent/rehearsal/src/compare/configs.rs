@@ -10,7 +10,7 @@ use super::findings::{Cause, Change, Finding, Findings, Quote};
 use super::noise::Noise;
 use super::outcome::{End, Outcome};
 use super::upgrade::{Case, Round};
-use super::{background, errors, examine_runs, is_cut_short, report, rounds};
+use super::{background, errors, examine_runs, has_none_passed, is_cut_short, report, rounds};
 use crate::explore::Variant;
 use crate::plan::{Holder, Plan};
 use crate::run::{Call, Run};
@@ -34,7 +34,8 @@ pub fn compare_change(
     former: &[Run],
     new: &[Run],
 ) -> ChangeVerdict {
-    let noise = Noise::find(plan, former);
+    let mut noise = Noise::find(plan, former);
+    noise.learn_from_processes(new);
     let plugins = Vec::from_iter(plan.coverage.keys());
     let mut findings = Findings::default();
     for plugin in &plugins {
@@ -46,6 +47,7 @@ pub fn compare_change(
     let needs_confirmation = findings.needs_confirmation(plan);
     let report = RehearsalReport {
         is_cut_short: is_cut_short(former, new),
+        none_passed: has_none_passed(plan, &plugins, former, new),
         ..report::condense(findings, plan, &plugins)
     };
     ChangeVerdict {

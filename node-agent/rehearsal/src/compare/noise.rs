@@ -15,7 +15,7 @@ use super::outcome::{End, Outcome};
 use super::parts::{self, Detail, Details, Receiver, split_outputs};
 use super::upgrade::Case;
 use super::{ROUNDS, list_exchanges};
-use crate::outputs::Channel;
+use crate::outputs::{Channel, Outputs};
 use crate::plan::{Plan, Request};
 use crate::run::{Exchange, Input, Run};
 use crate::stubs::ServiceAnswer;
@@ -48,8 +48,7 @@ impl Noise {
             ..Self::default()
         };
         if let [first, second, ..] = former_runs {
-            let outputs = [first, second].map(|run| split_outputs(&run.background_outputs));
-            noise.learn_differences(&outputs[0], &outputs[1]);
+            noise.learn_outputs(&first.background_outputs, &second.background_outputs);
         }
         for (position, request) in plan.requests.iter().enumerate() {
             let plugin = request.plugin.as_str();
@@ -75,6 +74,24 @@ impl Noise {
             noise.learn(&bypassed, plan, position);
         }
         noise
+    }
+
+    /// Finds the outputs that differ between two Kongs of one side, such as the id of the worker. A
+    /// change of configurations has two only for its new side.
+    pub fn learn_from_processes(&mut self, runs: &[Run]) {
+        let [first, second, ..] = runs else {
+            return;
+        };
+        self.learn_outputs(&first.background_outputs, &second.background_outputs);
+        for (position, exchanges) in &first.exchanges {
+            for (one, other) in exchanges.iter().zip(second.exchanges_of(*position)) {
+                self.learn_outputs(&one.outputs, &other.outputs);
+            }
+        }
+    }
+
+    fn learn_outputs(&mut self, one: &Outputs, other: &Outputs) {
+        self.learn_differences(&split_outputs(one), &split_outputs(other));
     }
 
     /// Whether the former release alone gives one request both of these outcomes.

@@ -36,6 +36,7 @@ const CONSUMER_FIELDS: [&str; 5] = [
 ];
 /// Each costs a lookup, and the absent ones have to fit into a header for the observer.
 const MAX_NAMED_CONSUMERS: usize = 50;
+const MAX_NAME_BYTES: usize = 100;
 
 /// The entities that the planner has chosen for the document.
 #[derive(Default)]
@@ -231,7 +232,9 @@ fn list_named_consumers(fields: &Value) -> Vec<String> {
             names.extend(value.as_str().into_iter().chain(row::texts(value)));
         }
     }
-    names.retain(|name| !name.is_empty());
+    names.retain(|name| {
+        (1..=MAX_NAME_BYTES).contains(&name.len()) && !name.contains(char::is_control)
+    });
     names.into_iter().map(str::to_owned).collect()
 }
 

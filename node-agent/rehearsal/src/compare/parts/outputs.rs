@@ -15,6 +15,8 @@ use crate::run::{Message, UpstreamRequest};
 
 /// A batch may have thousands, which mostly repeat the shapes of the first.
 const MAX_LINES: usize = 200;
+/// Each number of a line repeats its shape.
+const MAX_LINE_CHARS: usize = 1000;
 /// Kong fills these in with the time at which it read its document.
 const LOAD_TIMES: [&str; 2] = [".created_at", ".updated_at"];
 
@@ -118,7 +120,7 @@ impl Splitter<'_> {
 
     /// A line may end with JSON, as those for syslog do.
     fn add_line(&mut self, line: &str) {
-        let (start, rest) = line.split_at(line.find('{').unwrap_or(line.len()));
+        let (start, rest) = line.split_at(line.find("{\"").unwrap_or(line.len()));
         match serde_json::from_str(rest) {
             Ok(json) => {
                 self.add_json("$", &json);
@@ -129,7 +131,7 @@ impl Splitter<'_> {
     }
 
     fn add_words(&mut self, line: &str) {
-        let line = line.replace(", ", ",");
+        let line = String::from_iter(line.chars().take(MAX_LINE_CHARS)).replace(", ", ",");
         // Any edit may move the position in an error that a plugin passes on.
         let chunks = Vec::from_iter(line.split(' ').filter(|chunk| !chunk.contains(".lua:")));
         let shape = write_shape(&chunks);
@@ -142,7 +144,13 @@ impl Splitter<'_> {
             for word in chunks.iter().flat_map(|chunk| list_words(chunk)) {
                 let masked = mask_numbers(word);
                 if masked != word {
-                    self.add(Part::Number(format!("after {before} in {shape}")), word);
+                    // The name of a metric tells its line.
+                    let place = if before.contains('.') {
+                        format!("after {before}")
+                    } else {
+                        format!("after {before} in {shape}")
+                    };
+                    self.add(Part::Number(place), word);
                 }
                 before = masked;
             }

@@ -34,13 +34,12 @@ impl Gateway {
     /// Installs `handler` as 1.0.0. Its placeholders are `RELEASE` for the version, `PORT` for the
     /// peer's port, and `AUDIT` for a file.
     pub fn start(nodes: usize, handler: &'static str) -> Self {
-        Self::start_with(nodes, handler, &[])
+        Self::install_on(Cluster::start(1, nodes), handler)
     }
 
-    /// With these options of `kctl dev`.
-    pub fn start_with(nodes: usize, handler: &'static str, flags: &[&str]) -> Self {
+    pub fn install_on(cluster: Cluster, handler: &'static str) -> Self {
         let gateway = Self {
-            cluster: Cluster::start_with(1, nodes, flags),
+            cluster,
             handler,
             peer: TcpListener::bind("127.0.0.1:0").unwrap(),
             audit_file: NamedTempFile::new().unwrap(),

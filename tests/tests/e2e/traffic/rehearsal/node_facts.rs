@@ -1,5 +1,6 @@
 //! A rehearsal uses what the node knows: its consumers, its settings and its clients' addresses.
 
+use kctl_tests::cluster::Cluster;
 use kctl_tests::exit_code;
 use kctl_tests::kong_nodes::{create_entity, restart_with_settings};
 use kctl_tests::output::assert_contains;
@@ -15,9 +16,9 @@ return Handler
 "#;
 
 fn start_with_settings(settings: &[(&str, &str)]) -> Gateway {
-    let gateway = Gateway::start_with(1, HANDLER, &["--no-restart"]);
-    restart_with_settings(&gateway.cluster.nodes()[0], settings);
-    gateway.cluster.settle();
+    let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
+    restart_with_settings(&cluster.nodes()[0], settings);
+    let gateway = Gateway::install_on(cluster, HANDLER);
     gateway.add_route("shop", json!({}));
     gateway
 }

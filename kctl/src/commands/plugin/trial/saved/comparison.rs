@@ -56,6 +56,7 @@ impl SavedComparison {
 
     fn write_headline(&self) -> String {
         let differences = match self.result.differences.len() + self.result.omitted as usize {
+            0 if self.result.none_passed => "no differences, but no request passed".to_owned(),
             0 => "no differences".to_owned(),
             count => plural::count(count, "difference"),
         };

@@ -65,7 +65,8 @@ end
 local function pass_on(succeeded, ...)
   if not succeeded then
     local call = records.get_call()
-    if call then
+    -- An error is one way to ask for a retry.
+    if call and not (call.needs.service or call.needs.network) then
       record_error(call, tostring((...)))
     end
     error((...), 0)

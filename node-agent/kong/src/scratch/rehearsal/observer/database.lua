@@ -3,15 +3,23 @@ local records = require "kctl.records"
 
 local database = {}
 
+-- The absent consumers that a plugin has looked for. Kong caches such a miss.
+local missed_consumers = {}
+
 -- The agent has looked up on the node the consumers that configurations name.
 local function is_absent_on_node(key_or_field, value)
-  return records.request.absent_consumers[type(key_or_field) == "table" and key_or_field.id or value]
+  local key = type(key_or_field) == "table" and key_or_field.id or value
+  local call = records.get_call()
+  if call and records.request.absent_consumers[key] then
+    missed_consumers[key] = true
+    call.absent_consumer = key
+    return true
+  end
 end
 
 function database.check_config(call)
-  local absent = call.record.absent_consumers
-  for _, text in ipairs(next(absent) and records.list_config_texts(call) or {}) do
-    call.absent_consumer = absent[text] and text or call.absent_consumer
+  for _, text in ipairs(next(missed_consumers) and records.list_config_texts(call) or {}) do
+    call.absent_consumer = missed_consumers[text] and text or call.absent_consumer
   end
 end
 

@@ -1,6 +1,7 @@
 -- Records the *outputs* of tested plugins: what they send, write or log besides the request and its
 -- answer. `services.lua` and `dictionaries.lua` add theirs here.
 local records = require "kctl.records"
+local sources = require "kctl.sources"
 local spy = require "kctl.spy"
 
 local outputs = {}
@@ -61,13 +62,23 @@ function outputs.observe_log()
   spy.on_any_call(require "ngx.errlog", "raw_log", note_log)
 end
 
-local function replace(text, part, replacement)
-  return (text:gsub(part:gsub("%p", "%%%0"), replacement))
+local function escape(text)
+  return (text:gsub("%p", "%%%0"))
 end
 
--- Each scratch Kong has its own directory and id, and keeps them when it is reloaded.
+local function replace(text, part, replacement)
+  return (text:gsub(escape(part), replacement))
+end
+
+-- Each scratch Kong has its own directory and id, and keeps them when it is reloaded. A saved
+-- behaviour also moves to other machines.
 local function hide_identity(text)
-  return replace(replace(text, SETUP.directory:match("[^/]+$"), "scratch"), kong.node.get_id(), "node")
+  text = replace(text, SETUP.directory, "scratch")
+  text = replace(text, SETUP.directory:gsub("/", "\\/"), "scratch")
+  if sources.is_mentioned("get-hostname") or sources.is_mentioned("hostname") or sources.is_mentioned("gethostname") then
+    text = text:gsub("%f[%w]" .. escape(kong.node.get_hostname()) .. "%f[%W]", "hostname")
+  end
+  return replace(text, kong.node.get_id(), "node")
 end
 
 -- Counts the retries of an output, and does not repeat them.

@@ -132,7 +132,7 @@ end
 -- Returns the delay and the callback to use, and the timer if it belongs to a call.
 local function observe_timer(repeats, delay, callback, ...)
   local parent = records.get_call()
-  if not parent or type(callback) ~= "function" or type(delay) ~= "number" or is_observed[callback] then
+  if not parent or type(callback) ~= "function" or type(delay) ~= "number" or delay < 0 or is_observed[callback] then
     return delay, callback
   end
   local record = parent.record
@@ -164,10 +164,16 @@ function timers.observe_kong(scheduler)
     local set_timer = scheduler[method]
     scheduler[method] = function(self, name, ...)
       local delay, callback, timer = observe_timer(repeats, ...)
+      if not timer then
+        return set_timer(self, name, ...)
+      end
+      -- The scheduler must see the real time.
+      records.set_call(nil)
       local given_name, failure = set_timer(self, name, delay, callback, select(3, ...))
-      if timer and given_name then
+      records.set_call(timer.parent)
+      if given_name then
         timers_by_name[given_name] = timer
-      elseif timer then
+      else
         remove_pending(timer)
       end
       return given_name, failure

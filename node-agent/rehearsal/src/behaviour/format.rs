@@ -206,7 +206,7 @@ pub enum Status {
 pub struct UncaughtError {
     pub plugin: String,
     pub phase: Phase,
-    /// For the reader. It is not compared, because each Kong has its own wording.
+    /// For the reader. It is compared only as a line of the log, because each Kong has its own wording.
     pub message: String,
 }
 

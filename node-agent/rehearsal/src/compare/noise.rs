@@ -98,12 +98,15 @@ impl Noise {
     pub fn explains(&self, case: &Case<'_>, former: Outcome, new: Outcome) -> bool {
         let pair = BTreeSet::from([former.generalize(), new.generalize()]);
         if case.request.series().is_some() {
-            // A series begins with empty counters, so only chance can move its limit.
-            return self.random_series.contains(&case.position)
-                || self
-                    .random_outcomes
-                    .iter()
-                    .any(|outcomes| pair.is_subset(outcomes));
+            // Its counters begin empty and its clock stands still, so no window explains a 429.
+            let is_of_limit = pair
+                .iter()
+                .any(|outcome| outcome.end == End::Status(TOO_MANY_REQUESTS));
+            let is_random = self
+                .random_outcomes
+                .iter()
+                .any(|outcomes| pair.is_subset(outcomes));
+            return self.random_series.contains(&case.position) || (is_random && !is_of_limit);
         }
         let mut random = Vec::from_iter(&self.random_outcomes);
         if is_approved(case.request) {

@@ -72,26 +72,26 @@ pub(super) fn is_acceptable(case: &Case<'_>, kind: DifferenceKind, new: Outcome)
 
 /// Whether the configuration itself admits the request, so that the former denial was the fault.
 fn is_meant_to_pass(case: &Case<'_>) -> bool {
+    let variant = case.request.variant.as_ref();
+    let base = variant.map_or(case.position, |variant| variant.base);
     let mut holders = case.request.credentials.iter().map(|login| login.holder);
-    // A real opening shows for the usual credential too.
+    // If the check itself is gone, the usual credential shows that too.
     if holders.any(|holder| matches!(holder, Holder::Elsewhere | Holder::Signing(_))) {
-        return true;
+        return !has_passed_before(case, base);
     }
-    let Some(value) = case
-        .request
-        .variant
-        .as_ref()
-        .and_then(Variant::find_allowed_value)
-    else {
+    let Some(value) = variant.and_then(Variant::find_allowed_value) else {
         return false;
     };
     // If the former release honours the value elsewhere, it now counts in a wrong place.
     !case.upgrade.requests().any(|(position, request)| {
-        let mut variants = request.variant.iter();
-        let mut former = case.upgrade.former.exchanges_of(position).iter();
-        variants.any(|variant| variant.list_secrets().any(|sent| sent == value))
-            && former.any(|exchange| exchange.bypassed().upstream.is_some())
+        let mut sent = request.variant.iter().flat_map(Variant::list_secrets);
+        sent.any(|other| other == value) && has_passed_before(case, position)
     })
+}
+
+fn has_passed_before(case: &Case<'_>, position: usize) -> bool {
+    let mut former = case.upgrade.former.exchanges_of(position).iter();
+    former.any(|exchange| exchange.bypassed().upstream.is_some())
 }
 
 /// Whether the user has asked for this change of a probe's answer, with `--probe-status`. The

@@ -65,6 +65,23 @@ fn a_new_default_of_the_schema_is_sent() {
 }
 
 #[test]
+fn a_path_that_the_configuration_allows_may_begin_to_pass_but_not_in_a_new_place() {
+    let code = r#"function Handler:access(conf)
+  if kong.request.get_path() ~= conf.allowed_path:upper() then return kong.response.exit(403) end
+end"#;
+    let config = json!({"allowed_path": "/a/public"});
+    let text = Upgrade::of(code, config.clone()).describe((":upper()", ""));
+    assert_contains(
+        &text,
+        "▲ route a, GET with config.allowed_path in the path: 403 → 200",
+    );
+
+    Upgrade::of(&code.replace(":upper()", ""), config)
+        .compare(("get_path() ~=", "get_path():sub(-9) ~="), &[])
+        .fails_with("403 → 200");
+}
+
+#[test]
 fn bodies_are_chunked_and_on_both_sides_of_a_configured_size() {
     let code = r#"function Handler:access(conf)
   local length = tonumber(kong.request.get_header("content-length")) or #(kong.request.get_raw_body() or "")

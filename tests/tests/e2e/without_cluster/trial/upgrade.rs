@@ -14,6 +14,7 @@ const SCHEMA: &str = r#"return { name = "sample", fields = {
   { config = { type = "record", fields = {
     { peer = { type = "integer" } },
     { token = { type = "string" } },
+    { allowed_path = { type = "string" } },
     { limit = { type = "integer" } },
     { max_size = { type = "integer" } },
     { open_paths = { type = "array", elements = { type = "string" }, default = { "/a/status" } } },

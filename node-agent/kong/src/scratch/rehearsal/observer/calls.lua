@@ -1,5 +1,6 @@
 -- Runs a plugin's function as a *call*, and records its error and the sockets that it was denied.
 local lines = require "kctl.lines"
+local outputs = require "kctl.outputs"
 local records = require "kctl.records"
 
 local calls = {}
@@ -36,6 +37,10 @@ end
 
 local function finish(call, outer_call, succeeded, ...)
   lines.stop(call)
+  if not succeeded and not call.timer and call.record ~= records.background then
+    -- Kong logs it. If both releases throw, only that line tells them apart.
+    outputs.add("log", "[error] " .. tostring((...)):match("^[^\n]*"))
+  end
   records.set_call(outer_call)
   calls.stop_counting(call)
   if not succeeded then

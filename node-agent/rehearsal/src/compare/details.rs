@@ -11,7 +11,6 @@ use super::outcome::Outcome;
 use super::outputs::name_receiver;
 use super::parts::{self, Detail, Details, Part, Receiver};
 use super::upgrade::{Case, Round, Upgrade};
-use crate::run::Run;
 
 /// What the new release does to a detail.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -71,38 +70,12 @@ fn compare_round(upgrade: &Upgrade<'_>, round: Round<'_>) -> Vec<Change> {
     let mut changes = Vec::new();
     for detail in list_all(&former, &new) {
         if let Some(edit) = find_edit(upgrade, detail, &former, &new) {
-            changes.push(Change {
-                is_in_code: is_in_code(upgrade, detail, &former, &new),
-                ..describe(detail, edit, &new)
-            });
+            changes.push(describe(detail, edit, &new));
         }
     }
     // All fields of a body give the same note.
     changes.dedup_by(|one, other| one.cause == other.cause);
     changes
-}
-
-/// Whether only one release has the header's name or its new value as a constant.
-fn is_in_code(upgrade: &Upgrade<'_>, detail: &Detail, former: &Details, new: &Details) -> bool {
-    let Part::Header(name) = &detail.part else {
-        return false;
-    };
-    let was_constant = |text: &str| has_constant(upgrade.former, text);
-    let is_constant = |text: &str| has_constant(upgrade.new, text);
-    match (former.get(detail), new.get(detail)) {
-        (Some(before), Some(after)) => {
-            was_constant(before) && is_constant(after) && !was_constant(after)
-        }
-        (Some(_), None) => was_constant(name) && !is_constant(name),
-        (None, _) => is_constant(name) && !was_constant(name),
-    }
-}
-
-fn has_constant(run: &Run, text: &str) -> bool {
-    let files = run.sources.values().flat_map(|files| files.values());
-    files
-        .flat_map(|file| &file.constants)
-        .any(|constant| constant.text.eq_ignore_ascii_case(text))
 }
 
 /// Ignores *noise*: what varies even between the runs of the former release.

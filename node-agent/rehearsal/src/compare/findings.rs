@@ -30,8 +30,6 @@ pub(super) struct Change {
     pub text: String,
     pub quote: Option<Quote>,
     pub assumptions: Assumptions,
-    /// The code of the releases spells out the difference, so it cannot be chance.
-    pub is_in_code: bool,
     /// The detail that differs, if it belongs to an output.
     pub output: Option<Detail>,
 }
@@ -73,7 +71,6 @@ impl Change {
             text,
             quote: name.map(|name| Quote::Names(vec![name])),
             assumptions: Assumptions::new(),
-            is_in_code: false,
             output: None,
         }
     }
@@ -88,7 +85,6 @@ impl Change {
             text: if call.is_timer { "in a timer" } else { "" }.into(),
             quote: Some(Quote::Error(call.clone())),
             assumptions,
-            is_in_code: false,
             output: None,
         }
     }
@@ -266,11 +262,7 @@ impl Findings {
     /// from chance.
     pub fn list_suspects(&self, plan: &Plan) -> BTreeSet<usize> {
         let mut by_cause = BTreeMap::<&Cause, BTreeSet<usize>>::new();
-        for finding in self
-            .differences
-            .iter()
-            .filter(|finding| !finding.change.is_in_code || finding.may_be_timing(plan))
-        {
+        for finding in &self.differences {
             let positions = by_cause.entry(&finding.change.cause).or_default();
             positions.extend(finding.position);
         }

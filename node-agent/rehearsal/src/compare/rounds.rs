@@ -200,7 +200,6 @@ pub(super) fn build_change(
         text,
         quote,
         assumptions,
-        is_in_code: false,
         output: None,
     }
 }

@@ -1,5 +1,5 @@
 //! Collects values from the code of both releases, and ranks them by their chance to reach a
-//! changed line, or a line that has not run.
+//! changed line.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use super::sizes::Size;
 use super::text::{Core, Text, list_neighbours};
 use crate::compare::find_changed_lines;
 use crate::plan::Plan;
-use crate::run::{Constant, Run, SourceFile};
+use crate::run::{Constant, Run};
 
 /// Longer constants are messages or templates.
 const MAX_BYTES: usize = 80;
@@ -20,7 +20,6 @@ const NEARBY_LINES: u32 = 3;
 const MAX_SIZES: usize = 2;
 /// Smaller constants are seldom limits on the length of a body.
 const MIN_BODY_LIMIT: usize = 64;
-const MODULE_PREFIXES: [&str; 5] = ["kong.", "resty.", "cjson", "ngx.", "pl."];
 /// More than the budget lets a single parent try.
 const MAX_RANKED: usize = 60;
 /// Matches go before most other edits, so they must be few.
@@ -29,7 +28,6 @@ const MAX_MATCHES: usize = 4;
 #[derive(Debug)]
 struct Entry {
     line: Line,
-    next_line: Option<Line>,
     /// The part of the rank that holds for all requests; lower is better.
     remoteness: u8,
     values: Vec<Text>,
@@ -82,7 +80,7 @@ impl Constants {
                         file,
                         number: constant.line,
                     };
-                    let entry = Entry::new(&constant.text, line, source, &changed);
+                    let entry = Entry::new(&constant.text, line, &changed);
                     constants.entries.push(entry.hide(&secrets));
                 }
             }
@@ -94,10 +92,10 @@ impl Constants {
         constants
     }
 
-    /// `ran` has the lines of the parent, and `covered` those of all requests so far.
-    pub fn rank(&self, ran: &BTreeSet<Line>, covered: &BTreeSet<Line>) -> Ranked {
+    /// `ran` has the lines of the parent.
+    pub fn rank(&self, ran: &BTreeSet<Line>) -> Ranked {
         let mut entries = Vec::from_iter(&self.entries);
-        entries.sort_by_cached_key(|entry| entry.rank(ran, covered));
+        entries.sort_by_cached_key(|entry| entry.rank(ran));
         let mut ranked = Ranked::default();
         for entry in entries {
             if entry.is_pattern && ranked.matches.len() < MAX_MATCHES {
@@ -116,16 +114,14 @@ impl Constants {
 }
 
 impl Entry {
-    fn new(text: &str, line: Line, source: &SourceFile, changed: &BTreeSet<u32>) -> Self {
+    fn new(text: &str, line: Line, changed: &BTreeSet<u32>) -> Self {
         let nearby = line.number.saturating_sub(NEARBY_LINES)..=line.number + NEARBY_LINES;
         let is_changed = changed.contains(&line.number);
         let is_near_change = changed.range(nearby).next().is_some();
         // Most of these are statuses that the plugin sends.
         let is_status = matches!(text.parse::<u16>(), Ok(200..=204 | 400..=504));
-        let next_number = source.code_lines.range(line.number + 1..).next();
         Self {
             line,
-            next_line: next_number.map(|&number| Line { number, ..line }),
             remoteness: u8::from(!is_changed) + u8::from(!is_near_change) + 2 * u8::from(is_status),
             values: derive_values(text, is_changed || !is_status),
             is_pattern: invent_match(text).is_some_and(|example| is_printable(&example)),
@@ -145,9 +141,8 @@ impl Entry {
         self
     }
 
-    fn rank(&self, ran: &BTreeSet<Line>, covered: &BTreeSet<Line>) -> u8 {
-        let guards_new_line = self.next_line.is_some_and(|line| !covered.contains(&line));
-        self.remoteness + 2 * u8::from(!ran.contains(&self.line)) + u8::from(!guards_new_line)
+    fn rank(&self, ran: &BTreeSet<Line>) -> u8 {
+        self.remoteness + 2 * u8::from(!ran.contains(&self.line))
     }
 }
 
@@ -162,10 +157,7 @@ pub fn extend_distinct<T: PartialEq>(list: &mut Vec<T>, items: impl IntoIterator
 fn may_be_input(constant: &Constant) -> bool {
     let text = &constant.text;
     let is_sentence = text.split_whitespace().count() > 2;
-    let is_module = MODULE_PREFIXES
-        .iter()
-        .any(|prefix| text.starts_with(prefix));
-    (1..=MAX_BYTES).contains(&text.len()) && is_printable(text) && !is_sentence && !is_module
+    (1..=MAX_BYTES).contains(&text.len()) && is_printable(text) && !is_sentence
 }
 
 pub fn is_printable(text: &str) -> bool {

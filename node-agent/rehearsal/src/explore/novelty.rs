@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::observation::{Divergence, Ending, Line, Observation};
 use super::queue::Cost;
-use super::recipe::{Edit, Recipe};
+use super::recipe::Recipe;
 use crate::plan::{Plan, Request};
 use crate::run::Input;
 use crate::stubs::Stage;
@@ -16,8 +16,6 @@ use crate::stubs::Stage;
 const REPETITION: Cost = 8;
 /// The most that repetition adds under a parent that has run new code.
 const MAX_REPETITION_IN_NEW_CODE: Cost = 2 * REPETITION;
-/// For a parent that breaks, or is large. Its variants mostly do the same, or are slow.
-const DEAD_END: Cost = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Discovery {
@@ -62,14 +60,13 @@ enum Fact {
 
 #[derive(Debug, Default)]
 pub struct Novelty {
-    pub covered: BTreeSet<Line>,
+    covered: BTreeSet<Line>,
     families: BTreeMap<(Footing, BTreeSet<Line>), usize>,
     family_of_base: BTreeMap<usize, usize>,
     facts_of_family: BTreeMap<usize, BTreeSet<Fact>>,
     fewest_edits: BTreeMap<Divergence, usize>,
     /// How often an input was varied: by stage, and by whether the parent reached the upstream.
     variations: BTreeMap<(Input, Stage, bool), usize>,
-    parents_without_new_code: BTreeMap<Stage, usize>,
 }
 
 impl Novelty {
@@ -104,28 +101,6 @@ impl Novelty {
         let is_smallest = recipe.edits.len() < *fewest;
         *fewest = recipe.edits.len().min(*fewest);
         is_smallest
-    }
-
-    /// Counts a parent, and returns the surcharge on all its variants.
-    pub fn charge_parent(
-        &mut self,
-        recipe: &Recipe,
-        observation: &Observation,
-        discovery: Discovery,
-    ) -> Cost {
-        let is_large = recipe.edits.values().any(Edit::is_large);
-        // A base that breaks may only lack an input that every real client sends.
-        let is_broken = !recipe.edits.is_empty() && observation.endings.contains(&Ending::Broken);
-        let surcharge = if is_large || is_broken { DEAD_END } else { 0 };
-        if discovery == Discovery::Code {
-            return surcharge;
-        }
-        let earlier = self
-            .parents_without_new_code
-            .entry(recipe.stage())
-            .or_default();
-        *earlier += 1;
-        surcharge + 2 * (*earlier - 1)
     }
 
     /// Counts a variation of `input`, and returns its surcharge.

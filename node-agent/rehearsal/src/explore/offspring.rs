@@ -7,7 +7,7 @@ use super::base::Base;
 use super::choices::Choices;
 use super::constants::Ranked;
 use super::formats;
-use super::inputs::{self, find_name, is_named_by_client, is_of_client};
+use super::inputs::{self, find_name, is_named_by_client};
 use super::queue::{Cost, DECISIVE, MAX_COST, Queue};
 use super::recipe::{Edit, Recipe};
 use super::text::{Core, Text};
@@ -19,8 +19,6 @@ use crate::stubs::Stage;
 const MAX_AT_ONCE: usize = 8;
 /// The costs of a configuration's best values. They rise fast, because there may be 50 of each.
 const OWN_VALUE_COSTS: [Cost; 3] = [4, 16, 32];
-/// A guessed name is mostly wrong, so its edits cost a multiple.
-const GUESS_FACTOR: Cost = 4;
 /// Leaves a plugin in Go about eight edits for each of the usual inputs.
 const USUAL_FACTOR: Cost = 7;
 /// Random combinations come after the best single edits.
@@ -43,13 +41,13 @@ impl<'a> Parent<'a> {
         recipe: &'a Recipe,
         base: &'a Base,
         read: &[Input],
-        mut constants: Ranked,
+        constants: Ranked,
     ) -> Self {
-        let mut configured = Vec::from_iter(base.configured.values.iter().take(MAX_COST).cloned());
-        configured.retain(|text| !names_input(text, read));
-        constants.values.retain(|text| !names_input(text, read));
+        let configured = Vec::from_iter(base.configured.values.iter().take(MAX_COST).cloned());
         let mut settable = inputs::list_settable(read, base);
-        settable.retain(|input| is_worth_varying(input, recipe));
+        if recipe.stage() != Stage::Approval {
+            settable.retain(|input| !matches!(input, Input::ServiceField(_)));
+        }
         Self {
             recipe,
             base,
@@ -66,12 +64,7 @@ impl<'a> Parent<'a> {
 
     /// Queues each edit of one input.
     pub fn vary(&self, input: &Input, surcharge: Cost, queue: &mut Queue) {
-        let factor = if self.guessed_inputs.contains(input) {
-            GUESS_FACTOR
-        } else {
-            1
-        };
-        self.vary_in_steps(input, surcharge, factor, queue);
+        self.vary_in_steps(input, surcharge, 1, queue);
     }
 
     /// Queues values in the formats that the code parses.
@@ -89,9 +82,9 @@ impl<'a> Parent<'a> {
     }
 
     /// Queues the fixed set for a plugin whose reading is not observed.
-    pub fn vary_blindly(&self, surcharge: Cost, queue: &mut Queue) {
+    pub fn vary_blindly(&self, queue: &mut Queue) {
         for input in &self.inputs {
-            self.vary_in_steps(input, surcharge, USUAL_FACTOR, queue);
+            self.vary_in_steps(input, 0, USUAL_FACTOR, queue);
         }
     }
 
@@ -114,7 +107,7 @@ impl<'a> Parent<'a> {
     }
 
     /// Queues random combinations of the best values, for a condition on several inputs.
-    pub fn combine(&self, surcharge: Cost, queue: &mut Queue) {
+    pub fn combine(&self, queue: &mut Queue) {
         let words = self.choices.list_words();
         if words.is_empty() || self.list_unset().len() < 2 {
             return;
@@ -124,7 +117,7 @@ impl<'a> Parent<'a> {
         for (turn, cost) in COMBINATION_COSTS.enumerate() {
             let count = words.len().min(2 + turn / DRAWS_PER_VALUE);
             queue.push(
-                cost + surcharge,
+                cost,
                 self.fill(|| words[random.random_range::<usize, _>(0..count)].clone()),
             );
         }
@@ -157,21 +150,4 @@ impl<'a> Parent<'a> {
         }
         child
     }
-}
-
-fn names_input(text: &Text, inputs: &[Input]) -> bool {
-    let word = text.spell(None);
-    inputs
-        .iter()
-        .filter_map(find_name)
-        .any(|name| name.eq_ignore_ascii_case(&word))
-}
-
-fn is_worth_varying(input: &Input, recipe: &Recipe) -> bool {
-    if matches!(input, Input::ServiceField(_)) {
-        return recipe.stage() == Stage::Approval;
-    }
-    // A single edit that leads to the service is the token, and the stub treats all tokens alike.
-    let client_edits = recipe.edits.keys().filter(|edited| is_of_client(edited));
-    recipe.stance().is_none() || !client_edits.eq([input])
 }

@@ -158,9 +158,7 @@ impl Search {
     /// Each sample gets a wrong and a right value, even if it has shown nothing new.
     fn queue_decisive(&mut self, plan: &Plan, recipe: &Recipe, observation: &Observation) {
         let base = &self.bases[&recipe.base];
-        let constants = self
-            .constants
-            .rank(&observation.lines, &self.novelty.covered);
+        let constants = self.constants.rank(&observation.lines);
         let parent = Parent::new(plan, recipe, base, &observation.inputs, constants);
         let is_copy = base
             .request
@@ -191,37 +189,26 @@ impl Search {
         discovery: Discovery,
     ) {
         let base = &self.bases[&recipe.base];
-        let constants = self
-            .constants
-            .rank(&observation.lines, &self.novelty.covered);
+        let constants = self.constants.rank(&observation.lines);
         let parent = Parent::new(plan, recipe, base, &observation.inputs, constants);
-        let surcharge = self.novelty.charge_parent(recipe, observation, discovery);
         if !self.is_observed {
-            parent.vary_blindly(surcharge, &mut self.queue);
+            parent.vary_blindly(&mut self.queue);
             return;
         }
         for input in parent.inputs.iter().chain(&parent.guessed_inputs) {
-            let repetition = self
+            let mut surcharge = self
                 .novelty
                 .charge_input(input, recipe, observation, discovery);
-            // A plugin that breaks on one answer of its service may well work with another.
-            let total = if *input == Input::Service {
-                repetition
-            } else if base.configured.is_beside_change(input) {
-                surcharge + repetition + SURCHARGE_BESIDE_CHANGE
-            } else {
-                surcharge + repetition
-            };
-            parent.vary(input, total, &mut self.queue);
-            // New code most likely parses the input whose edit has led to it.
-            if discovery == Discovery::Code && recipe.edits.contains_key(input) {
+            if *input != Input::Service && base.configured.is_beside_change(input) {
+                surcharge += SURCHARGE_BESIDE_CHANGE;
+            }
+            parent.vary(input, surcharge, &mut self.queue);
+            if parent.inputs.contains(input) {
                 parent.fit_formats(input, surcharge, &mut self.queue);
-            } else if parent.inputs.contains(input) {
-                parent.fit_formats(input, total, &mut self.queue);
             }
         }
-        parent.fill_all(surcharge, &mut self.queue);
-        parent.combine(surcharge, &mut self.queue);
+        parent.fill_all(0, &mut self.queue);
+        parent.combine(&mut self.queue);
     }
 
     /// The requests of the next series, which has at most `budget`.

@@ -46,9 +46,6 @@ pub enum Stance {
     FalseVerdict,
     /// The decision is true, and the other fields have plausible values.
     Plausible,
-    AllTrue,
-    Nested,
-    NoFields,
     NoJson,
     /// A status that the plugin knows. It may mean anything, so it counts as an approval.
     Status(u16),
@@ -56,16 +53,13 @@ pub enum Stance {
 
 impl Stance {
     /// The most telling come first.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 7] = [
         Self::AllFalse,
         Self::Plausible,
         Self::Unauthorized,
         Self::Failure,
         Self::FalseVerdict,
-        Self::AllTrue,
-        Self::NoFields,
         Self::NoJson,
-        Self::Nested,
         Self::Forbidden,
     ];
 
@@ -79,19 +73,13 @@ impl Stance {
         match self {
             Self::Unauthorized | Self::Forbidden | Self::Failure => Stage::Refusal,
             Self::AllFalse | Self::FalseVerdict => Stage::FalseFields,
-            Self::Plausible
-            | Self::AllTrue
-            | Self::Nested
-            | Self::NoFields
-            | Self::NoJson
-            | Self::Status(_) => Stage::Approval,
+            Self::Plausible | Self::NoJson | Self::Status(_) => Stage::Approval,
         }
     }
 
     fn invent_value(self, path: &str) -> Option<Value> {
         let name = path.rsplit('.').next().unwrap_or(path);
         Some(match self {
-            Self::AllTrue => json!(true),
             _ if path
                 .split('.')
                 .any(|part| is_veto(part) || ERROR_FIELDS.contains(&part)) =>
@@ -100,7 +88,6 @@ impl Stance {
             }
             Self::AllFalse => json!(false),
             _ if is_verdict(path) => json!(self != Self::FalseVerdict),
-            Self::Nested => json!({}),
             _ => match name {
                 "exp" | "expires" | "expires_at" => json!(FAR_FUTURE),
                 "expires_in" | "ttl" | "iat" | "nbf" => json!(LIFETIME_SECONDS),
@@ -163,9 +150,6 @@ impl ServiceFields {
                 self.fill(Stance::AllFalse, "with false fields")
             }
             Stance::Plausible => self.fill(stance, "with invented fields"),
-            Stance::AllTrue => self.fill(stance, "with true fields"),
-            Stance::Nested => self.fill(stance, "with objects in its fields"),
-            Stance::NoFields => Reply::new(200, JSON, "{}", "without fields"),
             Stance::NoJson => Reply::new(200, "text/html", HTML, "with HTML"),
             Stance::Status(status) => reply_with_status(status),
         }

@@ -3,7 +3,6 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::run::{Constant, SourceFile};
 
 #[test]
 fn a_varying_value_hides_neither_its_loss_nor_the_rest_of_the_body() {
@@ -92,31 +91,6 @@ fn a_failure_that_does_not_repeat_only_warns() {
     let mut scene = Scene::of(generated(), answer(200), answer(500));
     scene.new.push(run(0, [answer(200)]));
     assert_eq!(scene.summarize(), "warning: in one of two runs, 200 → 500");
-}
-
-#[test]
-fn a_value_that_the_new_code_spells_out_needs_no_second_run() {
-    for (sent, suspects) in [("new", 0), ("random", 1)] {
-        let mut scene = Scene::of(
-            generated(),
-            forward(&[("x-a", "old")], ""),
-            forward(&[("x-a", sent)], ""),
-        );
-        for (run, text) in [(&mut scene.former[0], "old"), (&mut scene.new[0], "new")] {
-            let file = SourceFile {
-                constants: vec![Constant {
-                    text: text.into(),
-                    line: 1,
-                }],
-                ..SourceFile::default()
-            };
-            run.sources
-                .insert("guard".into(), [("handler.lua".into(), file)].into());
-        }
-        let tasks = [(plugin(), RehearsalTask::default())].into();
-        let verdict = crate::compare::compare(&scene.plan, &tasks, &scene.former, &scene.new);
-        assert_eq!(verdict.suspects.len(), suspects);
-    }
 }
 
 fn any_exchange() -> impl Strategy<Value = Exchange> {

@@ -3,6 +3,8 @@
 //! Each record holds the hash of the one before it, so a changed or missing record breaks the
 //! chain.
 
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader};
 use std::path::Path;
 
 use kctl_shared::audit::{Record, verify};
@@ -88,24 +90,23 @@ pub(crate) async fn run(
     )
 }
 
-/// Enough for about two million records.
-const MAX_FILE_BYTES: u64 = 1 << 30;
-
 /// Reads the output of `kctl audit -o json` (one array) or `-o jsonl` (a record on each line).
 fn read_records(path: &Path) -> Outcome<Vec<AuditRecord>> {
-    let read_error = |why: String| {
+    let records = parse_records(path).map_err(|why| {
         Fault::at_path(Code::AUDIT_UNREADABLE, path, why)
             .hint("name a file that kctl audit -o jsonl wrote")
-    };
-    let text = kctl_net::file::read(path, MAX_FILE_BYTES)
-        .and_then(kctl_net::file::decode)
-        .map_err(|e| read_error(e.to_string()))?;
-    if text.trim_start().starts_with('[') {
-        return Ok(serde_json::from_str(&text).map_err(|e| read_error(e.to_string()))?);
+    });
+    Ok(records?)
+}
+
+/// An archive may have any size. Parsing it as a stream rejects another file at its first bytes.
+fn parse_records(path: &Path) -> io::Result<Vec<AuditRecord>> {
+    let mut reader = BufReader::new(File::open(path)?);
+    if reader.fill_buf()?.trim_ascii_start().starts_with(b"[") {
+        return Ok(serde_json::from_reader(reader)?);
     }
-    let lines = text.lines().filter(|l| !l.trim().is_empty());
-    let records = lines.map(serde_json::from_str).collect::<Result<_, _>>();
-    Ok(records.map_err(|e: serde_json::Error| read_error(e.to_string()))?)
+    let records = serde_json::Deserializer::from_reader(reader).into_iter();
+    Ok(records.collect::<Result<_, _>>()?)
 }
 
 fn verify_and_print(

@@ -509,10 +509,11 @@ fn a_huge_file_or_an_endless_stream_is_rejected_for_its_size() {
             &["plugin", "sign", source, "--key", "/dev/zero"],
             "SIGNING_FAILED",
         ),
-        (&["audit", "verify", "--file", huge], "AUDIT_UNREADABLE"),
     ] {
         let output = kctl_offline(args);
         assert!(output.stderr.contains(code), "{output:?}");
         output.fails_with("is larger than");
     }
+    // An archive has no limit, and is parsed while it is read.
+    kctl_offline(&["audit", "verify", "--file", huge]).fails_with("AUDIT_UNREADABLE");
 }

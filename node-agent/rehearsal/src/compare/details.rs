@@ -2,7 +2,7 @@
 //! and the new release of a plugin: its headers, bodies and upstream. Any value may be secret, so a
 //! change names the detail and never quotes it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::rehearsal::DifferenceKind;
 
@@ -50,7 +50,32 @@ pub(super) fn compare(case: &Case<'_>) -> Vec<Change> {
             })
             .or_insert(changes);
     }
-    by_outcome.into_values().flatten().collect()
+    let changes = by_outcome.into_values().flatten();
+    changes.chain(compare_remaining(case)).collect()
+}
+
+/// What is left of a limit varies with each request. Only in a series, it can be compared by rounds.
+fn compare_remaining(case: &Case<'_>) -> Option<Change> {
+    case.request.series()?;
+    let runs = case.upgrade.all_former_runs.iter();
+    let distinct = BTreeSet::from_iter(runs.map(|run| {
+        let exchanges = run.exchanges_of(case.position).iter();
+        Vec::from_iter(exchanges.map(parts::list_remaining))
+    }));
+    if distinct.len() > 1 {
+        return None;
+    }
+    case.rounds.iter().find_map(|round| {
+        let new = parts::list_remaining(round.new);
+        let (name, _) = parts::list_remaining(round.former)
+            .into_iter()
+            .find(|(name, number)| new.get(name).is_some_and(|other| other != number))?;
+        let detail = Detail {
+            receiver: Receiver::Client,
+            part: Part::Header(name.to_owned()),
+        };
+        Some(describe(&detail, Edit::Changed, &Details::new()))
+    })
 }
 
 pub(super) fn list_all<'a>(

@@ -245,6 +245,18 @@ fn may_be_window_of_limit(case: &Case<'_>, outcomes: &BTreeSet<Outcome>) -> bool
             .any(|outcome| outcome.end == End::Status(TOO_MANY_REQUESTS))
         && case.upgrade.all_former_runs.iter().any(limits_rate)
         && limits_rate(case.upgrade.new)
+        && may_count_requests(case.upgrade.new, case.upgrade.plugin)
+}
+
+/// Without state, a plugin takes its 429 from elsewhere, such as the answer of its service.
+fn may_count_requests(run: &Run, plugin: &str) -> bool {
+    let is_observed = run.sources.contains_key(plugin);
+    !is_observed
+        || list_exchanges(run).any(|exchange| {
+            let is_limited_by_other = exchange.status() == Some(TOO_MANY_REQUESTS)
+                && exchange.answered_by().is_some_and(|other| other != plugin);
+            is_limited_by_other || exchange.inputs.contains(&Input::State)
+        })
 }
 
 fn limits_rate(run: &Run) -> bool {

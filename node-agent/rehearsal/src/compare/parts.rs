@@ -1,5 +1,6 @@
-//! Splits what the client, the upstream and others got into *details* that can be compared one by one, such
-//! as "the upstream's header `x-user`". So a request id in one place does not hide all other changes.
+//! Splits what the client, the upstream and others got into *details* that can be compared one by
+//! one, such as "the upstream's header `x-user`". So a request id in one place does not hide all
+//! other changes.
 
 mod outputs;
 
@@ -81,6 +82,18 @@ pub(crate) fn split(exchange: &Exchange) -> Details {
         Splitter::new(Receiver::Upstream, &mut details).add_request(request);
     }
     details
+}
+
+/// The numbers in the headers that tell the client what is left of its limit.
+pub(super) fn list_remaining(exchange: &Exchange) -> BTreeMap<&str, i64> {
+    let Answer::Response { message, .. } = &exchange.answer else {
+        return BTreeMap::new();
+    };
+    let headers = message.headers.iter();
+    headers
+        .filter(|(name, _)| name.contains("ratelimit-remaining"))
+        .filter_map(|(name, value)| Some((name.as_str(), value.parse().ok()?)))
+        .collect()
 }
 
 /// A quick test that spares most exchanges the split. False says nothing.

@@ -31,6 +31,12 @@ pub fn list_edits(choices: &Choices, input: &Input, prefix: &str) -> Vec<Edit> {
             texts.extend([half.before(":x"), half.after("x:")]);
         }
     }
+    // These tell whether a pattern is still anchored.
+    texts.extend(
+        matches
+            .iter()
+            .flat_map(|text| [text.after("!"), text.before("!")]),
+    );
     let mut edits = Vec::new();
     for text in texts {
         if !prefix.is_empty() {

@@ -7,6 +7,8 @@ use super::sizes::ConfiguredPadding;
 
 /// The word in invented values and names.
 pub const INVENTED: &str = "invented";
+/// The year 2023. Code that confuses units of time would still reject a token of 1970.
+const RECENT_PAST: u64 = 1_700_000_000;
 /// The year 2100, in seconds since 1970.
 pub const FAR_FUTURE: u64 = 4_102_444_800;
 
@@ -151,7 +153,7 @@ pub fn join_login(user: &Text, password: &Text, serial: Option<usize>) -> String
 fn write_jwt(claims: Claims, word: &str) -> String {
     let payload = match claims {
         Claims::Usual => format!(r#"{{"sub":"{word}","iss":"{word}","exp":{FAR_FUTURE}}}"#),
-        Claims::Expired => format!(r#"{{"sub":"{word}","iss":"{word}","exp":1}}"#),
+        Claims::Expired => format!(r#"{{"sub":"{word}","iss":"{word}","exp":{RECENT_PAST}}}"#),
         Claims::OnlyId => format!(r#"{{"jti":"{word}"}}"#),
     };
     let parts = [r#"{"alg":"HS256","typ":"JWT"}"#, payload.as_str(), word];

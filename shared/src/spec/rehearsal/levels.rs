@@ -1,7 +1,7 @@
 //! Fits the report of a rehearsal to the cluster's feature level.
 //!
-//! A member of a lower level drops the fields that it does not know, so its state would differ from the
-//! leader's.
+//! A member of a lower level drops the fields that it does not know, so its state would differ from
+//! the leader's.
 
 use std::mem;
 

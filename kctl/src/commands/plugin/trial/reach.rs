@@ -96,12 +96,11 @@ fn has_had_turn(plugin: &str, exchange: &Exchange) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use kctl_rehearsal::outputs::Outputs;
     use kctl_rehearsal::run::{Answer, Call, Lines, Message};
     use serde_json::Value;
 
     use super::super::plan::for_own_route;
-    use kctl_rehearsal::outputs::Outputs;
-
     use super::*;
 
     #[test]

@@ -58,6 +58,18 @@ fn without_a_request_that_passed_the_result_is_untested() {
 }
 
 #[test]
+fn a_pattern_that_has_lost_an_anchor_is_found() {
+    let code = r#"function Handler:access()
+  local order = kong.request.get_header("x-order") or ""
+  if not order:match("^ord%d+$") then return kong.response.exit(403) end
+end"#;
+    let upgrade = Upgrade::of(code, json!({}));
+    for edit in [("^ord", "ord"), ("+$", "+")] {
+        upgrade.compare(edit, &[]).fails_with("403 → 200");
+    }
+}
+
+#[test]
 fn a_new_default_of_the_schema_is_sent() {
     Upgrade::of(DOOR, json!({}))
         .compare((r#""/a/status""#, r#""/a/status", "/a/orders""#), &[])

@@ -64,7 +64,9 @@ end"#;
 
 const LIMITER: &str = r#"function Handler:access(conf)
   local key = "hits:" .. kong.router.get_route().name .. ":" .. ngx.time()
-  if ngx.shared.kong:incr(key, 1, 0, 60) > conf.limit then
+  local hits = ngx.shared.kong:incr(key, 1, 0, 60)
+  kong.response.set_header("RateLimit-Remaining", conf.limit - hits)
+  if hits > conf.limit then
     return kong.response.exit(429, nil, { ["Retry-After"] = "1" })
   end
 end"#;
@@ -180,6 +182,10 @@ fn a_request_is_repeated_past_its_limit_and_then_the_other_route_is_asked() {
             "no longer gets the header retry-after",
         ),
         (
+            ("- hits", "- hits + 1"),
+            "another value in the header ratelimit-remaining",
+        ),
+        (
             ("kong.router.get_route().name", "'all'"),
             "after 22 requests on route",
         ),
@@ -198,6 +204,17 @@ end";
     Upgrade::of(code, json!({"limit": 50}))
         .compare(("response.exit", "response.exot"), &[])
         .fails_with("sent 52 times in a row: 429 → 500");
+}
+
+#[test]
+fn no_window_explains_the_429_of_a_plugin_without_state() {
+    let code = r#"function Handler:access()
+  local plan = kong.request.get_header("x-plan")
+  if plan == "free" or plan == "trial" then return kong.response.exit(429) end
+end"#;
+    let text =
+        Upgrade::of(code, json!({})).describe((r#""trial""#, r#""trial" or plan == "gold""#));
+    assert_contains(&text, "200 → 429");
 }
 
 #[test]

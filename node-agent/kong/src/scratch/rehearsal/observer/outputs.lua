@@ -11,7 +11,7 @@ local MAX_OUTPUTS = 300
 local MAX_BYTES = 64 * 1024
 local LEVELS = { [ngx.WARN] = "warn", [ngx.ERR] = "error", [ngx.CRIT] = "crit", [ngx.ALERT] = "alert", [ngx.EMERG] = "emerg" }
 
--- Returns nil if the output does not count. `channel` is a `Channel` of `run.rs`.
+-- Returns nil if the output does not count. `channel` is a `Channel` of `outputs.rs`.
 function outputs.start(channel, address)
   local call = records.get_call()
   if not call or not SETUP.tested[call.plugin] or call.is_late then

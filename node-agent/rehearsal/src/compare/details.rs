@@ -3,6 +3,7 @@
 //! change names the detail and never quotes it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use kctl_shared::rehearsal::DifferenceKind;
 
@@ -11,6 +12,10 @@ use super::outcome::Outcome;
 use super::outputs::name_receiver;
 use super::parts::{self, Detail, Details, Part, Receiver};
 use super::upgrade::{Case, Round, Upgrade};
+
+/// The years 2023 to 2100, in seconds.
+const UNIX_TIMES: Range<u64> = 1_700_000_000..4_100_000_000;
+const MAX_SECONDS_BETWEEN_STARTS: u64 = 3;
 
 /// What the new release does to a detail.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -128,7 +133,7 @@ pub(super) fn find_edit(
 }
 
 fn is_equivalent(upgrade: &Upgrade<'_>, part: &Part, former: &str, new: &str) -> bool {
-    if former == new {
+    if former == new || are_times_of_start(former, new) {
         return true;
     }
     let updated = update_versions(upgrade, former);
@@ -141,6 +146,15 @@ fn is_equivalent(upgrade: &Upgrade<'_>, part: &Part, former: &str, new: &str) ->
             sort_fields(former) == new_fields || sort_fields(&updated) == new_fields
         }
     }
+}
+
+/// Kong stamps its entities with the second of its start, and plugins may keep that time too. Both
+/// runs of the former release can fall into one second, and then hide that it varies.
+fn are_times_of_start(former: &str, new: &str) -> bool {
+    let (Ok(former), Ok(new)) = (former.parse::<u64>(), new.parse::<u64>()) else {
+        return false;
+    };
+    UNIX_TIMES.contains(&former) && former.abs_diff(new) <= MAX_SECONDS_BETWEEN_STARTS
 }
 
 /// Replaces each plugin's former version in `value` with its new one. Many plugins send their own

@@ -45,6 +45,18 @@ fn the_order_of_a_table_and_the_paths_of_an_error_are_ignored() {
 }
 
 #[test]
+fn the_second_of_a_start_is_ignored_but_not_another_lifetime() {
+    let judge = |former, new| {
+        let [former, new] = [former, new].map(|time| forward(&[("x-time", time)], ""));
+        Scene::of(generated(), former, new).summarize()
+    };
+    let difference = "note: the upstream gets another value in the header x-time";
+    assert_eq!(judge("1800000001", "1800000000"), "");
+    assert_eq!(judge("1800000060", "1800000000"), difference);
+    assert_eq!(judge("61", "60"), difference);
+}
+
+#[test]
 fn chance_is_ignored_but_a_used_up_limit_is_no_chance() {
     let mut scene = Scene::unchanged(429);
     scene.former = vec![run(0, [200, 200, 429, 200].map(answer))];

@@ -147,6 +147,16 @@ fn each_kind_of_output_is_compared_and_stays_inside_the_seal() {
 }
 
 #[test]
+fn a_header_is_named_although_a_configured_value_contains_its_name() {
+    let code = r#"function Handler:access(conf)
+  require("resty.http").new():request_uri(conf.token, { headers = { Host = "a.example" } })
+end"#;
+    let text = Upgrade::of(code, json!({"token": "http://localhost:9/check"}))
+        .describe(("a.example", "b.example"));
+    assert_contains(&text, "a service gets another value in the header host");
+}
+
+#[test]
 fn a_new_error_in_a_late_timer_stops_the_upgrade() {
     let code = "function Handler:access(conf) ngx.timer.at(600, function() return conf.token:upper() end) end";
     let upgrade = Upgrade::of(code, json!({"token": TOKEN}));

@@ -11,7 +11,7 @@ use super::format::{Behaviour, Details, Effect, OPTIONAL, REMOVED, Status, VARIE
 use super::stable::Stabilizer;
 use super::{Recording, effects};
 use crate::explore;
-use crate::outputs::Outputs;
+use crate::outputs::{Channel, Outputs};
 use crate::plan::Request;
 use crate::run::{Answer, Bypass, Call, Exchange, Lines};
 
@@ -163,11 +163,13 @@ impl<'a> Aligner<'a> {
         details: &mut Details,
     ) {
         let former = details.get(name).map(String::as_str);
-        if self.is_match(former, new) {
+        let channel = details::find_channel(name);
+        if self.is_match(former, new) || channel.is_some_and(|channel| is_sampled(channel, details))
+        {
             return;
         }
         // Plugins send and log what Kong tells them, and no control shows that.
-        let may_quote_kong = details::is_output(name) && !details::is_count_of_sending(name);
+        let may_quote_kong = channel.is_some() && !details::is_count_of_sending(name);
         if self.is_other_kong()
             && (is_kongs || may_quote_kong || self.differs_by_version(former, new))
         {
@@ -211,6 +213,17 @@ impl<'a> Aligner<'a> {
         let updated = former.replace(&self.behaviour.kong.version, &self.recording.kong.version);
         former != new && details::remove_product(&updated) == details::remove_product(new)
     }
+}
+
+/// Of an output that depends on chance, a file has nothing but an optional count.
+fn is_sampled(channel: Channel, details: &Details) -> bool {
+    let mut on_channel = details
+        .iter()
+        .filter(|(name, _)| details::find_channel(name) == Some(channel));
+    on_channel
+        .next()
+        .is_some_and(|(_, value)| value == OPTIONAL)
+        && on_channel.next().is_none()
 }
 
 /// Whether the detail belongs to a message of Kong that the control cannot show: the tried plugins

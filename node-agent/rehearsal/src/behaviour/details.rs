@@ -53,8 +53,15 @@ pub(super) fn list_outputs(outputs: &Outputs, stabilizer: &Stabilizer<'_>) -> De
     details
 }
 
-pub(super) fn is_output(name: &str) -> bool {
-    parse_output(name).is_some()
+/// `None` if the detail belongs to no output.
+pub(super) fn find_channel(name: &str) -> Option<Channel> {
+    let (receiver, _) = name.split_once(' ')?;
+    let mut channels = Channel::ALL.into_iter();
+    channels.find(|channel| channel.as_str() == receiver)
+}
+
+pub(super) fn name_count(channel: Channel) -> String {
+    name(&Detail::count_of(channel), str::to_owned)
 }
 
 /// Whether the detail tells only if, and how often, the plugins send something.
@@ -73,9 +80,8 @@ pub(super) fn build_outputs(details: &Details) -> Outputs {
 
 /// Undoes [`name`] for the detail of an output.
 fn parse_output(name: &str) -> Option<Detail> {
-    let (receiver, rest) = name.split_once(' ')?;
-    let mut channels = Channel::ALL.into_iter();
-    let channel = channels.find(|channel| channel.as_str() == receiver)?;
+    let channel = find_channel(name)?;
+    let (_, rest) = name.split_once(' ')?;
     let part = match (
         rest.strip_prefix("body"),
         rest.split_once(' ').unwrap_or((rest, "")),

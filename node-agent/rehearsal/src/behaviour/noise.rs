@@ -10,9 +10,10 @@ use std::sync::LazyLock;
 use regex::Regex;
 
 use super::compile;
-use super::details::is_output;
+use super::details::{find_channel, name_count};
 use super::effects::Ending;
 use super::format::{Details, Effect, OPTIONAL, REMOVED, Status, VARIES};
+use crate::outputs::Channel;
 use crate::run::Run;
 
 static CLOCK_CALL: LazyLock<Regex> = LazyLock::new(|| {
@@ -41,6 +42,8 @@ pub(super) struct Noise {
     details: BTreeMap<(Ending, String), &'static str>,
     /// By the id of the route.
     statuses: BTreeMap<Option<String>, BTreeSet<Status>>,
+    /// The channels that the plugins use only for a random share of the requests.
+    sampled: BTreeSet<Channel>,
 }
 
 impl Noise {
@@ -53,6 +56,7 @@ impl Noise {
             hostname,
             details: BTreeMap::new(),
             statuses: BTreeMap::new(),
+            sampled: BTreeSet::new(),
         }
     }
 
@@ -76,12 +80,14 @@ impl Noise {
 
     /// Takes the results of one request that was sent many times in a row.
     pub fn learn_from_repeats(&mut self, route_id: Option<&str>, repeats: &[Effect]) {
-        // A single switch is no chance: a limit was used up, or a cache was filled.
-        let switches = repeats
-            .windows(2)
-            .filter(|pair| pair[0].ending() != pair[1].ending());
-        if switches.count() > 1 {
+        if switches_often(repeats, Effect::ending) {
             self.learn(route_id, repeats, &repeats[1..]);
+        }
+        for channel in Channel::ALL {
+            let count = name_count(channel);
+            if switches_often(repeats, |effect| effect.from_plugins.contains_key(&count)) {
+                self.sampled.insert(channel);
+            }
         }
         for pair in repeats.windows(2) {
             self.learn_details(&pair[0], &pair[1]);
@@ -126,6 +132,11 @@ impl Noise {
                     .insert(name.clone(), OPTIONAL.to_owned());
             }
         }
+        for channel in &self.sampled {
+            let details = &mut effect.from_plugins;
+            details.retain(|name, _| find_channel(name) != Some(*channel));
+            details.insert(name_count(*channel), OPTIONAL.to_owned());
+        }
         if let Some(bypass) = &mut effect.bypass {
             self.mark(route_id, &mut bypass.result);
         }
@@ -151,9 +162,20 @@ impl Noise {
         let name = name.to_lowercase();
         let is_of_clock =
             (self.reads_clock && CLOCK_NAME.is_match(&name) && !name.contains("limit"))
-                || (is_output(&name) && !value.is_empty() && MEASURED_NAME.is_match(&name));
+                || (find_channel(&name).is_some()
+                    && !value.is_empty()
+                    && MEASURED_NAME.is_match(&name));
         let mut words =
             value.split(|sign: char| !sign.is_alphanumeric() && !matches!(sign, '-' | '.'));
         is_of_clock || words.any(|word| self.hostname.as_deref() == Some(word))
     }
+}
+
+/// A single switch is no chance: a limit was used up, or a cache was filled.
+fn switches_often<T: PartialEq>(repeats: &[Effect], read: impl Fn(&Effect) -> T) -> bool {
+    let pairs = repeats.windows(2);
+    pairs
+        .filter(|pair| read(&pair[0]) != read(&pair[1]))
+        .count()
+        > 1
 }

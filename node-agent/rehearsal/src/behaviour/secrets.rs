@@ -19,6 +19,7 @@ use super::placeholders::{Spelling, list_spellings};
 use crate::entities::row::{list_rows, sort_fields};
 use crate::explore::list_derived_values;
 use crate::plan::{Plan, Request};
+use crate::planner::INVENTED_TAG;
 
 /// The attributes of a schema's fields, by paths such as `config.targets[].key`.
 pub type SchemaFields = BTreeMap<String, BTreeMap<String, Value>>;
@@ -117,7 +118,14 @@ impl Secrets {
     fn add_credentials(&mut self, document: &Value, variables: &BTreeMap<String, String>) {
         for table in sort_fields(document).into_keys() {
             for row in list_rows(document, table) {
-                let scope = name_scope(document, row, variables);
+                let mut scope = name_scope(document, row, variables);
+                // As a namesake, it would take the number that older files give another key.
+                if row["tags"][0] == INVENTED_TAG
+                    && let Some(algorithm) = row["algorithm"].as_str()
+                    && algorithm != "HS256"
+                {
+                    scope.extend([" for ", algorithm]);
+                }
                 for field in CREDENTIAL_FIELDS {
                     self.add_all(&format!("{table}.{field}{scope}"), &row[field]);
                 }

@@ -3,6 +3,7 @@ use serde_json::json;
 use super::{Gateway, KEY, OLD_KONG, exit, pass, send, throw_for_variant};
 use crate::behaviour::format::Behaviour;
 use crate::behaviour::{FileError, Missing, restore_plan, select_requests};
+use crate::planner::INVENTED_TAG;
 
 const FIXTURE: &str = include_str!("version-1.yaml");
 
@@ -181,6 +182,17 @@ fn a_file_can_send_only_a_variable_that_the_gateway_uses() {
     let other = Gateway::with_config(json!({}));
     let missing = restore_plan(&behaviour, &other.plan, &other.collect_secrets()).unwrap_err();
     assert_eq!(missing, Missing::Value("DECK_TENANT".into()));
+}
+
+#[test]
+fn an_invented_key_keeps_its_name_beside_that_for_another_algorithm() {
+    let mut gateway = Gateway::on(OLD_KONG);
+    gateway.plan.document["jwt_secrets"] = json!([
+        {"key": "signed", "algorithm": "RS256", "tags": [INVENTED_TAG]},
+        {"key": "usual", "algorithm": "HS256", "tags": [INVENTED_TAG]},
+    ]);
+    let filled = gateway.collect_secrets().fill("${jwt_secrets.key}");
+    assert_eq!(filled.unwrap(), "usual");
 }
 
 #[test]

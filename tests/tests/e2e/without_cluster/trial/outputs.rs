@@ -182,6 +182,19 @@ fn a_saved_behaviour_has_the_outputs_and_no_secret() {
 }
 
 #[test]
+fn a_saved_behaviour_leaves_out_an_output_that_the_plugin_samples() {
+    let code = r#"function Handler:log()
+  if math.random() < 0.5 then kong.log.warn("traced status_", kong.response.get_status() >= 500 and "bad" or "good") end
+end"#;
+    let upgrade = Upgrade::of(code, json!({}));
+    let file = upgrade.locate_saved_file();
+    upgrade.try_with(NO_EDIT, &["--save", &file]).ok();
+    assert!(!std::fs::read_to_string(&file).unwrap().contains("traced"));
+    let text = upgrade.try_with(NO_EDIT, &["--against", &file]).ok();
+    assert_contains(&text, ": no differences");
+}
+
+#[test]
 fn a_request_is_repeated_past_its_limit_and_then_the_other_route_is_asked() {
     let upgrade = Upgrade::of(LIMITER, json!({"limit": 20}));
     assert_contains(&upgrade.describe(NO_EDIT), SAME);

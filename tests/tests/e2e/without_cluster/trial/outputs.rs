@@ -230,6 +230,18 @@ end";
 }
 
 #[test]
+fn the_clock_of_a_series_is_not_behind_the_start_of_a_request() {
+    let code = "local hits = 0
+function Handler:log()
+  hits = hits + 1
+  -- CHECK
+end";
+    let check = "assert(ngx.now() > ngx.req.start_time() - 0.01)";
+    let text = Upgrade::of(code, json!({"limit": 50})).describe(("-- CHECK", check));
+    assert_contains(&text, SAME);
+}
+
+#[test]
 fn no_window_explains_the_429_of_a_plugin_without_state() {
     let code = r#"function Handler:access()
   local plan = kong.request.get_header("x-plan")

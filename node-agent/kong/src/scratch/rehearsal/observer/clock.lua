@@ -1,6 +1,7 @@
 -- Lets time pass for a plugin without waiting for it. A wait that is *skipped* ends at once, and the
 -- plugin then sees a later time.
 local records = require "kctl.records"
+local sources = require "kctl.sources"
 local timers = require "kctl.timers"
 
 local clock = {}
@@ -16,6 +17,8 @@ local DAY_SECONDS = 86400
 local POLL_SECONDS = 0.002
 -- A loop may wait for the stopped clock.
 local STEP_SECONDS = 0.00001
+-- Times that nginx and Kong take from the real clock. From them to a stopped one, a duration is negative.
+local REAL_TIMES = "start-time get-start-time started-at kong-processing-start kong-rewrite-start kong-access-start"
 
 local now = ngx.now
 local sleep = ngx.sleep
@@ -26,19 +29,28 @@ function clock.set_stopped(is_stopped)
   stopped_at = is_stopped and math.floor(now()) or nil
 end
 
-local function read_time(call)
+local function read_time(call, may_stop)
   stopped_at = stopped_at and stopped_at + STEP_SECONDS
-  return (stopped_at or now()) + (call.timer or call.record).skipped_seconds
+  return (may_stop and stopped_at or now()) + (call.timer or call.record).skipped_seconds
 end
 
-local function observe_reading(owner, name, round)
+local function is_real_time_mentioned()
+  for name in REAL_TIMES:gmatch("%S+") do
+    if sources.is_mentioned(name) then
+      return true
+    end
+  end
+  return false
+end
+
+local function observe_reading(owner, name, may_stop, round)
   local read = owner[name]
   owner[name] = function(...)
     local call = records.get_call()
     if not call or ... then
       return read(...)
     end
-    return round(read_time(call))
+    return round(read_time(call, may_stop))
   end
 end
 
@@ -111,9 +123,9 @@ local function observe_semaphores()
 end
 
 function clock.observe()
-  observe_reading(ngx, "now", function(seconds) return math.floor(seconds * 1000 + 0.5) / 1000 end)
-  observe_reading(ngx, "time", math.floor)
-  observe_reading(os, "time", math.floor)
+  observe_reading(ngx, "now", not is_real_time_mentioned(), function(seconds) return math.floor(seconds * 1000 + 0.5) / 1000 end)
+  observe_reading(ngx, "time", true, math.floor)
+  observe_reading(os, "time", true, math.floor)
   observe_sleep()
   observe_semaphores()
 end

@@ -26,6 +26,14 @@ pub(super) fn compare(upgrade: &Upgrade<'_>, former: &Side<'_>, new: &Side<'_>) 
         former_details: &split_outputs(former.outputs),
         new_details: &split_outputs(new.outputs),
     };
+    // If chance has let only one side send something, its other outputs may follow from that.
+    let is_sampled = |channel: Channel| {
+        comparison.is_on_one_side(channel)
+            && upgrade.noise.comes_and_goes(&Detail::count_of(channel))
+    };
+    if [Channel::Service, Channel::Udp].into_iter().any(is_sampled) {
+        return Vec::new();
+    }
     let channels = Channel::ALL.into_iter();
     channels
         .flat_map(|channel| comparison.compare_channel(channel))
@@ -41,15 +49,18 @@ struct Comparison<'a> {
 }
 
 impl Comparison<'_> {
+    fn is_on_one_side(&self, channel: Channel) -> bool {
+        let count = Detail::count_of(channel);
+        self.former_details.contains_key(&count) != self.new_details.contains_key(&count)
+    }
+
     fn compare_channel(&self, channel: Channel) -> Vec<Change> {
         let count = Detail::count_of(channel);
-        let is_on_one_side =
-            self.former_details.contains_key(&count) != self.new_details.contains_key(&count);
         let count_edit = self.find_edit(&count);
         if channel == Channel::Wait {
             return Vec::from_iter(self.compare_waits(count_edit));
         }
-        if is_on_one_side {
+        if self.is_on_one_side(channel) {
             return Vec::from_iter(count_edit.map(|edit| self.describe_use(channel, edit)));
         }
 

@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::outputs::{Channel, Output, Outputs};
 
 #[test]
 fn a_varying_value_hides_neither_its_loss_nor_the_rest_of_the_body() {
@@ -54,6 +55,26 @@ fn the_second_of_a_start_is_ignored_but_not_another_lifetime() {
     assert_eq!(judge("1800000001", "1800000000"), "");
     assert_eq!(judge("1800000060", "1800000000"), difference);
     assert_eq!(judge("61", "60"), difference);
+}
+
+#[test]
+fn a_line_of_the_log_that_comes_with_a_sampled_call_is_ignored() {
+    let send = |outputs: &[(Channel, &str)]| {
+        let outputs = outputs
+            .iter()
+            .map(|(channel, text)| Output::new(*channel, text));
+        Exchange {
+            outputs: Outputs::Recorded(outputs.collect()),
+            ..forward(&[], "")
+        }
+    };
+    let plain = (Channel::Log, "odd header");
+    let call = (Channel::Service, "span");
+    let new = send(&[plain, call, (Channel::Log, "span was lost")]);
+    let mut scene = Scene::of(generated(), send(&[plain]), new);
+    assert!(scene.summarize().contains("span was lost"));
+    scene.former.push(run(0, [send(&[plain, call])]));
+    assert_eq!(scene.summarize(), "");
 }
 
 #[test]

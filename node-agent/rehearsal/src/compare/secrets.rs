@@ -1,7 +1,5 @@
 //! Removes secrets from the messages of Kong and its plugins, which may quote any value.
 
-use std::collections::BTreeSet;
-
 use kctl_kong_config::secret::{Finder, KongText, Masker, Secrets, signs};
 use kctl_kong_config::unknown_fields;
 use serde_json::{Value, json};
@@ -93,16 +91,21 @@ fn find_sent_values(plan: &Plan, request: &Request) -> Finder {
         return Finder::default();
     };
     let configured = String::from_iter(list_secrets(plan).into_keys()).to_lowercase();
-    // A word of the base, such as `host`, is part of a value like `localhost` only by chance.
-    let mut parts = &list_words(request) - &list_words(&plan.requests[variant.base]);
-    parts.retain(|word| word.len() >= MIN_PART_BYTES && configured.contains(word));
-    variant.list_secrets().chain(parts).collect()
-}
-
-fn list_words(request: &Request) -> BTreeSet<String> {
     let text = request.list_texts().join(" ").to_lowercase();
     let words = text.split(|sign: char| !sign.is_alphanumeric() && !"-_.".contains(sign));
-    words.map(str::to_owned).collect()
+    // A header's name such as `host` is part of a value like `localhost` only by chance.
+    let base_headers = &plan.requests[variant.base].head.headers;
+    let parts = words
+        .filter(|word| word.len() >= MIN_PART_BYTES && configured.contains(word))
+        .filter(|word| {
+            !base_headers
+                .iter()
+                .any(|(name, _)| name.eq_ignore_ascii_case(word))
+        });
+    variant
+        .list_secrets()
+        .chain(parts.map(str::to_owned))
+        .collect()
 }
 
 /// Adds the values of the plan's configurations, and of the credentials that are not invented.

@@ -53,6 +53,7 @@ pub use self::configs::{ChangeVerdict, compare_change, report_unrun_change};
 use self::findings::Findings;
 pub use self::lines::{find_changed_lines, list_lines_that_ran};
 use self::noise::Noise;
+pub(crate) use self::noise::switches_often;
 pub use self::secrets::add_documents;
 pub use self::single_run::find_errors;
 use self::upgrade::Upgrade;

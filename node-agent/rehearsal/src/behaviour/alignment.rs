@@ -217,13 +217,10 @@ impl<'a> Aligner<'a> {
 
 /// Of an output that depends on chance, a file has nothing but an optional count.
 fn is_sampled(channel: Channel, details: &Details) -> bool {
-    let mut on_channel = details
+    let on_channel = details
         .iter()
         .filter(|(name, _)| details::find_channel(name) == Some(channel));
-    on_channel
-        .next()
-        .is_some_and(|(_, value)| value == OPTIONAL)
-        && on_channel.next().is_none()
+    on_channel.map(|(_, value)| value).eq([OPTIONAL])
 }
 
 /// Whether the detail belongs to a message of Kong that the control cannot show: the tried plugins

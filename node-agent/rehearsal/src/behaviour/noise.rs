@@ -13,6 +13,7 @@ use super::compile;
 use super::details::{find_channel, name_count};
 use super::effects::Ending;
 use super::format::{Details, Effect, OPTIONAL, REMOVED, Status, VARIES};
+use crate::compare::switches_often;
 use crate::outputs::Channel;
 use crate::run::Run;
 
@@ -80,12 +81,13 @@ impl Noise {
 
     /// Takes the results of one request that was sent many times in a row.
     pub fn learn_from_repeats(&mut self, route_id: Option<&str>, repeats: &[Effect]) {
-        if switches_often(repeats, Effect::ending) {
+        if switches_often(repeats.iter().map(Effect::ending)) {
             self.learn(route_id, repeats, &repeats[1..]);
         }
         for channel in Channel::ALL {
             let count = name_count(channel);
-            if switches_often(repeats, |effect| effect.from_plugins.contains_key(&count)) {
+            let all_details = repeats.iter().map(|effect| &effect.from_plugins);
+            if switches_often(all_details.map(|details| details.contains_key(&count))) {
                 self.sampled.insert(channel);
             }
         }
@@ -169,13 +171,4 @@ impl Noise {
             value.split(|sign: char| !sign.is_alphanumeric() && !matches!(sign, '-' | '.'));
         is_of_clock || words.any(|word| self.hostname.as_deref() == Some(word))
     }
-}
-
-/// A single switch is no chance: a limit was used up, or a cache was filled.
-fn switches_often<T: PartialEq>(repeats: &[Effect], read: impl Fn(&Effect) -> T) -> bool {
-    let pairs = repeats.windows(2);
-    pairs
-        .filter(|pair| read(&pair[0]) != read(&pair[1]))
-        .count()
-        > 1
 }

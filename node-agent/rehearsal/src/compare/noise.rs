@@ -274,11 +274,13 @@ fn is_random<T: Ord>(runs: &[Vec<T>], series_by_run: &[Series]) -> bool {
     let mut exchanges = series_by_run.iter().flatten();
     let has_state = exchanges.any(|exchange| exchange.inputs.contains(&Input::State));
     let start = if has_state { ROUNDS } else { 0 };
-    // 200, 500, 200 is chance. A single switch, as in 200, 429, 429, is not: a limit was used up, or
-    // a cache was filled.
-    let switches_often = runs.iter().any(|run| {
-        let pairs = run.get(start..).unwrap_or_default().windows(2);
-        pairs.filter(|pair| pair[0] != pair[1]).count() > 1
-    });
-    runs_disagree || switches_often
+    let mut later_results = runs.iter().map(|run| run.get(start..).unwrap_or_default());
+    runs_disagree || later_results.any(switches_often)
+}
+
+/// 200, 500, 200 is chance. A single switch, as in 200, 429, 429, is not: a limit was used up, or a
+/// cache was filled.
+pub(crate) fn switches_often<T: PartialEq>(results: impl IntoIterator<Item = T>) -> bool {
+    let results = Vec::from_iter(results);
+    results.windows(2).filter(|pair| pair[0] != pair[1]).count() > 1
 }

@@ -26,12 +26,7 @@ pub(super) fn compare(upgrade: &Upgrade<'_>, former: &Side<'_>, new: &Side<'_>) 
         former_details: &split_outputs(former.outputs),
         new_details: &split_outputs(new.outputs),
     };
-    // If chance has let only one side send something, its other outputs may follow from that.
-    let is_sampled = |channel: Channel| {
-        comparison.is_on_one_side(channel)
-            && upgrade.noise.comes_and_goes(&Detail::count_of(channel))
-    };
-    if [Channel::Service, Channel::Udp].into_iter().any(is_sampled) {
+    if comparison.has_sampled_one_side() {
         return Vec::new();
     }
     let channels = Channel::ALL.into_iter();
@@ -49,6 +44,14 @@ struct Comparison<'a> {
 }
 
 impl Comparison<'_> {
+    /// Whether chance has let only one side send something. Its other outputs may follow from that.
+    fn has_sampled_one_side(&self) -> bool {
+        let noise = self.upgrade.noise;
+        [Channel::Service, Channel::Udp].into_iter().any(|channel| {
+            self.is_on_one_side(channel) && noise.comes_and_goes(&Detail::count_of(channel))
+        })
+    }
+
     fn is_on_one_side(&self, channel: Channel) -> bool {
         let count = Detail::count_of(channel);
         self.former_details.contains_key(&count) != self.new_details.contains_key(&count)

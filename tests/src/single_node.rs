@@ -76,6 +76,17 @@ pub fn kong_binary() -> PathBuf {
     path
 }
 
+/// Whether an answer to `GET /` lists fewer workers than Kong is to have. Old versions list none.
+fn lacks_workers(root: &Value) -> bool {
+    let wanted = root["configuration"]["nginx_main_worker_processes"]
+        .as_str()
+        .and_then(|count| count.parse().ok());
+    let listed = root["pids"]["workers"].as_array().map(Vec::len);
+    listed
+        .zip(wanted)
+        .is_some_and(|(listed, wanted)| listed < wanted)
+}
+
 impl Node {
     /// A node that is not started. It has no database, unless `extra_conf` names one.
     pub fn new(extra_conf: &str) -> Self {
@@ -302,7 +313,11 @@ impl Node {
         let conf = self.conf();
         let output = self.kong_in(directory, &["start", "-c", conf.to_str().unwrap()]);
         assert!(output.status.success(), "{output:?}");
-        crate::until("the Admin API", || self.get("/").ok());
+        // The first worker answers before nginx has started the second.
+        crate::until("the Admin API and all workers", || {
+            let (_, root) = self.get("/").ok()?;
+            (!lacks_workers(&root)).then_some(())
+        });
     }
 
     /// Runs `kong start` in the foreground, so that its process becomes the master.

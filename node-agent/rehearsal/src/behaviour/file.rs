@@ -7,6 +7,7 @@ use regex::Regex;
 
 use super::compile;
 use super::format::{Behaviour, Group, SavedRequest, VERSION};
+use super::noise::spread_markers;
 use super::placeholders::count_padding_bytes;
 use crate::plan::InventedCredential;
 
@@ -50,12 +51,15 @@ impl Behaviour {
         }
         let text = text.trim_start_matches(BYTE_ORDER_MARK);
         yaml_limits::check(text).map_err(|error| FileError::Damaged(error.to_string()))?;
-        let behaviour: Self =
+        let mut behaviour: Self =
             serde_norway::from_str(text).map_err(|error| FileError::Damaged(error.to_string()))?;
-        match behaviour.find_damage(text.len()) {
-            Some(reason) => Err(FileError::Damaged(reason.to_owned())),
-            None => Ok(behaviour),
+        if let Some(reason) = behaviour.find_damage(text.len()) {
+            return Err(FileError::Damaged(reason.to_owned()));
         }
+        if behaviour.version == 1 {
+            spread_markers(&mut behaviour);
+        }
+        Ok(behaviour)
     }
 
     pub fn requests(&self) -> impl Iterator<Item = &SavedRequest> {

@@ -12,7 +12,7 @@ use regex::Regex;
 use super::compile;
 use super::details::{find_channel, name_count};
 use super::effects::Ending;
-use super::format::{Details, Effect, OPTIONAL, REMOVED, Status, VARIES};
+use super::format::{Behaviour, Details, Effect, OPTIONAL, REMOVED, Status, VARIES};
 use crate::compare::switches_often;
 use crate::outputs::Channel;
 use crate::run::Run;
@@ -35,12 +35,31 @@ static MEASURED_NAME: LazyLock<Regex> = LazyLock::new(|| {
     compile(r"latenc|duration|elapsed|time|_at\b|\bms\b|size|bandwidth|bytes|free|memory|pid")
 });
 
+/// The requests that share their noise. A rare status of the upstream has too few answers of its own
+/// to show a header that a plugin sets by chance.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Likeness {
+    Proxied,
+    Ended(Ending),
+}
+
+impl Likeness {
+    fn of(effect: &Effect) -> Self {
+        let ending = effect.ending();
+        match ending.status {
+            Status::Code(_) if ending.reaches_upstream && !ending.has_thrown => Self::Proxied,
+            _ => Self::Ended(ending),
+        }
+    }
+}
+
+#[derive(Default)]
 pub(super) struct Noise {
     reads_clock: bool,
     /// A text that only this machine has.
     hostname: Option<String>,
     /// The marker of each detail.
-    details: BTreeMap<(Ending, String), &'static str>,
+    details: BTreeMap<(Likeness, String), &'static str>,
     /// By the id of the route.
     statuses: BTreeMap<Option<String>, BTreeSet<Status>>,
     /// The channels that the plugins use only for a random share of the requests.
@@ -55,9 +74,7 @@ impl Noise {
             reads_clock: run.sources.is_empty()
                 || files.any(|file| CLOCK_CALL.is_match(&file.text)),
             hostname,
-            details: BTreeMap::new(),
-            statuses: BTreeMap::new(),
-            sampled: BTreeSet::new(),
+            ..Self::default()
         }
     }
 
@@ -101,7 +118,7 @@ impl Noise {
             return;
         }
         for name in one.from_plugins.keys().chain(other.from_plugins.keys()) {
-            let key = (one.ending(), name.clone());
+            let key = (Likeness::of(one), name.clone());
             if one.from_plugins.contains_key(name) != other.from_plugins.contains_key(name) {
                 self.details.insert(key, OPTIONAL);
             } else if one.from_plugins.get(name) != other.from_plugins.get(name) {
@@ -113,21 +130,35 @@ impl Noise {
         }
     }
 
+    fn learn_from_markers(&mut self, effect: &Effect) {
+        for (name, value) in &effect.from_plugins {
+            let key = (Likeness::of(effect), name.clone());
+            if value == OPTIONAL {
+                self.details.insert(key, OPTIONAL);
+            } else if value == VARIES {
+                self.details.entry(key).or_insert(VARIES);
+            }
+        }
+        if let Some(bypass) = &effect.bypass {
+            self.learn_from_markers(&bypass.result);
+        }
+    }
+
     pub fn mark(&self, route_id: Option<&str>, effect: &mut Effect) {
         if let Some(statuses) = self.statuses.get(&route_id.map(str::to_owned))
             && statuses.contains(&effect.status)
         {
             effect.random_statuses.clone_from(statuses);
         }
-        let own_ending = effect.ending();
+        let own_likeness = Likeness::of(effect);
         for (name, value) in &mut effect.from_plugins {
-            let varies = self.details.contains_key(&(own_ending, name.clone()));
+            let varies = self.details.contains_key(&(own_likeness, name.clone()));
             if value.as_str() != REMOVED && (varies || self.may_vary_later(name, value)) {
                 *value = VARIES.to_owned();
             }
         }
-        for ((ending, name), marker) in &self.details {
-            if *ending == own_ending && *marker == OPTIONAL {
+        for ((likeness, name), marker) in &self.details {
+            if *likeness == own_likeness && *marker == OPTIONAL {
                 effect.from_kong.remove(name);
                 effect
                     .from_plugins
@@ -170,5 +201,20 @@ impl Noise {
         let mut words =
             value.split(|sign: char| !sign.is_alphanumeric() && !matches!(sign, '-' | '.'));
         is_of_clock || words.any(|word| self.hostname.as_deref() == Some(word))
+    }
+}
+
+/// Version 1 has marked each status of the upstream apart.
+pub(super) fn spread_markers(behaviour: &mut Behaviour) {
+    let mut noise = Noise::default();
+    for effect in behaviour.requests().flat_map(|request| &request.results) {
+        noise.learn_from_markers(effect);
+    }
+    for group in &mut behaviour.groups {
+        for request in &mut group.requests {
+            for effect in &mut request.results {
+                noise.mark(None, effect);
+            }
+        }
     }
 }

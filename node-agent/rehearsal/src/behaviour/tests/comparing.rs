@@ -3,8 +3,12 @@ use std::cell::Cell;
 use kctl_shared::rehearsal::DifferenceKind;
 use serde_json::json;
 
-use super::{Gateway, KEY, NEW_KONG, OLD_KONG, Plugin, exit, pass, send, throw_for_variant};
+use super::{
+    Gateway, KEY, NEW_KONG, OLD_KONG, Plugin, VARIANT_PATH, exit, pass, send, throw_for_variant,
+};
 use crate::behaviour::Comparison;
+use crate::plan::Request;
+use crate::run::{Answer, Exchange};
 
 fn upgrade_kong(before: Plugin<'_>, after: Plugin<'_>) -> Comparison {
     Gateway::on(NEW_KONG).compare(&Gateway::on(OLD_KONG).save(before), after)
@@ -87,6 +91,43 @@ fn a_secret_may_get_another_value() {
         Gateway::with_config(json!({"key": "rotated"})).compare(&file, &send("rotated"));
     assert_eq!(comparison.find_failure(), None);
     assert!(comparison.reconfigured.is_empty());
+}
+
+/// Sends `value`, and lets the upstream answer the variant with 404.
+fn send_with_rare_status(value: &str) -> impl Fn(&Request, &mut Exchange) {
+    move |request, exchange| {
+        send(value)(request, exchange);
+        if let Answer::Response { status, .. } = &mut exchange.answer
+            && request.head.path == VARIANT_PATH
+        {
+            *status = 404;
+        }
+    }
+}
+
+#[test]
+fn a_header_that_varies_by_chance_may_vary_for_every_status_of_the_upstream() {
+    let gateway = Gateway::on(OLD_KONG);
+    let is_heads = Cell::new(false);
+    let file = gateway.save(&|request, exchange| {
+        let is_lucky = request.head.path == VARIANT_PATH || is_heads.replace(!is_heads.get());
+        send_with_rare_status(if is_lucky { "heads" } else { "tails" })(request, exchange);
+    });
+    let comparison = gateway.compare(&file, &send_with_rare_status("tails"));
+    assert_eq!(comparison.find_failure(), None);
+}
+
+#[test]
+fn a_marker_of_version_1_holds_for_every_status_of_the_upstream() {
+    let gateway = Gateway::on(OLD_KONG);
+    let file = gateway
+        .save(&send_with_rare_status("heads"))
+        .replacen("heads", "${varies}", 1);
+    let tails = send_with_rare_status("tails");
+    assert!(gateway.compare(&file, &tails).find_failure().is_some());
+
+    let file = file.replace("kctl_behaviour: 2", "kctl_behaviour: 1");
+    assert_eq!(gateway.compare(&file, &tails).find_failure(), None);
 }
 
 #[test]

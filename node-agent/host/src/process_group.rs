@@ -16,6 +16,18 @@ const NICENESS: i32 = 5;
 /// The highest `oom_score_adj` of proc(5).
 const KILL_FIRST: &str = "1000";
 
+/// Lowers the priority of `command` and of all that it starts, without starving them.
+#[expect(unsafe_code, reason = "after the exec, a daemon may leave the group")]
+pub fn lower_priority(command: &mut Command) {
+    let apply = || {
+        // If this fails, the command runs at the agent's priority.
+        let _ = rustix::process::nice(NICENESS);
+        Ok(())
+    };
+    // SAFETY: `apply` only makes system calls. It allocates nothing and takes no lock.
+    unsafe { command.pre_exec(apply) };
+}
+
 /// Kills the whole group when it is dropped.
 #[derive(Debug)]
 pub struct ProcessGroup(Option<Pid>);
@@ -32,15 +44,6 @@ impl ProcessGroup {
             .id()
             .and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
         Ok((child, Self(group)))
-    }
-
-    /// Lowers the group's priority without starving it.
-    pub fn lower_priority(&self) {
-        let agent_niceness = rustix::process::getpriority_process(None).unwrap_or(0);
-        if let Some(group) = self.0 {
-            // If this fails, the command runs at the agent's priority.
-            let _ = rustix::process::setpriority_pgrp(Some(group), agent_niceness + NICENESS);
-        }
     }
 
     /// Makes the kernel kill the command and its later children first, if memory runs out.

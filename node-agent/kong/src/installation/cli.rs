@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kctl_host::process_group::ProcessGroup;
+use kctl_host::process_group::{ProcessGroup, lower_priority};
 use kctl_host::seal::{FileLimit, Seal};
 use kctl_kong_config::secret::KongText;
 use kctl_shared::codes::Code;
@@ -180,6 +180,9 @@ impl Cli {
         if self.is_expendable {
             share::limit_memory(&mut command);
         }
+        if self.has_low_priority {
+            lower_priority(&mut command);
+        }
         let renders_nginx_conf = args
             .first()
             .is_some_and(|verb| RENDERING_COMMANDS.contains(verb));
@@ -192,9 +195,6 @@ impl Cli {
             .map_err(|error| self.spawn_failure(&error))?;
         if self.is_expendable {
             group.raise_oom_score();
-        }
-        if self.has_low_priority {
-            group.lower_priority();
         }
         let limit = cpu::stretch(limit);
         match tokio::time::timeout(limit, wait(child)).await {

@@ -130,7 +130,7 @@ fn only_new_errors_of_the_plugin_itself_count() {
 
     // Waiting for the route left some 404s in the log. Send enough requests first; otherwise the
     // share of the upstream's 502s would seem to rise with the next release.
-    let _clients = start_clients(&cluster.nodes());
+    let clients = start_clients(&cluster.nodes());
     wait_for_errors_on(&cluster, 1);
 
     // Neither the other plugin's errors count, nor an error that the plugin catches and logs.
@@ -146,6 +146,8 @@ fn only_new_errors_of_the_plugin_itself_count() {
     assert_eq!(output.code, 0, "{output:?}");
     assert!(output.stdout.contains("not checked"), "{output:?}");
     wait_for_status(&cluster, LUA_ERROR);
+    // The figures of a route leave out the samples around a reload, so the 500s need later ones.
+    clients.wait_for_more_requests(100);
     let output = install(&cluster, "1.3.0", &format!("\n\n{THROWS}"), &[]);
     assert_eq!(output.code, 0, "{output:?}");
     assert!(

@@ -38,7 +38,8 @@ use crate::fail::{CliError, Outcome};
 use crate::global_flags::Format;
 use crate::local;
 use crate::names;
-use crate::output::{Printer, report_error};
+use crate::output::{self, Printer, report_error};
+use crate::progress;
 use crate::usage;
 
 pub fn run(args: Vec<OsString>) -> ExitCode {
@@ -50,6 +51,8 @@ pub fn run(args: Vec<OsString>) -> ExitCode {
         Ok(parsed) => parsed,
         Err(exit_code) => return exit_code,
     };
+    output::set_verbose(cli.global.verbose);
+    progress::restart_clock();
     let runtime = match tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -65,6 +68,7 @@ pub fn run(args: Vec<OsString>) -> ExitCode {
         Ok(None) => runtime.block_on(dispatch(cli, &matches, None)),
         Err(error) => Err(error),
     };
+    output::terminal::erase_status();
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => report_error(error),
@@ -135,6 +139,7 @@ async fn dispatch(cli: Cli, matches: &ArgMatches, local_client: Option<Client>) 
         && let Ok(ctx) = ctx()
     {
         names::add_suggestion(&ctx, &Cli::command(), matches, fault).await;
+        operation::remember_mentioned(&ctx, &fault.hint).await;
     }
     outcome
 }

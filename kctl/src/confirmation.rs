@@ -1,10 +1,20 @@
 //! Asks for confirmation before a change that is hard to undo.
 
-use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
+use std::io::{self, BufRead as _, IsTerminal as _};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use kctl_shared::codes::Code;
 
 use crate::fail::{CliError, Outcome};
+use crate::output::print_to_stderr;
+use crate::progress;
+
+static HAS_ASKED: AtomicBool = AtomicBool::new(false);
+
+/// Whether the user has confirmed a plan of this command.
+pub fn has_asked() -> bool {
+    HAS_ASKED.load(Ordering::Relaxed)
+}
 
 pub fn has_terminal() -> bool {
     io::stdin().is_terminal()
@@ -24,17 +34,18 @@ pub fn ensure_terminal(what: &str) -> Outcome {
     ))
 }
 
-/// Asks the user to type `word`, which the prompt calls `name`.
+/// Asks the user to type `word`.
 ///
 /// # Errors
 /// `CONSENT_REFUSED`.
-pub fn require_typed_word(name: &str, word: &str) -> Outcome {
-    if ask(&format!("Type {name} to continue: "))? == word {
+pub fn require_typed_word(word: &str) -> Outcome {
+    if ask(&format!("Type {word} to continue: "))? == word {
+        HAS_ASKED.store(true, Ordering::Relaxed);
         return Ok(());
     }
     Err(CliError::usage(
         Code::CONSENT_REFUSED,
-        format!("that is not {name}; nothing was changed"),
+        format!("that is not {word}; nothing was changed"),
         "run it again",
     ))
 }
@@ -51,10 +62,9 @@ pub fn ask_yes_or_no(question: &str) -> io::Result<bool> {
 }
 
 pub fn ask(prompt: &str) -> io::Result<String> {
-    let mut err = io::stderr();
-    err.write_all(prompt.as_bytes())?;
-    err.flush()?;
+    print_to_stderr(prompt);
     let mut line = String::new();
     io::stdin().lock().read_line(&mut line)?;
+    progress::restart_clock();
     Ok(line.trim().to_owned())
 }

@@ -19,6 +19,9 @@ pub struct Global {
         help_heading = "Output"
     )]
     pub output: Option<Format>,
+    /// Also print the steps that went well, and all figures.
+    #[arg(short, long, global = true, help_heading = "Output")]
+    pub verbose: bool,
     /// Print lists without their header row.
     #[arg(long, global = true, help_heading = "Output")]
     pub no_headers: bool,

@@ -1,35 +1,44 @@
 //! Prints results on standard output in the requested format, and notes on standard error.
 //!
-//! kctl's own sentences go through [`Printer::print_value`], [`warn`] and [`note!`], which adapt
-//! the commands in them for `--local`. Users' data goes through [`Printer::print_data`],
-//! [`Printer::print_list`] and [`Printer::print_text`], which change nothing. Notes and
-//! [`Printer::print_report`] also break long lines.
+//! kctl's own sentences go through [`Printer::print_value`], [`warn`] and [`note!`], which adapt the
+//! commands in them. Users' data goes through [`Printer::print_data`] and [`Printer::print_list`],
+//! which do not. All of these fit their text to a terminal; [`Printer::print_text`] changes nothing.
 
 mod attachments;
 mod fold;
 mod groups;
 mod suggestions;
+mod table;
+pub mod terminal;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io::{self, Write as _};
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
 
+use console::Term;
+use kctl_shared::report::{Detail, Report};
 use serde::Serialize;
 
 use crate::fail::{CliError, Outcome};
 use crate::global_flags::{Format, Global};
 pub use attachments::attach;
-pub use fold::{MAX_WIDTH, fold, fold_to};
-pub use groups::{group_by_key, is_many, merge_facts};
+pub use groups::{is_many, merge_facts};
+pub use kctl_shared::report::group_by_key;
 #[cfg(test)]
 pub use suggestions::adapt_for_local;
-pub use suggestions::{adapt_suggestions, suggest_local_commands};
+pub use suggestions::{
+    adapt_for_people, adapt_suggestions, remember_changes, suggest_local_commands,
+};
+pub use table::render_table;
+pub use terminal::print_to_stderr;
 
 /// Like `eprintln!`, for a sentence that may suggest a command.
 macro_rules! note {
     ($($argument:tt)*) => {
-        $crate::output::plain_note!("{}", $crate::output::adapt_suggestions(&format!($($argument)*)))
+        $crate::output::plain_note!("{}", $crate::output::adapt_for_people(&format!($($argument)*)))
     };
 }
 pub(crate) use note;
@@ -37,10 +46,47 @@ pub(crate) use note;
 /// Like [`note!`], but does not adapt commands.
 macro_rules! plain_note {
     ($($argument:tt)*) => {
-        eprintln!("{}", $crate::output::fold(&format!($($argument)*)))
+        $crate::output::print_to_stderr(&(format!($($argument)*) + "\n"))
     };
 }
 pub(crate) use plain_note;
+
+/// Whether `-v` was given. Global like the output streams: a process runs one command.
+static IS_VERBOSE: AtomicBool = AtomicBool::new(false);
+
+pub fn set_verbose(is_verbose: bool) {
+    IS_VERBOSE.store(is_verbose, Ordering::Relaxed);
+}
+
+pub fn detail() -> Detail {
+    if IS_VERBOSE.load(Ordering::Relaxed) {
+        Detail::Full
+    } else {
+        Detail::Brief
+    }
+}
+
+/// Prints a step that went well, if the user has asked for details.
+pub fn show_detail(text: &str) {
+    if detail() == Detail::Full {
+        plain_note!("{text}");
+    }
+}
+
+/// The text of a report on a terminal. Its lines may have users' text.
+pub fn render(report: &Report) -> String {
+    join_lines(&report.to_rows())
+}
+
+/// Prints a report to standard error.
+pub fn show_report(report: &Report) {
+    print_to_stderr(&adapt_for_people(&render(report)));
+}
+
+/// Joins lines that may have users' text.
+pub fn join_lines(lines: &[String]) -> String {
+    prefix_lines("", lines.iter().map(|line| replace_controls(line)))
+}
 
 /// The longest list of nodes or problems that a description shows in full.
 const LIST_LIMIT: usize = 20;
@@ -116,21 +162,10 @@ impl Printer {
         name: &str,
         text: impl FnOnce() -> String,
     ) -> Outcome {
-        self.print_data(value, name, || adapt_suggestions(&text()))
+        self.print_data(value, name, || adapt_for_people(&text()))
     }
 
-    /// Like [`Self::print_value`], and breaks long lines. Not for a text with an access token,
-    /// which users and scripts have to copy from one line.
-    pub fn print_report<T: Serialize>(
-        &self,
-        value: &T,
-        name: &str,
-        text: impl FnOnce() -> String,
-    ) -> Outcome {
-        self.print_data(value, name, || fold(&adapt_suggestions(&text())))
-    }
-
-    /// Like [`Self::print_value`], for a text with users' data, such as reasons or source code.
+    /// Like [`Self::print_value`], for a text with users' data, such as reasons.
     pub fn print_data<T: Serialize>(
         &self,
         value: &T,
@@ -141,7 +176,8 @@ impl Printer {
             return self.print_data(&document, name, text);
         }
         self.print_text(&match self.format {
-            Format::Table | Format::Wide | Format::Markdown => text(),
+            Format::Table | Format::Wide => return print_folded(&text()),
+            Format::Markdown => text(),
             Format::Json | Format::Sarif => to_pretty_json(value) + "\n",
             Format::Jsonl => to_json(value) + "\n",
             Format::Yaml => serde_norway::to_string(value).unwrap_or_default(),
@@ -173,13 +209,26 @@ impl Printer {
     }
 }
 
+/// Prints text for people to standard output.
+pub fn print_folded(text: &str) -> Outcome {
+    write(fold::fold(text, terminal::measure_width(&Term::stdout())).as_bytes())
+}
+
 /// Writes to standard output; a reader such as `head` may close it at any time.
 pub fn write(bytes: &[u8]) -> Outcome {
+    terminal::erase_status();
     let mut out = io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
         Err(e) if e.kind() == io::ErrorKind::BrokenPipe => Err(CliError::OutputClosed),
         written => Ok(written?),
     }
+}
+
+/// The command with which a failed change ends. Each step that fails replaces it.
+static NEXT_COMMAND: Mutex<Option<String>> = Mutex::new(None);
+
+pub fn set_next_command(advice: Option<String>) {
+    *NEXT_COMMAND.lock().unwrap_or_else(PoisonError::into_inner) = advice;
 }
 
 /// Prints the error to standard error and returns the exit code.
@@ -191,6 +240,14 @@ pub fn report_error(error: CliError) -> ExitCode {
         } else {
             note!("  {}   {}", fault.code, fault.hint);
         }
+    }
+    if matches!(error, CliError::OperationFailed)
+        && let Some(advice) = NEXT_COMMAND
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take()
+    {
+        note!("  {advice}");
     }
     ExitCode::from(error.exit_code())
 }
@@ -217,30 +274,6 @@ pub fn prefix_lines(prefix: &str, items: impl IntoIterator<Item: Display>) -> St
         .into_iter()
         .map(|item| format!("{prefix}{item}\n"))
         .collect()
-}
-
-/// Aligns the columns; each is as wide as its widest cell.
-pub fn render_table(table: &[Vec<String>]) -> String {
-    let columns = table.iter().map(Vec::len).max().unwrap_or(0);
-    let width = |column: usize| {
-        table
-            .iter()
-            .filter_map(|row| row.get(column))
-            .map(|cell| cell.chars().count())
-            .max()
-            .unwrap_or(0)
-    };
-    let widths: Vec<_> = (0..columns).map(width).collect();
-    let mut out = String::new();
-    for row in table {
-        let cells = row
-            .iter()
-            .zip(&widths)
-            .map(|(cell, width)| format!("{cell:width$}"));
-        out.push_str(cells.collect::<Vec<_>>().join("  ").trim_end());
-        out.push('\n');
-    }
-    out
 }
 
 /// The symbol of a state, so that the state shows without colour too.
@@ -284,6 +317,19 @@ pub fn replace_controls(text: &str) -> String {
 
 pub fn or_dash(text: &str) -> String {
     if text.is_empty() { "-" } else { text }.into()
+}
+
+/// How long ago, in the largest whole unit: `45s`, `11m`, `3h`, `2d`.
+pub fn format_age(timestamp: Option<&prost_types::Timestamp>) -> String {
+    let Some(timestamp) = timestamp else {
+        return "-".into();
+    };
+    match (jiff::Timestamp::now().as_second() - timestamp.seconds).max(0) {
+        seconds @ ..60 => format!("{seconds}s"),
+        seconds @ ..3_600 => format!("{}m", seconds / 60),
+        seconds @ ..86_400 => format!("{}h", seconds / 3_600),
+        seconds => format!("{}d", seconds / 86_400),
+    }
 }
 
 pub fn format_time(timestamp: Option<&prost_types::Timestamp>) -> String {

@@ -1,53 +1,70 @@
-//! Follows operations and shows their progress on standard error: as [`bars`] on a terminal, else
-//! as plain [`lines`] or JSON. [`verdict`] explains an operation that did not succeed.
-//!
-//! Before an upgrade, a node sends the same requests through the former and the new release. The
-//! results of that *rehearsal*, its *findings*, are printed along with the progress.
+//! Follows operations and shows their progress on standard error: in the status line of a terminal,
+//! and as [`lines`] for what needs a look. [`verdict`] explains an operation that did not succeed.
 
-mod bars;
-mod batch;
 mod dropped;
 mod lines;
 mod traffic;
 pub mod verdict;
 mod waits;
-mod watch;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::io::{self, IsTerminal as _};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
-use indicatif::MultiProgress;
 use kctl_shared::codes::Code;
-use kctl_shared::operation::{NodeResult, Phase};
-use kctl_shared::plural;
-use kctl_shared::proto::v1::{
-    GetOperationRequest, OperationAccepted, OperationView, StepView, WaitingOn,
-};
-use kctl_shared::rehearsal_text::{self, Finding};
+use kctl_shared::operation::Phase;
+use kctl_shared::proto::v1::{GetOperationRequest, OperationAccepted, OperationView};
+use kctl_shared::report::Report;
+use kctl_shared::report::change::describe_pause;
 
 use crate::cli::ProgressStyle;
 use crate::client::{Client, OperationApi};
 use crate::fail::{CliError, Outcome};
-use crate::output::{adapt_suggestions, is_many, note, warn};
-use bars::Bars;
-use batch::BatchLines;
-use lines::Lines;
+use crate::output::{
+    adapt_suggestions, note, print_to_stderr, remember_changes, render, show_detail, show_report,
+    terminal, warn,
+};
+use lines::ProgressLines;
+pub use lines::describe_progress;
 pub use traffic::render_traffic_table;
 pub use waits::{WaitThrottle, is_ordinary};
-pub use watch::LimitHint;
-use watch::is_part_of_watch;
 
 /// How often to check whether a wait has become long enough to print, while no update arrives.
 const TICK: Duration = Duration::from_millis(500);
 
-/// Whether this process has printed the findings of a rehearsal, so that [`verdict`] need not
-/// repeat them.
-static HAS_SHOWN_FINDINGS: AtomicBool = AtomicBool::new(false);
+/// The warnings and findings that this command has printed. It may get the same one before it asks
+/// for confirmation, and from each step.
+static SHOWN: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+/// When the command began, or got its last answer from the user.
+static STARTED_AT: Mutex<Option<Instant>> = Mutex::new(None);
+
+pub fn restart_clock() {
+    *STARTED_AT.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+}
+
+/// How long the user has waited.
+pub fn read_clock() -> Option<Duration> {
+    let start = STARTED_AT.lock().unwrap_or_else(PoisonError::into_inner);
+    start.map(|start| start.elapsed())
+}
+
+/// Whether the text is new to the user. From now on it is not.
+fn is_news(text: &str) -> bool {
+    let mut shown = SHOWN.lock().unwrap_or_else(PoisonError::into_inner);
+    shown.insert(adapt_suggestions(text))
+}
+
+/// Prints a plan or findings, without the lines that the user has seen.
+pub fn show_news(mut report: Report) {
+    let mut shown = SHOWN.lock().unwrap_or_else(PoisonError::into_inner);
+    report
+        .lines
+        .retain(|line| !shown.contains(&line.to_string()));
+    shown.extend(report.lines.iter().map(ToString::to_string));
+    print_to_stderr(&render(&report));
+}
 
 /// The operation is paused after the step that `--step` named.
 pub fn has_stopped(view: &OperationView) -> bool {
@@ -60,24 +77,17 @@ pub fn is_done(view: &OperationView) -> bool {
 }
 
 /// Prints what a command is changing without having asked. Standard output is for its result.
-pub fn show_plan(style: ProgressStyle, plan: &str) {
+pub fn show_plan(style: ProgressStyle, plan: impl Into<Report>) {
     if matches!(style, ProgressStyle::Auto | ProgressStyle::Plain) {
-        eprint!("{plan}");
+        show_news(plan.into());
     }
 }
 
 /// Prints the leader's warnings about a change, each once. With `--progress json`, programs read
 /// standard error, so each is a line of JSON.
 pub fn show_warnings<'a>(style: ProgressStyle, warnings: impl IntoIterator<Item = &'a String>) {
-    // A command may get the same warning before it asks for confirmation, and after each change.
-    static SHOWN: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    let mut shown = SHOWN.lock().unwrap_or_else(PoisonError::into_inner);
-    for warning in warnings {
-        let is_new = shown.insert(adapt_suggestions(warning));
-        if !is_new {
-            continue;
-        }
-        if matches!(style, ProgressStyle::Json) {
+    for warning in warnings.into_iter().filter(|warning| is_news(warning)) {
+        if style == ProgressStyle::Json {
             eprintln!(
                 "{}",
                 serde_json::json!({"warning": adapt_suggestions(warning)})
@@ -88,17 +98,16 @@ pub fn show_warnings<'a>(style: ProgressStyle, warnings: impl IntoIterator<Item 
     }
 }
 
-/// Prints the leader's note on the access logs, unless it is empty. It holds for all steps of a
-/// command, so only the first is printed.
+/// The leader's note on the access logs holds for every change, so it is a detail. `kctl doctor`
+/// has it too.
 pub fn show_log_note(style: ProgressStyle, text: &str) {
-    static WAS_SHOWN: AtomicBool = AtomicBool::new(false);
-    if text.is_empty() || WAS_SHOWN.swap(true, Ordering::Relaxed) {
+    if text.is_empty() || !is_news(text) {
         return;
     }
-    if matches!(style, ProgressStyle::Json) {
+    if style == ProgressStyle::Json {
         eprintln!("{}", serde_json::json!({"note": adapt_suggestions(text)}));
     } else {
-        note!("note: {text}");
+        show_detail(&format!("note: {}", adapt_suggestions(text)));
     }
 }
 
@@ -116,300 +125,109 @@ pub fn show_remarks(style: ProgressStyle, answers: &[OperationAccepted]) {
 /// `Unfinished` after `timeout`, `Interrupted` after Ctrl-C (the operation goes on), or a fault.
 pub(crate) async fn follow(
     client: &Client,
-    id: &str,
+    operation: &OperationView,
     style: ProgressStyle,
     timeout: Option<Duration>,
     until: fn(&OperationView) -> bool,
 ) -> Outcome<OperationView> {
-    let no_label = String::new();
-    let operations = [(no_label, id.to_owned())];
-    let mut views = follow_all(client, &operations, style, timeout, until).await?;
+    let mut views = follow_all(
+        client,
+        std::slice::from_ref(operation),
+        style,
+        timeout,
+        until,
+    )
+    .await?;
     views.pop().ok_or(CliError::Unfinished)
 }
 
-/// Follows several operations at once, each given as (label of its lines, id). Returns them in the
-/// same order.
-///
-/// # Errors
-/// Those of [`follow`].
+/// Like [`follow`], for the operations of a batch. Returns them in the same order.
 pub(crate) async fn follow_all(
     client: &Client,
-    operations: &[(String, String)],
+    operations: &[OperationView],
     style: ProgressStyle,
     timeout: Option<Duration>,
     until: fn(&OperationView) -> bool,
 ) -> Outcome<Vec<OperationView>> {
-    let bars = MultiProgress::new();
-    let display = || ProgressMode::new(style, &bars, timeout);
-    watch_all(client, operations, style, timeout, until, display).await
-}
-
-/// Like [`follow_all`], but if there are many operations, prints one combined progress for all.
-/// That omits the results of the traffic checks, so the caller must print them.
-pub(crate) async fn follow_batch(
-    client: &Client,
-    operations: &[(String, String)],
-    style: ProgressStyle,
-    timeout: Option<Duration>,
-) -> Outcome<Vec<OperationView>> {
-    if !is_many(operations.len()) || matches!(style, ProgressStyle::Json | ProgressStyle::None) {
-        return follow_all(client, operations, style, timeout, is_done).await;
-    }
-    let lines = RefCell::new(BatchLines::new(operations.len(), timeout));
-    let display = || ProgressMode::Batch(&lines);
-    watch_all(client, operations, style, timeout, is_done, display).await
-}
-
-/// Watches the operations, each on its own `display()`, up to the moment that `until` holds for all
-/// of them, the `timeout` passes, or Ctrl-C comes.
-async fn watch_all<'a>(
-    client: &Client,
-    operations: &[(String, String)],
-    style: ProgressStyle,
-    timeout: Option<Duration>,
-    until: fn(&OperationView) -> bool,
-    display: impl Fn() -> ProgressMode<'a>,
-) -> Outcome<Vec<OperationView>> {
-    let width = operations
-        .iter()
-        .map(|(label, _)| label.len())
-        .max()
-        .unwrap_or(0);
-    let pad_label = |label: &str| {
-        if width == 0 {
-            String::new()
-        } else {
-            format!("{label:width$}  ")
-        }
+    let Some(first) = operations.first() else {
+        return Ok(Vec::new());
     };
+    let id = if operations.len() > 1 {
+        &first.batch
+    } else {
+        &first.id
+    };
+    let watch_again = format!("kctl operation status {id} -w");
+    let lines = RefCell::new(ProgressLines::new(operations, style, timeout));
     let watches = operations
         .iter()
-        .map(|(label, id)| watch(client, id, pad_label(label), display(), until));
-
-    let deadline = tokio::time::sleep(timeout.unwrap_or(Duration::MAX));
-
-    let what_continues = if operations.len() == 1 {
-        "the operation continues"
-    } else {
-        "the operations continue"
-    };
+        .map(|view| watch(client, &view.id, &lines, until));
 
     // A watch has no state, so dropping it midway loses nothing.
-    tokio::select! {
+    let (error, farewell) = tokio::select! {
         views = try_join_all(watches) => {
-            let views = views.map_err(|error| error.while_following(suggest_watch_commands(operations)))?;
-            // Warn of configured values that an upgrade has dropped. The warning is plain text, so
-            // it must not go between the lines of `--progress json`.
-            if !matches!(style, ProgressStyle::Json) {
+            terminal::erase_status();
+            let views = views.map_err(|error| error.while_following(&watch_again))?;
+            // The warning is plain text, so it must not go between the lines of `--progress json`.
+            if style != ProgressStyle::Json {
                 dropped::show(client, &views).await;
             }
-            Ok(views)
+            return Ok(views);
         }
-        () = deadline => {
-            note!("still in progress; watch it again: {}", suggest_watch_commands(operations));
-            Err(CliError::Unfinished)
+        () = tokio::time::sleep(timeout.unwrap_or(Duration::MAX)) => {
+            (CliError::Unfinished, "still in progress; watch it again")
         }
         // With --local, the operation runs inside this process and cannot continue without it. The
         // embedded daemons handle Ctrl-C in that case.
         _ = tokio::signal::ctrl_c(), if !client.is_local => {
-            let commands = suggest_watch_commands(operations);
-            eprintln!("\nno longer watching; {what_continues}: {commands}");
-            Err(CliError::Interrupted)
+            (CliError::Interrupted, "\nno longer watching; the change continues")
         }
+    };
+    match lines.borrow().list_views().find_map(describe_pause) {
+        Some(pause) => {
+            note!("\nno longer watching");
+            show_report(&pause);
+        }
+        None => note!("{farewell}: {watch_again}"),
     }
-}
-
-fn suggest_watch_commands(operations: &[(String, String)]) -> String {
-    if is_many(operations.len()) {
-        return "kctl operation list".to_owned();
-    }
-    let commands = operations
-        .iter()
-        .map(|(_, id)| format!("kctl operation status {id} -w"));
-    commands.collect::<Vec<_>>().join("\n  ")
+    Err(error)
 }
 
 /// Shows the updates of one operation until `until` returns true.
 async fn watch(
     client: &Client,
     id: &str,
-    label: String,
-    mut display: ProgressMode<'_>,
+    lines: &RefCell<ProgressLines>,
     until: fn(&OperationView) -> bool,
 ) -> Outcome<OperationView> {
-    let mut shown_findings = Vec::new();
-    let mut limit_hint = LimitHint::default();
     loop {
         let request = GetOperationRequest { id: id.to_owned() };
         let mut stream = client.unary(OperationApi::watch, request).await?;
-        let mut last_view = None;
         loop {
             let Ok(message) = tokio::time::timeout(TICK, stream.message()).await else {
-                if let Some(view) = &last_view {
-                    display.show_long_waits(view, &label);
-                    display.show_limit_hint(client, view, &mut limit_hint).await;
-                }
+                lines.borrow_mut().show_waits();
                 continue;
             };
             let Ok(Some(mut view)) = message else {
                 // The stream has ended or broken, so open a new one at the current leader.
                 break;
             };
-
-            adapt_wait_messages(&mut view);
-            display.update(&view, &label);
-            display
-                .show_limit_hint(client, &view, &mut limit_hint)
-                .await;
-            display.print_new_findings(&view, &label, &mut shown_findings);
+            remember_changes([&view]);
+            // `note!` adapts commands for `--local` too, but JSON bypasses it.
+            for wait in &mut view.waiting_on {
+                wait.message = adapt_suggestions(&wait.message);
+            }
+            lines.borrow_mut().update(&view);
             if until(&view) {
-                display.finish();
                 return Ok(view);
             }
             // With --local, only one command runs at a time, so none could resume the operation.
             if client.is_local && view.phase == Phase::Paused {
-                display.finish();
-                note!("paused; to see why: kctl operation status {id}");
+                if describe_pause(&view).is_none() {
+                    note!("paused; to see why: kctl operation status {id}");
+                }
                 return Err(CliError::Unfinished);
             }
-            last_view = Some(view);
         }
     }
-}
-
-/// Adapts the suggested commands for `--local`. `note!` does that too, but bars and JSON bypass it.
-fn adapt_wait_messages(view: &mut OperationView) {
-    for wait in &mut view.waiting_on {
-        wait.message = adapt_suggestions(&wait.message);
-    }
-}
-
-enum ProgressMode<'a> {
-    Batch(&'a RefCell<BatchLines>),
-    Bars(Bars),
-    Lines(Lines),
-    Json,
-    Nothing,
-}
-
-impl ProgressMode<'_> {
-    fn new(style: ProgressStyle, bars: &MultiProgress, timeout: Option<Duration>) -> Self {
-        match style {
-            ProgressStyle::Auto if io::stderr().is_terminal() => Self::Bars(Bars::new(bars)),
-            ProgressStyle::Auto | ProgressStyle::Plain => Self::Lines(Lines::new(timeout)),
-            ProgressStyle::Json => Self::Json,
-            ProgressStyle::None => Self::Nothing,
-        }
-    }
-
-    /// Every line begins with `label`.
-    fn update(&mut self, view: &OperationView, label: &str) {
-        match self {
-            Self::Bars(bars) => bars.update(view, label),
-            Self::Lines(lines) => {
-                for line in lines.take_new_lines(view) {
-                    note!("{label}{line}");
-                }
-            }
-            Self::Batch(lines) => {
-                for line in lines.borrow_mut().take_new_lines(view) {
-                    note!("{line}");
-                }
-            }
-            Self::Json => eprintln!("{}", serde_json::to_string(view).unwrap_or_default()),
-            Self::Nothing => {}
-        }
-    }
-
-    /// Plain lines mention a wait once it has lasted long enough, even without a new update.
-    fn show_long_waits(&mut self, last_view: &OperationView, label: &str) {
-        if matches!(self, Self::Lines(_) | Self::Batch(_)) {
-            self.update(last_view, label);
-        }
-    }
-
-    async fn show_limit_hint(&self, client: &Client, view: &OperationView, hint: &mut LimitHint) {
-        let Some(text) = hint.take_if_due(client, &view.waiting_on).await else {
-            return;
-        };
-        match self {
-            Self::Bars(bars) => bars.print_above(|| eprintln!("{text}")),
-            Self::Lines(_) | Self::Batch(_) => eprintln!("{text}"),
-            Self::Json | Self::Nothing => {}
-        }
-    }
-
-    fn print_new_findings(
-        &self,
-        view: &OperationView,
-        label: &str,
-        shown_findings: &mut Vec<Finding>,
-    ) {
-        // `--dry-run --rehearse` prints the findings later, as its result.
-        if view.is_rehearsal_only() {
-            return;
-        }
-        let findings = rehearsal_text::list_findings(view);
-        if findings != *shown_findings {
-            self.print_findings(&findings, label);
-            *shown_findings = findings;
-        }
-    }
-
-    /// Prints the findings of a rehearsal. They are results, so `--progress none` shows them too.
-    fn print_findings(&self, findings: &[Finding], label: &str) {
-        let print = || {
-            HAS_SHOWN_FINDINGS.store(true, Ordering::Relaxed);
-            for finding in findings {
-                note!("{label}{:14} {finding}", "rehearsal");
-            }
-        };
-        match self {
-            Self::Bars(bars) => bars.print_above(print),
-            Self::Lines(_) | Self::Nothing => print(),
-            // `BatchLines` has already printed the findings.
-            Self::Batch(_) => HAS_SHOWN_FINDINGS.store(true, Ordering::Relaxed),
-            // The JSON of the operation has them.
-            Self::Json => {}
-        }
-    }
-
-    fn finish(&self) {
-        if let Self::Bars(bars) = self {
-            bars.finish();
-        }
-    }
-}
-
-fn count_verified_nodes(step: &StepView) -> usize {
-    step.nodes_with(NodeResult::Verified).count()
-}
-
-/// `other_nodes` wait for the same reason.
-fn describe_wait(wait: &WaitingOn, other_nodes: usize) -> String {
-    let WaitingOn {
-        node,
-        reason,
-        message,
-        ..
-    } = wait;
-    if is_part_of_watch(wait) {
-        return format!("… {message}");
-    }
-    let subject = if node.is_empty() {
-        String::new()
-    } else {
-        format!("{node} ")
-    };
-    // An open websocket makes this wait endless, although nothing is broken.
-    let advice = if *reason == Code::OLD_WORKERS {
-        "\n  websockets and long requests keep workers alive: kctl explain OLD_WORKERS"
-    } else {
-        ""
-    };
-    let others = match other_nodes {
-        0 => String::new(),
-        more => format!(" (and {})", plural::count(more, "more node")),
-    };
-    format!("waiting on {subject}{reason} {message}{others}{advice}")
 }

@@ -780,6 +780,44 @@ pub struct OperationView {
     /// After a rollback: the migrations that the operation ran. They stay in the database. Empty below feature level 6.
     #[prost(message, repeated, tag = "33")]
     pub migrations_left: ::prost::alloc::vec::Vec<MigrationView>,
+    /// The parts of `checked` that a person needs. Absent below feature level 7, and after a rollback.
+    #[prost(message, optional, tag = "34")]
+    #[serde(default)]
+    pub traffic_notes: ::core::option::Option<TrafficNotesView>,
+    /// The plugin configurations that a removal has deleted and keeps, or that its undo restores.
+    #[prost(uint32, tag = "35")]
+    #[serde(default)]
+    pub configurations: u32,
+}
+/// What a watch saw, without the figures that prove nothing.
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TrafficNotesView {
+    /// The requests on the change's routes, or on whole nodes if those routes are not known.
+    #[prost(uint64, tag = "1")]
+    pub requests: u64,
+    /// The change's routes, and how many of them surely had requests; 0 if they are not known.
+    #[prost(uint32, tag = "2")]
+    pub routes: u32,
+    #[prost(uint32, tag = "3")]
+    pub visited_routes: u32,
+    /// "no errors", "no Lua errors" (some answers may have failed), or "" if the watch cannot say either.
+    #[prost(string, tag = "4")]
+    pub verdict: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "5")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What was not checked.
+    #[prost(string, repeated, tag = "6")]
+    pub gaps: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "7")]
+    pub remarks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The answers on the change's routes over time, oldest first. Each node got the change after `steps_before` of them.
+    #[prost(message, repeated, tag = "8")]
+    pub steps: ::prost::alloc::vec::Vec<TrafficStep>,
+    #[prost(uint32, tag = "9")]
+    pub steps_before: u32,
+    #[prost(uint64, tag = "10")]
+    pub step_ms: u64,
 }
 /// A database migration whose release was taken back.
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -7026,6 +7064,10 @@ pub struct ConfigComparison {
     /// Set if a rescue has taken one of the values back. An apply then needs "harm" in `accept`.
     #[prost(message, optional, tag = "9")]
     pub harm: ::core::option::Option<ErrorView>,
+    /// The nodes have no database: their routes come from a declarative file, and decK cannot write to them.
+    #[prost(bool, tag = "10")]
+    #[serde(default)]
+    pub declarative: bool,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7346,6 +7388,10 @@ pub struct ConfigRevisionView {
     #[prost(string, repeated, tag = "19")]
     #[serde(default)]
     pub kept: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The parts of `checked` that a person needs. Absent below feature level 7.
+    #[prost(message, optional, tag = "20")]
+    #[serde(default)]
+    pub traffic_notes: ::core::option::Option<TrafficNotesView>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -32,10 +32,10 @@ pub use errors::{codes, fault};
 pub use identifiers::{certificate, digest, name, nonce, operation_id, signature, version};
 pub use presentation::{
     attention, blind_spots, evidence, operation_log, plural, preview, reach, rehearsal_text,
-    route_table, size, spelling, suggestion, text, word,
+    report, route_table, size, spelling, suggestion, text, word,
 };
 pub use protocol::{
     change, codec, convert, level, member_state, node_state, open_enum, operation, proto,
-    saved_entities,
+    saved_entities, traffic_notes,
 };
 pub use spec::{configs, method, nginx, probe, rehearsal, routes, statistics, timeline, traffic};

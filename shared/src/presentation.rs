@@ -3,6 +3,7 @@
 //! A module belongs here if the terminal and the dashboard must word something the same way.
 //! Layout and colours stay with each of them.
 //!
+//! - [`report`]: what a plan, a change, a problem and the status say, as lines.
 //! - [`attention`]: the problems of a cluster, each with its fix.
 //! - [`reach`]: on how many nodes a plugin runs now.
 //! - [`preview`]: what a removal would do.
@@ -25,6 +26,7 @@ pub mod plural;
 pub mod preview;
 pub mod reach;
 pub mod rehearsal_text;
+pub mod report;
 pub mod route_table;
 pub mod size;
 pub mod spelling;

@@ -52,8 +52,7 @@ impl KctlOutput {
 
 impl From<Output> for KctlOutput {
     fn from(output: Output) -> Self {
-        // Where kctl breaks a long sentence depends on the lengths of paths and figures.
-        let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).replace("\n    ↪", "");
+        let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
         record_observation(Self {
             code: output.status.code().unwrap_or(-1),
             stdout: text(output.stdout),

@@ -187,8 +187,15 @@ fn run_handler(
             from,
             summary,
             checked,
+            traffic_notes,
             scanned,
-        } => progress::advance(state, at, &operation, from, summary, checked, scanned),
+        } => {
+            let traffic = progress::CheckedTraffic {
+                sentence: checked,
+                notes: traffic_notes,
+            };
+            progress::advance(state, at, &operation, from, summary, traffic, scanned)
+        }
         Command::Reroute {
             operation,
             from,

@@ -16,6 +16,7 @@ use kctl_shared::time::Timestamp;
 
 use super::fleet::{self, Fleet};
 use super::waiting::WaitingOn;
+use crate::traffic::summary::TrafficSummary;
 
 /// One operation in one round of planning.
 pub(crate) struct PlanningRound<'a> {
@@ -89,15 +90,16 @@ impl<'a> PlanningRound<'a> {
         field
     }
 
-    /// The command that ends the current step. `checked` is a sentence about the traffic that the
+    /// The command that ends the current step. `traffic` says what the
     /// step has checked. `scanned` identifies the search for the plugin's configurations in Kong,
     /// if the decision rests on one.
     pub fn advance_command(
         &self,
         summary: String,
-        checked: Option<String>,
+        traffic: Option<TrafficSummary>,
         scanned: Option<Grant>,
     ) -> Command {
+        let checked = traffic.as_ref().map(TrafficSummary::to_sentence);
         // The summary repeats the sentence, because older members drop the field `checked`.
         let summary = match &checked {
             Some(sentence) => summary + TRAFFIC_SEPARATOR + sentence,
@@ -110,6 +112,7 @@ impl<'a> PlanningRound<'a> {
             from,
             summary,
             checked: self.omit_below_level_five(checked),
+            traffic_notes: traffic.and_then(|traffic| traffic.into_notes(self.state)),
             scanned,
         }
     }

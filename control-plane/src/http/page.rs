@@ -36,6 +36,7 @@ mod overview;
 mod paging;
 mod plugin;
 mod quorum;
+mod report;
 mod request;
 mod summary;
 mod timeline;
@@ -120,6 +121,8 @@ impl_html_safe!(
     operations::OperationTable<'_>,
     paging::Paging,
     quorum::Quorum<'_>,
+    report::ReportCard,
+    evidence::AnswerChart,
     timeline::Timeline<'_>,
 );
 

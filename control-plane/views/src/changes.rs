@@ -293,12 +293,18 @@ fn describe_operation(operation: &Operation) -> String {
         previous_version,
         ..
     } = operation;
+    let has_failed = progress::operation_state(operation) == ChangeStepState::Failed;
     let line = match operation.kind {
         // The method `path` leaves a plugin's files where its owner has put them.
         OperationKind::Install
             if operation.adopt && matches!(operation.method, Method::Path { .. }) =>
         {
             format!("{plugin} {version} adopted")
+        }
+        // What is not in effect must not read as done.
+        OperationKind::Install if has_failed => format!("install {plugin} {version}"),
+        OperationKind::Remove if has_failed && !is_enabled_again(operation) => {
+            format!("remove {plugin} {version}")
         }
         OperationKind::Install => format!("{plugin} {version} installed"),
         OperationKind::Upgrade => format!("{plugin} {previous_version} → {version}"),

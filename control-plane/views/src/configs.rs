@@ -131,6 +131,7 @@ pub fn revision_view(group: &Group, revision: &ConfigRevision) -> v1::ConfigRevi
         watching: false,
         denials: None,
         checked: traffic_summary,
+        traffic_notes: outcome.traffic_notes.as_deref().map(Into::into),
         worse: outcome.is_worse,
         harm: outcome.harm.as_ref().map(error),
         undo_error: outcome.undo_failure.as_ref().map(error),

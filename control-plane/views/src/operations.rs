@@ -127,7 +127,9 @@ impl ViewSources<'_> {
                 .flat_map(|churn| &churn.absent)
                 .map(ToString::to_string)
                 .collect(),
+            configurations: u32::try_from(operation.entities.len()).unwrap_or(u32::MAX),
             checked: summary::latest(operation).into(),
+            traffic_notes: summary::latest_notes(operation).map(Into::into),
             old_traffic: traffic.old,
             new_traffic: traffic.new,
             routes: traffic.routes,

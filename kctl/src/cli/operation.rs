@@ -21,12 +21,8 @@ pub enum OperationCommand {
     },
     /// Show one operation, or all operations of a batch.
     Status {
-        /// Id of an operation or a batch, a unique prefix of it, or the name of a plugin.
-        ///
-        /// A name means the plugin's running operation, else its newest. A batch is the operations
-        /// that one command started together.
-        #[arg(takes_name = NameKind::Operation, add = complete::operations(complete::Operations::Recent))]
-        id: String,
+        #[command(flatten)]
+        name: OperationName,
         /// Watch until it ends.
         #[arg(short, long)]
         watch: bool,
@@ -36,9 +32,8 @@ pub enum OperationCommand {
     },
     /// List the events of an operation, with Kong's own error messages.
     Logs {
-        /// Id of an operation or a batch, a unique prefix of it, or the name of a plugin.
-        #[arg(takes_name = NameKind::Operation, add = complete::operations(complete::Operations::Recent))]
-        id: String,
+        #[command(flatten)]
+        name: OperationName,
         /// Only events of this node.
         #[arg(long, value_name = "NODE", takes_name = NameKind::Node)]
         node: Option<String>,
@@ -77,11 +72,23 @@ pub enum OperationCommand {
 }
 
 #[derive(Clone, Debug, Args)]
-pub struct InterventionArgs {
-    /// Id of an operation or a batch, a unique prefix of it, or the name of a plugin with a running
-    /// operation.
-    #[arg(takes_name = NameKind::Operation, add = complete::operations(complete::Operations::Running))]
+pub struct OperationName {
+    /// Number of a change, name of a plugin, or id of an operation or a batch.
+    ///
+    /// A name means the plugin's running operation, else its newest. A unique prefix of an id is
+    /// enough. A batch is the operations that one command started together.
+    #[arg(takes_name = NameKind::Operation, add = complete::operations(complete::Operations::Recent))]
     pub id: String,
+    /// Group of the change or the plugin. A number without it is a change of the default group.
+    #[arg(long, value_name = "GROUP", takes_name = NameKind::Group)]
+    pub group: Option<String>,
+}
+
+#[derive(Clone, Debug, Args)]
+#[command(mut_arg("id", |id| id.add(complete::operations(complete::Operations::Running))))]
+pub struct InterventionArgs {
+    #[command(flatten)]
+    pub name: OperationName,
     #[command(flatten)]
     pub change: ImmediateArgs,
     /// UUID of the request. A retry with the same UUID changes nothing twice.

@@ -21,6 +21,7 @@ use crate::context_choice::{choose_name, choose_name_for_login, token_from_envir
 use crate::fail::{CliError, Outcome};
 use crate::global_flags::Global;
 use crate::output::format_time;
+use crate::output::plain_note;
 use crate::query::{get_cluster, who_am_i};
 
 /// `ctx` is lazy, because a login has to work before any context exists.
@@ -127,7 +128,7 @@ pub(crate) async fn login(global: &Global, args: LoginArgs) -> Outcome {
     let caller = complete_context(&mut context).await?;
 
     let path = context::store(&name, &context)?;
-    eprintln!(
+    plain_note!(
         "✔ logged in as {}\n  context {name} in {}",
         describe(&caller),
         path.display()
@@ -177,6 +178,6 @@ async fn logout(global: &Global, ctx: &CommandContext) -> Outcome {
         }
     })?;
     revocation?;
-    eprintln!("✔ logged out of context {name}");
+    plain_note!("✔ logged out of context {name}");
     Ok(())
 }

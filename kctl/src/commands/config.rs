@@ -11,7 +11,7 @@ pub mod edit;
 pub mod environment;
 pub mod files;
 mod follow;
-mod history;
+pub mod history;
 pub mod inline_json;
 mod plan;
 mod plugin_diff;

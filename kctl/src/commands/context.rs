@@ -12,6 +12,7 @@ use toml_edit::value;
 use crate::cli::ContextCommand;
 use crate::context::{self, Context};
 use crate::fail::Outcome;
+use crate::output::plain_note;
 use crate::output::{Printer, build_table};
 
 pub fn run(printer: &Printer, command: ContextCommand) -> Outcome {
@@ -36,7 +37,7 @@ fn make_current(name: &str) -> Outcome {
             .into());
     }
     context::edit(|document| document["current"] = value(name))?;
-    eprintln!("✔ {name} is the current context");
+    plain_note!("✔ {name} is the current context");
     Ok(())
 }
 
@@ -55,7 +56,7 @@ fn set(name: &str, endpoints: Vec<String>, ca_file: Option<PathBuf>) -> Outcome 
     }
 
     let path = context::store(name, &context)?;
-    eprintln!("✔ {name} is the current context, in {}", path.display());
+    plain_note!("✔ {name} is the current context, in {}", path.display());
     Ok(())
 }
 

@@ -18,6 +18,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::cli::DashboardArgs;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
+use crate::output::plain_note;
 use members::Members;
 use session::Session;
 
@@ -30,7 +31,7 @@ pub(crate) async fn run(ctx: &CommandContext, args: DashboardArgs) -> Outcome {
 
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
-    eprintln!(
+    plain_note!(
         "✔ serving the dashboard with your credentials until Ctrl-C; this link logs in one browser:"
     );
     ctx.printer

@@ -23,6 +23,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cli::{DevArgs, DevCommand};
 use crate::fail::{CliError, Outcome};
+use crate::output::plain_note;
+use crate::output::terminal;
 use demo::{extend_access_logs, run_demo};
 
 /// How long the start of all processes may take.
@@ -119,7 +121,7 @@ async fn run_detached(args: &DevArgs) -> Outcome {
     }
     print_size(&plan);
     print_hints(&plan);
-    eprintln!("  stop it:    kctl dev down --dir {}", plan.dir.display());
+    plain_note!("  stop it:    kctl dev down --dir {}", plan.dir.display());
     crate::output::write(format!("{}\n", plan.dir.display()).as_bytes())
 }
 
@@ -127,7 +129,7 @@ async fn down(dir: &Path) -> Outcome {
     let plan = Plan::load(dir)?;
     stop_supervisor(dir).await?;
     plan.clean_up()?;
-    eprintln!("✔ down");
+    plain_note!("✔ down");
     Ok(())
 }
 
@@ -169,13 +171,13 @@ async fn run_in_foreground(args: &DevArgs) -> Outcome {
         extend_access_logs(&plan)?;
     }
 
-    eprintln!(
+    terminal::show_status(&format!(
         "starting {}, {} and {} in {}",
         plural::count(plan.members.len(), "member"),
         plural::count(plan.nodes.len(), "Kong node"),
         plural::count(plan.nodes.len(), "agent"),
         plan.dir.display()
-    );
+    ));
 
     let shutdown = CancellationToken::new();
     let supervisor = tokio::spawn(supervise::run(
@@ -194,7 +196,7 @@ async fn run_in_foreground(args: &DevArgs) -> Outcome {
 
     // The demo's result stays the last line.
     if !once || demo_outcome.is_err() {
-        eprintln!("stopping");
+        plain_note!("stopping");
     }
     shutdown.cancel();
     let supervisor_result = supervisor
@@ -224,24 +226,24 @@ fn refers_to_logs(outcome: &Outcome) -> bool {
 
 fn print_hints(plan: &Plan) {
     let kctl = format!("KCTL_CONFIG={}/kctl.toml kctl", plan.dir.display());
-    eprintln!("  dashboard:  {kctl} dashboard");
+    plain_note!("  dashboard:  {kctl} dashboard");
     for node in &plan.nodes {
-        eprintln!(
+        plain_note!(
             "  {:<11} proxy {}   Admin API {}",
             format!("{}:", node.id),
             node.proxy,
             node.admin
         );
     }
-    eprintln!("  status:     {kctl} status");
-    eprintln!("  install:    {kctl} plugin install ./my-plugin --all-nodes");
-    eprintln!("  remove:     {kctl} plugin remove my-plugin --all-nodes");
+    plain_note!("  status:     {kctl} status");
+    plain_note!("  install:    {kctl} plugin install ./my-plugin --all-nodes");
+    plain_note!("  remove:     {kctl} plugin remove my-plugin --all-nodes");
 }
 
 fn print_size(plan: &Plan) {
     let members = plan.members.len();
     let nodes = plan.nodes.len();
-    eprintln!(
+    plain_note!(
         "✔ up: {}, {}",
         plural::count(members, "member"),
         plural::count(nodes, "node")

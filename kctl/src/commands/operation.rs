@@ -6,29 +6,39 @@ mod intervention;
 mod logs;
 mod lookup;
 
+use std::time::Duration;
+
 use kctl_shared::proto::v1::{GetOperationRequest, ListOperationsRequest, OperationView};
+use kctl_shared::suggestion::find_commands;
 
 use super::change::follow::outcome::print_remainder;
 use super::change::follow::steps::fetch_change;
+use crate::cli::OperationName;
 use crate::cli::{OperationCommand, ProgressStyle};
 use crate::client::OperationApi;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
+use crate::output::remember_changes;
 use crate::output::{Table, build_wide_table, format_time};
+use crate::progress;
 use crate::progress::verdict;
 pub use describe::describe;
 use intervention::Action;
 use lookup::Purpose;
 
+const MENTION_TIMEOUT: Duration = Duration::from_secs(1);
+
 pub(crate) async fn run(ctx: &CommandContext, mut command: OperationCommand) -> Outcome {
-    if let Some((id, purpose)) = id_argument(&mut command) {
-        *id = lookup::resolve(ctx, id, purpose).await?;
+    if let Some((name, purpose)) = id_argument(&mut command) {
+        name.id = lookup::resolve(ctx, name, purpose).await?;
     }
 
     match command {
         OperationCommand::List { limit, running } => list(ctx, limit, running).await,
         OperationCommand::Status {
-            id, watch: false, ..
+            name: OperationName { id, .. },
+            watch: false,
+            ..
         } => {
             let views = batches::find(ctx, &id).await?;
             batches::show(ctx, &id, &views)?;
@@ -36,20 +46,26 @@ pub(crate) async fn run(ctx: &CommandContext, mut command: OperationCommand) -> 
             Ok(())
         }
         OperationCommand::Status {
-            id,
+            name: OperationName { id, .. },
             watch: true,
             timeout,
         } => {
             let views = batches::find(ctx, &id).await?;
             let style = ProgressStyle::Auto;
-            let views =
-                batches::follow(ctx, &views, style, timeout, OperationView::has_ended).await?;
+            let views = progress::follow_all(
+                &ctx.client,
+                &views,
+                style,
+                timeout,
+                OperationView::has_ended,
+            )
+            .await?;
             batches::show(ctx, &id, &views)?;
             let outcome = verdict::ensure_all_succeeded(&ctx.client, &views);
             mention_other_steps(ctx, &views).await;
             outcome
         }
-        OperationCommand::Logs { id, node } => logs::run(ctx, &id, node.as_deref()).await,
+        OperationCommand::Logs { name, node } => logs::run(ctx, &name.id, node.as_deref()).await,
         OperationCommand::Pause(args) => intervention::pause(ctx, args).await,
         OperationCommand::Resume(args) => intervention::follow(ctx, args, Action::Resume).await,
         OperationCommand::Promote(args) => intervention::follow(ctx, args, Action::Promote).await,
@@ -77,26 +93,45 @@ async fn mention_other_steps(ctx: &CommandContext, views: &[OperationView]) {
     }
 }
 
+/// Lets the hint of an error name the changes of the running operations that it mentions.
+pub(crate) async fn remember_mentioned(ctx: &CommandContext, hint: &str) {
+    let mut commands = find_commands(hint).filter_map(|mention| mention.parse());
+    if commands
+        .any(|command| matches!(command.noun_and_verb(), ("operation", verb) if verb != "list"))
+    {
+        let request = ListOperationsRequest {
+            limit: u32::MAX,
+            running: true,
+            batch: String::new(),
+        };
+        // The members may be what has failed.
+        let running = tokio::time::timeout(MENTION_TIMEOUT, fetch_operations(ctx, request)).await;
+        remember_changes(&running.ok().and_then(Result::ok).unwrap_or_default());
+    }
+}
+
 /// The argument that names the command's operation.
-fn id_argument(command: &mut OperationCommand) -> Option<(&mut String, Purpose)> {
+fn id_argument(command: &mut OperationCommand) -> Option<(&mut OperationName, Purpose)> {
     match command {
         OperationCommand::List { .. } => None,
-        OperationCommand::Status { id, .. } | OperationCommand::Logs { id, .. } => {
-            Some((id, Purpose::Read))
+        OperationCommand::Status { name, .. } | OperationCommand::Logs { name, .. } => {
+            Some((name, Purpose::Read))
         }
         OperationCommand::Pause(intervention) | OperationCommand::Excuse { intervention, .. } => {
-            Some((&mut intervention.id, Purpose::Change))
+            Some((&mut intervention.name, Purpose::Change))
         }
         OperationCommand::Resume(follow)
         | OperationCommand::Promote(follow)
         | OperationCommand::Retry { follow, .. }
-        | OperationCommand::Abort(follow) => Some((&mut follow.intervention.id, Purpose::Change)),
+        | OperationCommand::Abort(follow) => Some((&mut follow.intervention.name, Purpose::Change)),
     }
 }
 
 pub(crate) async fn fetch_operation(ctx: &CommandContext, id: &str) -> Outcome<OperationView> {
     let request = GetOperationRequest { id: id.to_owned() };
-    Ok(ctx.client.unary(OperationApi::get, request).await?)
+    let view = ctx.client.unary(OperationApi::get, request).await?;
+    remember_changes([&view]);
+    Ok(view)
 }
 
 pub(crate) async fn fetch_operations(

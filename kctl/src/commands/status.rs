@@ -10,6 +10,7 @@ use crate::client::ClusterApi;
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
 use crate::output::adapt_suggestions;
+use crate::output::remember_changes;
 
 pub(crate) async fn run(ctx: &CommandContext, watch: bool) -> Outcome {
     if !watch {
@@ -49,10 +50,11 @@ fn print(ctx: &CommandContext, view: &StatusView) -> Outcome {
             item.message = adapt_suggestions(&item.message);
         }
     }
+    remember_changes(&view.operations);
     // The embedded member of `--local` is of no interest to the user.
     if ctx.client.is_local {
         view.cluster = None;
     }
     ctx.printer
-        .print_report(&view, "status", || text::describe(&ctx.printer, &view))
+        .print_value(&view, "status", || text::describe(&ctx.printer, &view))
 }

@@ -38,6 +38,7 @@ use super::request::Request;
 use super::settle;
 use crate::client::{Api as _, Client, ClusterApi, Connection, NodeApi};
 use crate::command_effect::Effect;
+use crate::output::plain_note;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Time limit for the start. It includes Kong's first commands, which have limits of their own.
@@ -376,14 +377,14 @@ async fn wait_for_exit_signal(client: &Client) -> Result<SignalKind, Fault> {
         }
         if is_first_ctrl_c && settle::is_working(&view) {
             is_first_ctrl_c = false;
-            eprintln!(
+            plain_note!(
                 "\nfinishing the change, which may still be rolled back; to stop at once, \
                  press Ctrl-C again"
             );
             continue;
         }
         if settle::is_unfinished(&view) {
-            eprintln!("\nstopped in the middle of a change; to finish it: kctl status --local");
+            plain_note!("\nstopped in the middle of a change; to finish it: kctl status --local");
         }
         return Ok(kind);
     }

@@ -27,6 +27,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::runtime::BlockingPoller;
 
 use crate::cli::{Command, ConfigCommand, FlowArgs, PluginCommand};
+use crate::output::plain_note;
 
 const VARIABLE: &str = "KCTL_LOCAL_DIR";
 const HINT: &str =
@@ -131,7 +132,7 @@ fn check_exposure(root: &Path) -> Result<(), Fault> {
         metadata.is_ok_and(|metadata| metadata.mode() & WRITABLE_BY_OTHERS == 0);
     // Only warn: Kong already loads plugins from here, and the user must be able to remove them.
     if has_earlier_data && is_only_parent_exposed {
-        eprintln!(
+        plain_note!(
             "▲ {exposure}, so others can replace {}; give that directory to root alone",
             root.display()
         );
@@ -174,7 +175,7 @@ impl Directory {
     pub fn lock(root: &Path) -> Result<Self, Fault> {
         let mut attempt = LockFile::try_take(root);
         if let Err(TryLockError::WouldBlock) = attempt {
-            eprintln!("… waiting for another command that uses {}", root.display());
+            plain_note!("… waiting for another command that uses {}", root.display());
             let keep_waiting = || true;
             attempt = LockFile::take(root, keep_waiting);
         }

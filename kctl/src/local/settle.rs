@@ -31,6 +31,7 @@ use crate::client::{Client, OperationApi};
 use crate::command_effect::Effect;
 use crate::commands::change::follow::outcome::describe_remainder;
 use crate::commands::change::follow::steps::fetch_change;
+use crate::output::plain_note;
 use crate::output::{note, warn};
 use crate::progress::{self, verdict};
 
@@ -63,20 +64,20 @@ pub(crate) async fn finish_earlier_work(client: &Client, request: &Request) -> R
         .collect();
     let changes = list_unfinished_changes(&view);
     for change in &changes {
-        eprintln!(
+        plain_note!(
             "… finishing  change {}, which an earlier command began",
             change.id
         );
     }
     for operation in &unfinished {
-        eprintln!(
+        plain_note!(
             "… finishing  {} {}, which an earlier command began",
             operation.verb(),
             operation.plugins.join(" ")
         );
     }
     if has_unfinished_config_change(&view) {
-        eprintln!(
+        plain_note!(
             "… finishing  a change of configurations, which an earlier command began: \
              kctl config history --local"
         );
@@ -103,7 +104,7 @@ pub(crate) async fn finish_earlier_work(client: &Client, request: &Request) -> R
         let latest = fetch_change(client, &change.group, change.id).await?;
         match describe_remainder(&latest, client.is_local) {
             Some(text) => note!("{text}"),
-            None => eprintln!("✔ finished   change {}", change.id),
+            None => plain_note!("✔ finished   change {}", change.id),
         }
     }
     Ok(())
@@ -115,7 +116,7 @@ async fn report_earlier_operation(client: &Client, id: &str) -> Result<(), Fault
     let latest = client.unary(OperationApi::get, request).await?;
     let what = format!("{} {}", latest.kind, latest.plugins.join(" "));
     if !progress::is_done(&latest) {
-        eprintln!(
+        plain_note!(
             "▲ {what} still waits: kctl operation status --local {}",
             latest.id
         );
@@ -125,7 +126,7 @@ async fn report_earlier_operation(client: &Client, id: &str) -> Result<(), Fault
     // `ensure_succeeded` prints a failure itself. That failure belongs to the earlier command, so
     // it does not fail this one.
     if verdict::ensure_succeeded(client, &latest).is_ok() {
-        eprintln!("✔ finished   {what}");
+        plain_note!("✔ finished   {what}");
     }
     Ok(())
 }
@@ -176,7 +177,7 @@ pub(crate) async fn wait_until_idle(client: &Client, effect: Effect) -> Result<(
 pub(crate) async fn wait_for_migrations(gateway: &Kong) {
     if gateway.has_migrations_to_finish() {
         // After a rollback, the check finds nothing to finish.
-        eprintln!("… checking   the migrations");
+        plain_note!("… checking   the migrations");
     }
     let poller = Poller::every(POLL_INTERVAL);
     let is_done = || !gateway.is_changing() && !gateway.has_migrations_to_finish();

@@ -5,7 +5,7 @@ use kctl_shared::plural;
 use kctl_shared::proto::v1::{ConfigHistoryRequest, DroppedValuesView, OperationView};
 
 use crate::client::{Client, ConfigApi};
-use crate::output::fold;
+use crate::output::print_to_stderr;
 
 pub(super) async fn show(client: &Client, operations: &[OperationView]) {
     let Some(upgrade) = operations
@@ -27,7 +27,7 @@ pub(super) async fn show(client: &Client, operations: &[OperationView]) {
         .iter()
         .filter(|dropped| operations.iter().any(|view| view.id == dropped.operation))
     {
-        eprint!("{}", fold(&describe(dropped)));
+        print_to_stderr(&describe(dropped));
     }
 }
 

@@ -1,215 +1,239 @@
-//! Turns the progress of an operation into plain lines, for output that is not a terminal.
+//! Prints the progress of the operations of one command.
 //!
-//! Each step gets a line when it ends, and a reason to wait may get one before that. To avoid
-//! repeated lines, a [`WaitThrottle`] remembers the step, reason and node of each printed wait.
+//! A terminal has it in its status line. A line stays only for a finding of the rehearsal, a wait
+//! that needs a look, or a pause. With `-v` or `--progress plain`, each step gets one too, once all
+//! operations have ended it. What holds for several plugins shares a line.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use kctl_core::state::operation::TRAFFIC_SEPARATOR;
 use kctl_shared::codes::Code;
-use kctl_shared::operation::{Phase, StepPhase};
+use kctl_shared::operation::{NodeResult, Phase, StepPhase};
 use kctl_shared::operation_log::step_title;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{OperationView, StepView, WaitingOn};
+use kctl_shared::rehearsal_text::list_upgrade_findings;
+use kctl_shared::report::change::describe_pause;
+use kctl_shared::report::merge_lines;
 
-use super::{WaitThrottle, count_verified_nodes, describe_wait, render_traffic_table};
+use super::waits::{WaitThrottle, has_all_steps};
+use super::{is_done, is_ordinary, render_traffic_table, show_news};
+use crate::cli::ProgressStyle;
+use crate::output::{
+    adapt_for_people, detail, group_by_key, merge_facts, note, prefix_lines, print_to_stderr,
+    show_report, terminal,
+};
 
-/// The throttle tracks the traffic table like a wait on a node of this name. It is never printed.
-const TRAFFIC_TABLE_KEY: &str = "its evidence";
-
-#[derive(Debug)]
-pub(super) struct Lines {
-    /// The indexes of the steps whose end was printed.
-    printed_steps: BTreeSet<usize>,
-    waits: WaitThrottle,
+pub(super) struct ProgressLines {
+    style: ProgressStyle,
+    operations: Vec<OperationProgress>,
+    throttle: WaitThrottle,
+    /// The waves whose pause was printed, each with whether it had figures of traffic.
+    shown_pauses: BTreeSet<(usize, bool)>,
 }
 
-impl Lines {
-    pub fn new(timeout: Option<Duration>) -> Self {
+struct OperationProgress {
+    view: OperationView,
+    /// The indexes of the steps whose end was seen.
+    ended_steps: BTreeSet<usize>,
+}
+
+impl ProgressLines {
+    pub fn new(views: &[OperationView], style: ProgressStyle, timeout: Option<Duration>) -> Self {
+        let track = |view: &OperationView| OperationProgress {
+            view: view.clone(),
+            ended_steps: BTreeSet::new(),
+        };
         Self {
-            printed_steps: BTreeSet::new(),
-            waits: WaitThrottle::new(timeout),
+            style,
+            operations: views.iter().map(track).collect(),
+            throttle: WaitThrottle::new(style, timeout),
+            shown_pauses: BTreeSet::new(),
         }
     }
 
-    /// The lines that are due since the last call.
-    pub fn take_new_lines(&mut self, view: &OperationView) -> Vec<String> {
-        let mut lines = self.take_ended_steps(view);
-        // The number of ended steps identifies the running one.
-        let step_key = self.printed_steps.len().to_string();
-        lines.extend(self.take_waits(view, &step_key));
-        lines.extend(take_traffic_table(view, &step_key, &mut self.waits));
-        lines
+    pub fn list_views(&self) -> impl Iterator<Item = &OperationView> {
+        self.operations.iter().map(|operation| &operation.view)
     }
 
-    fn take_ended_steps(&mut self, view: &OperationView) -> Vec<String> {
-        let mut lines = Vec::new();
-        for (index, step) in view.steps.iter().enumerate() {
-            if step.finished_at.is_some() && self.printed_steps.insert(index) {
-                lines.push(format!("{:14} {}", step_title(step), describe_result(step)));
-                self.waits.note_progress();
+    pub fn update(&mut self, view: &OperationView) {
+        if self.style == ProgressStyle::Json {
+            return eprintln!("{}", serde_json::to_string(view).unwrap_or_default());
+        }
+        for operation in self
+            .operations
+            .iter_mut()
+            .filter(|known| known.view.id == view.id)
+        {
+            operation.view = view.clone();
+        }
+        self.show_findings();
+        self.show_ended_steps();
+        self.show_waits();
+    }
+
+    /// Findings are results, so `--progress none` shows them too.
+    fn show_findings(&self) {
+        let mut findings = Vec::new();
+        // `--dry-run --rehearse` prints the findings later, as its result.
+        for view in self.list_views().filter(|view| !view.is_rehearsal_only()) {
+            let Some(rehearsal) = &view.rehearsal else {
+                continue;
+            };
+            // Other plugins may report the same finding, and then share its line.
+            if !rehearsal.finished && !is_done(view) {
+                return;
+            }
+            let own = list_upgrade_findings(rehearsal, detail());
+            findings.extend(own.into_iter().map(|line| (line, view.plugins.join(" "))));
+        }
+        show_news(merge_lines(findings, self.operations.len()).into());
+    }
+
+    fn show_ended_steps(&mut self) {
+        let running = self.list_views().filter(|view| !is_done(view));
+        let open_titles: BTreeSet<_> = running
+            .flat_map(|view| &view.steps)
+            .filter(|step| step.finished_at.is_none())
+            .map(step_title)
+            .collect();
+        let mut ended = Vec::new();
+        for OperationProgress { view, ended_steps } in &mut self.operations {
+            for (index, step) in view.steps.iter().enumerate() {
+                let title = step_title(step);
+                if step.finished_at.is_some()
+                    && !open_titles.contains(&title)
+                    && ended_steps.insert(index)
+                {
+                    ended.push((title, (describe_result(step), view.plugins.join(" "))));
+                }
             }
         }
-        lines
-    }
-
-    /// Nodes with the same reason to wait share a line.
-    fn take_waits(&mut self, view: &OperationView, step_key: &str) -> Vec<String> {
-        let mut waits_by_reason = BTreeMap::<_, Vec<&WaitingOn>>::new();
-        for wait in &view.waiting_on {
-            if self.waits.should_print_update(step_key, wait) {
-                waits_by_reason.entry(&wait.reason).or_default().push(wait);
+        for (title, results) in group_by_key(ended) {
+            self.throttle.note_progress();
+            if has_all_steps(self.style) {
+                for result in merge_facts(results, self.operations.len()) {
+                    note!("{title:14} {result}");
+                }
             }
         }
-        waits_by_reason
-            .values()
-            .filter_map(|waits| waits.split_first())
-            .map(|(first, others)| describe_wait(first, others.len()))
-            .collect()
+    }
+
+    /// Also called without an update, because a wait gets its line only once it is long.
+    pub fn show_waits(&mut self) {
+        if !matches!(self.style, ProgressStyle::Auto | ProgressStyle::Plain) {
+            return;
+        }
+        let running: Vec<_> = self
+            .operations
+            .iter()
+            .map(|known| &known.view)
+            .filter(|view| !is_done(view))
+            .collect();
+        let Some(first) = running.first() else {
+            return;
+        };
+        let stage = first
+            .steps
+            .iter()
+            .filter(|step| step.finished_at.is_some())
+            .count();
+        let pause = describe_pause(first);
+
+        let waits = running
+            .iter()
+            .filter(|view| describe_pause(view).is_none())
+            .flat_map(|view| &view.waiting_on);
+        // That reason only points to another operation, which has the real one.
+        let due = waits.filter(|wait| {
+            wait.reason != Code::BATCH_BEHIND
+                && self.throttle.should_print_update(&stage.to_string(), wait)
+        });
+        for (_, alike) in group_by_key(due.map(|wait| (&wait.reason, wait))) {
+            note!("{}", describe_wait(alike[0], alike.len() - 1));
+        }
+
+        if first.phase != Phase::Paused {
+            if self.style == ProgressStyle::Auto {
+                terminal::show_status(&adapt_for_people(&describe_progress(first)));
+            }
+            return;
+        }
+        terminal::erase_status();
+        // The user needs the figures to decide whether to continue.
+        let has_traffic = first
+            .new_traffic
+            .as_ref()
+            .is_some_and(|traffic| traffic.requests > 0);
+        if self.shown_pauses.insert((stage, has_traffic)) {
+            if has_traffic {
+                print_to_stderr(&prefix_lines("  ", render_traffic_table(first).lines()));
+            }
+            show_report(&pause.unwrap_or_default());
+        }
     }
 }
 
-pub(super) fn describe_result(step: &StepView) -> String {
-    let nodes = format!(
-        "{}/{}",
-        count_verified_nodes(step),
-        plural::count(step.nodes.len(), "node")
-    );
+/// Such as `enable wave 1, 0/1 node: waiting for a few requests`.
+pub fn describe_progress(view: &OperationView) -> String {
+    let Some(step) = view.steps.iter().find(|step| step.finished_at.is_none()) else {
+        return "finishing".to_owned();
+    };
+    let mut text = step_title(step);
+    if !step.nodes.is_empty() {
+        text += &format!(", {}", count_verified_nodes(step));
+    }
+    match view.waiting_on.first() {
+        Some(wait) => format!("{text}: {}", wait.message),
+        None => text,
+    }
+}
+
+fn count_verified_nodes(step: &StepView) -> String {
+    let verified = step.nodes_with(NodeResult::Verified).count();
+    format!("{verified}/{}", plural::count(step.nodes.len(), "node"))
+}
+
+fn describe_result(step: &StepView) -> String {
     match StepPhase::parse(&step.phase) {
         Some(StepPhase::Done) if step.summary.is_empty() => "done".to_owned(),
-        Some(StepPhase::Done) => step.summary.clone(),
+        // The result has the traffic of all waves.
+        Some(StepPhase::Done) => {
+            let traffic = format!("{TRAFFIC_SEPARATOR}{}", step.checked);
+            step.summary
+                .strip_suffix(&traffic)
+                .unwrap_or(&step.summary)
+                .to_owned()
+        }
         _ if step.nodes.is_empty() => "not completed".to_owned(),
-        _ => format!("not completed: {nodes}"),
+        _ => format!("not completed: {}", count_verified_nodes(step)),
     }
 }
 
-/// Returns the traffic table of a paused operation, once per step. The user needs its figures to
-/// decide whether to continue.
-pub(super) fn take_traffic_table(
-    view: &OperationView,
-    step_key: &str,
-    waits: &mut WaitThrottle,
-) -> Vec<String> {
-    let has_traffic = view
-        .new_traffic
-        .as_ref()
-        .is_some_and(|traffic| traffic.requests > 0);
-    let is_due = view.phase == Phase::Paused
-        && has_traffic
-        && waits.should_print(step_key, &Code::PAUSED, TRAFFIC_TABLE_KEY);
-    if !is_due {
-        return Vec::new();
-    }
-    render_traffic_table(view)
-        .lines()
-        .map(|line| format!("  {line}"))
-        .collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use kctl_shared::proto::v1::NodeStepView;
-
-    use super::*;
-
-    fn enable_operation(status: &str, waits: &[(Code, &str)]) -> OperationView {
-        let nodes = vec![NodeStepView {
-            node: "a".into(),
-            status: status.into(),
-            ..Default::default()
-        }];
-        let step = StepView {
-            name: "enable".into(),
-            wave: 1,
-            phase: "Running".into(),
-            nodes,
-            ..Default::default()
-        };
-        let wait = |(reason, node): &(Code, &str)| WaitingOn {
-            node: (*node).into(),
-            reason: reason.to_string(),
-            message: format!("it is {status}"),
-            since: None,
-        };
-        OperationView {
-            steps: vec![step],
-            waiting_on: waits.iter().map(wait).collect(),
-            ..Default::default()
+/// `others` wait for the same reason.
+fn describe_wait(wait: &WaitingOn, others: usize) -> String {
+    let WaitingOn {
+        node,
+        reason,
+        message,
+        ..
+    } = wait;
+    // An open websocket makes this wait endless, although nothing is broken.
+    let advice = match Code::parse(reason) {
+        Code::OLD_WORKERS => {
+            "\n  websockets and long requests keep workers alive: kctl explain OLD_WORKERS"
         }
-    }
-
-    #[test]
-    fn a_step_gets_one_line_when_it_ends() {
-        let mut lines = Lines::new(None);
-        for status in ["linking", "reloading", "verified"] {
-            let view = enable_operation(status, &[(Code::IN_PROGRESS, "a"), (Code::SCANNING, "a")]);
-            assert_eq!(lines.take_new_lines(&view), [""; 0]);
-        }
-
-        let mut view = enable_operation("verified", &[]);
-        let step = &mut view.steps[0];
-        step.phase = "Done".into();
-        step.summary = "1/1 node runs it".into();
-        step.finished_at.get_or_insert_default();
-        assert_eq!(
-            lines.take_new_lines(&view),
-            ["enable wave 1  1/1 node runs it"]
-        );
-        assert_eq!(lines.take_new_lines(&view), [""; 0]);
-    }
-
-    #[test]
-    fn a_watch_is_printed_at_once_and_again_when_it_is_extended() {
-        let mut lines = Lines::new(None);
-        for (reason, start, text, expected) in [
-            (Code::PROPAGATION, 1, "workers", "… it is workers"),
-            (Code::WATCHING_TRAFFIC, 1, "x and y", "… it is x and y"),
-            (Code::WATCHING_TRAFFIC, 1, "y", ""),
-            (Code::WATCHING_TRAFFIC, 2, "unusual", "… it is unusual"),
-            (Code::WATCHING_TRAFFIC, 3, "unusual", ""),
-        ] {
-            let mut view = enable_operation(text, &[(reason, "a")]);
-            view.waiting_on[0].since.get_or_insert_default().seconds = start;
-            assert_eq!(lines.take_new_lines(&view).concat(), expected);
-        }
-    }
-
-    #[test]
-    fn an_obstacle_is_printed_immediately_and_not_repeated() {
-        let mut lines = Lines::new(None);
-        let waits = [(Code::NODE_HELD, "a"), (Code::NODE_HELD, "b")];
-
-        assert_eq!(
-            lines.take_new_lines(&enable_operation("held", &waits)),
-            ["waiting on a NODE_HELD it is held (and 1 more node)"]
-        );
-        assert_eq!(
-            lines.take_new_lines(&enable_operation("still held", &waits)),
-            [""; 0]
-        );
-    }
-
-    #[test]
-    fn a_long_wait_for_old_workers_names_its_cause() {
-        let mut lines = Lines::new(Some(Duration::ZERO));
-        let view = enable_operation("draining", &[(Code::OLD_WORKERS, "a")]);
-
-        assert!(lines.take_new_lines(&view)[0].contains("websockets"));
-    }
-
-    #[test]
-    fn a_long_ordinary_wait_is_printed_once() {
-        // With a timeout of zero, every wait counts as long.
-        let mut lines = Lines::new(Some(Duration::ZERO));
-        let waits = [(Code::IN_PROGRESS, "a")];
-
-        assert_eq!(
-            lines.take_new_lines(&enable_operation("reloading", &waits)),
-            ["waiting on a IN_PROGRESS it is reloading"]
-        );
-        assert_eq!(
-            lines.take_new_lines(&enable_operation("proving", &waits)),
-            [""; 0]
-        );
-    }
+        code if is_ordinary(&code) => return format!("… {message}"),
+        _ => "",
+    };
+    let others = match others {
+        0 => String::new(),
+        more => format!(" (and {})", plural::count(more, "more node")),
+    };
+    let subject = format!("{node} {reason}");
+    format!(
+        "waiting on {} {message}{others}{advice}",
+        subject.trim_start()
+    )
 }

@@ -5,19 +5,20 @@
 //! restore a configuration (`refused` lists those). That fails the command too.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::evidence;
 use kctl_shared::operation::{NodeResult, Phase, StepKind};
-use kctl_shared::operation_log::step_title;
 use kctl_shared::proto::v1::{NodeStepView, OperationView};
 use kctl_shared::rehearsal_text;
+use kctl_shared::report::{Line, Mark, Report};
+use kctl_shared::suggestion::SuggestedCommand;
 
-use super::{HAS_SHOWN_FINDINGS, has_stopped};
+use super::{has_stopped, show_news};
 use crate::client::Client;
 use crate::fail::{CliError, Outcome};
+use crate::output::{detail, remember_changes, set_next_command, show_report};
 use crate::output::{group_by_key, note, plain_note};
 
 /// Applies [`ensure_succeeded`] to every operation; fails if one of them failed.
@@ -114,11 +115,10 @@ pub fn ensure_succeeded(client: &Client, view: &OperationView) -> Outcome {
         return Ok(());
     }
 
-    if let Some(line) = evidence::describe_rollback(view) {
-        note!("↺ {line}");
-    } else if let Some(line) = evidence::describe_migrations_left(view) {
-        note!("▲ {line}");
-    }
+    remember_changes([view]);
+    print_failures(view);
+    print_rejected_configs(view);
+
     let unproven = find_nodes_awaiting_start(view);
     for (node, step) in &unproven {
         note!("▲ {node}: {}", step.message);
@@ -126,9 +126,11 @@ pub fn ensure_succeeded(client: &Client, view: &OperationView) -> Outcome {
     for excuse in &view.excused {
         plain_note!("~ excused {}: {}", excuse.node, excuse.reason);
     }
-    print_failures(view);
-    print_rejected_configs(view);
-
+    if let Some(line) = evidence::describe_rollback(view) {
+        note!("↺ {line}");
+    } else if let Some(line) = evidence::describe_migrations_left(view) {
+        note!("▲ {line}");
+    }
     if view.partial && !view.refused.is_empty() {
         note!("▲ partial: everything was restored except the configuration named above.");
     } else if !unproven.is_empty() {
@@ -143,7 +145,13 @@ pub fn ensure_succeeded(client: &Client, view: &OperationView) -> Outcome {
     }
 
     print_leftover_files(client, view);
-    note!("  details: kctl operation status {}", view.id);
+    let details = match view.change {
+        0 => SuggestedCommand::new("operation status").arg(&view.id),
+        change => SuggestedCommand::new("history")
+            .arg(change)
+            .group(&view.group),
+    };
+    set_next_command(Some(format!("details: {details}")));
     Err(CliError::OperationFailed)
 }
 
@@ -161,82 +169,47 @@ fn find_nodes_awaiting_start(view: &OperationView) -> BTreeMap<&String, &NodeSte
     last_steps
 }
 
-/// An error that one or more nodes had in a step.
-#[derive(PartialEq)]
-struct StepFailure<'a> {
-    title: String,
-    code: &'a str,
-    message: &'a str,
-}
-
-/// Each distinct failure, with the nodes that had it.
-fn group_nodes_by_failure(view: &OperationView) -> Vec<(StepFailure<'_>, Vec<&String>)> {
-    let mut failures = Vec::new();
-    for step in &view.steps {
-        for node in step.nodes_with(NodeResult::Failed) {
-            // A failed rehearsal is no fault of the node that ran it. The operation's own error
-            // reports it.
-            if node.code != Code::REHEARSAL_FAILED {
-                let failure = StepFailure {
-                    title: step_title(step),
-                    code: &node.code,
-                    message: &node.message,
-                };
-                failures.push((failure, &node.node));
-            }
-        }
-    }
-    group_by_key(failures)
-}
-
 /// Prints each error once, although several nodes and the operation itself may have it.
 fn print_failures(view: &OperationView) {
-    let failures = group_nodes_by_failure(view);
-    for (failure, nodes) in &failures {
-        note!("✖ {}: {} failed", failure.title, join_names(nodes));
-        note!("    {}", failure.message);
-        note!("    {}", failure.code);
-    }
-
-    let Some(error) = &view.error else {
-        return;
-    };
-    let result = format!(
-        "✖ {} {} {}",
-        view.verb(),
-        view.plugins.join(" "),
-        view.phase.to_lowercase()
-    );
-    let repeats_node_failure = failures
+    let failed = view
+        .steps
         .iter()
-        .any(|(failure, _)| failure.code == error.code && error.message.ends_with(failure.message));
-    if repeats_node_failure {
-        note!("{result}");
-    } else {
-        note!(
-            "{result}: {} {}",
-            error.code,
-            omit_shown_findings(view, &error.message)
-        );
+        .flat_map(|step| step.nodes_with(NodeResult::Failed));
+    // A failed rehearsal is no fault of the node that ran it. The operation's own error reports it.
+    let faults = failed.filter(|node| node.code != Code::REHEARSAL_FAILED);
+    let failures = group_by_key(faults.map(|node| ((&node.code, &node.message), &node.node)));
+    let mut report = Report::default();
+    for ((code, message), nodes) in &failures {
+        let message = format!("{}: {message}", join_names(nodes));
+        report
+            .results
+            .push(Line::of_problem(Mark::Failure, &message, code));
     }
-    if error.code == Code::REHEARSAL_FAILED
-        && let Some(summary) = rehearsal_text::summarize(view)
-    {
-        note!("  {summary}");
-    }
-}
 
-/// Replaces the rehearsal's findings in `message`, if the progress output has printed them.
-fn omit_shown_findings(view: &OperationView, message: &str) -> String {
-    let mut message = message.to_owned();
-    if HAS_SHOWN_FINDINGS.load(Ordering::Relaxed)
-        && let Some(rehearsal) = &view.rehearsal
+    if let Some(error) = &view.error
+        && !failures
+            .iter()
+            .any(|((code, message), _)| **code == error.code && error.message.ends_with(*message))
     {
-        for difference in &rehearsal.differences {
-            message = message.replace(&difference.message, "see above");
+        let mut message = error.message.clone();
+        if let Some(rehearsal) = view
+            .rehearsal
+            .as_ref()
+            .filter(|_| error.code == Code::REHEARSAL_FAILED)
+        {
+            let findings = rehearsal_text::list_upgrade_findings(rehearsal, detail());
+            if view.batch.is_empty() {
+                show_news(findings.into());
+            }
+            for difference in &rehearsal.differences {
+                message = message.replace(&format!(": {}", difference.message), "");
+            }
         }
+        report
+            .results
+            .push(Line::of_problem(Mark::Failure, &message, &error.code));
     }
-    message
+    show_report(&report);
 }
 
 fn print_rejected_configs(view: &OperationView) {

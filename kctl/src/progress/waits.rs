@@ -1,119 +1,97 @@
 //! Decides when a command prints why it waits, so that a log gets no repeated lines.
 //!
-//! An *ordinary* wait is part of every healthy change, and is printed only after a long silence.
-//! Any other wait is an *obstacle*, such as a held node, and is printed at once. Each is printed
-//! once per `stage`, a text by which the caller names how far its work is.
-//!
-//! The waits of a [watch](super::watch) are ordinary, but printed at once.
+//! An *ordinary* wait is part of every healthy change. A terminal has it in its status line, and a
+//! log gets it only after a long silence. Any other wait is an *obstacle*, such as a held node, and
+//! is printed at once. Each is printed once per `stage`, a text by which the caller names how far
+//! its work is.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, IsTerminal as _};
-use std::time::Duration;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::WaitingOn;
-use tokio::time::Instant;
+use kctl_shared::report::Detail;
 
-use super::watch::{WatchLines, is_part_of_watch};
+use crate::cli::ProgressStyle;
+use crate::output::{detail, note, terminal};
 
 /// How long a log stays silent before it says which ordinary work is in progress.
 const MAX_SILENCE: Duration = Duration::from_secs(20);
 
+/// Whether steps that went well get lines of their own.
+pub(super) fn has_all_steps(style: ProgressStyle) -> bool {
+    style == ProgressStyle::Plain || (style == ProgressStyle::Auto && detail() == Detail::Full)
+}
+
 #[derive(Debug)]
 pub struct WaitThrottle {
+    style: ProgressStyle,
     max_silence: Duration,
     last_line_at: Instant,
-    printed_ordinary_waits: BTreeSet<WaitKey>,
-    /// Each with the name of its node.
-    printed_obstacles: BTreeSet<(WaitKey, String)>,
-    printed_messages: BTreeSet<(WaitKey, String)>,
-    watches: BTreeMap<WaitKey, WatchLines>,
-}
-
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct WaitKey {
-    stage: String,
-    reason: Code,
-}
-
-impl WaitKey {
-    fn new(stage: &str, reason: &Code) -> Self {
-        Self {
-            stage: stage.to_owned(),
-            reason: reason.clone(),
-        }
-    }
+    /// Stage, reason, and the node of an obstacle or the message of an ordinary wait.
+    printed: BTreeSet<(String, Code, String)>,
 }
 
 impl WaitThrottle {
     /// `timeout` is how long the command waits; it explains the wait before it gives up.
-    pub fn new(timeout: Option<Duration>) -> Self {
-        let max_silence = timeout.map_or(MAX_SILENCE, |timeout| MAX_SILENCE.min(timeout / 2));
+    pub fn new(style: ProgressStyle, timeout: Option<Duration>) -> Self {
         Self {
-            max_silence,
+            style,
+            max_silence: timeout.map_or(MAX_SILENCE, |timeout| MAX_SILENCE.min(timeout / 2)),
             last_line_at: Instant::now(),
-            printed_ordinary_waits: BTreeSet::new(),
-            printed_obstacles: BTreeSet::new(),
-            printed_messages: BTreeSet::new(),
-            watches: BTreeMap::new(),
+            printed: BTreeSet::new(),
         }
     }
 
-    /// For a command without progress bars: on a terminal, it prints ordinary waits at once too.
-    pub fn without_bars(timeout: Option<Duration>) -> Self {
-        let mut throttle = Self::new(timeout);
-        if io::stderr().is_terminal() {
-            throttle.max_silence = Duration::ZERO;
-        }
-        throttle
-    }
-
-    /// Notes that the command has printed progress.
     pub fn note_progress(&mut self) {
         self.last_line_at = Instant::now();
     }
 
-    /// Whether to print a wait now; if so, it counts as printed. An obstacle is printed for each
-    /// node.
-    pub fn should_print(&mut self, stage: &str, reason: &Code, node: &str) -> bool {
-        let key = WaitKey::new(stage, reason);
-        if !is_ordinary(reason) {
-            return self.printed_obstacles.insert((key, node.to_owned()));
+    /// Shows that ordinary work is in progress.
+    pub fn show_work(&mut self, message: &str) {
+        let wait = WaitingOn {
+            reason: Code::IN_PROGRESS.into(),
+            message: message.to_owned(),
+            ..WaitingOn::default()
+        };
+        self.show(&wait);
+    }
+
+    /// Shows the wait of a command that has a single stage.
+    pub fn show(&mut self, wait: &WaitingOn) {
+        if !matches!(self.style, ProgressStyle::Auto | ProgressStyle::Plain) {
+            return;
         }
-        if self.last_line_at.elapsed() < self.max_silence {
-            return false;
+        if self.should_print_update("", wait) {
+            note!("… {}", wait.message);
+        } else if self.style == ProgressStyle::Auto {
+            terminal::show_status(&wait.message);
         }
-        let is_new = self.printed_ordinary_waits.insert(key);
+    }
+
+    /// Whether to print a wait now; if so, it counts as printed.
+    pub(super) fn should_print_update(&mut self, stage: &str, wait: &WaitingOn) -> bool {
+        let reason = Code::parse(&wait.reason);
+        if !is_ordinary(&reason) {
+            return self
+                .printed
+                .insert((stage.to_owned(), reason, wait.node.clone()));
+        }
+
+        let is_watch = matches!(reason, Code::PROPAGATION | Code::WATCHING_TRAFFIC);
+        // The advice on old workers does not fit into the status line.
+        let is_in_status_line = self.style == ProgressStyle::Auto
+            && terminal::can_show_status()
+            && reason != Code::OLD_WORKERS;
+        let is_long = !is_in_status_line && self.last_line_at.elapsed() >= self.max_silence;
+        let is_due = is_long || (is_watch && has_all_steps(self.style));
+        // Digits may be a counter.
+        let message = wait.message.replace(|c: char| c.is_ascii_digit(), "");
+        let is_new = is_due && self.printed.insert((stage.to_owned(), reason, message));
         if is_new {
             self.note_progress();
         }
         is_new
-    }
-
-    /// Like [`Self::should_print`], but an ordinary wait is printed again if its message changes.
-    pub fn should_print_update(&mut self, stage: &str, wait: &WaitingOn) -> bool {
-        let reason = Code::parse(&wait.reason);
-        let key = WaitKey::new(stage, &reason);
-        if is_part_of_watch(wait) {
-            return self.watches.entry(key).or_default().should_print(wait);
-        }
-        if self.printed_ordinary_waits.contains(&key) {
-            let is_new_message = self.record_message(key, &wait.message);
-            // A new message of `IN_PROGRESS` is only progress, not a new reason to wait.
-            return is_new_message && reason != Code::IN_PROGRESS;
-        }
-
-        let is_due = self.should_print(stage, &reason, &wait.node);
-        if is_due {
-            self.record_message(key, &wait.message);
-        }
-        is_due
-    }
-
-    /// Returns whether the message is new. Digits do not count, because they may be a counter.
-    fn record_message(&mut self, key: WaitKey, message: &str) -> bool {
-        let without_digits = message.replace(|c: char| c.is_ascii_digit(), "");
-        self.printed_messages.insert((key, without_digits))
     }
 }
 

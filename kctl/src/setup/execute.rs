@@ -15,6 +15,7 @@ use super::machine::{self, write_error};
 use super::plan::{Account, Plan, Readers, Step};
 use super::service::{self, Daemon};
 use crate::fail::Outcome;
+use crate::output::plain_note;
 
 /// The steps that differ between members and nodes.
 pub trait Role {
@@ -104,8 +105,10 @@ pub(crate) async fn run(plan: &Plan, role: &impl Role, timeout: Duration) -> Out
         match (step, &spawned) {
             // These report their own result.
             (Step::LogIn | Step::PrepareKong, _) => {}
-            (Step::Spawn { .. }, Some(spawned)) => eprintln!("✔ {step} (process {})", spawned.id()),
-            _ => eprintln!("✔ {step}"),
+            (Step::Spawn { .. }, Some(spawned)) => {
+                plain_note!("✔ {step} (process {})", spawned.id())
+            }
+            _ => plain_note!("✔ {step}"),
         }
     }
     Ok(())

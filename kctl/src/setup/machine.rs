@@ -14,6 +14,7 @@ use kctl_shared::fault::Fault;
 use super::files::{self, LOCAL_BIN, Service, USER};
 use super::plan::{Executable, Machine, Unit};
 use crate::fail::Outcome;
+use crate::output::plain_note;
 
 const SERVICES: [Service; 3] = [Service::Member, Service::Agent, Service::Gate];
 /// A root shell from `su` or cron may lack these in its PATH.
@@ -45,7 +46,7 @@ pub fn lock_as_root(dry_run: bool) -> Outcome<Option<File>> {
         .open(path)
         .map_err(|e| write_error(path, &e))?;
     if lock.try_lock().is_err() {
-        eprintln!("… waiting for another kctl init on this machine");
+        plain_note!("… waiting for another kctl init on this machine");
         lock.lock()?;
     }
     Ok(Some(lock))

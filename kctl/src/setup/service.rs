@@ -16,6 +16,7 @@ use kctl_shared::runtime::Poller;
 use super::files::Service;
 use super::machine::{self, write_error};
 use crate::fail::{CliError, Outcome};
+use crate::output::plain_note;
 
 /// The pause between two looks at a daemon.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -98,14 +99,14 @@ impl Daemon {
             return Err(fault.into());
         }
 
-        lines.iter().for_each(|line| eprintln!("  {line}"));
+        lines.iter().for_each(|line| plain_note!("  {line}"));
         if has_exited {
             let fault = Fault::new(Code::SETUP_FAILED, format!("{program} exited"));
             return Err(fault
                 .hint(format!("read its log, then run this command again: {log}"))
                 .into());
         }
-        eprintln!("{program} keeps trying; to wait again, repeat this command. Its log: {log}");
+        plain_note!("{program} keeps trying; to wait again, repeat this command. Its log: {log}");
         Err(CliError::Unfinished)
     }
 

@@ -21,7 +21,8 @@ mod resolve;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::word_enum;
+pub use kctl_shared::change::Action;
+
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -105,16 +106,6 @@ pub struct Change {
     /// refers to have only names there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub body: Option<PackedJson>,
-}
-
-word_enum! {
-    #[derive(PartialOrd, Ord, Hash, Serialize, Deserialize)]
-    #[serde(rename_all = "snake_case")]
-    pub enum Action {
-        Delete = "delete",
-        Create = "create",
-        Update = "update",
-    }
 }
 
 /// Finds the changes that give Kong the wanted entries. The order of the entries does not matter.

@@ -11,6 +11,7 @@ use crate::codes::Code;
 use crate::operation::StepKind;
 use crate::plural;
 use crate::proto::v1::{EntityView, RemovePreview};
+use crate::report::{Line, Mark};
 
 /// How many `kubectl` commands are listed; the rest are counted.
 const MAX_COMMANDS: usize = 10;
@@ -20,6 +21,34 @@ const INDENTED_LINE: &str = "\n             ";
 /// The plan of a removal, which the user sees before confirming it.
 pub fn describe_removal(preview: &RemovePreview) -> String {
     describe_removal_until(preview, StepKind::Purge.as_str())
+}
+
+/// The plan in one line. It has details only if the removal needs more than kctl's usual steps.
+pub fn summarize_removal(full_preview: &RemovePreview) -> Line {
+    let preview = &deduplicate(full_preview);
+    let RemovePreview {
+        plugin,
+        version,
+        entities,
+        ..
+    } = preview;
+    let are_all_named = lists_all_uses(preview) && count_global(entities) == 0;
+    let text = if are_all_named && (1..=MAX_NAMED).contains(&entities.len()) {
+        let uses: Vec<_> = entities
+            .iter()
+            .map(|entity| entity.attached_to.join(" with "))
+            .collect();
+        format!("{plugin} {version}, used by {}", uses.join(", "))
+    } else {
+        format!("{plugin} {version} {}", describe_uses(preview))
+    };
+    let needs_user = describe_deletion_by_user(&full_preview.entities, true).is_some();
+    let line = Line::new(Mark::Remove, text);
+    if !needs_user && preview.orderings.is_empty() && preview.unknown.is_none() {
+        return line;
+    }
+    let detach = describe_orderings(preview) + &describe_detach(preview, &full_preview.entities);
+    line.with_details(format!("kctl will {detach}").lines().map(str::trim))
 }
 
 /// Like [`describe_removal`], for a removal that may pause after `last_step`.

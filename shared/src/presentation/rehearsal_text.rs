@@ -22,10 +22,8 @@ use crate::rehearsal::{DifferenceKind, RehearsalReport, Severity};
 use crate::spec::Failure;
 
 pub use self::change::{describe_rehearsed_change, is_among, summarize_change};
-pub use self::findings::{Finding, PROMPT, list_findings, list_findings_of};
-pub use self::summary::{
-    describe_joint_outcome, describe_outcome, describe_warnings, qualify_success, summarize,
-};
+pub use self::findings::{PROMPT, list_findings, list_upgrade_findings};
+pub use self::summary::{describe_outcome, describe_warnings, qualify_success, summarize};
 
 /// The failure with which the report stops the upgrade, if it does.
 pub fn describe_failure(plugin: &PluginName, report: &RehearsalReport) -> Option<Failure> {

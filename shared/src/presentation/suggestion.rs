@@ -8,7 +8,8 @@ mod notation;
 
 use std::fmt::{self, Display};
 
-pub use notation::{Mention, find_commands, shorten};
+use crate::proto::v1::OperationView;
+pub use notation::{Mention, before_commands, find_commands, shorten};
 
 /// The top-level commands that need a second word, as in `plugin install`.
 const COMMANDS_WITH_VERB: [&str; 9] = [
@@ -173,4 +174,37 @@ impl From<SuggestedCommand> for String {
     fn from(command: SuggestedCommand) -> Self {
         command.to_string()
     }
+}
+
+/// Rewrites the commands in `text` that name the operation, so that they name its change. The
+/// members' own texts keep the operation's id, because scripts read them.
+pub fn use_change_number(text: &str, operation: &OperationView) -> String {
+    let mut text = text.to_owned();
+    if operation.change == 0 {
+        return text;
+    }
+    let mentions = find_commands(&text).filter(|mention| !mention.is_quoted);
+    let commands: Vec<_> = mentions
+        .filter_map(|mention| Some((mention.parse()?, mention.range)))
+        .collect();
+    for (mut command, range) in commands.into_iter().rev() {
+        let is_id = |word: &str| word == operation.id || word == operation.batch;
+        let words = command
+            .arguments
+            .iter_mut()
+            .chain(&mut command.arguments_after_target);
+        let Some(id) = words
+            .filter(|word| !word.is_empty())
+            .find(|word| is_id(word))
+        else {
+            continue;
+        };
+
+        *id = operation.change.to_string();
+        if command.subcommand == "operation abort" {
+            command.subcommand = "undo".to_owned();
+        }
+        text.replace_range(range, &command.group(&operation.group).to_string());
+    }
+    text
 }

@@ -64,9 +64,27 @@ word_enum! {
     }
 }
 
+word_enum! {
+    /// What a change does to a plugin configuration.
+    #[derive(PartialOrd, Ord, Hash, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum Action {
+        Delete = "delete",
+        Create = "create",
+        Update = "update",
+    }
+}
+
 impl ChangeView {
     pub fn is_running(&self) -> bool {
         self.outcome == ChangeOutcome::Running
+    }
+
+    /// The author without the id of the token. Authors are stored as `NAME (ID)`.
+    pub fn author_name(&self) -> &str {
+        self.author
+            .rsplit_once(" (")
+            .map_or(&self.author, |(name, _)| name)
     }
 
     /// One line for each release and configuration of all steps.

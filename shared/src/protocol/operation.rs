@@ -9,6 +9,7 @@ use std::cmp::Ordering;
 
 use serde::{Deserialize, Serialize};
 
+use crate::codes::Code;
 use crate::proto::v1::{NodeStepView, OperationView, RevisionView, StatusView, StepView};
 use crate::{version, word_enum};
 
@@ -144,6 +145,20 @@ impl OperationView {
     /// Whether it succeeded, but without some nodes or configurations.
     pub fn succeeded_in_part(&self) -> bool {
         self.phase == Phase::Succeeded && (self.partial || !self.refused.is_empty())
+    }
+
+    /// The step at which a person has aborted is stored as failed, although nothing failed in it.
+    pub fn name_phase_of<'a>(&self, step: &'a StepView) -> &'a str {
+        let is_aborted = self
+            .error
+            .as_ref()
+            .is_some_and(|error| error.code == Code::ABORTED);
+        let has_failed_node = step.nodes_with(NodeResult::Failed).next().is_some();
+        if step.phase == StepPhase::Failed && is_aborted && !has_failed_node {
+            Phase::Aborted.as_str()
+        } else {
+            &step.phase
+        }
     }
 
     pub fn steps_of(&self, kind: StepKind) -> impl Iterator<Item = &StepView> {

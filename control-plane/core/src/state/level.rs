@@ -88,6 +88,11 @@ impl Command {
             },
 
             // These use a field or variant that is newer than the command itself.
+            Self::ConcludeWatch { outcome, .. } if outcome.traffic_notes.is_some() => Level::SEVEN,
+            Self::AdvanceCursor {
+                traffic_notes: Some(_),
+                ..
+            } => Level::SEVEN,
             Self::ConcludeWatch { outcome, .. } if outcome.denials.is_some() => Level::SIX,
             Self::FinishOperation { unserved, .. } if !unserved.is_empty() => Level::FIVE,
             Self::AdvanceCursor {

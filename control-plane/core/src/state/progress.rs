@@ -29,7 +29,7 @@ use super::model::ClusterState;
 use super::operation::{NodeStep, Operation, Phase, RETRY_MS, Step, StepPhase, Verdict};
 use super::{batch, entities};
 
-pub(super) use barrier::advance;
+pub(super) use barrier::{CheckedTraffic, advance};
 pub(super) use rerouting::reroute;
 
 /// Allows `nodes` to act in the current step, by giving them a grant.

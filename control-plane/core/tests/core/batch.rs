@@ -223,6 +223,7 @@ impl RunningBatch {
             summary: String::new(),
             scanned: None,
             checked: None,
+            traffic_notes: None,
         })
     }
 

@@ -86,6 +86,7 @@ fn pass_barrier(world: &World, step: usize, scan_grant: Grant) -> Command {
         summary: String::new(),
         scanned: Some(scan_grant),
         checked: None,
+        traffic_notes: None,
     }
 }
 

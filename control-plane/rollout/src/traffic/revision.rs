@@ -41,7 +41,7 @@ use crate::waiting::WaitingOn;
 /// began at most this long before `written_at`.
 const MAX_WRITING_MS: u64 = 30_000;
 /// The figures of a superseded revision include the effects of the next.
-const SUPERSEDED_NOTE: &str = " (a newer revision came during the watch)";
+const SUPERSEDED_NOTE: &str = "a newer revision came during the watch";
 
 /// Whether a watch goes on, and why, or how it has ended.
 pub(crate) enum Progress {
@@ -210,7 +210,7 @@ impl<'a> OpenWatch<'a> {
             .iter()
             .find_map(|node| denials::find(node, &self.key, record))?;
         if self.superseded_at.is_some() {
-            found.figures += SUPERSEDED_NOTE;
+            found.figures += &format!(" ({SUPERSEDED_NOTE})");
         }
         Some(found)
     }
@@ -239,25 +239,26 @@ impl<'a> OpenWatch<'a> {
     /// Builds the outcome of a watch that found no reason to undo the revision.
     fn conclude(&self, nodes: &[JudgedNode<'_>]) -> WatchOutcome {
         let mut description = match self.check {
-            TrafficCheck::Off => summary::UNCHECKED.to_owned(),
+            TrafficCheck::Off => summary::TrafficSummary::unchecked(summary::UNCHECKED),
             TrafficCheck::Report | TrafficCheck::Enforce => {
                 summary::describe_group_change(self.state, self.fleet, self.group, nodes)
             }
         };
         if self.superseded_at.is_some() {
-            description += SUPERSEDED_NOTE;
+            description.qualify(SUPERSEDED_NOTE);
         }
         if let Some(outage) = self.find_outage()
             && let Some(node) = outage.node
         {
-            description += &format!("; not checked on {node}: {}", outage.message);
+            description.add_gaps([format!("not checked on {node}: {}", outage.message)]);
         }
         let is_worse = nodes
             .iter()
             .flat_map(|node| &node.findings)
             .any(Finding::is_clear);
         WatchOutcome {
-            checked: description,
+            checked: description.to_sentence(),
+            traffic_notes: description.into_notes(self.state),
             is_worse,
             ..WatchOutcome::default()
         }

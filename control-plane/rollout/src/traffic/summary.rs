@@ -7,6 +7,8 @@
 //! The cluster's *feature level* says what its oldest member understands. From level 4, the traffic
 //! of removals is checked. From level 5, the sentence is also stored in `Step::checked`.
 
+mod chart;
+mod clauses;
 mod findings;
 mod measurements;
 mod protocols;
@@ -22,6 +24,7 @@ use kctl_shared::level::Level;
 use kctl_shared::name::GroupName;
 use kctl_shared::plural::count;
 use kctl_shared::timeline::Counts;
+use kctl_shared::traffic_notes::TrafficNotes;
 
 use super::judged_node::JudgedNode;
 use super::node_traffic::NodeTraffic;
@@ -31,14 +34,14 @@ use super::verdict::finding::Harm;
 use crate::fleet::Fleet;
 use crate::older_releases;
 use crate::round::PlanningRound;
+pub(crate) use clauses::TrafficSummary;
 use findings::Exposure;
 use measurements::{
-    UnreadableLog, describe_measurements, describe_unknown_routes, describe_unmeasured,
+    UnreadableLog, add_measurements, describe_unknown_routes, describe_unmeasured,
     describe_unreadable_logs,
 };
-use routes::RouteCoverage;
+use routes::{Baseline, RouteCoverage};
 
-const NO_LUA_ERRORS: &str = "no Lua errors";
 pub(super) const UNCHECKED: &str = "not checked (--no-traffic-check)";
 pub const OLDER_MEMBER: &str = "not checked (a member runs an older kctl)";
 
@@ -52,6 +55,17 @@ pub fn latest(operation: &Operation) -> &str {
         .unwrap_or_default()
 }
 
+/// The notes of the latest wave. A rollback has none: its sentence is short, and all of it matters.
+pub fn latest_notes(operation: &Operation) -> Option<&TrafficNotes> {
+    let step = operation
+        .steps
+        .iter()
+        .rfind(|step| of_step(step).is_some())?;
+    step.traffic_notes
+        .as_deref()
+        .filter(|_| step.kind != StepKind::Restore)
+}
+
 /// The sentence of a finished step, if it has one. Below level 5, only its summary has it.
 pub fn of_step(step: &Step) -> Option<&str> {
     step.checked
@@ -60,30 +74,33 @@ pub fn of_step(step: &Step) -> Option<&str> {
 }
 
 /// Words the sentence for `step`, if its kind has one.
-pub(crate) fn describe_step(round: &PlanningRound<'_>, step: &Step) -> Option<String> {
+pub(crate) fn describe_step(round: &PlanningRound<'_>, step: &Step) -> Option<TrafficSummary> {
     match step.kind {
         StepKind::Enable => Some(watches::describe_release(round, step)),
         StepKind::Disable => Some(describe_removal(round)),
         // The rollback of a removal has no new release whose harm could be described.
         StepKind::Restore if round.operation.kind != OperationKind::Remove => {
-            describe_rollback(round)
+            Some(TrafficSummary {
+                clauses: vec![describe_rollback(round)?],
+                ..TrafficSummary::default()
+            })
         }
         _ => None,
     }
 }
 
-fn describe_removal(round: &PlanningRound<'_>) -> String {
+fn describe_removal(round: &PlanningRound<'_>) -> TrafficSummary {
     match removal::watched_since(round.operation) {
         Some(changed_at) => {
             let nodes = removal::judge_nodes(round, changed_at);
             describe_group_change(round.state, round.fleet, &round.operation.group, &nodes)
         }
         None if round.operation.policy.purpose.goes_back() => {
-            "not checked (the removal is a rescue)".to_owned()
+            TrafficSummary::unchecked("not checked (the removal is a rescue)")
         }
         // The traffic was not watched: either the cluster cannot do so, or the user declined.
-        None if round.state.feature_level < Level::FOUR => OLDER_MEMBER.to_owned(),
-        None => UNCHECKED.to_owned(),
+        None if round.state.feature_level < Level::FOUR => TrafficSummary::unchecked(OLDER_MEMBER),
+        None => TrafficSummary::unchecked(UNCHECKED),
     }
 }
 
@@ -94,7 +111,7 @@ pub(super) fn describe_group_change(
     fleet: &Fleet,
     group: &GroupName,
     nodes: &[JudgedNode<'_>],
-) -> String {
+) -> TrafficSummary {
     let total: Counts = nodes
         .iter()
         .map(|node| node.traffic.history.since(node.changed_at))
@@ -110,47 +127,43 @@ pub(super) fn describe_group_change(
         .collect();
 
     let routes = RouteCoverage::collect(state, nodes);
-    let mut clauses = match &routes {
+    let mut summary = TrafficSummary::default();
+    match &routes {
         // Without any request, "no traffic seen" below says this already.
         Some(routes) if routes.is_unvisited() && total.requests > 0 => {
-            vec![format!("no request seen on {}", routes.name_routes())]
+            summary.add_gaps([format!("no request seen on {}", routes.name_routes())]);
         }
-        Some(routes) => routes.describe_requests(),
-        None => Vec::new(),
-    };
-    let requests = describe_all_requests(total.requests, &clauses);
+        Some(routes) => routes.add_requests(&mut summary, Baseline::Usual),
+        None => {}
+    }
+
     let has_readable_log = unreadable_logs.len() < nodes.len();
     let has_busy_node = nodes.iter().any(|node| node.traffic.report.busy);
-    clauses.push(match total.lua_errors {
+    let requests = summary.count_all_requests(total.requests);
+    match total.lua_errors {
         0 if total.requests == 0 && has_busy_node => {
-            "the watch ended before the next request".to_owned()
+            summary.add_gaps(["the watch ended before the next request".to_owned()]);
         }
-        0 if total.requests == 0 => protocols::describe_silence(nodes).to_owned(),
+        0 if total.requests == 0 => summary.add_gaps([protocols::describe_silence(nodes).into()]),
         // Without a readable error log, a count of 0 does not show that there were no errors.
-        0 if !has_readable_log => requests,
-        0 => format!("{requests}, {NO_LUA_ERRORS}"),
-        errors => format!("{requests}, {}", count(errors, "uncaught error")),
-    });
+        0 if !has_readable_log => summary.clauses.push(requests),
+        0 => summary.add_absence_of_errors(&requests),
+        errors => {
+            summary.add_warnings([format!("{requests}, {}", count(errors, "uncaught error"))])
+        }
+    }
+
     let exposure = routes
         .as_ref()
         .map_or(Exposure::Unknown, RouteCoverage::measure_exposure);
-    clauses.extend(describe_measurements(nodes, exposure));
-    clauses.extend(describe_unknown_routes(nodes));
-    clauses.extend(describe_unreadable_logs(&unreadable_logs));
-    clauses.extend(describe_unmeasured(&unmeasured_nodes));
-    clauses.extend(routes.and_then(|routes| routes.describe_later_watch(state)));
-    clauses.join("; ")
-}
-
-/// Words the requests of whole nodes: "250 requests". After clauses about the requests on some
-/// routes, it is "250 requests in all".
-fn describe_all_requests(requests: u64, route_clauses: &[String]) -> String {
-    let scope = if route_clauses.is_empty() {
-        ""
-    } else {
-        " in all"
-    };
-    format!("{}{scope}", count(requests, "request"))
+    add_measurements(&mut summary, nodes, exposure);
+    summary.add_gaps(describe_unknown_routes(nodes));
+    summary.add_gaps(describe_unreadable_logs(&unreadable_logs));
+    summary.add_gaps(describe_unmeasured(&unmeasured_nodes));
+    if let Some(routes) = routes {
+        routes.add_later_watch(&mut summary, state);
+    }
+    summary
 }
 
 /// Describes what clients got until a harmful release was rolled back, such as "88 errors in 4.4 s

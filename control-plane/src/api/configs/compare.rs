@@ -103,6 +103,7 @@ impl ComparedRequest {
             },
             traffic_warnings: Vec::new(),
             log_note: String::new(),
+            declarative: false,
             rehearsal: rehearsal.map(RehearsalResult::view),
             warnings: self
                 .former_harm
@@ -158,6 +159,8 @@ impl Api {
             ))
         });
         view.warnings.extend(coming_writes.unwrap_or_default());
+        let storage = self.check_group(&compared.group, &BTreeSet::new());
+        view.declarative = storage.is_ok_and(|storage| storage.is_read_only || storage.is_in_files);
         view
     }
 

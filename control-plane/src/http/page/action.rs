@@ -25,9 +25,9 @@ use serde::Deserialize;
 use super::PageRequest;
 use super::advice::Advice;
 use super::badge::StateBadge;
-use super::change_steps::ChangeSteps;
 use super::evidence::Evidence;
 use super::frame::{Content, static_page};
+use super::report::ReportCard;
 use crate::http::errors::{fault_response, status_of, wants_html};
 use crate::http::viewer::check_csrf_token;
 
@@ -68,7 +68,7 @@ pub(super) struct Preview {
     /// The operation as it would be afterwards.
     plan: Option<OperationView>,
     /// The steps of an undo of a whole change.
-    steps: Option<ChangeSteps>,
+    report: ReportCard,
     warnings: Vec<String>,
     /// The same change in a terminal.
     command: String,

@@ -50,23 +50,6 @@ impl Advice {
         }
         self
     }
-
-    pub fn has_commands(&self) -> bool {
-        // The last part is always the text after all commands.
-        self.parts.len() > 1
-    }
-}
-
-/// `text` up to the clause that has its first command. Returns all of `text` if it has no command,
-/// or has one in its first clause.
-pub(super) fn before_commands(text: &str) -> &str {
-    let Some(command) = find_commands(text).next() else {
-        return text;
-    };
-    match text[..command.range.start].rsplit_once("; ") {
-        Some((earlier_clauses, _)) => earlier_clauses,
-        None => text,
-    }
 }
 
 #[cfg(test)]

@@ -8,10 +8,13 @@ use askama::Template;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{AttentionView, StatusView};
+use kctl_shared::report::Line;
+use kctl_shared::report::status::{Cause, list_causes};
 use kctl_shared::suggestion;
+use kctl_shared::suggestion::SuggestedCommand;
 
-use super::advice::{Advice, before_commands};
-use super::badge::{StateBadge, Tone};
+use super::advice::Advice;
+use super::badge::StateBadge;
 use super::code::CodeLink;
 use super::frame::{Content, clip};
 use super::link::Buttons;
@@ -38,6 +41,8 @@ struct Row<'a> {
     badge: StateBadge<'a>,
     nodes: Vec<&'a str>,
     message: Advice,
+    /// The other problems with the same cause.
+    symptoms: Vec<Line>,
     fix: Option<Advice>,
     /// The command names only the first nodes.
     is_fix_truncated: bool,
@@ -51,24 +56,19 @@ struct Row<'a> {
 impl<'a> Attention<'a> {
     pub fn new(
         problems: impl IntoIterator<Item = &'a AttentionView>,
-        request: &PageRequest,
+        request: &'a PageRequest,
     ) -> Self {
-        let configured = request.configured_plugins();
-        Self {
-            rows: problems
-                .into_iter()
-                .map(|problem| Row::new(problem, &configured, request))
-                .collect(),
-        }
+        Self::of_causes(&list_causes(problems, &request.view.operations), request)
     }
 
-    /// Drops the suggested commands from the messages about waiting operations. The overview shows
-    /// these commands beside each operation already.
-    pub fn without_operation_commands(mut self) -> Self {
-        for row in self.rows.iter_mut().filter(|row| row.operation.is_some()) {
-            row.message = Advice::new(&clip(before_commands(&row.problem.message)));
+    pub fn of_causes(causes: &[Cause<'a>], request: &PageRequest) -> Self {
+        let configured = request.configured_plugins();
+        Self {
+            rows: causes
+                .iter()
+                .map(|cause| Row::new(cause, &configured, request))
+                .collect(),
         }
-        self
     }
 
     pub fn is_empty(&self) -> bool {
@@ -84,34 +84,27 @@ impl<'a> Row<'a> {
         self.problem.code != Code::START_FAILED
     }
 
-    fn new(
-        problem: &'a AttentionView,
-        configured: &[ConfiguredPlugin],
-        request: &PageRequest,
-    ) -> Self {
-        let operation =
-            (problem.code == Code::OPERATION_WAITING).then(|| link::operation(&problem.subject));
-        let message = Advice::new(&clip(&problem.message));
-
-        // The reason why an operation waits may name its commands itself.
-        let is_fix_in_message = operation.is_some() && message.has_commands();
-        let short_fix = suggestion::shorten(&problem.fix, MAX_FIX_BYTES);
-        let fix = if short_fix.is_empty() || is_fix_in_message {
-            None
-        } else {
-            Some(short_fix)
+    fn new(cause: &Cause<'a>, configured: &[ConfiguredPlugin], request: &PageRequest) -> Self {
+        let problem = cause.problem;
+        let advise = |text: &str| match cause.operation {
+            Some(operation) => Advice::new(&suggestion::use_change_number(text, operation)),
+            None => Advice::new(text),
         };
-
+        let fix = cause
+            .fix()
+            .map(|fix| suggestion::shorten(fix, MAX_FIX_BYTES));
         Self {
             problem,
             badge: severity_badge(problem),
             nodes: first_nodes(problem),
-            message,
+            message: advise(&clip(&problem.message)),
+            symptoms: cause.describe_symptoms(),
             is_fix_truncated: fix.is_some_and(|fix| fix.len() < problem.fix.len()),
-            fix: fix.map(Advice::new),
-            operation,
+            fix: fix.map(advise),
+            operation: (problem.code == Code::OPERATION_WAITING)
+                .then(|| link::operation(&problem.subject)),
             subjects: link_subjects(problem, configured, request),
-            buttons: choose_buttons(problem, request),
+            buttons: choose_buttons(cause, request),
         }
     }
 }
@@ -173,8 +166,18 @@ fn link_subjects(
     links
 }
 
-fn choose_buttons(problem: &AttentionView, request: &PageRequest) -> Buttons {
+fn choose_buttons(cause: &Cause<'_>, request: &PageRequest) -> Buttons {
+    let problem = cause.problem;
     let mut buttons = Vec::new();
+    if let Some(operation) = cause.operation.filter(|_| problem.is_error())
+        && problem.fix
+            == SuggestedCommand::new("operation abort")
+                .arg(&operation.id)
+                .to_string()
+        && request.viewer.may_change(&operation.group)
+    {
+        buttons.push(("abort", format!("{}/abort", link::operation(&operation.id))));
+    }
     if let Some(undo) = &problem.undo
         && request.viewer.may_change(&undo.group)
     {
@@ -199,27 +202,11 @@ pub(super) fn first_nodes(problem: &AttentionView) -> Vec<&str> {
 
 /// A badge with the colour and symbol of the problem's severity.
 pub(super) fn problem_badge<'a>(problem: &AttentionView, text: &'a str) -> StateBadge<'a> {
-    let (tone, symbol) = if problem.is_error() {
-        (Tone::Bad, "✖")
-    } else {
-        (Tone::Warn, "▲")
-    };
-    StateBadge { tone, symbol, text }
+    StateBadge::marked(problem.mark(), text)
 }
 
 pub(super) fn severity_badge(problem: &AttentionView) -> StateBadge<'_> {
     problem_badge(problem, &problem.severity)
-}
-
-/// Selects at most `limit` problems. The first problem of each code comes before any repetition, so
-/// that one frequent code does not crowd out the others.
-pub(super) fn select_problems(view: &StatusView, limit: usize) -> Vec<&AttentionView> {
-    let mut codes = BTreeSet::new();
-    let (first, repeated): (Vec<_>, Vec<_>) = view
-        .attention
-        .iter()
-        .partition(|problem| codes.insert(&problem.code));
-    first.into_iter().chain(repeated).take(limit).collect()
 }
 
 #[derive(Template)]

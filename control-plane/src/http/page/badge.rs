@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use askama::Template;
+use kctl_shared::report::Mark;
 pub(super) use kctl_shared::word::Tone;
 
 #[derive(Clone, Copy, Debug, Template)]
@@ -17,6 +18,14 @@ impl<'a> StateBadge<'a> {
     pub fn new(text: &'a str) -> Self {
         let (tone, symbol) = kctl_shared::word::mark(text);
         Self { tone, symbol, text }
+    }
+
+    pub fn marked(mark: Mark, text: &'a str) -> Self {
+        Self {
+            tone: mark.tone(),
+            symbol: mark.as_str(),
+            text,
+        }
     }
 }
 

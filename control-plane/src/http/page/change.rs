@@ -10,19 +10,27 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1::{ChangeDetails, ChangeView, GetChangeRequest};
+use kctl_shared::proto::v1::{ConfigHistoryRequest, ConfigHistoryResponse, ConfigRevisionView};
+use kctl_shared::rehearsal_text::list_upgrade_findings;
+use kctl_shared::report::change::{Achievement, is_blamed};
+use kctl_shared::report::{Detail, Report, merge_lines};
 use kctl_shared::suggestion::SuggestedCommand;
 
 use super::PageRequest;
 use super::advice::Advice;
 use super::attention::Attention;
 use super::badge::StateBadge;
+use super::badge::Tone;
 use super::change_steps::ChangeSteps;
+use super::chart::Chart;
 use super::code::CodeLink;
+use super::evidence::AnswerChart;
 use super::frame::{Content, Page};
-use super::history::{change_title, is_blamed, outcome_badge, undo_button};
+use super::history::{change_title, outcome_badge, undo_button};
 use super::link::{self, Buttons};
 use super::moment::Moment;
 use super::operation::OperationCard;
+use super::report::ReportCard;
 use super::request::Cached;
 
 /// Most problems, and most running operations, that get a card.
@@ -59,6 +67,7 @@ impl ChangeId {
 pub(super) struct Change {
     /// Keyed by this member's view of the change.
     details: Cached<Option<ChangeView>, ChangeDetails>,
+    revisions: Cached<ChangeView, ConfigHistoryResponse>,
 }
 
 #[derive(Template)]
@@ -69,6 +78,11 @@ struct ChangePage<'a> {
     buttons: Buttons,
     problems: Attention<'a>,
     running: Vec<OperationCard<'a>>,
+    /// What the command has printed.
+    report: ReportCard,
+    charts: Vec<AnswerChart>,
+    /// Of uncaught errors, which may begin after the watch.
+    error_charts: Vec<Chart<'a>>,
     steps: ChangeSteps,
     /// Why the values of its configurations are not shown.
     values_fault: Option<&'a Fault>,
@@ -95,7 +109,20 @@ impl Page for Change {
             .or_else(|| details.as_ref().ok()?.change.clone())
             .ok_or_else(|| changes::not_found(&group, number))?;
 
-        let page = ChangePage::new(&change, details, request);
+        let mut revisions = Vec::new();
+        if details.is_ok() && change.steps.iter().any(|step| step.revision > 0) {
+            let mut client = request.config_client();
+            let call = client.history(ConfigHistoryRequest {
+                group: group.to_string(),
+            });
+            let history = self.revisions.get(change.clone(), call).await;
+            let all = history.iter().flat_map(|history| &history.revisions);
+            revisions.extend(
+                all.filter(|view| change.steps.iter().any(|step| step.revision == view.number))
+                    .cloned(),
+            );
+        }
+        let page = ChangePage::new(&change, details, revisions, request);
         let title = format!(
             "{} {}, {}",
             page.badge.symbol,
@@ -110,6 +137,7 @@ impl<'a> ChangePage<'a> {
     fn new(
         change: &'a ChangeView,
         details: &'a Result<ChangeDetails, Fault>,
+        revisions: Vec<ConfigRevisionView>,
         request: &'a PageRequest,
     ) -> Self {
         let problems = request
@@ -124,7 +152,32 @@ impl<'a> ChangePage<'a> {
         let command = SuggestedCommand::new("history")
             .arg(change.id)
             .group(&change.group);
+        let operations = || {
+            step_details
+                .iter()
+                .flat_map(|step| &step.operations)
+                .flat_map(|answer| &answer.operation)
+        };
+        let done = Achievement {
+            operations: operations().cloned().collect(),
+            revisions,
+            configs: step_details
+                .iter()
+                .flat_map(|step| step.configs.clone())
+                .collect(),
+            ..Achievement::default()
+        };
         Self {
+            // A ✔ would contradict a problem that blames the change.
+            report: ReportCard(report_result(
+                &done,
+                outcome_badge(change, request).tone == Tone::Good,
+            )),
+            charts: draw_charts(&done),
+            error_charts: operations()
+                .take(MAX_CARDS)
+                .filter_map(|operation| Chart::new(operation, request))
+                .collect(),
             change,
             badge: outcome_badge(change, request),
             buttons: undo_button(change, request),
@@ -146,4 +199,41 @@ impl<'a> ChangePage<'a> {
             command: Advice::new(&command.to_string()),
         }
     }
+}
+
+/// The findings of the rehearsals, and for a change that has succeeded its result.
+fn report_result(done: &Achievement, has_succeeded: bool) -> Report {
+    let findings = done.operations.iter().flat_map(|view| {
+        let own = view
+            .rehearsal
+            .iter()
+            .flat_map(|rehearsal| list_upgrade_findings(rehearsal, Detail::Brief));
+        own.map(|line| (line, view.plugins.join(" ")))
+    });
+    let mut report = Report::from(merge_lines(findings, done.operations.len()));
+    let has_parts = !done.operations.is_empty() || !done.revisions.is_empty();
+    if has_parts && has_succeeded {
+        let result = done.to_report(Detail::Brief);
+        report.lines.extend(result.lines);
+        report.results = result.results;
+    }
+    report
+}
+
+fn draw_charts(done: &Achievement) -> Vec<AnswerChart> {
+    let of_operations = done
+        .operations
+        .iter()
+        .map(|view| (view.plugins.join(" "), &view.traffic_notes));
+    let of_revisions = done
+        .revisions
+        .iter()
+        .map(|view| ("the configurations".to_owned(), &view.traffic_notes));
+    of_operations
+        .chain(of_revisions)
+        .filter_map(|(name, notes)| {
+            AnswerChart::new(format!("Answers on the routes of {name}"), notes.as_ref()?)
+        })
+        .take(MAX_CARDS)
+        .collect()
 }

@@ -1,17 +1,14 @@
-//! The steps of a change with their releases and values, for its page and for the preview of an
-//! undo.
+//! The steps of a change with their releases and values, for its page.
 
 use askama::Template;
 use kctl_shared::change::ChangeStepState;
-use kctl_shared::proto::v1::{
-    ChangeStepDetails, ChangeStepView, ChangeView, ConfigChange, OperationAccepted,
-};
-use kctl_shared::{plural, preview};
+use kctl_shared::plural;
+use kctl_shared::proto::v1::{ChangeStepDetails, ChangeStepView, ChangeView, ConfigChange};
+use kctl_shared::report::change::mark_step;
 
 use super::advice::Advice;
-use super::badge::{StateBadge, Tone};
+use super::badge::StateBadge;
 use super::frame::clip;
-use super::summary::operation_title;
 use super::{PageRequest, link};
 
 /// Configurations of a step whose values are shown.
@@ -28,8 +25,7 @@ pub(super) struct ChangeSteps {
 struct Step {
     view: ChangeStepView,
     releases: Vec<ReleaseLinks>,
-    /// What the operations of a dry run would do.
-    plans: Vec<String>,
+
     /// What a person still has to do.
     notes: Vec<Advice>,
     configs: Vec<ConfigChange>,
@@ -84,11 +80,6 @@ impl Step {
         Self {
             view: view.clone(),
             releases: releases.collect(),
-            plans: details
-                .operations
-                .iter()
-                .filter_map(describe_plan)
-                .collect(),
             notes: details
                 .operations
                 .iter()
@@ -101,41 +92,8 @@ impl Step {
     }
 
     fn badge(&self) -> StateBadge<'_> {
-        let (tone, symbol) = match ChangeStepState::parse(&self.view.state) {
-            Some(ChangeStepState::Pending) => (Tone::Idle, "○"),
-            Some(ChangeStepState::Running) => (Tone::Busy, "◐"),
-            Some(ChangeStepState::Succeeded) => (Tone::Good, "✔"),
-            Some(ChangeStepState::Partial) => (Tone::Warn, "▲"),
-            Some(ChangeStepState::Failed) => (Tone::Bad, "✖"),
-            Some(ChangeStepState::Skipped) => (Tone::Idle, "–"),
-            None => (Tone::Idle, "?"),
-        };
-        StateBadge {
-            tone,
-            symbol,
-            text: &self.view.state,
-        }
+        StateBadge::marked(mark_step(&self.view.state), &self.view.state)
     }
-}
-
-/// What the operation of a dry run would do; `None` for an operation that exists.
-pub(super) fn describe_plan(accepted: &OperationAccepted) -> Option<String> {
-    if let Some(removal) = &accepted.preview {
-        return Some(preview::describe_removal(removal));
-    }
-    let plan = accepted
-        .operation
-        .as_ref()
-        .filter(|operation| operation.id.is_empty())?;
-    let mut text = operation_title(plan);
-    if !plan.previous_version.is_empty() {
-        text += &format!(" from {}", plan.previous_version);
-    }
-    let nodes = plan.steps.iter().map(|step| step.nodes.len()).max();
-    Some(format!(
-        "{text} on {}",
-        plural::count(nodes.unwrap_or_default(), "node")
-    ))
 }
 
 /// For the template: a value of a configuration, which is JSON.

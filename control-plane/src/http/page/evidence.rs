@@ -7,7 +7,10 @@
 use askama::Template;
 use kctl_shared::evidence::{self, COLUMNS, TrafficRow};
 use kctl_shared::proto::v1::OperationView;
+use kctl_shared::proto::v1::{TrafficNotesView, TrafficStep};
 use kctl_shared::route_table::{self, RouteTable};
+
+use super::moment::format_duration;
 
 /// The height of a chart, and the width of each of its steps.
 const HEIGHT: u64 = 24;
@@ -20,7 +23,32 @@ pub(super) struct Evidence<'a> {
     routes: RouteTable,
 }
 
-/// The requests per node in one time step.
+/// The answers on the routes of a change, from before it until the end of its watch.
+#[derive(Debug, Template)]
+#[template(path = "answers.html")]
+pub(super) struct AnswerChart {
+    title: String,
+    columns: Vec<Column>,
+    change_x: usize,
+    peak: u64,
+    step_ms: u64,
+}
+
+impl AnswerChart {
+    /// `None` if the watch saw no answer on the routes.
+    pub fn new(title: String, notes: &TrafficNotesView) -> Option<Self> {
+        let peak = notes.steps.iter().map(|step| step.requests).max()?.max(1);
+        Some(Self {
+            title,
+            columns: draw_steps(&notes.steps, peak),
+            change_x: notes.steps_before as usize * COLUMN_WIDTH,
+            peak,
+            step_ms: notes.step_ms,
+        })
+    }
+}
+
+/// The requests in one time step.
 #[derive(Debug)]
 struct Column {
     x: usize,
@@ -60,15 +88,17 @@ fn draw_columns(side: &TrafficRow<'_>, peak: u64) -> Vec<Column> {
     if peak_requests_per_node(side) == 0 {
         return Vec::new();
     }
-    let full_scale = peak * node_count(side);
+    draw_steps(&side.traffic.steps, peak * node_count(side))
+}
+
+fn draw_steps(steps: &[TrafficStep], full_scale: u64) -> Vec<Column> {
     let height = |count: u64| {
         count
             .saturating_mul(HEIGHT)
             .div_ceil(full_scale)
             .min(HEIGHT)
     };
-    side.traffic
-        .steps
+    steps
         .iter()
         .enumerate()
         .map(|(index, step)| Column {

@@ -4,13 +4,12 @@
 use std::cmp::Reverse;
 
 use askama::Template;
-use kctl_shared::change::ChangeOutcome;
 use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{AttentionView, ChangeView};
+use kctl_shared::proto::v1::ChangeView;
+use kctl_shared::report::change::{name_outcome, summarize};
 
 use super::PageRequest;
-use super::attention::problem_badge;
-use super::badge::{StateBadge, Tone};
+use super::badge::StateBadge;
 use super::code::CodeLink;
 use super::frame::{Content, clip};
 use super::link::{self, Buttons};
@@ -27,6 +26,8 @@ const MAX_LINES: usize = 4;
 pub(super) struct ChangeList<'a> {
     rows: Vec<Row<'a>>,
     has_groups: bool,
+    /// One line for each change, and no buttons.
+    is_brief: bool,
 }
 
 #[derive(Debug)]
@@ -51,6 +52,14 @@ impl<'a> ChangeList<'a> {
         Self {
             rows: rows.collect(),
             has_groups: request.view.groups.len() > 1,
+            is_brief: false,
+        }
+    }
+
+    pub fn brief(self) -> Self {
+        Self {
+            is_brief: true,
+            ..self
         }
     }
 
@@ -67,35 +76,9 @@ pub(super) fn change_title(change: &ChangeView) -> String {
     }
 }
 
-/// Whether the fix of the problem is to undo this change, or a part of it.
-pub(super) fn is_blamed(change: &ChangeView, problem: &AttentionView) -> bool {
-    problem
-        .undo
-        .as_ref()
-        .is_some_and(|undo| undo.id == change.id && undo.group == change.group)
-}
-
-/// A change that succeeded loses its check mark while a problem suggests its undo.
 pub(super) fn outcome_badge<'a>(change: &'a ChangeView, request: &PageRequest) -> StateBadge<'a> {
-    let mut problems = request.view.attention.iter();
-    if change.outcome == ChangeOutcome::Succeeded
-        && let Some(problem) = problems.find(|problem| is_blamed(change, problem))
-    {
-        return problem_badge(problem, "suspected");
-    }
-    let (tone, symbol) = match ChangeOutcome::parse(&change.outcome) {
-        Some(ChangeOutcome::Running) => (Tone::Busy, "◐"),
-        Some(ChangeOutcome::Succeeded) => (Tone::Good, "✔"),
-        Some(ChangeOutcome::Partial) => (Tone::Warn, "▲"),
-        Some(ChangeOutcome::Failed) => (Tone::Bad, "✖"),
-        Some(ChangeOutcome::Undone) => (Tone::Idle, "↺"),
-        None => (Tone::Idle, "?"),
-    };
-    StateBadge {
-        tone,
-        symbol,
-        text: &change.outcome,
-    }
+    let (mark, outcome) = name_outcome(change, &request.view.attention);
+    StateBadge::marked(mark, outcome)
 }
 
 pub(super) fn undo_button(change: &ChangeView, request: &PageRequest) -> Buttons {

@@ -181,7 +181,9 @@ pub(super) fn result_badge<'a>(
         plugin.throwing > 0 && plugin.group == operation.group && plugin.digest == operation.digest
     });
     match phase_badge(operation) {
-        badge if is_throwing && badge.tone == Tone::Good => StateBadge::new("throwing"),
+        badge if is_throwing && !operation.is_rehearsal_only() && badge.tone == Tone::Good => {
+            StateBadge::new("throwing")
+        }
         badge => badge,
     }
 }

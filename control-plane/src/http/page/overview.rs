@@ -1,17 +1,17 @@
-//! `/`: the overview, with the most important problems, changes, operations, nodes and plugins.
+//! `/`: the overview, with health, problems, running operations, the latest changes, and the nodes
+//! by plugin. At rest, it fits one screen.
 
 use askama::Template;
 use kctl_shared::fault::Fault;
+use kctl_shared::report::status::{keep_foremost, list_causes};
 
 use super::PageRequest;
-use super::attention::{Attention, select_problems};
-use super::catalogue::Catalogue;
+use super::attention::Attention;
 use super::frame::Content;
 use super::history::ChangeList;
 use super::matrix::Matrix;
-use super::nodes::{StateCounts, sort_by_urgency};
+use super::nodes::sort_by_urgency;
 use super::operation::OperationCard;
-use super::operations::OperationTable;
 use super::quorum::Quorum;
 use super::summary::Summary;
 
@@ -19,9 +19,7 @@ use super::summary::Summary;
 const MAX_PROBLEMS: usize = 8;
 const MAX_CHANGES: usize = 5;
 const MAX_RUNNING: usize = 5;
-const MAX_ENDED: usize = 5;
 const MAX_NODES: usize = 15;
-const MAX_PLUGINS: usize = 15;
 
 #[derive(Template)]
 #[template(path = "overview.html")]
@@ -33,19 +31,18 @@ struct OverviewPage<'a> {
     records_changes: bool,
     running: Vec<OperationCard<'a>>,
     more_running: usize,
-    ended: OperationTable<'a>,
-    counts: StateCounts<'a>,
+
     matrix: Matrix<'a>,
     nodes: usize,
-    catalogue: Catalogue<'a>,
-    plugins: usize,
-    quorum: Quorum<'a>,
+
+    /// Only while the control plane has no leader, when the other parts may be out of date.
+    quorum: Option<Quorum<'a>>,
 }
 
 pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
     let view = &*request.view;
     let summary = Summary::new(view);
-    let ended = request.ended_operations(MAX_ENDED);
+
     let mut nodes = sort_by_urgency(view, view.nodes.iter());
     nodes.truncate(MAX_NODES);
     let changes = view
@@ -53,12 +50,20 @@ pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
         .iter()
         .filter(|change| request.viewer.may_read(&change.group));
 
+    let has_leader = view
+        .cluster
+        .as_ref()
+        .is_some_and(|cluster| cluster.leader.is_some());
+    let mut causes = list_causes(&view.attention, &view.operations);
+    // The card of the operation says what it waits for, and has the buttons.
+    causes.retain(|cause| cause.problem.is_error() || cause.operation.is_none());
+    keep_foremost(&mut causes, MAX_PROBLEMS);
+
     let page = OverviewPage {
         summary: &summary,
-        attention: Attention::new(select_problems(view, MAX_PROBLEMS), request)
-            .without_operation_commands(),
+        attention: Attention::of_causes(&causes, request),
         problems: view.attention.len(),
-        changes: ChangeList::new(changes.take(MAX_CHANGES), request),
+        changes: ChangeList::new(changes.take(MAX_CHANGES), request).brief(),
         records_changes: request.records_changes(),
         running: request
             .running_operations()
@@ -66,16 +71,12 @@ pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
             .map(|o| OperationCard::new(o, request))
             .collect(),
         more_running: request.running_operations().skip(MAX_RUNNING).count(),
-        ended: OperationTable {
-            operations: &ended,
-            plugins: &request.view.plugins,
-        },
-        counts: StateCounts::new(view, view.nodes.iter(), &[]),
+
         matrix: Matrix::new(view, &nodes, ""),
         nodes: view.nodes.len(),
-        catalogue: Catalogue::new(request, MAX_PLUGINS),
-        plugins: view.plugins.len(),
-        quorum: Quorum::new(view.cluster.as_ref(), request.shared.state.member),
+
+        quorum: (!has_leader)
+            .then(|| Quorum::new(view.cluster.as_ref(), request.shared.state.member)),
     };
     Ok(Content {
         announcement: summary.sentence.clone(),

@@ -15,10 +15,10 @@ use kctl_shared::plural;
 use kctl_shared::proto::v1::{AttentionView, OperationView, StatusView};
 use kctl_shared::reach::Reach;
 
-use super::advice::before_commands;
 use super::attention::{first_nodes, severity_badge};
 use super::badge::{self, Tone};
 use super::frame::clip;
+use kctl_shared::suggestion::before_commands;
 
 #[derive(Debug)]
 pub(super) struct Summary {

@@ -14,6 +14,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::operation::{NodeResult, OperationKind, Phase, StepKind, StepPhase};
 use kctl_shared::operation_log::{self, Line};
 use kctl_shared::proto::v1::{NodeStepView, OperationView, StepView};
+use kctl_shared::report::{Detail, Mark, Report};
 use kctl_shared::time::Timestamp;
 use kctl_shared::{plural, rehearsal_text};
 
@@ -25,6 +26,7 @@ use super::frame::Content;
 use super::moment::{Moment, format_duration, format_elapsed, millis};
 use super::operation::{OperationCard, current_step, phase_badge, verified_count};
 use super::paging::Paging;
+use super::report::ReportCard;
 use super::request::matches_filter;
 use super::summary::operation_title;
 use super::{PageRequest, link};
@@ -251,7 +253,7 @@ impl<'a> ExcuseLinks<'a> {
 }
 
 /// The badge of the step's phase. A step that ended with unverified nodes is shown as a warning.
-fn step_badge(step: &StepView) -> StateBadge<'_> {
+fn step_badge<'a>(operation: &OperationView, step: &'a StepView) -> StateBadge<'a> {
     if step.phase == StepPhase::Done
         && step
             .nodes
@@ -264,7 +266,7 @@ fn step_badge(step: &StepView) -> StateBadge<'_> {
             text: "Done in part",
         };
     }
-    StateBadge::new(&step.phase)
+    StateBadge::new(operation.name_phase_of(step))
 }
 
 /// Lists the step's nodes that pass the filter: the worst status first, and then by name.
@@ -313,7 +315,7 @@ impl<'a> StepRow<'a> {
             .iter()
             .any(|row| row.badge.tone == Tone::Bad || row.excuse.is_some());
         let has_filtered_node = !node_filter.is_empty() && !nodes.is_empty();
-        let phase = step_badge(step);
+        let phase = step_badge(excuse_links.operation, step);
         Self {
             step,
             phase,
@@ -328,4 +330,15 @@ impl<'a> StepRow<'a> {
             nodes,
         }
     }
+}
+
+/// For the template.
+fn report_rehearsal(operation: &OperationView, summary: &str) -> ReportCard {
+    let rehearsals = operation.rehearsal.iter();
+    ReportCard(Report {
+        lines: rehearsals
+            .flat_map(|rehearsal| rehearsal_text::list_findings(rehearsal, Detail::Full))
+            .collect(),
+        ..Report::of_result(Mark::Remark, summary)
+    })
 }

@@ -1,15 +1,21 @@
 //! Shows one change: its steps with their files and values, what is missing, and the way back.
 
+use kctl_shared::proto::v1::AttentionView;
 use kctl_shared::proto::v1::{ChangeDetails, ChangeStepView, ChangeView, ConfigChange};
+use kctl_shared::report::change::mark_step;
+use kctl_shared::report::plan::describe_config;
 use serde::Serialize;
 
 use super::releases::ReleaseDifferences;
-use super::text::{describe_origin, describe_outcome, describe_step_state, indent};
+use super::text::{describe_origin, describe_outcome, indent};
 use crate::command_context::CommandContext;
+use crate::commands::config::environment::EnvValues;
+use crate::commands::config::history::fetch_history;
 use crate::commands::config::inline_json::inline_json;
-use crate::commands::config::report::{describe_change, join_lines};
+use crate::commands::operation;
 use crate::fail::Outcome;
-use crate::output::{adapt_suggestions, fold};
+use crate::output::adapt_suggestions;
+use crate::output::{adapt_for_people, join_lines, remember_changes};
 
 #[derive(Serialize)]
 struct Step<'a> {
@@ -18,6 +24,9 @@ struct Step<'a> {
     configs: Vec<ConfigChange>,
     #[serde(flatten)]
     differences: ReleaseDifferences,
+    /// How its operations went, and what its watch saw.
+    #[serde(skip)]
+    course: Vec<String>,
 }
 
 /// With `plugin`, leaves out the files and values of all others.
@@ -25,6 +34,7 @@ pub(super) async fn print(
     ctx: &CommandContext,
     details: ChangeDetails,
     plugin: Option<&str>,
+    problems: &[AttentionView],
 ) -> Outcome {
     let change = details.change.unwrap_or_default();
     let mut steps = Vec::new();
@@ -35,12 +45,21 @@ pub(super) async fn print(
                 differences.add(&ctx.client, release).await?;
             }
         }
+        let mut course = describe_watch(ctx, &change.group, view.revision).await;
+        for operation in step.operations.iter().flat_map(|answer| &answer.operation) {
+            if plugin.is_none_or(|name| operation.plugins.iter().any(|own| own == name)) {
+                remember_changes([operation]);
+                let text = adapt_for_people(&operation::describe(&ctx.printer, operation));
+                course.extend(text.lines().map(str::to_owned));
+            }
+        }
         let mut configs = step.configs;
         configs.retain(|config| plugin.is_none_or(|name| name == config.plugin));
         steps.push(Step {
             view,
             configs,
             differences,
+            course,
         });
     }
 
@@ -48,16 +67,35 @@ pub(super) async fn print(
     document["steps"] = inline_json(&steps);
     ctx.printer
         .print_data(&document, &change.id.to_string(), || {
-            render(&change, &steps)
+            render(&change, &steps, problems)
         })
 }
 
-fn render(change: &ChangeView, steps: &[Step<'_>]) -> String {
-    let mut lines = vec![describe_origin(change), describe_standing(change)];
+/// An error here must not hide the change.
+async fn describe_watch(ctx: &CommandContext, group: &str, revision: u32) -> Vec<String> {
+    if revision == 0 || !ctx.printer.is_table() {
+        return Vec::new();
+    }
+    let history = fetch_history(ctx, group).await.unwrap_or_default();
+    let own = history
+        .revisions
+        .iter()
+        .filter(|view| view.number == revision && !view.checked.is_empty());
+    own.map(|view| EnvValues::without_files().mask_text(&format!("Traffic: {}.", view.checked)))
+        .collect()
+}
+
+fn render(change: &ChangeView, steps: &[Step<'_>], problems: &[AttentionView]) -> String {
+    let mut lines = vec![describe_origin(change), describe_standing(change, problems)];
     for (index, step) in steps.iter().enumerate() {
-        let state = describe_step_state(&step.view.state);
-        lines.push(format!("{} {}   {state}", index + 1, step.view.kind));
+        let ChangeStepView { kind, state, .. } = step.view;
+        lines.push(format!(
+            "{} {kind}   {} {state}",
+            index + 1,
+            mark_step(state)
+        ));
         lines.extend(describe_step(step).iter().map(indent));
+        lines.extend_from_slice(&step.course);
     }
     if let Some(error) = &change.error {
         lines.push(format!("✖ {}", error.message));
@@ -79,12 +117,12 @@ fn render(change: &ChangeView, steps: &[Step<'_>]) -> String {
     if let Some(undo) = change.suggest_undo() {
         lines.push(adapt_suggestions(&format!("undo: {undo}")));
     }
-    fold(&join_lines(&lines))
+    join_lines(&lines)
 }
 
 /// The outcome, and how the change relates to others.
-fn describe_standing(change: &ChangeView) -> String {
-    let mut clauses = vec![describe_outcome(change)];
+fn describe_standing(change: &ChangeView, problems: &[AttentionView]) -> String {
+    let mut clauses = vec![describe_outcome(change, problems)];
     if change.undoes != 0 {
         clauses.push(format!("undo of change {}", change.undoes));
     }
@@ -104,7 +142,11 @@ fn describe_step(step: &Step<'_>) -> Vec<String> {
         lines.extend_from_slice(&step.view.what);
     }
     lines.extend(step.differences.describe());
-    lines.extend(step.configs.iter().flat_map(describe_change));
+    lines.extend(
+        step.configs
+            .iter()
+            .flat_map(|config| describe_config(config).to_rows()),
+    );
     if lines.is_empty() {
         lines.push("nothing to do".to_owned());
     }

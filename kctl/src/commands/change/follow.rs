@@ -8,11 +8,13 @@ pub mod outcome;
 pub mod steps;
 
 use kctl_shared::proto::v1::{ChangeView, OperationAccepted, OperationView};
+use kctl_shared::report::change::Achievement;
 
 use crate::cli::FlowArgs;
 use crate::command_context::CommandContext;
 use crate::commands::config::RevisionResult;
 use crate::commands::plugin::change::warn_of_node_conditions;
+use crate::commands::plugin::summary::add_operations;
 use crate::fail::Outcome;
 use crate::progress::{self, verdict};
 use interrupt::until_ctrl_c;
@@ -24,6 +26,7 @@ pub struct Followed {
     pub change: ChangeView,
     pub operations: Vec<OperationView>,
     revisions: Vec<RevisionResult>,
+    pub done: Achievement,
 }
 
 /// Shows the progress of every step on standard error, until the change has ended.
@@ -53,11 +56,12 @@ async fn follow_steps(ctx: &CommandContext, followed: &mut Followed, flow: &Flow
         };
         if let Some(revision) = step.revision {
             let result = RevisionResult::wait(ctx, &followed.change.group, revision, flow).await?;
+            result.add_to(&mut followed.done);
             followed.revisions.push(result);
         }
-        followed
-            .operations
-            .extend(follow_operations(ctx, &step.operations, flow).await?);
+        let operations = follow_operations(ctx, &step.operations, flow).await?;
+        add_operations(&mut followed.done, &operations, &step.operations);
+        followed.operations.extend(operations);
     }
     wait_for_end(ctx, &mut followed.change, flow).await
 }
@@ -69,16 +73,18 @@ pub(crate) async fn follow_operations(
     flow: &FlowArgs,
 ) -> Outcome<Vec<OperationView>> {
     progress::show_remarks(flow.progress, answers);
-    let plugins_and_ids: Vec<_> = answers
+    let started: Vec<_> = answers
         .iter()
-        .flat_map(|answer| &answer.operation)
-        .map(|view| (view.plugins.join(" "), view.id.clone()))
+        .filter_map(|answer| answer.operation.clone())
         .collect();
-    if plugins_and_ids.is_empty() {
-        return Ok(Vec::new());
-    }
-    let operations =
-        progress::follow_batch(&ctx.client, &plugins_and_ids, flow.progress, flow.timeout).await?;
+    let operations = progress::follow_all(
+        &ctx.client,
+        &started,
+        flow.progress,
+        flow.timeout,
+        progress::is_done,
+    )
+    .await?;
     warn_of_node_conditions(ctx, &operations).await;
     Ok(operations)
 }

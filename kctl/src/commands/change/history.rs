@@ -2,7 +2,9 @@
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::AttentionView;
 use kctl_shared::proto::v1::{ChangeView, GetChangeRequest, ListChangesRequest};
+use kctl_shared::report::change::summarize;
 use kctl_shared::suggestion::SuggestedCommand;
 
 use super::masking::{mask_change, mask_details};
@@ -14,6 +16,7 @@ use crate::command_context::CommandContext;
 use crate::commands::config::environment::EnvValues;
 use crate::fail::Outcome;
 use crate::names::{NameKind, explain_empty_list};
+use crate::output::format_age;
 use crate::output::{Table, build_table, format_time, or_dash};
 
 pub(crate) async fn run(ctx: &CommandContext, args: HistoryArgs) -> Outcome {
@@ -46,7 +49,13 @@ async fn show(ctx: &CommandContext, id: u32, args: &HistoryArgs) -> Outcome {
             .into());
     }
     mask_details(&mut change, &EnvValues::without_files());
-    details::print(ctx, change, args.plugin.as_deref()).await
+    details::print(
+        ctx,
+        change,
+        args.plugin.as_deref(),
+        &fetch_problems(ctx).await,
+    )
+    .await
 }
 
 async fn list(ctx: &CommandContext, args: &HistoryArgs) -> Outcome {
@@ -66,13 +75,16 @@ async fn list(ctx: &CommandContext, args: &HistoryArgs) -> Outcome {
     for change in &mut changes {
         mask_change(change, &values);
     }
+    let problems = fetch_problems(ctx).await;
     ctx.printer.print_list(
         &changes,
         |change| change.id.to_string(),
         |wide| {
             build_table(
                 &["ID", "WHEN", "WHO", "OUTCOME", "WHAT", "MESSAGE"],
-                changes.iter().flat_map(|change| build_entry(change, wide)),
+                changes
+                    .iter()
+                    .flat_map(|change| build_entry(change, &problems, wide)),
             )
         },
     )
@@ -88,17 +100,35 @@ async fn explain_failure<T>(
     explain_old_members(ctx, answer, "the history of changes", &alternative).await
 }
 
-fn build_entry(change: &ChangeView, wide: bool) -> Table {
-    let cells = [
-        change.id.to_string(),
-        format_time(change.created_at.as_ref()),
-        or_dash(&change.author),
-        describe_outcome(change),
-    ];
-    let mut what = Vec::new();
-    if change.undoes != 0 {
-        what.push(format!("undo of change {}", change.undoes));
+/// The problems that may blame a change. The history is of use without them too.
+async fn fetch_problems(ctx: &CommandContext) -> Vec<AttentionView> {
+    if !ctx.printer.is_table() {
+        return Vec::new();
     }
+    ctx.client.status().await.unwrap_or_default().attention
+}
+
+/// One row, unless the format is wide.
+fn build_entry(change: &ChangeView, problems: &[AttentionView], wide: bool) -> Table {
+    let id = change.id.to_string();
+    let outcome = describe_outcome(change, problems);
+    let created_at = change.created_at.as_ref();
+    if !wide {
+        let cells = [
+            id,
+            format_age(created_at),
+            or_dash(change.author_name()),
+            outcome,
+        ];
+        return build_rows(&cells, vec![summarize(change)], &change.reason, wide);
+    }
+    let cells = [
+        id,
+        format_time(created_at),
+        or_dash(&change.author),
+        outcome,
+    ];
+    let mut what = Vec::from_iter((change.undoes != 0).then(|| summarize(change)));
     what.extend(change.lines().cloned());
     build_rows(&cells, what, &change.reason, wide)
 }

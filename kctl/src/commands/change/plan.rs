@@ -1,19 +1,16 @@
 //! The plan of an undo, for people and as JSON.
 
-use kctl_shared::preview::describe_removal;
-use kctl_shared::proto::v1::{
-    ChangeDetails, ChangeStepDetails, ChangeView, OperationAccepted, OperationView,
-};
+use kctl_shared::proto::v1::{ChangeDetails, ChangeStepDetails, ChangeView, OperationView};
+use kctl_shared::report::plan::{describe_step, title_undo};
+use kctl_shared::report::{Line, Mark, Report};
 use serde_json::{Value, json};
 
 use super::masking::mask_details;
-use super::text::{describe_origin, indent};
 use crate::commands::config::environment::EnvValues;
 use crate::commands::config::inline_json::inline_json;
-use crate::commands::config::report::{describe_change, join_lines};
 use crate::commands::konnect::hooks::adapt_answer;
 use crate::commands::plugin::change::plan_to_json;
-use crate::output::{adapt_suggestions, fold};
+use crate::output::adapt_suggestions;
 
 pub(super) struct Plan {
     /// The undo. Its id is 0 in a dry run.
@@ -44,29 +41,13 @@ impl Plan {
         }
     }
 
-    pub fn render(&self) -> String {
-        let mut lines = Vec::new();
-        if let Some(undone) = &self.undone {
-            lines.push(format!("Undo of {}", describe_origin(undone)));
-        }
-        for (index, (view, step)) in self.change.steps.iter().zip(&self.steps).enumerate() {
-            lines.push(format!("{} {}", index + 1, view.kind));
-            let mut details: Vec<_> = step
-                .operations
-                .iter()
-                .flat_map(describe_operation)
-                .collect();
-            details.extend(step.configs.iter().flat_map(describe_change));
-            // The leader cannot try an abort, or a step that has to wait for one.
-            if details.is_empty() {
-                details.clone_from(&view.what);
-            }
-            lines.extend(details.iter().map(indent));
-        }
-        if self.change.rescue {
-            lines.push("This is a rescue: kctl sees harm to clients.".to_owned());
-        }
-        fold(&join_lines(&lines))
+    pub fn to_report(&self) -> Report {
+        let steps = self.change.steps.iter().zip(&self.steps);
+        let title = self
+            .undone
+            .iter()
+            .map(|undone| Line::new(Mark::Remark, title_undo(&self.change, undone)));
+        Vec::from_iter(title.chain(steps.flat_map(|(view, step)| describe_step(view, step)))).into()
     }
 
     /// The document has the same fields for a dry run, with `--detach`, and at the end.
@@ -88,19 +69,4 @@ impl Plan {
             "operations": operations,
         })
     }
-}
-
-fn describe_operation(plan: &OperationAccepted) -> Vec<String> {
-    let mut lines = Vec::new();
-    if let Some(preview) = &plan.preview {
-        lines.extend(describe_removal(preview).lines().map(str::to_owned));
-    } else if let Some(view) = &plan.operation {
-        let plugin = view.plugins.join(" ");
-        lines.push(match view.previous_version.as_str() {
-            "" => format!("{plugin} {}", view.version),
-            previous => format!("{plugin} {previous} → {}", view.version),
-        });
-    }
-    lines.extend(plan.note.lines().map(adapt_suggestions));
-    lines
 }

@@ -1,7 +1,8 @@
 //! Words the parts of a change that several commands show.
 
-use kctl_shared::change::{ChangeOutcome, ChangeStepState};
+use kctl_shared::proto::v1::AttentionView;
 use kctl_shared::proto::v1::ChangeView;
+use kctl_shared::report::change::name_outcome;
 
 use crate::output::{Table, format_time, replace_controls};
 
@@ -10,29 +11,9 @@ const LINES_IN_ROW: usize = 3;
 /// One long cell would widen all rows.
 const MAX_CELL_CHARS: usize = 56;
 
-pub fn describe_outcome(change: &ChangeView) -> String {
-    let mark = match ChangeOutcome::parse(&change.outcome) {
-        Some(ChangeOutcome::Running) => "◐",
-        Some(ChangeOutcome::Succeeded) => "✔",
-        Some(ChangeOutcome::Partial) => "▲",
-        Some(ChangeOutcome::Failed) => "✖",
-        Some(ChangeOutcome::Undone) => "↺",
-        None => "?",
-    };
-    format!("{mark} {}", change.outcome)
-}
-
-pub fn describe_step_state(state: &str) -> String {
-    let mark = match ChangeStepState::parse(state) {
-        Some(ChangeStepState::Pending) => "○",
-        Some(ChangeStepState::Running) => "◐",
-        Some(ChangeStepState::Succeeded) => "✔",
-        Some(ChangeStepState::Partial) => "▲",
-        Some(ChangeStepState::Failed) => "✖",
-        Some(ChangeStepState::Skipped) => "–",
-        None => "?",
-    };
-    format!("{mark} {state}")
+pub fn describe_outcome(change: &ChangeView, problems: &[AttentionView]) -> String {
+    let (mark, outcome) = name_outcome(change, problems);
+    format!("{mark} {outcome}")
 }
 
 /// For example `change 7: apply by ana at 2026-05-04T10:00:00Z "CHG-12"`.

@@ -16,20 +16,19 @@ use crate::cli::{ChangeUndoArgs, FlowArgs};
 use crate::client::ChangeApi;
 use crate::command_context::CommandContext;
 use crate::commands::config::environment::EnvValues;
-use crate::commands::config::report::join_lines;
 use crate::commands::konnect::undo::{UndoPlan, plan_change_undo};
 use crate::commands::plugin::change::choose_request_id;
-use crate::commands::plugin::summary::list_traffic_lines;
 use crate::confirmation;
 use crate::fail::{CliError, Outcome};
-use crate::output::{adapt_suggestions, fold, note};
-use crate::progress::{LimitHint, show_plan, show_warnings};
+use crate::output::{adapt_for_people, detail, render};
+use crate::output::{adapt_suggestions, note};
+use crate::progress::read_clock;
+use crate::progress::{show_news, show_plan, show_warnings};
 
 /// Giving up the request cancels the undo. A very short `--timeout` is only meant to stop watching.
 const MIN_PLANNING_TIME: Duration = Duration::from_secs(2);
 
 pub(crate) async fn run(ctx: &CommandContext, args: ChangeUndoArgs) -> Outcome {
-    LimitHint::allow_unless_limited(args.limit);
     let flow = &args.flow;
     if args.overwrite {
         ctx.client
@@ -86,11 +85,11 @@ async fn confirm(
         ..request.clone()
     };
     let plan = Plan::new(send(ctx, dry_run, flow).await?);
-    eprint!("{}", plan.render());
+    show_news(plan.to_report());
     show_warnings(flow.progress, &plan.warnings);
     let is_retry = plan.change.id != 0;
     if !is_retry {
-        confirmation::require_typed_word("yes", "yes")?;
+        confirmation::require_typed_word("yes")?;
     }
     Ok(plan.change.undoes)
 }
@@ -137,7 +136,7 @@ pub(crate) async fn show_and_finish(
 ) -> Outcome {
     let plan = Plan::new(details);
     if !flow.dry_run {
-        show_plan(flow.progress, &plan.render());
+        show_plan(flow.progress, plan.to_report());
     }
     finish(ctx, &plan, flow).await
 }
@@ -148,7 +147,7 @@ async fn finish(ctx: &CommandContext, plan: &Plan, flow: &FlowArgs) -> Outcome {
     let id = plan.change.id.to_string();
     if flow.dry_run || flow.detach {
         let text = if flow.dry_run {
-            plan.render()
+            adapt_suggestions(&render(&plan.to_report()))
         } else {
             format!("{id}\n")
         };
@@ -161,33 +160,18 @@ async fn finish(ctx: &CommandContext, plan: &Plan, flow: &FlowArgs) -> Outcome {
     mask_change(&mut followed.change, &EnvValues::without_files());
     // Scripts also get an undo that has failed.
     if followed.change.error.is_none() || !ctx.printer.is_table() {
+        let text = describe_success(&mut followed);
         let document = plan.to_json(&followed.change, &followed.operations);
-        ctx.printer
-            .print_data(&document, &id, || describe_success(&followed))?;
+        ctx.printer.print_data(&document, &id, || text)?;
     }
     ensure_succeeded(ctx, &followed)
 }
 
-fn describe_success(followed: &Followed) -> String {
-    let change = &followed.change;
-    let mut heading = match change.undoes {
-        0 => format!("✔ The undo is done (change {}).", change.id),
-        undone => format!(
-            "✔ The undo of change {undone} is done (change {}).",
-            change.id
-        ),
-    };
-    if let Some(undo) = change.suggest_undo() {
-        heading += &adapt_suggestions(&format!("   undo: {undo}"));
-    }
-    let checks = list_traffic_lines(&followed.operations);
-
-    let mut lines = vec![heading];
-    lines.extend(
-        change
-            .lines()
-            .chain(&checks)
-            .map(|line| format!("  {line}")),
-    );
-    fold(&join_lines(&lines))
+fn describe_success(followed: &mut Followed) -> String {
+    let Followed { change, done, .. } = followed;
+    // The plan has shown what the undo does.
+    done.title = (change.undoes != 0).then(|| format!("Undid change {}", change.undoes));
+    done.duration = read_clock();
+    done.undo = change.suggest_undo().map(String::from);
+    adapt_for_people(&render(&done.to_report(detail())))
 }

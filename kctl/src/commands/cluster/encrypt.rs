@@ -15,6 +15,7 @@ use crate::context::{self, Context};
 use crate::context_choice::choose_name;
 use crate::fail::{CliError, Outcome};
 use crate::global_flags::Global;
+use crate::output::plain_note;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -46,7 +47,7 @@ pub(crate) async fn run(
                 insecure: false,
             };
             let path = context::store(&name, &context)?;
-            eprintln!(
+            plain_note!(
                 "✔ you are the first administrator: context {name} in {}",
                 path.display()
             );
@@ -60,11 +61,11 @@ pub(crate) async fn run(
         }
 
         if response.plain != last_printed && !response.plain.is_empty() {
-            eprintln!("… not encrypted yet: {}", response.plain.join(", "));
+            plain_note!("… not encrypted yet: {}", response.plain.join(", "));
             last_printed.clone_from(&response.plain);
         }
         if let Err(TimedOut) = poller.pause().await {
-            eprintln!(
+            plain_note!(
                 "plain connections are still accepted; to continue: kctl cluster encrypt, \
                  if necessary with --force"
             );

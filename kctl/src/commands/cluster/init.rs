@@ -34,6 +34,7 @@ use crate::context;
 use crate::fail::Outcome;
 use crate::global_flags::Global;
 use crate::output::Printer;
+use crate::output::plain_note;
 use crate::paths::MEMBER_CONFIG;
 use crate::setup;
 use crate::setup::address::Host;
@@ -322,7 +323,7 @@ impl Role for Member<'_> {
             .await?
             .is_some()
         {
-            eprintln!("✔ you are logged in already");
+            plain_note!("✔ you are logged in already");
             return Ok(());
         }
         // Only the leader creates a token for a login.

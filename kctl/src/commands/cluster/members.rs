@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use kctl_shared::codes::Code;
 use kctl_shared::member_state::MemberRole;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{
@@ -13,10 +12,12 @@ use kctl_shared::runtime::{Poller, TimedOut};
 
 use super::status;
 use crate::cli::MemberArgs;
+use crate::cli::ProgressStyle;
 use crate::client::ClusterApi;
 use crate::command_context::CommandContext;
 use crate::confirmation;
 use crate::fail::{CliError, Outcome};
+use crate::output::plain_note;
 use crate::progress::WaitThrottle;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -81,10 +82,10 @@ pub(crate) async fn join(ctx: &CommandContext, address: String, args: MemberArgs
 pub(crate) async fn remove(ctx: &CommandContext, id: u64, args: MemberArgs, yes: bool) -> Outcome {
     if !yes && !args.dry_run {
         confirmation::ensure_terminal("removing a member")?;
-        eprintln!(
+        plain_note!(
             "Member {id} will be removed from the control plane. Its id cannot be used again."
         );
-        confirmation::require_typed_word("the member's id", &id.to_string())?;
+        confirmation::require_typed_word(&id.to_string())?;
     }
     let request = RemoveMemberRequest {
         id,
@@ -118,7 +119,7 @@ async fn wait_for_change(
     }
 
     let poller = Poller::every(POLL_INTERVAL).for_at_most(args.timeout);
-    let mut throttle = WaitThrottle::without_bars(Some(args.timeout));
+    let mut throttle = WaitThrottle::new(ProgressStyle::Auto, Some(args.timeout));
     loop {
         let view = ctx.client.cluster().await?;
         let member = view.members.iter().find(|m| m.id == id);
@@ -126,15 +127,9 @@ async fn wait_for_change(
             break;
         }
 
-        // The throttle allows one line for each stage of a wait. Here, the stages are the roles
-        // that the member passes through.
-        let role = member.map_or("", |m| &m.role);
-        let no_node = "";
-        if throttle.should_print(role, &Code::IN_PROGRESS, no_node) {
-            eprintln!("  member {id}: {}", goal.describe_progress(member));
-        }
+        throttle.show_work(&format!("member {id}: {}", goal.describe_progress(member)));
         if let Err(TimedOut) = poller.pause().await {
-            eprintln!("  still in progress; check again: kctl cluster members");
+            plain_note!("  still in progress; check again: kctl cluster members");
             return Err(CliError::Unfinished);
         }
     }

@@ -31,7 +31,7 @@ use super::plugins::PluginChanges;
 use super::problem::{UNCHANGED, outdated};
 use super::report::DiffOutput;
 use super::saved_plan::{self, SavedPlan};
-use crate::cli::{ApplyArgs, FlowArgs, ProgressStyle};
+use crate::cli::{ApplyArgs, FlowArgs};
 use crate::command_context::CommandContext;
 use crate::commands::change::follow::interrupt::until_ctrl_c;
 use crate::commands::konnect::{self, KonnectPlan};
@@ -40,6 +40,7 @@ use crate::commands::plugin::source::NewLock;
 use crate::fail::{CliError, Outcome};
 use crate::global_flags::Format;
 use crate::output::note;
+use crate::progress::show_plan;
 use crate::progress::{show_log_note, show_warnings};
 use crate::query::group_plugins;
 use results::{Layout, Results};
@@ -57,7 +58,7 @@ struct Wanted {
 
 pub(crate) async fn run(ctx: &CommandContext, args: ApplyArgs) -> Outcome {
     let layout = match ctx.printer.format {
-        Format::Table | Format::Wide | Format::Name => Layout::EachStep,
+        Format::Table | Format::Wide | Format::Name => Layout::choose(ctx, &args.flow),
         _ => Layout::OneDocument,
     };
     let mut results = Results::new(ctx, layout);
@@ -342,11 +343,7 @@ fn validate_request_id(flow: &FlowArgs) -> Outcome {
 fn show_and_confirm(report: &DiffOutput, flow: &FlowArgs) -> Outcome {
     confirm(report, flow)?;
     // With --yes, `confirm` prints nothing. People should still see the plan.
-    let is_progress_for_people =
-        matches!(flow.progress, ProgressStyle::Auto | ProgressStyle::Plain);
-    if flow.yes && is_progress_for_people {
-        eprint!("{}", report.render_briefly());
-    }
+    show_plan(flow.progress, report.list_briefly());
     Ok(())
 }
 

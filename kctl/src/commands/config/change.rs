@@ -19,7 +19,7 @@ use crate::command_context::CommandContext;
 use crate::commands::plugin::change::choose_request_id;
 use crate::confirmation;
 use crate::fail::Outcome;
-use crate::progress::{show_log_note, show_plan, show_warnings};
+use crate::progress::{show_log_note, show_news, show_plan, show_warnings};
 
 /// Shows the differences, asks for confirmation, applies exactly these differences, and waits until
 /// the nodes serve them.
@@ -33,10 +33,7 @@ pub(crate) async fn confirm_and_apply(
     let report = confirm_and_start(ctx, apply, no_files, flow).await?;
     match report.revision {
         Some(revision) => {
-            if flow.yes {
-                show_plan(flow.progress, &report.render_changes());
-                show_plan(flow.progress, &report.render_rehearsal());
-            }
+            show_plan(flow.progress, report.list_briefly());
             follow::wait_and_print(ctx, &group.unwrap_or_default(), revision, report, flow).await
         }
         None => report.print(ctx),
@@ -113,10 +110,8 @@ pub fn confirm(report: &DiffOutput, flow: &FlowArgs) -> Outcome {
         return Ok(());
     }
     ensure_can_ask()?;
-    eprint!("{}", report.render());
-    let word_in_prompt = "yes";
-    let expected_answer = "yes";
-    confirmation::require_typed_word(word_in_prompt, expected_answer)
+    show_news(report.to_question());
+    confirmation::require_typed_word("yes")
 }
 
 pub fn ensure_can_ask() -> Outcome {

@@ -3,22 +3,28 @@
 
 use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::{AcceptConfigsRequest, DenialsView};
+use kctl_shared::report::{Line, Mark, Report};
 
 use crate::cli::ConfigAcceptArgs;
 use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
-use crate::output::note;
+use crate::output::show_report;
 
 /// Prints the denials, and both ways to end the problem.
 pub fn warn(denials: &DenialsView) {
-    note!(
-        "✖ {}\n    {}   undo: {}   if that is intended: {}",
-        denials.message,
-        Code::CONFIG_DENIES,
-        denials.suggest_undo(),
-        denials.suggest_accept()
-    );
+    show_report(&Report {
+        lines: Vec::new(),
+        results: vec![Line::of_problem(
+            Mark::Failure,
+            &denials.message,
+            Code::CONFIG_DENIES,
+        )],
+        next: vec![
+            format!("if that is intended: {}", denials.suggest_accept()),
+            format!("undo: {}", denials.suggest_undo()),
+        ],
+    });
 }
 
 /// The option with which kctl keeps a revision that it has undone with this code.

@@ -11,10 +11,9 @@ pub(super) mod result;
 use std::time::Duration;
 
 use kctl_shared::attention::join_names;
-use kctl_shared::proto::v1::{
-    ConfigHistoryRequest, ConfigRevisionView, ErrorView, GetChangeRequest, RehearsalView,
-};
-use kctl_shared::rehearsal_text::qualify_success;
+use kctl_shared::proto::v1::{ConfigHistoryRequest, ConfigRevisionView, ErrorView};
+use kctl_shared::report::change::Achievement;
+use kctl_shared::report::{Line, Mark, Report};
 use kctl_shared::suggestion::SuggestedCommand;
 use tokio::time::Instant;
 
@@ -23,11 +22,13 @@ use super::environment::EnvValues;
 use super::inline_json::inline_json;
 use super::report::DiffOutput;
 use crate::cli::{FlowArgs, ProgressStyle};
-use crate::client::{ChangeApi, ConfigApi};
+use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
+use crate::output::{detail, render};
 use crate::output::{note, plain_note};
-use crate::progress::{LimitHint, WaitThrottle, show_warnings};
+use crate::progress::{WaitThrottle, read_clock, show_warnings};
+use result::RevisionResult;
 
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -55,81 +56,38 @@ pub(crate) async fn wait_and_print(
     show_warnings(flow.progress, &warning);
     let name = format!("config/{revision}");
     if flow.detach {
-        return ctx.printer.print_report(&inline_json(&report), &name, || {
+        return ctx.printer.print_value(&inline_json(&report), &name, || {
             format!("revision {revision}\n")
         });
     }
 
-    let revisions = tokio::select! {
-        revisions = wait_for_newest_revision(ctx, group, revision, flow) => revisions?,
+    let mut result = tokio::select! {
+        result = RevisionResult::wait(ctx, group, revision, flow) => result?,
         // With --local, the embedded daemons handle Ctrl-C.
         _ = tokio::signal::ctrl_c(), if !ctx.client.is_local => {
-            let history = SuggestedCommand::new("config history").group(group);
-            note!("\nno longer watching; revision {revision} is written, and goes on: {history}");
+            let history = SuggestedCommand::new("history").group(group);
+            note!("\nno longer watching; the configurations are written, and the change continues: {history}");
             return Err(CliError::Interrupted);
         }
     };
-    let newest = revisions.last().cloned().unwrap_or_default();
-    let own_revision = revisions
-        .into_iter()
-        .find(|view| view.number == revision)
-        .unwrap_or_default();
-    let own_revision = mask_messages(own_revision, &report.masked_values);
-    report.result = Some(own_revision.clone());
+    result.masked_values = report.masked_values.clone();
+    report.result = Some(result.to_view());
 
-    if let Some(harm) = &own_revision.harm {
-        // Programs still get the report. People get only the note below, so the report has no text.
-        if !ctx.printer.is_table() {
-            ctx.printer
-                .print_report(&inline_json(&report), &name, String::new)?;
-        }
-        note!("{}", describe_harm(&own_revision, harm, &newest, group));
-        return Err(CliError::OperationFailed);
-    }
-
-    // The last line of a change with several steps names its undo, and so does a warning of denials.
-    let is_step_of_change = report.is_one_step && own_revision.change != 0;
-    let undo = if is_step_of_change || own_revision.denials.is_some() {
-        None
-    } else {
-        find_undo(ctx, group, &own_revision, &newest).await
+    let mut done = Achievement {
+        configs: report.changes.clone(),
+        rehearsal: report.rehearsal.clone(),
+        duration: read_clock(),
+        undo: result.find_undo(ctx).await.map(String::from),
+        ..Achievement::default()
     };
-    ctx.printer.print_report(&inline_json(&report), &name, || {
-        describe_result(
-            revision,
-            &own_revision,
-            &newest,
-            report.rehearsal.as_ref(),
-            undo,
-        )
-    })?;
-    if let Some(open) = &own_revision.denials {
-        denials::warn(open);
-    }
-    ensure_none_rejected(&newest, &report.masked_values)
-}
-
-/// The command that takes the revision back. `None` if the leader would reject it.
-async fn find_undo(
-    ctx: &CommandContext,
-    group: &str,
-    own_revision: &ConfigRevisionView,
-    newest: &ConfigRevisionView,
-) -> Option<SuggestedCommand> {
-    // A cluster with older members records no changes, and can only undo its newest revision.
-    if own_revision.change == 0 {
-        let is_undoable = own_revision.number == newest.number && own_revision.undo_to.is_none();
-        return is_undoable.then(|| SuggestedCommand::new("config undo").group(group));
-    }
-    let request = GetChangeRequest {
-        group: group.to_owned(),
-        id: own_revision.change,
-        brief: true,
-        with_variable_values: false,
-    };
-    // An error here must not hide that Kong has the revision.
-    let details = ctx.client.unary(ChangeApi::get, request).await.ok()?;
-    details.change?.suggest_undo()
+    result.add_to(&mut done);
+    // Programs get the report of a harmful revision too. People get only the error.
+    ctx.printer
+        .print_value(&inline_json(&report), &name, || match done.revisions[..] {
+            [] => String::new(),
+            _ => render(&done.to_report(detail())),
+        })?;
+    result.ensure_succeeded()
 }
 
 /// Prints each configuration that Kong has rejected, and fails if there is one.
@@ -161,13 +119,8 @@ async fn wait_for_newest_revision(
     let start = Instant::now();
     let deadline = flow.timeout.map(|timeout| start + timeout);
     let history = SuggestedCommand::new("config history").group(group);
-    let mut progress = WaitPrinter {
-        style: flow.progress,
-        throttle: WaitThrottle::without_bars(flow.timeout),
-        limit_hint: LimitHint::default(),
-        last_message: String::new(),
-    };
-
+    let mut waits = WaitThrottle::new(flow.progress, flow.timeout);
+    let mut last_message = String::new();
     loop {
         let request = ConfigHistoryRequest {
             group: group.to_owned(),
@@ -187,7 +140,17 @@ async fn wait_for_newest_revision(
             return Ok(revisions);
         }
 
-        progress.print_wait_of(ctx, &newest).await;
+        if let Some(wait) = newest
+            .waiting
+            .as_ref()
+            .filter(|wait| !wait.message.is_empty())
+        {
+            waits.show(wait);
+            if flow.progress == ProgressStyle::Json && wait.message != last_message {
+                eprintln!("{}", serde_json::to_string(&newest).unwrap_or_default());
+                last_message.clone_from(&wait.message);
+            }
+        }
 
         if deadline.is_some_and(|deadline| Instant::now() > deadline) {
             note!("still in progress; to see the state: {history}");
@@ -195,43 +158,6 @@ async fn wait_for_newest_revision(
         }
         let pause = start.elapsed() / POLL_DIVISOR;
         tokio::time::sleep(pause.clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)).await;
-    }
-}
-
-/// Prints what a revision waits for, without repeating it at every poll.
-struct WaitPrinter {
-    style: ProgressStyle,
-    throttle: WaitThrottle,
-    limit_hint: LimitHint,
-    last_message: String,
-}
-
-impl WaitPrinter {
-    async fn print_wait_of(&mut self, ctx: &CommandContext, revision: &ConfigRevisionView) {
-        let Some(wait) = &revision.waiting else {
-            return;
-        };
-        if wait.message.is_empty() {
-            return;
-        }
-        // The throttle tells waits apart by stage, but this command has only one.
-        let only_stage = "";
-        match self.style {
-            ProgressStyle::Json if wait.message != self.last_message => {
-                eprintln!("{}", serde_json::to_string(revision).unwrap_or_default())
-            }
-            ProgressStyle::Auto | ProgressStyle::Plain => {
-                if self.throttle.should_print_update(only_stage, wait) {
-                    note!("… {}", wait.message);
-                }
-                let waits = revision.waiting.as_slice();
-                if let Some(hint) = self.limit_hint.take_if_due(&ctx.client, waits).await {
-                    eprintln!("{hint}");
-                }
-            }
-            _ => {}
-        }
-        self.last_message.clone_from(&wait.message);
     }
 }
 
@@ -248,41 +174,12 @@ fn mask_messages(mut revision: ConfigRevisionView, values: &EnvValues) -> Config
         *line = values.mask_text(line);
     }
     revision.checked = values.mask_text(&revision.checked);
+    if let Some(notes) = &mut revision.traffic_notes {
+        for text in notes.warnings.iter_mut().chain(&mut notes.gaps) {
+            *text = values.mask_text(text);
+        }
+    }
     revision
-}
-
-/// Words the last line after a revision that was not found harmful. `newest` is the one that Kong
-/// has now.
-fn describe_result(
-    revision: u32,
-    own_revision: &ConfigRevisionView,
-    newest: &ConfigRevisionView,
-    rehearsal: Option<&RehearsalView>,
-    undo: Option<SuggestedCommand>,
-) -> String {
-    // `worse` means that clients are served worse, but in a way that may be intended.
-    let mark = if newest.refused.is_empty() && !own_revision.worse {
-        "✔"
-    } else {
-        "▲"
-    };
-    let has_watch_result = !own_revision.checked.is_empty();
-    let was_superseded = newest.number != revision;
-    let traffic = if has_watch_result {
-        own_revision.checked.as_str()
-    } else if was_superseded {
-        "not checked (a newer revision came during the watch)"
-    } else {
-        "not checked (a member runs an older kctl)"
-    };
-    let undo = undo
-        .map(|command| format!("   undo: {command}"))
-        .unwrap_or_default();
-    format!(
-        "{mark} Kong has revision {revision}: {}{}.{undo}\n  Traffic: {traffic}.\n",
-        own_revision.summary,
-        qualify_success(rehearsal)
-    )
 }
 
 /// Says whether a harmful revision was undone. `newest` is the revision that Kong has now.
@@ -291,36 +188,56 @@ fn describe_harm(
     harm: &ErrorView,
     newest: &ConfigRevisionView,
     group: &str,
-) -> String {
-    let number = own_revision.number;
-    let undo = match own_revision.change {
-        0 => SuggestedCommand::new("config undo").group(group),
-        change => SuggestedCommand::new("undo").arg(change).group(group),
-    };
-    let history = SuggestedCommand::new("config history").group(group);
-    let restores_previous_revision = newest.undo_to == Some(number - 1);
-    let was_undone = restores_previous_revision && newest.refused.is_empty();
-    let outcome = match &own_revision.undo_error {
-        Some(why) => format!(
-            "✖ Revision {number} does harm, and kctl could not undo it: {}; try: {undo}",
-            why.message
+) -> Report {
+    let (subject, undo) = match own_revision.change {
+        0 => (
+            format!("revision {}", own_revision.number),
+            SuggestedCommand::new("config undo"),
         ),
-        None if was_undone && newest.kept.is_empty() => {
-            format!("↺ Undone: the edits of revision {number} are taken back.")
-        }
-        None if was_undone => format!(
-            "▲ Revision {number} is undone, except what was changed without kctl since: {}.",
-            join_names(&newest.kept)
-        ),
-        None => format!(
-            "✖ Revision {number} did harm. Kong has revision {} now; check it: {history}",
-            newest.number
+        change => (
+            format!("change {change}"),
+            SuggestedCommand::new("undo").arg(change),
         ),
     };
-    format!(
-        "{outcome}\n✖ {}\n    {}   to keep such a change, add {}",
-        harm.message,
-        harm.code,
+    let was_undone = newest.undo_to == Some(own_revision.number - 1) && newest.refused.is_empty();
+    let keep = format!(
+        "to keep such a change, add {}",
         denials::name_option_to_keep(&harm.code)
-    )
+    );
+    let (mark, outcome, next) = match &own_revision.undo_error {
+        Some(why) => (
+            Mark::Failure,
+            format!("kctl could not roll {subject} back: {}", why.message),
+            format!("try: {}", undo.group(group)),
+        ),
+        None if was_undone && newest.kept.is_empty() => (
+            Mark::Undone,
+            format!("Rolled back: the edits of {subject} are taken back."),
+            keep,
+        ),
+        None if was_undone => (
+            Mark::Warning,
+            format!(
+                "Rolled {subject} back, except what was changed without kctl since: {}.",
+                join_names(&newest.kept)
+            ),
+            keep,
+        ),
+        None => (
+            Mark::Failure,
+            format!("Another change has followed {subject}."),
+            format!(
+                "check it: {}",
+                SuggestedCommand::new("config history").group(group)
+            ),
+        ),
+    };
+    Report {
+        lines: Vec::new(),
+        results: vec![
+            Line::of_problem(Mark::Failure, &harm.message, &harm.code),
+            Line::new(mark, outcome),
+        ],
+        next: vec![next],
+    }
 }

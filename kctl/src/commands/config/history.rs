@@ -10,8 +10,7 @@ use crate::commands::change::text::build_rows;
 use crate::fail::Outcome;
 use crate::global_flags::Format;
 use crate::output::{
-    Table, adapt_suggestions, build_table, fold, format_time, or_dash, prefix_lines,
-    replace_controls,
+    Table, adapt_suggestions, build_table, format_time, or_dash, prefix_lines, replace_controls,
 };
 
 pub(crate) async fn run(ctx: &CommandContext, group: &str) -> Outcome {
@@ -27,10 +26,7 @@ pub(crate) async fn run(ctx: &CommandContext, group: &str) -> Outcome {
     let wide = ctx.printer.format == Format::Wide;
     ctx.printer.print_data(&history, "config", || {
         let mut text = ctx.printer.render_table(&table(&history.revisions, wide));
-        text += &fold(&prefix_lines(
-            "",
-            history.revisions.iter().filter_map(explain_state),
-        ));
+        text += &prefix_lines("", history.revisions.iter().filter_map(explain_state));
         if history.drifted > 0 {
             text += &format!("\n▲ changed without kctl: {}\n", history.drifted);
             text += &prefix_lines("  ", &history.drift);
@@ -39,7 +35,10 @@ pub(crate) async fn run(ctx: &CommandContext, group: &str) -> Outcome {
     })
 }
 
-async fn fetch_history(ctx: &CommandContext, group: &str) -> Result<ConfigHistoryResponse, Fault> {
+pub(crate) async fn fetch_history(
+    ctx: &CommandContext,
+    group: &str,
+) -> Result<ConfigHistoryResponse, Fault> {
     let request = ConfigHistoryRequest {
         group: group.to_owned(),
     };

@@ -3,9 +3,6 @@
 //! One node sends the same requests through today's gateway and the changed one, in temporary
 //! Kongs. A rehearsal that cannot run never fails a command: its report gives the reason.
 
-use std::io::{self, IsTerminal as _};
-use std::time::Duration;
-
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
@@ -18,12 +15,10 @@ use crate::cli::{AcceptArg, value_name};
 use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
 use crate::commands::plugin::install::{self, check::CheckedPlugin};
-use crate::output::plain_note;
+use crate::output::terminal;
 
 pub(super) const OLDER_MEMBER: &str = "a member runs an older kctl";
 pub(super) const NEEDS_OPERATOR: &str = "that needs the role operator";
-/// A usual rehearsal takes half of this; a plugin that hangs makes it take up to a minute.
-const LONG_WAIT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub struct GatewayChange {
@@ -91,14 +86,8 @@ pub fn report_not_rehearsed(reason: &str) -> RehearsalView {
     RehearsalView::from(&RehearsalReport::not_rehearsed(uncounted_configs, reason))
 }
 
-/// Runs a call that may rehearse. If it takes long, a person at a terminal learns why.
+/// Runs a call that may rehearse. That takes seconds, and up to a minute with a plugin that hangs.
 pub(super) async fn announce_long_wait<T>(call: impl Future<Output = T>) -> T {
-    let mut call = Box::pin(call);
-    if let Ok(answer) = tokio::time::timeout(LONG_WAIT, &mut call).await {
-        return answer;
-    }
-    if io::stderr().is_terminal() {
-        plain_note!("… a node checks the change; this can take a minute");
-    }
-    call.await
+    terminal::show_status("a node checks the change");
+    Box::pin(call).await
 }

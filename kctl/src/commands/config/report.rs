@@ -27,7 +27,6 @@ use crate::commands::plugin::install::rehearse::Rehearsals;
 use crate::fail::{CliError, Outcome};
 use crate::global_flags::Format;
 use crate::output::adapt_suggestions;
-pub use text::{describe_change, join_lines};
 
 #[derive(Debug, Default, Serialize)]
 pub struct DiffOutput {
@@ -72,6 +71,9 @@ pub struct DiffOutput {
     /// Writing the configurations is one step of a command that also changes plugins.
     #[serde(skip)]
     pub is_one_step: bool,
+    /// The nodes have no database, so decK cannot write to them.
+    #[serde(skip)]
+    pub is_declarative: bool,
     /// The values of environment variables that the output must not show.
     #[serde(skip)]
     pub masked_values: EnvValues,
@@ -88,6 +90,12 @@ impl DiffOutput {
             .into_iter()
             .map(|problem| ProblemOutput::locate(problem, files))
             .collect();
+        for problem in problems
+            .iter_mut()
+            .filter(|problem| problem.awaits_deck && comparison.declarative)
+        {
+            problem.hint = "The files define it, but kctl writes only plugins: add it to each node's declarative file, and reload Kong.".to_owned();
+        }
         problems.sort_by(|a, b| (&a.place.file, a.place.line).cmp(&(&b.place.file, b.place.line)));
         Self {
             problems,
@@ -101,6 +109,7 @@ impl DiffOutput {
                 .collect(),
             log_note: adapt_suggestions(&comparison.log_note),
             unchanged: comparison.unchanged,
+            is_declarative: comparison.declarative,
             fingerprint: comparison.fingerprint,
             left_alone: files.map(|f| f.left_alone.clone()).unwrap_or_default(),
             unlisted: files.map(|f| f.unlisted.clone()).unwrap_or_default(),
@@ -176,6 +185,13 @@ impl DiffOutput {
             .flat_map(|rehearsals| rehearsals.lines.iter_mut().chain(&mut rehearsals.warning));
         for text in self.from_deck.iter_mut().chain(rehearsed) {
             *text = values.mask_text(text);
+        }
+        for line in self
+            .rehearsals
+            .iter_mut()
+            .flat_map(|upgrades| &mut upgrades.remarks)
+        {
+            line.text = values.mask_text(&line.text);
         }
     }
 }

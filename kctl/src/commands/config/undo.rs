@@ -32,7 +32,7 @@ pub(crate) async fn run(ctx: &CommandContext, args: ConfigUndoArgs) -> Outcome {
     show_warnings(args.flow.progress, &report.warnings);
     show_log_note(args.flow.progress, &report.log_note);
     if accepted.revision != NO_NEW_REVISION {
-        show_plan(args.flow.progress, &report.render_changes());
+        show_plan(args.flow.progress, report.list_briefly());
     }
     wait_and_print(
         ctx,

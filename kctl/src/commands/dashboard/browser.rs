@@ -4,6 +4,8 @@ use std::process::Stdio;
 
 use tokio::process::Command;
 
+use crate::output::plain_note;
+
 pub(crate) async fn open(link: String, port: u16) {
     // Without a display, xdg-open would start a text browser that nobody sees, and that would use
     // up the link.
@@ -16,13 +18,13 @@ pub(crate) async fn open(link: String, port: u16) {
     }
 
     if is_set("SSH_CONNECTION") {
-        eprintln!(
+        plain_note!(
             "▲ this is an ssh session. Forward the port from your own machine, \
              then open the link there:"
         );
-        eprintln!("  ssh -N -L {port}:127.0.0.1:{port} USER@THIS-MACHINE");
+        plain_note!("  ssh -N -L {port}:127.0.0.1:{port} USER@THIS-MACHINE");
     } else {
-        eprintln!("▲ kctl could not start a browser; open the link in one on this machine");
+        plain_note!("▲ kctl could not start a browser; open the link in one on this machine");
     }
 }
 

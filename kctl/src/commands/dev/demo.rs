@@ -11,6 +11,7 @@ use kctl_sandbox::dev::{Plan, health};
 
 use super::{START_TIMEOUT, print_hints, print_size};
 use crate::fail::{CliError, Outcome};
+use crate::output::plain_note;
 use clients::Clients;
 pub(super) use gateway::extend_access_logs;
 use gateway::{Gateway, ROUTE};
@@ -32,7 +33,7 @@ pub(crate) async fn run_demo(plan: &Plan, once: bool) -> Outcome {
     install(&shell, &gateway).await?;
     narrate("See what the nodes run.")?;
     shell.run_kctl("node list").await?;
-    eprintln!("\nready; Ctrl-C stops it.");
+    plain_note!("\nready; Ctrl-C stops it.");
     print_hints(plan);
     std::future::pending().await
 }
@@ -40,20 +41,20 @@ pub(crate) async fn run_demo(plan: &Plan, once: bool) -> Outcome {
 async fn run_all_steps(shell: &Shell<'_>, gateway: &Gateway<'_>) -> Outcome {
     gateway.create_route().await?;
 
-    narrate("1. Install a plugin. No route uses it yet.")?;
+    narrate("1. Install a plugin.")?;
     install(shell, gateway).await?;
 
-    narrate("2. Turn it on for a route. From now on, clients call that route on every node.")?;
+    narrate("2. Turn it on for a route that clients call.")?;
     let clients = Clients::start(gateway.list_route_urls())?;
     shell
         .run_kctl(&format!("config set {PLUGIN} --route {ROUTE} --yes"))
         .await?;
     gateway.wait_for_greeting().await?;
 
-    narrate("3. Try a bad upgrade: it loads, but throws if a request lacks a header.")?;
+    narrate("3. Try an upgrade that throws if a header is missing.")?;
     try_faulty_upgrade(shell, gateway).await?;
 
-    narrate("4. Remove the plugin, in the order that is safe for Kong.")?;
+    narrate("4. Remove the plugin.")?;
     shell
         .run_kctl(&format!("plugin remove {PLUGIN} --all-nodes --yes"))
         .await?;
@@ -65,7 +66,7 @@ async fn run_all_steps(shell: &Shell<'_>, gateway: &Gateway<'_>) -> Outcome {
 
 async fn install(shell: &Shell<'_>, gateway: &Gateway<'_>) -> Outcome {
     let source = GOOD.write_into(shell.dir)?;
-    let command = format!("plugin install {source} --all-nodes --progress none");
+    let command = format!("plugin install {source}  --all-nodes");
     shell.run_kctl(&command).await?;
     gateway.check_good_release_runs().await
 }

@@ -12,7 +12,8 @@ use super::release::{Misfit, compare_fields, find_misfits, schema_text};
 use super::session::Session;
 use crate::cli::LintPolicyArgs;
 use crate::fail::Outcome;
-use crate::output::{attach, fold};
+use crate::output::attach;
+use crate::output::print_folded;
 
 /// What a command wants for a plugin.
 pub(super) enum Goal {
@@ -225,7 +226,7 @@ fn show(session: &Session<'_>, plugins: &[PluginSteps]) -> Outcome {
     }
     let printer = &session.ctx.printer;
     if printer.is_table() {
-        return printer.print_text(&fold(&text));
+        return print_folded(&text);
     }
     attach("konnect", entries.into());
     Ok(())

@@ -12,6 +12,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{OperationView, PluginView, RemoveRequest, Target};
+use kctl_shared::report::{Mark, Report};
 use kctl_shared::runtime::Poller;
 use kctl_shared::suggestion::SuggestedCommand;
 use tokio::sync::OnceCell;
@@ -309,6 +310,9 @@ impl<'a> Session<'a> {
     }
 
     pub fn report(&self, result: &str) {
-        show_plan(self.flow.progress, &format!("✔ Konnect    {result}\n"));
+        show_plan(
+            self.flow.progress,
+            Report::of_result(Mark::Success, format!("Konnect    {result}")),
+        );
     }
 }

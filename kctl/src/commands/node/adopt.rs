@@ -12,9 +12,10 @@ use crate::cli::{AdoptArgs, FlowArgs};
 use crate::client::{Client, NodeApi, PluginApi};
 use crate::command_context::CommandContext;
 use crate::commands::plugin::change::{build_install_request, finish};
-use crate::commands::plugin::summary::describe_duration;
+use crate::commands::plugin::summary::Wording;
 use crate::fail::Outcome;
 use crate::output::note;
+use crate::output::show_detail;
 use crate::query::get_node;
 
 pub(crate) async fn run(ctx: &CommandContext, args: AdoptArgs) -> Outcome {
@@ -84,14 +85,12 @@ async fn adopt(ctx: &CommandContext, args: &AdoptArgs, plugin: String) -> Outcom
         accepted,
         &args.flow,
         &format!("plugin/{plugin}"),
-        |view| match view {
-            Some(view) => format!(
-                "✔ kctl manages {plugin} {version} on {count}; \
-                 its files are unchanged (operation {}{})\n",
-                view.id,
-                describe_duration(view)
-            ),
-            None => format!("✔ kctl already manages {plugin} {version}\n"),
+        Wording {
+            unchanged: format!("✔ kctl already manages {plugin} {version}\n"),
+            title: Some(format!(
+                "Adopted {plugin} {version} with its files unchanged, on {count}"
+            )),
+            older_undo: None,
         },
     )
     .await
@@ -108,10 +107,10 @@ pub(crate) async fn start(
 
     let count = plural::count(response.nodes.len(), "node");
     let version = &response.version;
-    eprintln!(
+    show_detail(&format!(
         "✔ found      {plugin} {version} on {count}   {}",
         response.digest
-    );
+    ));
 
     let request = build_adoption(plugin, response.clone(), flow)?;
     Ok((response, client.unary(PluginApi::install, request).await?))

@@ -12,10 +12,12 @@ use kctl_shared::runtime::{Poller, TimedOut};
 
 use super::{POLL_INTERVAL, print_result};
 use crate::cli::DecommissionArgs;
+use crate::cli::ProgressStyle;
 use crate::client::NodeApi;
 use crate::command_context::CommandContext;
 use crate::confirmation;
 use crate::fail::{CliError, Outcome};
+use crate::output::plain_note;
 use crate::progress::WaitThrottle;
 use crate::query::get_node;
 
@@ -89,17 +91,17 @@ fn confirm(args: &DecommissionArgs) -> Outcome {
     } else {
         "will lose every plugin that kctl installed"
     };
-    eprintln!(
+    plain_note!(
         "{} {consequence}. Its agent will be rejected until you approve it.",
         args.node
     );
-    confirmation::require_typed_word("the node's name", &args.node)
+    confirmation::require_typed_word(&args.node)
 }
 
 /// Waits until the node is decommissioned, and prints what it waits for.
 async fn wait_until_gone(ctx: &CommandContext, args: &DecommissionArgs) -> Outcome {
     let poller = Poller::every(POLL_INTERVAL).for_at_most(args.timeout);
-    let mut throttle = WaitThrottle::without_bars(args.timeout);
+    let mut throttle = WaitThrottle::new(ProgressStyle::Auto, args.timeout);
     loop {
         let view = match get_node(ctx, &args.node).await {
             Ok(view) => view,
@@ -118,19 +120,16 @@ async fn wait_until_gone(ctx: &CommandContext, args: &DecommissionArgs) -> Outco
             }
         }
 
-        // The condition `LEAVING` says what the node waits for. `IN_PROGRESS` makes that an
-        // ordinary wait: the throttle prints each message at most once, and only after a silence.
-        let no_blocking_node = "";
-        if let Some(condition) = view.conditions.iter().find(|c| c.code == Code::LEAVING)
-            && throttle.should_print(&condition.message, &Code::IN_PROGRESS, no_blocking_node)
-        {
-            eprintln!("… {}: {}", args.node, condition.message);
+        // The condition `LEAVING` says what the node waits for.
+        if let Some(condition) = view.conditions.iter().find(|c| c.code == Code::LEAVING) {
+            throttle.show_work(&format!("{}: {}", args.node, condition.message));
         }
 
         if let Err(TimedOut) = poller.pause().await {
-            eprintln!(
+            plain_note!(
                 "{} is still being decommissioned; check again: kctl node get {}",
-                args.node, args.node
+                args.node,
+                args.node
             );
             return Err(CliError::Unfinished);
         }

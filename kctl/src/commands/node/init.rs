@@ -27,6 +27,7 @@ use serde::Serialize;
 use crate::cli::NodeInitArgs;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
+use crate::output::plain_note;
 use crate::output::{Printer, report_error};
 use crate::paths::AGENT_CONFIG;
 use crate::setup::execute;
@@ -104,7 +105,7 @@ pub(crate) async fn run(
     };
     if printer.is_table() {
         let [bin, conf, prefix] = [&kong.bin, &kong.conf, &kong.prefix].map(|path| path.display());
-        eprintln!("Node {id} in group {group}: {bin} with {conf}, in {prefix}");
+        plain_note!("Node {id} in group {group}: {bin} with {conf}, in {prefix}");
     }
     if args.run.dry_run {
         return setup::print_report(printer, &plan, report, &format!("node/{id}"), None);

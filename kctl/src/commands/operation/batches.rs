@@ -1,17 +1,14 @@
-//! Finds, follows and prints the operations that an id stands for: one operation, or all of a
+//! Finds and prints the operations that an id stands for: one operation, or all of a
 //! batch. A batch is the set of operations of one command with several plugins.
-
-use std::time::Duration;
 
 use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::{ListOperationsRequest, OperationView};
 use serde_json::json;
 
 use super::{describe, fetch_operation, fetch_operations};
-use crate::cli::ProgressStyle;
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
-use crate::progress;
+use crate::output::remember_changes;
 
 /// More than the operations of any batch.
 const LIMIT: u32 = 100;
@@ -48,40 +45,28 @@ pub(crate) async fn fetch_batch(ctx: &CommandContext, batch: &str) -> Outcome<Ve
     .await
 }
 
-/// Follows the operations until `until` is true for each. Returns them in the same order.
-pub(crate) async fn follow(
-    ctx: &CommandContext,
-    views: &[OperationView],
-    style: ProgressStyle,
-    timeout: Option<Duration>,
-    until: fn(&OperationView) -> bool,
-) -> Outcome<Vec<OperationView>> {
-    // Progress lines name their plugins only if there are several operations to tell apart.
-    let label = |view: &OperationView| {
-        if views.len() > 1 {
-            view.plugins.join(",")
-        } else {
-            String::new()
-        }
-    };
-    let labels_and_ids: Vec<_> = views
-        .iter()
-        .map(|view| (label(view), view.id.clone()))
-        .collect();
-    progress::follow_all(&ctx.client, &labels_and_ids, style, timeout, until).await
-}
-
 /// Prints the operations, for people or as JSON.
 pub fn show(ctx: &CommandContext, id: &str, views: &[OperationView]) -> Outcome {
-    let describe = |view| describe(&ctx.printer, view);
+    show_as(ctx, id, views, || {
+        let texts = views.iter().map(|view| describe(&ctx.printer, view));
+        texts.collect::<Vec<_>>().join("\n")
+    })
+}
+
+/// Like [`show`], with another text for people.
+pub fn show_as(
+    ctx: &CommandContext,
+    id: &str,
+    views: &[OperationView],
+    text: impl FnOnce() -> String,
+) -> Outcome {
+    remember_changes(views);
     match views {
-        [view] => ctx.printer.print_value(view, &view.id, || describe(view)),
+        [view] => ctx.printer.print_value(view, &view.id, text),
         _ => {
             let ids: Vec<_> = views.iter().map(|v| v.id.as_str()).collect();
             let output = json!({"batch": id, "operations": views});
-            ctx.printer.print_value(&output, &ids.join("\n"), || {
-                views.iter().map(describe).collect::<Vec<_>>().join("\n")
-            })
+            ctx.printer.print_value(&output, &ids.join("\n"), text)
         }
     }
 }

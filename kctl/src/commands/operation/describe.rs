@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 use kctl_shared::attention::join_names;
+use kctl_shared::codes::Code;
 use kctl_shared::evidence::{describe_migrations_left, describe_rollback};
 use kctl_shared::operation::NodeResult;
 use kctl_shared::proto::v1::{OperationView, StepView, WaitingOn};
 use kctl_shared::rehearsal_text;
+use kctl_shared::report::Detail;
 
 use crate::output::{
     Printer, build_table, count_states, format_time, prefix_lines, render_table, sort_naturally,
@@ -21,7 +23,14 @@ pub fn describe(printer: &Printer, view: &OperationView) -> String {
     out.push_str(&render_steps(view, limit));
     if let Some(summary) = rehearsal_text::summarize(view) {
         out.push_str(&format!("{summary}\n"));
-        out.push_str(&prefix_lines("  ", rehearsal_text::list_findings(view)));
+        let findings = view
+            .rehearsal
+            .iter()
+            .flat_map(|rehearsal| rehearsal_text::list_findings(rehearsal, Detail::Full));
+        out.push_str(&prefix_lines("  ", findings));
+    }
+    if !view.checked.is_empty() && describe_rollback(view).is_none() {
+        out.push_str(&format!("Traffic: {}.\n", view.checked));
     }
     out.push_str(&render_traffic_table(view));
 
@@ -87,7 +96,13 @@ fn describe_heading(view: &OperationView) -> String {
         ));
     }
     if let Some(error) = &view.error {
-        out.push_str(&format!("✖ {} {}\n", error.code, error.message));
+        // A person has asked for an abort, so it is no failure.
+        let mark = if error.code == Code::ABORTED {
+            "·"
+        } else {
+            "✖"
+        };
+        out.push_str(&format!("{mark} {} {}\n", error.code, error.message));
     }
     out
 }
@@ -102,7 +117,7 @@ fn render_steps(view: &OperationView, limit: usize) -> String {
         vec![
             step.name.clone(),
             wave,
-            with_symbol(&step.phase),
+            with_symbol(view.name_phase_of(step)),
             describe_nodes(step, limit),
         ]
     };

@@ -2,6 +2,7 @@
 //! leader, then follows the operation or prints the next command. The id may also name a batch, the
 //! operations that one command started together.
 
+use kctl_shared::evidence::describe_rollback;
 use kctl_shared::operation::{NodeResult, Phase, StepKind};
 use kctl_shared::proto::v1::{ExcuseRequest, OperationView, RetryRequest, StepInRequest};
 
@@ -10,8 +11,10 @@ use crate::cli::{FollowArgs, InterventionArgs};
 use crate::client::OperationApi;
 use crate::command_context::CommandContext;
 use crate::commands::plugin::change::choose_request_id;
+use crate::commands::plugin::summary::{Wording, describe_operations};
 use crate::fail::Outcome;
 use crate::output::warn;
+use crate::output::{prefix_lines, remember_changes};
 use crate::progress::{self, verdict};
 
 /// An intervention after which kctl follows the operation.
@@ -26,7 +29,7 @@ pub enum Action {
 fn build_request(args: &InterventionArgs) -> Outcome<StepInRequest> {
     Ok(StepInRequest {
         request_id: choose_request_id(&args.request_id)?,
-        id: args.id.clone(),
+        id: args.name.id.clone(),
         reason: args.change.reason.text.clone(),
         dry_run: args.change.dry_run,
     })
@@ -41,7 +44,7 @@ pub(crate) async fn pause(ctx: &CommandContext, args: InterventionArgs) -> Outco
         ctx,
         &view,
         &args,
-        &format!("paused; continue: kctl operation resume {}", args.id),
+        &format!("paused; continue: kctl operation resume {}", args.name.id),
     )
 }
 
@@ -59,7 +62,7 @@ pub(crate) async fn excuse(ctx: &CommandContext, args: InterventionArgs, node: S
         )]);
     }
     let next = if view.phase == Phase::Paused {
-        format!("; continue: kctl operation resume {}", args.id)
+        format!("; continue: kctl operation resume {}", args.name.id)
     } else {
         String::new()
     };
@@ -88,7 +91,7 @@ fn may_serve_release(view: &OperationView, node: &str) -> bool {
 
 /// The user named a batch, and `view` is the first of its operations.
 fn names_batch(view: &OperationView, args: &InterventionArgs) -> bool {
-    view.batch == args.id
+    view.batch == args.name.id
 }
 
 fn print_effect(
@@ -97,18 +100,13 @@ fn print_effect(
     args: &InterventionArgs,
     effect: &str,
 ) -> Outcome {
-    ctx.printer.print_value(view, &view.id, || {
-        let noun = if names_batch(view, args) {
-            "batch"
-        } else {
-            "operation"
-        };
-        if args.change.dry_run {
-            describe(&ctx.printer, view)
-        } else {
-            format!("{noun} {} {effect}\n", args.id)
-        }
-    })
+    remember_changes([view]);
+    ctx.printer
+        .print_value(view, &view.id, || match view.change {
+            _ if args.change.dry_run => describe(&ctx.printer, view),
+            0 => format!("operation {} {effect}\n", args.name.id),
+            change => format!("change {change} {effect}\n"),
+        })
 }
 
 /// Sends the intervention and follows the operation. An abort succeeds if the operation ends as
@@ -143,15 +141,37 @@ pub(crate) async fn follow(ctx: &CommandContext, args: FollowArgs, action: Actio
     } else {
         vec![view]
     };
-    let views =
-        batches::follow(ctx, &views, args.progress, args.timeout, progress::is_done).await?;
-    batches::show(ctx, &args.intervention.id, &views)?;
-    super::mention_other_steps(ctx, &views).await;
+    let views = progress::follow_all(
+        client,
+        &views,
+        args.progress,
+        args.timeout,
+        progress::is_done,
+    )
+    .await?;
+    let mut text = describe_operations(ctx, &views, &[], Wording::default()).await;
     // `refused` has the plugin's configurations that Kong would not take back.
     let is_restored = views
         .iter()
         .all(|view| view.phase == Phase::Aborted && view.refused.is_empty());
-    if action == Action::Abort && is_restored {
+    let is_called_off = action == Action::Abort && is_restored;
+    if is_called_off {
+        text = prefix_lines(
+            "↺ ",
+            views.iter().map(|view| {
+                describe_rollback(view).unwrap_or_else(|| {
+                    format!(
+                        "Called off the {} of {}.",
+                        view.verb(),
+                        view.plugins.join(" ")
+                    )
+                })
+            }),
+        );
+    }
+    batches::show_as(ctx, &args.intervention.name.id, &views, || text)?;
+    super::mention_other_steps(ctx, &views).await;
+    if is_called_off {
         return Ok(());
     }
     verdict::ensure_all_succeeded(&ctx.client, &views)

@@ -1,15 +1,21 @@
 //! Turns what the user typed into the id of an operation or a batch: a whole id, a plugin's name,
-//! or the start of an id. A batch is the set of operations of one command with several plugins.
+//! the start of an id, or the number of a change.
+//!
+//! A batch is the set of operations of one command with several plugins.
 
 use std::collections::BTreeMap;
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ListOperationsRequest, OperationView};
+use kctl_shared::suggestion::SuggestedCommand;
 
 use super::fetch_operations;
+use crate::cli::OperationName;
 use crate::command_context::CommandContext;
+use crate::commands::plugin::change::group_name;
 use crate::fail::Outcome;
+use crate::output::remember_changes;
 
 /// A shorter prefix is probably a typo or an empty shell variable.
 const MIN_PREFIX: usize = 4;
@@ -28,9 +34,10 @@ pub enum Purpose {
 /// `OPERATION_NOT_FOUND`, also if several match; `OPERATION_ENDED`; those of the call.
 pub(crate) async fn resolve(
     ctx: &CommandContext,
-    argument: &str,
+    name: &OperationName,
     purpose: Purpose,
 ) -> Outcome<String> {
+    let argument = name.id.as_str();
     if let Ok(id) = uuid::Uuid::parse_str(argument) {
         return Ok(id.to_string());
     }
@@ -45,7 +52,10 @@ pub(crate) async fn resolve(
         running: true,
         ..all_request.clone()
     };
-    let running = fetch_operations(ctx, running_request).await?;
+    let is_in_group =
+        |view: &OperationView| name.group.as_ref().is_none_or(|group| *group == view.group);
+    let mut running = fetch_operations(ctx, running_request).await?;
+    running.retain(is_in_group);
     let candidates = running
         .iter()
         .filter(|view| changes_plugin(view, argument))
@@ -54,8 +64,38 @@ pub(crate) async fn resolve(
         return Ok(id);
     }
 
-    let all = fetch_operations(ctx, all_request).await?;
-    Ok(resolve_among(&all, argument, purpose)?)
+    let mut all = fetch_operations(ctx, all_request).await?;
+    all.retain(is_in_group);
+    remember_changes(all.iter().find(|view| changes_plugin(view, argument)));
+    let by_name = resolve_among(&all, argument, purpose);
+    // A plugin or the start of an id may look like a number too. Scripts rely on those.
+    let Some(number) = argument.parse().ok().filter(|_| by_name.is_err()) else {
+        return Ok(by_name?);
+    };
+    Ok(find_in_change(
+        &all,
+        group_name(name.group.as_deref().unwrap_or_default()),
+        number,
+    )?)
+}
+
+/// The newest operation of the change, or its batch. Earlier steps of the change have ended.
+fn find_in_change(all: &[OperationView], group: &str, number: u32) -> Result<String, Fault> {
+    let Some(view) = all
+        .iter()
+        .find(|view| view.group == group && view.change == number && number != 0)
+    else {
+        let message =
+            format!("group {group} has no change {number} that installs or removes a plugin");
+        return Err(Fault::new(Code::OPERATION_NOT_FOUND, message)
+            .hint(SuggestedCommand::new("history").group(group)));
+    };
+    Ok(if view.batch.is_empty() {
+        &view.id
+    } else {
+        &view.batch
+    }
+    .clone())
 }
 
 /// `all` has the newest operation first. A name comes before a prefix, because a plugin may be
@@ -80,7 +120,7 @@ fn resolve_among(all: &[OperationView], argument: &str, purpose: Purpose) -> Res
             format!("there is no operation {argument:?}"),
         )
         .hint(format!(
-            "give a plugin's name, \
+            "give the number of a change, a plugin's name, \
              or at least {MIN_PREFIX} characters of an id from kctl operation list"
         ))
     })

@@ -3,12 +3,9 @@
 //! A command that names several plugins starts one operation for each. These operations form a
 //! batch: they start together and are shown together.
 
-use std::collections::BTreeMap;
-
 use kctl_shared::attention::join_names;
-use kctl_shared::operation::{OperationKind, Phase};
 use kctl_shared::preview;
-use kctl_shared::proto::v1::{BatchAccepted, OperationAccepted, OperationView};
+use kctl_shared::proto::v1::{BatchAccepted, OperationAccepted};
 use serde_json::{Value, json};
 
 use super::{change, summary};
@@ -16,14 +13,8 @@ use crate::cli::FlowArgs;
 use crate::command_context::CommandContext;
 use crate::commands::operation;
 use crate::fail::Outcome;
-use crate::output::{is_many, prefix_lines};
+use crate::output::prefix_lines;
 use crate::progress::{self, verdict};
-
-const NO_NOTE: &str = "";
-
-/// Words the result for one plugin. The arguments are its name, its operation (`None` if there
-/// was nothing to do), and the leader's note about what is left to do.
-type DescribeSuccess<'a> = &'a dyn Fn(&str, Option<&OperationView>, &str) -> String;
 
 /// Makes a batch of answers that all have an operation. Also returns the names of their plugins.
 pub fn collect_started(operations: Vec<OperationAccepted>) -> (BatchAccepted, Vec<String>) {
@@ -42,97 +33,60 @@ pub fn collect_started(operations: Vec<OperationAccepted>) -> (BatchAccepted, Ve
 /// Ends a command: prints the plan of a dry run, prints the ids with `--detach`, or follows all
 /// operations to their end. Fails if one of them fails.
 ///
-/// `accepted.operations` has the leader's answer for each of `plugins`, in the same order. If many
-/// installs or several removals succeed, one summary from `describe_many` replaces the texts of
-/// `describe_success`.
+/// `accepted.operations` has the leader's answer for each of `plugins`, in the same order.
 pub(crate) async fn finish(
     ctx: &CommandContext,
     accepted: BatchAccepted,
     flow: &FlowArgs,
     plugins: &[String],
-    describe_success: impl Fn(&str, Option<&OperationView>, &str) -> String,
-    describe_many: impl Fn(&[summary::Success<'_>]) -> String,
+    wording: summary::Wording,
 ) -> Outcome {
     progress::show_remarks(flow.progress, &accepted.operations);
     if flow.dry_run {
-        return ctx.printer.print_report(
-            &plan_to_json(&accepted),
-            &resource_names(plugins),
-            || describe_plan(ctx, &accepted, plugins, describe_success),
-        );
+        return ctx
+            .printer
+            .print_value(&plan_to_json(&accepted), &resource_names(plugins), || {
+                describe_plan(ctx, &accepted, plugins)
+            });
     }
     if flow.detach {
         return print_ids(ctx, &accepted);
     }
 
-    let mut unchanged_plugins = Vec::new();
-    let mut plugins_and_ids = Vec::new();
-    let mut notes_by_id = BTreeMap::new();
-    for (plugin, answer) in plugins.iter().zip(&accepted.operations) {
-        match &answer.operation {
-            Some(operation) => {
-                plugins_and_ids.push((plugin.clone(), operation.id.clone()));
-                notes_by_id.insert(&operation.id, answer.note.as_str());
-            }
-            None => unchanged_plugins.push(plugin),
-        }
-    }
-
-    let operations =
-        progress::follow_batch(&ctx.client, &plugins_and_ids, flow.progress, flow.timeout).await?;
+    let started: Vec<_> = accepted
+        .operations
+        .iter()
+        .filter_map(|answer| answer.operation.clone())
+        .collect();
+    let operations = progress::follow_all(
+        &ctx.client,
+        &started,
+        flow.progress,
+        flow.timeout,
+        progress::is_done,
+    )
+    .await?;
     change::warn_of_node_conditions(ctx, &operations).await;
 
     let output = json!({"batch": accepted.batch, "operations": operations});
+    let text = summary::describe_operations(ctx, &operations, &accepted.operations, wording).await;
     ctx.printer
-        .print_report(&output, &resource_names(plugins), || {
-            describe_unchanged(&unchanged_plugins, &describe_success)
-                + &describe_operations(&operations, &notes_by_id, &describe_success, &describe_many)
+        .print_value(&output, &resource_names(plugins), || {
+            describe_unchanged(&accepted, plugins) + &text
         })?;
     verdict::ensure_all_succeeded(&ctx.client, &operations)
 }
 
-/// Words the result for the plugins that needed no operation.
-fn describe_unchanged(plugins: &[&String], describe_success: DescribeSuccess<'_>) -> String {
-    if is_many(plugins.len()) {
-        return format!("✔ nothing to do for {}.\n", join_names(plugins));
+fn describe_unchanged(accepted: &BatchAccepted, plugins: &[String]) -> String {
+    let answers = plugins.iter().zip(&accepted.operations);
+    let unchanged: Vec<_> = answers
+        .filter(|(_, answer)| answer.operation.is_none())
+        .map(|(plugin, _)| plugin)
+        .collect();
+    if unchanged.is_empty() {
+        return String::new();
     }
-    plugins
-        .iter()
-        .map(|plugin| describe_success(plugin, None, NO_NOTE))
-        .collect()
-}
-
-/// Words the results of the operations, except failures: those become the command's error.
-fn describe_operations(
-    operations: &[OperationView],
-    notes_by_id: &BTreeMap<&String, &str>,
-    describe_success: DescribeSuccess<'_>,
-    describe_many: &dyn Fn(&[summary::Success<'_>]) -> String,
-) -> String {
-    let mut text = String::new();
-    let mut successes = Vec::new();
-    for view in operations {
-        if progress::has_stopped(view) {
-            // This is a removal, and it has paused after the step that `--step` named.
-            text += &summary::describe_stopped_removal(view);
-        } else if view.phase == Phase::Succeeded {
-            let note = notes_by_id.get(&view.id).copied().unwrap_or(NO_NOTE);
-            successes.push((view, note));
-        }
-    }
-
-    // A summary would hide that an operation has left nodes out.
-    let has_left_nodes_out = successes.iter().any(|(view, _)| view.partial);
-    // The summary of removals has one command that undoes them all.
-    let are_removals =
-        matches!(&successes[..], [(view, _), _, ..] if view.kind == OperationKind::Remove);
-    if (are_removals || is_many(successes.len())) && !has_left_nodes_out {
-        return text + &describe_many(&successes);
-    }
-    for (view, note) in successes {
-        text += &describe_success(&view.plugins.join(" "), Some(view), note);
-    }
-    text
+    format!("✔ nothing to do for {}.\n", join_names(&unchanged))
 }
 
 /// The output for `-o name`.
@@ -150,7 +104,7 @@ fn print_ids(ctx: &CommandContext, accepted: &BatchAccepted) -> Outcome {
     let ids: Vec<&str> = operations.iter().map(|view| view.id.as_str()).collect();
     let output = json!({"batch": accepted.batch, "operations": operations});
     ctx.printer
-        .print_report(&output, &ids.join("\n"), || prefix_lines("", &ids))
+        .print_value(&output, &ids.join("\n"), || prefix_lines("", &ids))
 }
 
 pub(super) fn plan_to_json(accepted: &BatchAccepted) -> Value {
@@ -166,12 +120,10 @@ pub(super) fn describe_plan(
     ctx: &CommandContext,
     accepted: &BatchAccepted,
     plugins: &[String],
-    describe_success: impl Fn(&str, Option<&OperationView>, &str) -> String,
 ) -> String {
-    let mut text = String::new();
-    for (plugin, answer) in plugins.iter().zip(&accepted.operations) {
+    let mut text = describe_unchanged(accepted, plugins);
+    for answer in &accepted.operations {
         let Some(view) = &answer.operation else {
-            text += &describe_success(plugin, None, NO_NOTE);
             continue;
         };
         if let Some(preview) = &answer.preview {

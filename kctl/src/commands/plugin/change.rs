@@ -14,7 +14,7 @@ use kctl_shared::proto::v1::{
 };
 use kctl_shared::time::millis;
 
-use super::summary::{describe_stopped_removal, indent_note};
+use super::summary::{Wording, describe_operations, indent_note};
 use crate::cli::{AcceptArg, FlowArgs, RolloutArgs, TargetArgs, WatchLimitArgs, value_name};
 use crate::command_context::CommandContext;
 use crate::commands::operation;
@@ -106,7 +106,7 @@ pub(crate) async fn build_policy(
     })
 }
 
-/// Returns `--max-watch` in milliseconds. Without the option, a long watch will suggest it.
+/// Returns `--max-watch` in milliseconds.
 ///
 /// # Errors
 /// `FEATURE_LEVEL` if an older leader would ignore the option.
@@ -117,7 +117,7 @@ pub(crate) async fn read_max_watch(
     if args.max_watch_ms.is_some() {
         ctx.client.require_level(Level::SIX, "--max-watch").await?;
     }
-    progress::LimitHint::allow_unless_limited(args);
+
     Ok(args.max_watch_ms)
 }
 
@@ -152,58 +152,46 @@ pub fn build_install_request(group: &str, flow: &FlowArgs) -> Outcome<InstallReq
 /// Ends a command: prints the plan of a dry run, the id with `--detach`, or follows the operation
 /// to its end.
 ///
-/// `name` is the output for `-o name`. `describe_success` gets `None` if there was nothing to do.
+/// `name` is the output for `-o name`.
 pub(crate) async fn finish(
     ctx: &CommandContext,
     accepted: OperationAccepted,
     flow: &FlowArgs,
     name: &str,
-    describe_success: impl Fn(Option<&OperationView>) -> String,
+    wording: Wording,
 ) -> Outcome {
     progress::show_remarks(flow.progress, std::slice::from_ref(&accepted));
     let Some(view) = &accepted.operation else {
         return ctx
             .printer
-            .print_report(&serde_json::json!({"started": false}), name, || {
-                describe_success(None)
+            .print_value(&serde_json::json!({"started": false}), name, || {
+                wording.unchanged
             });
     };
     if flow.dry_run {
-        return ctx
-            .printer
-            .print_report(&plan_to_json(&accepted), name, || {
-                operation::describe(&ctx.printer, view) + &indent_note(&accepted.note)
-            });
+        return ctx.printer.print_value(&plan_to_json(&accepted), name, || {
+            operation::describe(&ctx.printer, view) + &indent_note(&accepted.note)
+        });
     }
     if flow.detach {
         return ctx
             .printer
-            .print_report(&view, &view.id, || format!("{}\n", view.id));
+            .print_value(&view, &view.id, || format!("{}\n", view.id));
     }
 
     let view = progress::follow(
         &ctx.client,
-        &view.id,
+        view,
         flow.progress,
         flow.timeout,
         progress::is_done,
     )
     .await?;
-    // A removal may be asked to stop after one of its steps, as by `kctl plugin disable`.
-    if progress::has_stopped(&view) {
-        return ctx
-            .printer
-            .print_report(&view, name, || describe_stopped_removal(&view));
-    }
-    let has_succeeded = view.phase == Phase::Succeeded;
-    warn_of_node_conditions(ctx, std::slice::from_ref(&view)).await;
-    // Scripts also get a failed operation. `-o json` prints `view`, and does not
-    // call `describe_success`.
-    let is_for_scripts = !ctx.printer.is_table();
-    if has_succeeded || is_for_scripts {
-        ctx.printer
-            .print_report(&view, name, || describe_success(Some(&view)))?;
-    }
+    let views = std::slice::from_ref(&view);
+    warn_of_node_conditions(ctx, views).await;
+    // Scripts also get a failed operation.
+    let text = describe_operations(ctx, views, std::slice::from_ref(&accepted), wording).await;
+    ctx.printer.print_value(&view, name, || text)?;
     verdict::ensure_succeeded(&ctx.client, &view)
 }
 
@@ -227,14 +215,14 @@ pub fn plan_to_json(plan: &OperationAccepted) -> serde_json::Value {
 /// operation.
 pub(crate) async fn follow_rollback(
     ctx: &CommandContext,
-    id: &str,
+    operation: &OperationView,
     flow: &FlowArgs,
     name: &str,
     describe_success: impl Fn(&OperationView) -> String,
 ) -> Outcome {
     let view = progress::follow(
         &ctx.client,
-        id,
+        operation,
         flow.progress,
         flow.timeout,
         OperationView::has_ended,
@@ -243,11 +231,11 @@ pub(crate) async fn follow_rollback(
     if is_fully_restored(&view) {
         return ctx
             .printer
-            .print_report(&view, name, || describe_success(&view));
+            .print_value(&view, name, || describe_success(&view));
     }
     // Scripts get the operation before the error. The text for people stays empty.
     if !ctx.printer.is_table() {
-        ctx.printer.print_report(&view, name, String::new)?;
+        ctx.printer.print_value(&view, name, String::new)?;
     }
     verdict::ensure_succeeded(&ctx.client, &view)
 }

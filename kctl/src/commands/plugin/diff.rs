@@ -55,8 +55,13 @@ pub(crate) async fn run(ctx: &CommandContext, args: PluginDiffArgs) -> Outcome {
     let new = pack_as_upgrade(args.source, &destination, &old).await?;
 
     let diff = compare(&old.into(), &new)?;
-    ctx.printer
-        .print_data(&diff, &format!("plugin/{}", diff.plugin), || diff.render())?;
+    if ctx.printer.is_table() {
+        // Source code keeps its lines.
+        ctx.printer.print_text(&diff.render())?;
+    } else {
+        ctx.printer
+            .print_data(&diff, &format!("plugin/{}", diff.plugin), String::new)?;
+    }
     if args.exit_code && diff.differs {
         // This prints nothing more, and ends with exit code 2.
         Err(CliError::ProblemsFound { errors: false })

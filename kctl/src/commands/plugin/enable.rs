@@ -12,7 +12,7 @@ use kctl_shared::operation::OperationKind;
 use kctl_shared::proto::v1::{InstallRequest, OperationView, PluginView, StepInRequest, Target};
 
 use super::change::{build_install_request, choose_request_id, finish, follow_rollback};
-use super::summary::describe_install;
+use super::summary::Wording;
 use crate::cli::{EnableArgs, FlowArgs};
 use crate::client::{OperationApi, PluginApi};
 use crate::command_context::CommandContext;
@@ -90,7 +90,7 @@ async fn abort_removal(
             view.version
         )
     };
-    follow_rollback(ctx, &view.id, flow, &resource_name, describe_success).await
+    follow_rollback(ctx, &view, flow, &resource_name, describe_success).await
 }
 
 /// Installs on more nodes the release that some nodes already have.
@@ -125,13 +125,13 @@ async fn install_on_more_nodes(
     let mut accepted = ctx.client.unary(PluginApi::install, request).await?;
     adapt_answer(&mut accepted);
     let release = format!("{} {}", plugin.name, plugin.version);
-    let note = accepted.note.clone();
+
     finish(
         ctx,
         accepted,
         flow,
         &format!("plugin/{}", plugin.name),
-        |view| describe_install(&release, view, &note),
+        Wording::of_install(&release),
     )
     .await
 }
@@ -151,7 +151,7 @@ fn ensure_single_paused_removal(view: &OperationView) -> Outcome<()> {
     let plugins = view.plugins.join(" ");
     if view.kind != OperationKind::Remove || !progress::has_stopped(view) {
         let message = format!(
-            "{} {id} is changing {plugins}, which is not disabled",
+            "the {} of {plugins} is running, and the plugin is not disabled",
             view.kind
         );
         return Err(Fault::new(Code::PLUGIN_BUSY, message)

@@ -31,6 +31,7 @@ use crate::cli::ExportArgs;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
 use crate::output::Printer;
+use crate::output::plain_note;
 use crate::query::{group_kongs, group_nodes, group_plugins};
 use check::LocalKong;
 pub(super) use check::check_no_conflicts;
@@ -192,7 +193,7 @@ fn warn_of_skipped_executables(plugins: &[ResolvedPlugin]) {
             .all(|plugin| plugin.loaded.package.plugin.as_str() != name)
     });
     if !skipped.is_empty() {
-        eprintln!(
+        plain_note!(
             "▲ left out   {} in Go; add each executable to the command",
             skipped.join(", ")
         );
@@ -252,7 +253,7 @@ async fn download_release(ctx: &CommandContext, plugin: &PluginView) -> Outcome<
     let package = release::download(&ctx.client, &plugin.digest, &plugin.version).await?;
     install::print_contents("pulled", &package);
     if !plugin.target_nodes.is_empty() {
-        eprintln!(
+        plain_note!(
             "▲ {} is installed only on {}",
             plugin.name,
             join_names(&plugin.target_nodes)
@@ -279,7 +280,7 @@ fn warn_of_unmanaged_plugins(nodes: &[NodeView]) {
         .map(|plugin| plugin.name.as_str())
         .collect();
     if !unmanaged.is_empty() {
-        eprintln!(
+        plain_note!(
             "▲ left out   {}, which kctl does not manage; Kong needs them in KONG_PLUGINS too",
             Vec::from_iter(unmanaged).join(", ")
         );

@@ -37,13 +37,14 @@ use kctl_source::Request;
 use super::batch;
 use super::change::{finish, group_name};
 use super::source::{Destination, NewLock};
-use super::summary::{describe_install, describe_installs};
+use super::summary::Wording;
 use crate::cli::{FlowArgs, InstallArgs};
 use crate::client::{Api as _, ArtifactApi, PluginApi};
 use crate::command_context::CommandContext;
 use crate::commands::konnect::hooks::{adapt_answer, around_install};
 use crate::fail::{CliError, Outcome};
-use crate::output::{merge_facts, note};
+use crate::output::merge_facts;
+use crate::output::show_detail;
 use crate::query::group_plugins;
 use check::{CheckedPlugin, check};
 pub use check::{ensure_no_clash, print_contents};
@@ -264,7 +265,7 @@ pub(crate) async fn upload(ctx: &CommandContext, plugins: &[CheckedPlugin]) -> R
     }
     // Plugins that are stored on the same number of members share a line.
     for copies in merge_facts(uploads, plugins.len()) {
-        note!("✔ uploaded   {copies}");
+        show_detail(&format!("✔ uploaded   {copies}"));
     }
     Ok(())
 }
@@ -455,9 +456,13 @@ async fn finish_one(
     release: &str,
 ) -> Outcome {
     let resource = format!("plugin/{name}");
-    let outcome = finish(ctx, accepted.clone(), flow, &resource, |view| {
-        describe_install(release, view, &accepted.note)
-    })
+    let outcome = finish(
+        ctx,
+        accepted.clone(),
+        flow,
+        &resource,
+        Wording::of_install(release),
+    )
     .await;
     reproduce::advise_on_outcome(ctx, &[accepted], &outcome).await;
     outcome
@@ -471,15 +476,7 @@ async fn finish_batch(
 ) -> Outcome {
     accepted.operations.iter_mut().for_each(adapt_answer);
     let started = accepted.operations.clone();
-    let outcome = batch::finish(
-        ctx,
-        accepted,
-        flow,
-        names,
-        describe_install,
-        describe_installs,
-    )
-    .await;
+    let outcome = batch::finish(ctx, accepted, flow, names, Wording::default()).await;
     reproduce::advise_on_outcome(ctx, &started, &outcome).await;
     outcome
 }

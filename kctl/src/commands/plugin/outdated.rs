@@ -18,6 +18,7 @@ use crate::cli::OutdatedArgs;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
 use crate::names::{NameKind, explain_empty_list};
+use crate::output::plain_note;
 use crate::output::{Table, build_table};
 use crate::query::all_plugins;
 
@@ -53,9 +54,11 @@ pub(crate) async fn run(ctx: &CommandContext, args: &OutdatedArgs) -> Outcome {
             }
             Ok(_) => up_to_date_count += 1,
             Err(fault) => {
-                eprintln!(
+                plain_note!(
                     "▲ not checked {} in group {}: {}",
-                    plugin.name, plugin.group, fault.message
+                    plugin.name,
+                    plugin.group,
+                    fault.message
                 );
                 // A plugin that no server offers does not fail the command.
                 if fault.code != Code::ROCK_NOT_FOUND {

@@ -18,6 +18,7 @@ use crate::client::{Client, PluginApi};
 use crate::command_context::CommandContext;
 use crate::confirmation;
 use crate::fail::{CliError, Outcome};
+use crate::output::print_to_stderr;
 use crate::output::{Printer, build_table};
 
 pub(crate) async fn run(ctx: &CommandContext, args: PruneArgs) -> Outcome {
@@ -69,8 +70,8 @@ pub(crate) async fn run(ctx: &CommandContext, args: PruneArgs) -> Outcome {
 fn confirm(printer: &Printer, preview: &PruneResponse) -> Outcome {
     confirmation::ensure_terminal("deleting releases")?;
     let dry_run = true;
-    eprint!("{}", render(printer, preview, dry_run));
-    confirmation::require_typed_word("yes", "yes")
+    print_to_stderr(&render(printer, preview, dry_run));
+    confirmation::require_typed_word("yes")
 }
 
 /// Deletes no other releases than those of `preview`.

@@ -16,6 +16,7 @@ use crate::cli::{PackFormat, PullArgs};
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
 use crate::file;
+use crate::output::plain_note;
 
 #[derive(Serialize)]
 struct PullOutput {
@@ -158,7 +159,7 @@ fn write_signatures(
 /// Warns if `path` still has the signature of another release, which an install would pick up.
 fn warn_of_stale_signature(path: &Path, package: &Package) {
     if path.exists() && sign::read_signature(path, package).is_err() {
-        eprintln!(
+        plain_note!(
             "▲ {} is no signature of this release; delete it before you install the rock",
             path.display()
         );

@@ -6,21 +6,18 @@
 
 mod rehearsal;
 
-use std::io::{self, Write as _};
-
-use kctl_shared::attention::join_names;
 use kctl_shared::level::Level;
-use kctl_shared::plural;
+use kctl_shared::operation::StepKind;
 use kctl_shared::preview;
 use kctl_shared::proto::v1::{
-    BatchAccepted, OperationAccepted, OperationView, RemoveBatchRequest, RemovePreview,
-    RemoveRequest,
+    BatchAccepted, OperationAccepted, RemoveBatchRequest, RemovePreview, RemoveRequest,
 };
+use kctl_shared::report::Detail;
 use kctl_shared::suggestion::SuggestedCommand;
 
 use super::batch;
 use super::change::{build_policy, choose_request_id, finish, parse_target, plan_to_json};
-use super::summary::{self, Success, describe_duration_after};
+use super::summary::{self, Wording};
 use crate::cli::{FlowArgs, ProgressStyle, RemovalArgs, RemoveStep, TargetArgs, value_name};
 use crate::client::PluginApi;
 use crate::command_context::CommandContext;
@@ -28,7 +25,8 @@ use crate::commands::konnect;
 use crate::commands::operation;
 use crate::confirmation;
 use crate::fail::Outcome;
-use crate::output::fold;
+use crate::output::{detail, print_to_stderr, render};
+use crate::progress::show_news;
 use crate::progress::{show_remarks, show_warnings};
 use rehearsal::RemovalEffect;
 
@@ -141,15 +139,7 @@ async fn follow_batch(
     target: &TargetArgs,
     flow: &FlowArgs,
 ) -> Outcome {
-    batch::finish(
-        ctx,
-        accepted,
-        flow,
-        names,
-        |name, view, note| describe_removal(name, target, view, note),
-        |removals| describe_removals(target, removals),
-    )
-    .await
+    batch::finish(ctx, accepted, flow, names, word_result(names, target, "")).await
 }
 
 async fn remove_one(ctx: &CommandContext, args: &RemovalArgs, request: &RemoveRequest) -> Outcome {
@@ -163,62 +153,28 @@ async fn remove_one(ctx: &CommandContext, args: &RemovalArgs, request: &RemoveRe
         return print_dry_run(ctx, args, preview, &accepted).await;
     }
     let name = &request.plugin;
-    let note = accepted.note.clone();
+    let wording = word_result(&args.names, &args.target, &accepted.note);
     finish(
         ctx,
         accepted,
         &args.flow,
         &format!("plugin/{name}"),
-        |view| describe_removal(name, &args.target, view, &note),
+        wording,
     )
     .await
 }
 
-/// The result of a removal. `view` is its operation, if one was started. `note` lists what stays on
-/// the nodes.
-fn describe_removal(
-    name: &str,
-    target: &TargetArgs,
-    view: Option<&OperationView>,
-    note: &str,
-) -> String {
-    let Some(view) = view else {
-        return summary::indent_note(note);
-    };
-    let result = if view.partial {
-        format!(
-            "▲ removed {name}, but not from every node{}.\n",
-            describe_duration_after(", in ", view)
-        )
-    } else {
-        format!(
-            "✔ removed {name}{}.   undo: {}\n",
-            describe_duration_after(" in ", view),
-            target.add_to(SuggestedCommand::new("plugin undo").arg(name))
-        )
-    };
-    result + &summary::describe_details(&[(view, note)])
-}
-
-/// The result of several removals.
-fn describe_removals(target: &TargetArgs, removals: &[Success<'_>]) -> String {
-    let names: Vec<_> = removals
-        .iter()
-        .map(|(view, _)| view.plugins.join(" "))
-        .collect();
-    // A cluster with older members records no changes, and cannot undo several plugins at once.
-    let (label, operands) = if removals.iter().all(|(view, _)| view.change != 0) {
-        ("undo", names.join(" "))
-    } else {
-        ("undo, one plugin at a time", names[0].clone())
-    };
-    format!(
-        "✔ removed {}: {}.\n{}  {label}: {}\n",
-        plural::count(names.len(), "plugin"),
-        join_names(&names),
-        summary::describe_details(removals),
-        target.add_to(SuggestedCommand::new("plugin undo").arg(operands))
-    )
+/// `note` says why there is nothing to do, if that is the case.
+fn word_result(names: &[String], target: &TargetArgs, note: &str) -> Wording {
+    // A cluster with older members cannot undo several plugins at once.
+    let older_undo = names
+        .first()
+        .map(|name| target.add_to(SuggestedCommand::new("plugin undo").arg(name)));
+    Wording {
+        unchanged: summary::indent_note(note),
+        title: None,
+        older_undo,
+    }
 }
 
 /// Prints a dry run: the steps, what refers to the plugin now, and what clients get without it.
@@ -235,11 +191,11 @@ async fn print_dry_run(
     let effect = RemovalEffect::rehearse(ctx, args, std::slice::from_ref(preview)).await;
     effect.add_to(&mut output);
     ctx.printer
-        .print_report(&output, &format!("plugin/{}", preview.plugin), || {
+        .print_value(&output, &format!("plugin/{}", preview.plugin), || {
             let steps = operation.map(|view| operation::describe(&ctx.printer, view));
             let last_step = operation.map(summary::find_last_step).unwrap_or_default();
             preview::describe_removal_until(preview, last_step)
-                + &effect.render()
+                + &render(&effect.list_findings(Detail::Full).into())
                 + &steps.unwrap_or_default()
         })
 }
@@ -258,12 +214,10 @@ async fn print_batch_dry_run(
     let effect = RemovalEffect::rehearse(ctx, args, &previews).await;
     let mut output = batch::plan_to_json(plan);
     effect.add_to(&mut output);
-    let steps = batch::describe_plan(ctx, plan, &args.names, |name, view, note| {
-        describe_removal(name, &args.target, view, note)
-    });
+    let steps = batch::describe_plan(ctx, plan, &args.names);
     ctx.printer
-        .print_report(&output, &batch::resource_names(&args.names), || {
-            steps + &effect.render()
+        .print_value(&output, &batch::resource_names(&args.names), || {
+            steps + &render(&effect.list_findings(Detail::Full).into())
         })
 }
 
@@ -272,23 +226,16 @@ async fn confirm(ctx: &CommandContext, args: &RemovalArgs, requests: &[RemoveReq
     let mut previews = Vec::new();
     for request in requests {
         let preview = fetch_preview(ctx, request, args.flow.progress).await?;
-        write!(
-            io::stderr(),
-            "{}",
-            fold(&preview::describe_removal_until(&preview, &request.step))
-        )?;
+        if detail() == Detail::Full || request.step != StepKind::Purge.as_str() {
+            print_to_stderr(&preview::describe_removal_until(&preview, &request.step));
+        } else {
+            show_news(vec![preview::summarize_removal(&preview)].into());
+        }
         previews.push(preview);
     }
     let effect = RemovalEffect::rehearse(ctx, args, &previews).await;
-    write!(io::stderr(), "{}", fold(&effect.render()))?;
-
-    let names: Vec<&str> = requests.iter().map(|r| r.plugin.as_str()).collect();
-    let what = if names.len() == 1 {
-        "the plugin name"
-    } else {
-        "the plugin names (separated by spaces)"
-    };
-    confirmation::require_typed_word(what, &names.join(" "))
+    show_news(effect.list_findings(detail()).into());
+    confirmation::require_typed_word(&args.names.join(" "))
 }
 
 /// Sends the removal as a dry run, and prints its warnings. Returns what it would delete.

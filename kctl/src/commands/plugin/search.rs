@@ -7,6 +7,7 @@ use serde::Serialize;
 use super::source::Terminal;
 use crate::cli::SearchArgs;
 use crate::fail::Outcome;
+use crate::output::plain_note;
 use crate::output::{Printer, Table, build_table};
 
 /// One version of a rock on one server.
@@ -39,7 +40,7 @@ pub(crate) async fn run(printer: &Printer, args: &SearchArgs) -> Outcome {
         } else {
             format!("; did you mean {}?", suggestions.join(" or "))
         };
-        eprintln!("no rock has {word:?} in its name{suggestions}");
+        plain_note!("no rock has {word:?} in its name{suggestions}");
         return Ok(());
     }
     printer.print_list(&matches, |rock| rock.rock.clone(), |_| rock_table(&matches))

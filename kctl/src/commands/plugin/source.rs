@@ -39,11 +39,11 @@ impl Host for Terminal {
     }
 
     fn report_download(&self, url: &str) {
-        eprintln!("… fetching   {url}");
+        plain_note!("… fetching   {url}");
     }
 
     fn report_skipped(&self, what: &str) {
-        eprintln!("▲ skipped    {what}");
+        plain_note!("▲ skipped    {what}");
     }
 }
 

@@ -1,146 +1,134 @@
-//! Formats the result of an operation on a plugin: the last lines that a command prints.
+//! Builds the report with which a command ends once its operations are done.
 
-mod traffic;
-
-use std::collections::BTreeSet;
-
-use kctl_shared::attention::join_names;
-use kctl_shared::operation::{NodeResult, OperationKind, StepKind, StepPhase};
+use kctl_shared::operation::{OperationKind, Phase};
 use kctl_shared::plural;
-use kctl_shared::proto::v1::OperationView;
-use kctl_shared::rehearsal_text;
+use kctl_shared::proto::v1::{OperationAccepted, OperationView};
+use kctl_shared::report::change::{Achievement, describe_pause};
+use kctl_shared::report::{Line, Mark};
+use kctl_shared::suggestion::SuggestedCommand;
 
+use crate::command_context::CommandContext;
+use crate::commands::change::follow::steps::fetch_change;
 use crate::commands::konnect;
-use crate::output::{group_by_key, merge_facts, prefix_lines};
-pub use traffic::list_traffic_lines;
+use crate::confirmation;
+use crate::output::{detail, render};
+use crate::progress::{has_stopped, read_clock};
 
-/// An operation that has succeeded, and the leader's note about it.
-pub type Success<'a> = (&'a OperationView, &'a str);
-
-/// The line about what was checked on traffic.
-pub fn describe_traffic_check(view: &OperationView) -> String {
-    prefix_lines("  ", list_traffic_lines([view]))
+/// What only the command knows about its result.
+#[derive(Default)]
+pub struct Wording {
+    /// The whole text if no operation was needed.
+    pub unchanged: String,
+    /// Replaces the list of what was done.
+    pub title: Option<String>,
+    /// The way back in a cluster with older members, which records no changes.
+    pub older_undo: Option<SuggestedCommand>,
 }
 
-/// The result of an install. `note` says what the user has to do before the plugin can be used.
-pub fn describe_install(plugin: &str, view: Option<&OperationView>, note: &str) -> String {
-    let Some(view) = view else {
-        return format!("✔ {plugin} is already installed; nothing to do.\n");
-    };
-    let (loaded, all) = count_loaded_nodes(view);
-    let mark = if view.partial { "▲" } else { "✔" };
-    format!(
-        "{mark} {} {} is loaded on {loaded}/{} (operation {}{}){}.\n",
-        view.plugins.join(" "),
-        view.version,
-        plural::count(all, "node"),
-        view.id,
-        describe_duration(view),
-        rehearsal_text::qualify_success(&view.rehearsal),
-    ) + &describe_details(&[(view, note)])
+impl Wording {
+    pub fn of_install(release: &str) -> Self {
+        Self {
+            unchanged: format!("✔ {release} is already installed; nothing to do.\n"),
+            ..Self::default()
+        }
+    }
 }
 
-/// The result of many installs. Plugins with the same node counts share a line.
-pub fn describe_installs(installs: &[Success<'_>]) -> String {
-    let views_with_node_counts = installs
+/// Adds the operations that have succeeded, or have paused as requested. `answers` have the leader's
+/// notes about them.
+pub fn add_operations(
+    done: &mut Achievement,
+    views: &[OperationView],
+    answers: &[OperationAccepted],
+) {
+    for view in views
         .iter()
-        .map(|(view, _)| (count_loaded_nodes(view), *view));
-    let mut lines = Vec::new();
-    for ((loaded, all), views) in group_by_key(views_with_node_counts) {
-        let releases: Vec<_> = views
+        .filter(|view| view.phase == Phase::Succeeded || has_stopped(view))
+    {
+        let is_own = |answer: &&OperationAccepted| {
+            answer
+                .operation
+                .as_ref()
+                .is_some_and(|own| own.id == view.id)
+        };
+        let note = answers
             .iter()
-            .map(|view| format!("{} {}", view.plugins.join(" "), view.version))
-            .collect();
-        lines.push(format!(
-            "{} {} loaded on {loaded}/{}: {}{}.",
-            plural::count(releases.len(), "plugin"),
-            plural::verb(releases.len(), "are"),
-            plural::count(all, "node"),
-            join_names(&releases),
-            rehearsal_text::qualify_success(views.iter().flat_map(|view| &view.rehearsal)),
+            .find(is_own)
+            .map_or("", |answer| answer.note.as_str());
+        let remarks = list_remarks(view, note).into_iter();
+        done.remarks
+            .extend(remarks.map(|line| (line, view.plugins.join(" "))));
+        done.operations.push(view.clone());
+    }
+}
+
+fn list_remarks(view: &OperationView, note: &str) -> Vec<Line> {
+    let is_removal = view.kind == OperationKind::Remove;
+    let mut lines = Vec::new();
+    // The plan before a question has named them.
+    if view.configurations > 0 && !confirmation::has_asked() {
+        let configs = plural::count(view.configurations, "configuration");
+        let mark = if is_removal { Mark::Remove } else { Mark::Add };
+        lines.push(Line::new(
+            mark,
+            format!("{configs} of {}", view.plugins.join(" ")),
         ));
     }
-    prefix_lines("✔ ", lines) + &describe_details(installs)
-}
-
-/// The lines below a result: what to do next, and what kctl did and did not check.
-pub fn describe_details(results: &[Success<'_>]) -> String {
-    let mut facts = Vec::new();
-    for (view, note) in results {
-        let plugin = view.plugins.join(" ");
-        let own_facts = advise(view, note)
-            .into_iter()
-            .chain(list_skipped_checks(view));
-        facts.extend(own_facts.map(|fact| (fact, plugin.clone())));
+    // While some nodes lack the plugin, advice on using it would be unsafe.
+    if is_removal || !view.partial {
+        lines.extend(note.lines().map(|text| Line::new(Mark::Remark, text)));
     }
-    // Plugins with the same fact share one line.
-    let mut lines = merge_facts(facts, results.len());
-    lines.extend(list_traffic_lines(results.iter().map(|(view, _)| *view)));
-    lines.extend(merge_facts(list_rehearsal_facts(results), results.len()));
-    prefix_lines("  ", lines)
-}
-
-/// Returns the summaries of the rehearsals, as pairs of a sentence and a plugin.
-fn list_rehearsal_facts(results: &[Success<'_>]) -> Vec<(String, String)> {
-    results
-        .iter()
-        .filter_map(|(view, _)| Some((rehearsal_text::summarize(view)?, view.plugins.join(" "))))
-        .collect()
-}
-
-/// What the user can or must do next.
-fn advise(view: &OperationView, note: &str) -> Option<String> {
-    let is_removal = view.kind == OperationKind::Remove;
-    let is_missing_on_some_nodes = view.partial && !is_removal;
-    // It is not safe to use the plugin yet, so give no advice on using it.
-    if is_missing_on_some_nodes {
-        return None;
+    let relies_on_user = view
+        .policy
+        .as_ref()
+        .is_some_and(|policy| policy.configs_gone);
+    if relies_on_user && !konnect::settings::applies_to(&view.group) {
+        let gap = "kctl did not check the control plane for configurations of the plugin: \
+                   it relied on --configs-gone";
+        lines.push(Line::new(Mark::Gap, gap));
     }
-    if !note.is_empty() {
-        return Some(note.to_owned());
+    lines
+}
+
+/// The command that takes the change back, unless the leader would reject it.
+pub(crate) async fn find_undo(
+    ctx: &CommandContext,
+    group: &str,
+    change: u32,
+) -> Option<SuggestedCommand> {
+    // An error here must not hide the result.
+    fetch_change(&ctx.client, group, change)
+        .await
+        .ok()?
+        .suggest_undo()
+}
+
+/// The text for the operations that have succeeded. Failures become the command's error.
+pub(crate) async fn describe_operations(
+    ctx: &CommandContext,
+    views: &[OperationView],
+    answers: &[OperationAccepted],
+    wording: Wording,
+) -> String {
+    let mut done = Achievement {
+        title: wording.title,
+        duration: read_clock(),
+        ..Achievement::default()
+    };
+    add_operations(&mut done, views, answers);
+    let Some(first) = done.operations.first().filter(|_| ctx.printer.is_table()) else {
+        return String::new();
+    };
+    if let Some(mut pause) = describe_pause(first) {
+        pause.lines = done.list_lines(detail());
+        return render(&pause);
     }
-    let is_new_plugin = !is_removal && view.kind != OperationKind::Upgrade;
-    is_new_plugin.then(|| "Safe to attach to routes.".to_owned())
-}
-
-/// Number of nodes that load the plugin, and of all nodes. A retried wave counts once.
-fn count_loaded_nodes(view: &OperationView) -> (usize, usize) {
-    let all: BTreeSet<_> = view
-        .steps
-        .iter()
-        .flat_map(|step| &step.nodes)
-        .map(|entry| &entry.node)
-        .filter(|node| !view.departed.contains(node))
-        .collect();
-    let loaded: BTreeSet<_> = view
-        .steps_of(StepKind::Enable)
-        .flat_map(|step| &step.nodes)
-        .filter(|entry| entry.status == NodeResult::Verified)
-        .map(|entry| &entry.node)
-        .filter(|node| all.contains(node))
-        .collect();
-    // An old operation no longer lists the nodes on which nothing went wrong. `forgotten` is their
-    // number.
-    let forgotten: usize = view
-        .steps_of(StepKind::Enable)
-        .filter(|step| step.phase == StepPhase::Done)
-        .map(|step| step.forgotten as usize)
-        .sum();
-    (loaded.len() + forgotten, all.len() + forgotten)
-}
-
-/// The duration of the operation, as in `, 1.5s`; empty while it runs.
-pub fn describe_duration(view: &OperationView) -> String {
-    describe_duration_after(", ", view)
-}
-
-/// The duration of the operation after `prefix`; empty while it runs.
-pub fn describe_duration_after(prefix: &str, view: &OperationView) -> String {
-    let ms = |t: &prost_types::Timestamp| t.seconds * 1000 + i64::from(t.nanos) / 1_000_000;
-    match (&view.created_at, &view.finished_at) {
-        (Some(from), Some(to)) => format!("{prefix}{:.1}s", (ms(to) - ms(from)) as f64 / 1000.0),
-        _ => String::new(),
-    }
+    let undo = match first.change {
+        0 => wording.older_undo,
+        change => find_undo(ctx, &first.group, change).await,
+    };
+    done.undo = undo.map(String::from);
+    render(&done.to_report(detail()))
 }
 
 /// The note on its own line.
@@ -157,40 +145,4 @@ pub fn find_last_step(view: &OperationView) -> &str {
     view.policy
         .as_ref()
         .map_or("", |policy| policy.stop_after.as_str())
-}
-
-/// The state of a removal that stopped after `--step`, and the commands that continue or abort it.
-pub fn describe_stopped_removal(view: &OperationView) -> String {
-    let step = find_last_step(view);
-    format!(
-        "⏸ {step} is done; the removal of {} is paused (operation {id}).\n  \
-         finish it: kctl operation resume {id}, or roll back: kctl operation abort {id}\n",
-        view.plugins.join(" "),
-        id = view.id
-    ) + &describe_traffic_check(view)
-        + &prefix_lines("  ", list_skipped_checks(view))
-}
-
-/// Lines about what the operation did not check.
-fn list_skipped_checks(view: &OperationView) -> Vec<String> {
-    let mut lines = Vec::new();
-    if view
-        .policy
-        .as_ref()
-        .is_some_and(|policy| policy.configs_gone)
-        && !konnect::settings::applies_to(&view.group)
-    {
-        lines.push(
-            "kctl did not check the control plane for configurations of the plugin: \
-             it relied on --configs-gone."
-                .to_owned(),
-        );
-    }
-    if !view.absent.is_empty() {
-        let nodes = join_names(&view.absent);
-        lines.push(format!(
-            "Not checked: {nodes} (gone, or still starting). A node that reports again catches up."
-        ));
-    }
-    lines
 }

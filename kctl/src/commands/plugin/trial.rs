@@ -49,6 +49,7 @@ use crate::cli::TryArgs;
 use crate::commands::config::environment::EnvValues;
 use crate::fail::{CliError, Outcome};
 use crate::file;
+use crate::output::plain_note;
 use crate::output::{Printer, report_error};
 use files::DeckFiles;
 use input::{Input, Packed};
@@ -129,7 +130,7 @@ impl Trial<'_> {
             if last_contents.as_ref() != Some(&contents) {
                 last_contents = Some(contents);
                 self.run_and_print_error(packed).await?;
-                eprintln!("… waiting for an edit; Ctrl-C stops\n");
+                plain_note!("… waiting for an edit; Ctrl-C stops\n");
             }
             watcher.wait_for_edit().await;
         }
@@ -233,7 +234,7 @@ impl Trial<'_> {
         let mut fields = former.remove_foreign_fields(&new.staged);
         fields.extend(new.remove_foreign_fields(&former.staged));
         for field in fields {
-            eprintln!("▲ only one release has the field {field}; the other runs without it");
+            plain_note!("▲ only one release has the field {field}; the other runs without it");
         }
         let plugin = new.staged.first().name();
         let tasks = [(plugin.clone(), self.input.task.clone())].into();

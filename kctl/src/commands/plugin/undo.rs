@@ -3,14 +3,13 @@
 use kctl_shared::evidence::describe_migrations_left;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
-use kctl_shared::operation::StepKind;
 use kctl_shared::proto::v1::{
     ChangeStepRequest, OperationAccepted, OperationView, StartChangeRequest, UndoRequest,
 };
 use kctl_shared::suggestion::SuggestedCommand;
 
 use super::change::{build_policy, choose_request_id, finish, follow_rollback, parse_target};
-use super::summary::{describe_duration, describe_traffic_check, indent_note};
+use super::summary::Wording;
 use crate::cli::UndoArgs;
 use crate::client::{ChangeApi, PluginApi};
 use crate::command_context::CommandContext;
@@ -19,6 +18,7 @@ use crate::commands::change::undo::show_and_finish;
 use crate::commands::konnect::hooks::adapt_answer;
 use crate::commands::konnect::undo::{around_plugin_undo, list_planned};
 use crate::fail::Outcome;
+use crate::output::plain_note;
 
 pub(crate) async fn run(ctx: &CommandContext, args: UndoArgs) -> Outcome {
     let (target, group) = parse_target(
@@ -80,12 +80,12 @@ async fn undo(ctx: &CommandContext, args: &UndoArgs, request: UndoRequest) -> Ou
         return follow_abort(ctx, args, aborted).await;
     }
 
-    let note = accepted.note.clone();
+    let wording = Wording {
+        unchanged: format!("✔ {} is already in that state; nothing to do.\n", args.name),
+        ..Wording::default()
+    };
     let resource_name = format!("plugin/{}", args.name);
-    finish(ctx, accepted, &args.flow, &resource_name, |view| {
-        describe_undo(&args.name, view, &note)
-    })
-    .await
+    finish(ctx, accepted, &args.flow, &resource_name, wording).await
 }
 
 /// One change that has `request` for each of the plugins.
@@ -131,41 +131,14 @@ fn find_aborted_operation(accepted: &OperationAccepted) -> Option<&OperationView
 
 async fn follow_abort(ctx: &CommandContext, args: &UndoArgs, aborted: &OperationView) -> Outcome {
     let name = &args.name;
-    eprintln!("… aborting   {} {name}, which harms clients", aborted.kind);
+    plain_note!("… aborting   {} {name}, which harms clients", aborted.kind);
     let describe_success = |view: &OperationView| match describe_migrations_left(view) {
-        Some(migrations) => format!("✔ Operation {} is rolled back. {migrations}\n", view.id),
-        None => format!("✔ {name} is as before operation {}.\n", view.id),
+        Some(migrations) => format!(
+            "✔ The {} of {name} is rolled back. {migrations}\n",
+            view.verb()
+        ),
+        None => format!("✔ {name} is as before its {}.\n", view.verb()),
     };
     let resource_name = format!("plugin/{name}");
-    follow_rollback(
-        ctx,
-        &aborted.id,
-        &args.flow,
-        &resource_name,
-        describe_success,
-    )
-    .await
-}
-
-fn describe_undo(plugin: &str, view: Option<&OperationView>, note: &str) -> String {
-    let Some(view) = view else {
-        return format!("✔ {plugin} is already in that state; nothing to do.\n");
-    };
-    let has_rejected_configs = !view.refused.is_empty();
-    let mark = if view.partial || has_rejected_configs {
-        "▲"
-    } else {
-        "✔"
-    };
-    let restored_configs = match view.steps_of(StepKind::Attach).next() {
-        Some(step) => format!("; {}", step.summary),
-        None => String::new(),
-    };
-    format!(
-        "{mark} {plugin} is {} again (operation {}{}){restored_configs}.\n",
-        view.version,
-        view.id,
-        describe_duration(view),
-    ) + &indent_note(note)
-        + &describe_traffic_check(view)
+    follow_rollback(ctx, aborted, &args.flow, &resource_name, describe_success).await
 }

@@ -1,10 +1,11 @@
-//! Renders `kctl status` as text: problems first, then members, nodes, plugins and operations.
+//! Renders `kctl status` as text: problems first, and running changes last.
 //!
-//! Long lists are summarised, so the text does not grow with the fleet unless the format is wide.
-//! A summary has counts, and rows only for the *exceptions*: nodes or plugins that need a look.
+//! By default, nodes and plugins get rows only if they are *exceptions*, which need a look. `-v` adds
+//! the tables, and summarises only long ones. The wide format summarises nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_shared::attention::join_first;
 use kctl_shared::attention::{self, MAX_NAMED, UnmanagedPlugin, join_names};
 use kctl_shared::change::ChangeStepState;
 use kctl_shared::codes::Code;
@@ -12,6 +13,10 @@ use kctl_shared::node_state::NodeState;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{AttentionView, ChangeView, NodeView, OperationView, StatusView};
 use kctl_shared::reach::Reach;
+use kctl_shared::report::change::describe_pause;
+use kctl_shared::report::status::{Cause, count_healthy, keep_foremost, list_causes};
+use kctl_shared::report::{Detail, Mark, Report};
+use kctl_shared::suggestion::before_commands;
 use kctl_shared::suggestion::{SuggestedCommand, find_commands};
 use kctl_shared::word::{Tone, mark};
 
@@ -21,22 +26,134 @@ use crate::commands::operation;
 use crate::commands::plugin::list::plugin_table;
 use crate::global_flags::Format;
 use crate::output::{Printer, count_states, group_by_key, prefix_lines, sort_naturally};
+use crate::output::{detail, format_age, join_lines, or_dash, render};
+use crate::progress::{describe_progress, render_traffic_table};
 
 pub fn describe(printer: &Printer, view: &StatusView) -> String {
-    let mut out = describe_problems(&view.attention, printer.limit());
-    if let Some(cluster) = &view.cluster {
-        out.push_str(&printer.render_table(&member_table(cluster)));
-        out.push('\n');
-    }
-    out.push_str(&describe_nodes(printer, view));
-    if !view.plugins.is_empty() {
-        out.push('\n');
-        out.push_str(&describe_plugins(printer, view));
+    let is_brief = detail() == Detail::Brief && printer.format != Format::Wide;
+    let mut out = describe_problems(view, printer.limit());
+    if is_brief {
+        out += &describe_briefly(printer, view);
+    } else {
+        out += &describe_tables(printer, view);
     }
     out.push_str(&describe_starts_without_members(&view.nodes));
     out.push_str(&describe_unmanaged_plugins(view));
     out.extend(view.changes.iter().filter_map(describe_steps_left));
-    out + &describe_operations(printer, view)
+    if !is_brief {
+        return out + &describe_operations(printer, view);
+    }
+    out + &describe_running(view)
+}
+
+fn describe_tables(printer: &Printer, view: &StatusView) -> String {
+    let mut out = String::from("\n");
+    if let Some(cluster) = &view.cluster {
+        out += &printer.render_table(&member_table(cluster));
+        out.push('\n');
+    }
+    out += &describe_nodes(printer, view);
+    if !view.plugins.is_empty() {
+        out.push('\n');
+        out += &describe_plugins(printer, view);
+    }
+    out
+}
+
+/// The releases and the last change, and tables of the exceptions.
+fn describe_briefly(printer: &Printer, view: &StatusView) -> String {
+    let mut rows = Vec::new();
+    for (group, plugins) in group_by_key(view.plugins.iter().map(|plugin| (&plugin.group, plugin)))
+    {
+        let releases: Vec<_> = plugins
+            .iter()
+            .map(|plugin| format!("{} {}", plugin.name, plugin.version))
+            .collect();
+        let label = if view.groups.len() > 1 {
+            format!("{group}: ")
+        } else {
+            String::new()
+        };
+        rows.push(format!(
+            "  {label}{}",
+            join_first(&releases, printer.limit())
+        ));
+    }
+    if let Some(change) = view.changes.iter().find(|change| !change.is_running()) {
+        let place = if view.groups.len() > 1 {
+            format!(" in {}", change.group)
+        } else {
+            String::new()
+        };
+        let author = or_dash(change.author_name());
+        let age = format_age(change.created_at.as_ref());
+        rows.push(format!(
+            "  last change: {}{place}, by {author}, {age} ago",
+            change.id
+        ));
+    }
+
+    let mut out = join_lines(&rows);
+    let mut nodes = rank_exceptions(
+        sort_naturally(&view.nodes, |node| &node.id),
+        &view.attention,
+    );
+    // The problem says it all for a node that works.
+    nodes.retain(|node| node.state != NodeState::Live || !node.ready);
+    if !nodes.is_empty() {
+        out += &printer.render_table(&node_table(nodes.iter().copied().take(printer.limit())));
+    }
+    let reaches = Reach::all(&view.plugins, &view.nodes);
+    let lacking = reaches
+        .iter()
+        .filter(|reach| reach.plugin.operation.is_empty() && !reach.is_running_everywhere());
+    let plugins: Vec<_> = lacking
+        .take(printer.limit())
+        .map(|reach| reach.plugin.clone())
+        .collect();
+    if !plugins.is_empty() {
+        out += &printer.render_table(&plugin_table(&plugins, &view.nodes, false));
+    }
+    out
+}
+
+/// One entry for each running command. A pause comes last, with both ways on.
+fn describe_running(view: &StatusView) -> String {
+    let commands = view.operations.iter().map(|view| {
+        (
+            if view.batch.is_empty() {
+                &view.id
+            } else {
+                &view.batch
+            },
+            view,
+        )
+    });
+    let mut running = String::new();
+    let mut paused = String::new();
+    for (_, operations) in group_by_key(commands) {
+        let first = operations[0];
+        if let Some(pause) = describe_pause(first) {
+            paused += &(render_traffic_table(first) + &render(&pause));
+            continue;
+        }
+        let releases: Vec<_> = operations
+            .iter()
+            .map(|view| format!("{} {}", view.plugins.join(" "), view.version))
+            .collect();
+        let progress = describe_progress(first);
+        let text = format!(
+            "{} {}: {}",
+            first.verb(),
+            join_names(&releases),
+            before_commands(&progress)
+        );
+        running += &render(&Report {
+            next: vec![format!("follow it: kctl operation status {} -w", first.id)],
+            ..Report::of_result(Mark::Running, text)
+        });
+    }
+    running + &paused
 }
 
 /// Says what a running change has yet to start, which no operation shows.
@@ -153,68 +270,42 @@ fn describe_operations(printer: &Printer, view: &StatusView) -> String {
     out
 }
 
-fn describe_problems(problems: &[AttentionView], limit: usize) -> String {
-    if problems.is_empty() {
-        return "✔ Nothing needs attention.\n\n".into();
+fn describe_problems(view: &StatusView, limit: usize) -> String {
+    let mut causes = list_causes(&view.attention, &view.operations);
+    let is_well = causes.is_empty();
+    // The text ends with the pause.
+    causes.retain(|cause| {
+        cause.problem.is_error() || cause.operation.and_then(describe_pause).is_none()
+    });
+    let total = causes.len();
+    keep_foremost(&mut causes, limit);
+
+    let mut out: String = causes
+        .iter()
+        .map(|cause| describe_problem(cause, limit))
+        .collect();
+    if total > causes.len() {
+        out += &format!("and {} more: kctl status -o wide\n", total - causes.len());
     }
-
-    let shown = choose_problems_to_show(problems, limit);
-
-    let mut out = "NEEDS ATTENTION\n".to_owned();
-    out.extend(
-        shown
-            .iter()
-            .map(|index| describe_problem(&problems[*index], limit)),
-    );
-    if problems.len() > shown.len() {
-        out.push_str(&format!(
-            "  and {} more: kctl status -o wide\n",
-            problems.len() - shown.len()
-        ));
-    }
-    out + "\n"
-}
-
-/// Returns the indexes of at most `limit` problems. The first problem of each code has priority, so
-/// that a problem of many nodes does not hide a rare one.
-fn choose_problems_to_show(problems: &[AttentionView], limit: usize) -> BTreeSet<usize> {
-    let mut seen_codes = BTreeSet::new();
-    let mut firsts = Vec::new();
-    let mut repeats = Vec::new();
-    for (index, problem) in problems.iter().enumerate() {
-        if seen_codes.insert(&problem.code) {
-            firsts.push(index);
-        } else {
-            repeats.push(index);
-        }
-    }
-    firsts.into_iter().chain(repeats).take(limit).collect()
-}
-
-fn describe_problem(item: &AttentionView, limit: usize) -> String {
-    let mark = if item.is_error() { "✖" } else { "▲" };
-    let nodes = sort_naturally(&item.nodes, |node| node);
-    let subject = if nodes.is_empty() {
-        String::new()
+    let health = count_healthy(view);
+    out + &if is_well {
+        format!("✔ Nothing needs attention: {health}\n")
     } else {
-        format!("{}: ", join_names(&nodes))
-    };
+        format!("· {health}\n")
+    }
+}
 
+fn describe_problem(cause: &Cause<'_>, limit: usize) -> String {
+    let mut report = cause.to_report();
     // If the fix lists too many nodes, show a placeholder. A shortened list would look like the
     // complete command.
-    let fix = match strip_node_names(item) {
-        Some(command) if nodes.len() > limit => {
-            format!(
-                "{command}NODE…   with all {} names: kctl status -o wide",
-                nodes.len()
-            )
-        }
-        _ => item.fix.clone(),
-    };
-    format!(
-        "  {mark} {subject}{}   {}\n      fix: {fix}\n",
-        item.message, item.code
-    )
+    let nodes = cause.problem.nodes.len();
+    if let Some(command) = strip_node_names(cause.problem).filter(|_| nodes > limit) {
+        report.next = vec![format!(
+            "fix: {command}NODE…   with all {nodes} names: kctl status -o wide"
+        )];
+    }
+    render(&report)
 }
 
 /// The fix without the problem's nodes, if it ends with a command that lists them. For example,

@@ -1,29 +1,29 @@
 //! Words the rehearsal of a change of the gateway: its configurations, removals and releases
 //! together. Unlike that of an upgrade, it has no operation and measures no lines.
 
-use super::findings::{PROMPT, list_findings_of};
+use super::findings::list_findings;
 use super::summary::{describe_early_end, describe_result, name_first_difference};
 use crate::plural;
 use crate::proto::v1::{DifferenceView, GapView, RehearsalView};
+use crate::report::{Detail, Line, Mark};
 
-/// The lines with the findings, except the `shown` differences, and then the summary.
+/// The findings, except the `shown` differences. The full list ends with the summary.
 pub fn describe_rehearsed_change(
     rehearsal: &RehearsalView,
     shown: &[DifferenceView],
-) -> Vec<String> {
-    let mut lines = Vec::new();
-    if find_only_obstacle(rehearsal).is_none() {
-        let mut rest = rehearsal.clone();
-        rest.differences
-            .retain(|difference| !is_among(difference, shown));
-        for finding in list_findings_of(&rest) {
-            lines.push(format!("  {}", finding.text));
-            if !finding.command.is_empty() {
-                lines.push(format!("    {PROMPT}{}", finding.command));
-            }
-        }
+    detail: Detail,
+) -> Vec<Line> {
+    let summary = summarize_change(rehearsal);
+    if find_only_obstacle(rehearsal).is_some() {
+        return vec![Line::new(Mark::Gap, summary)];
     }
-    lines.push(summarize_change(rehearsal));
+    let mut rest = rehearsal.clone();
+    rest.differences
+        .retain(|difference| !is_among(difference, shown));
+    let mut lines = list_findings(&rest, detail);
+    if detail == Detail::Full {
+        lines.push(Line::new(Mark::Remark, summary));
+    }
     lines
 }
 

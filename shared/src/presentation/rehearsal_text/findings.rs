@@ -1,81 +1,84 @@
 //! Lists the *findings* of a rehearsal: its differences, its gaps, and the lines that did not run.
 
-use std::fmt;
-
 use super::lines;
+use super::summary::{count_differences, is_grave_warning};
 use crate::plural;
-use crate::proto::v1::{DifferenceView, OperationView, RehearsalView};
-use crate::rehearsal::Severity;
+use crate::proto::v1::{DifferenceView, RehearsalView};
+use crate::rehearsal::{Severity, describe_assumptions};
+use crate::report::{Detail, Line, Mark};
 
 /// Begins a line that holds only a shell command. People copy it, so it has to stay whole.
 pub const PROMPT: &str = "$ ";
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
-    /// Such as `✖ route pay, GET: 401 → 200`.
-    pub text: String,
-    /// Repeats the request of a failure or a warning; otherwise empty.
-    pub command: String,
-}
-
-impl Finding {
-    fn without_command(text: String) -> Self {
-        Self {
-            text,
-            command: String::new(),
-        }
-    }
-}
-
-/// The command gets a second line.
-impl fmt::Display for Finding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)?;
-        if !self.command.is_empty() {
-            write!(f, "\n    {PROMPT}{}", self.command)?;
-        }
-        Ok(())
-    }
-}
-
-pub fn list_findings(operation: &OperationView) -> Vec<Finding> {
-    operation
-        .rehearsal
-        .as_ref()
-        .map(list_findings_of)
-        .unwrap_or_default()
-}
-
-pub fn list_findings_of(rehearsal: &RehearsalView) -> Vec<Finding> {
-    let mut remarks = Vec::new();
-    if rehearsal.omitted > 0 {
-        let omitted = plural::count(rehearsal.omitted, "more difference");
-        remarks.push(format!("~ and {omitted}"));
-    }
-    for gap in &rehearsal.gaps {
-        remarks.push(format!("– {}", gap.message));
-    }
-    if let Some(changed_lines) = &rehearsal.changed_lines {
-        remarks.extend(lines::list_not_run(changed_lines));
-    }
-    rehearsal
+/// A brief list is not followed by a summary, so it has the limits that only the summary names.
+pub fn list_findings(rehearsal: &RehearsalView, detail: Detail) -> Vec<Line> {
+    let mut findings: Vec<_> = rehearsal
         .differences
         .iter()
-        .map(describe_difference)
-        .chain(remarks.into_iter().map(Finding::without_command))
-        .collect()
+        .map(|difference| describe_difference(difference, detail))
+        .collect();
+    if rehearsal.omitted > 0 {
+        let omitted = plural::count(rehearsal.omitted, "more difference");
+        findings.push(Line::new(Mark::Edit, format!("and {omitted}")));
+    }
+
+    let mut gaps: Vec<_> = rehearsal
+        .gaps
+        .iter()
+        .map(|gap| gap.message.clone())
+        .collect();
+    gaps.extend(rehearsal.changed_lines.iter().flat_map(lines::list_not_run));
+    if detail == Detail::Brief {
+        gaps.extend(list_limits(rehearsal));
+    }
+    findings.extend(gaps.into_iter().map(|gap| Line::new(Mark::Gap, gap)));
+    findings
 }
 
-fn describe_difference(difference: &DifferenceView) -> Finding {
-    let message = &difference.message;
-    let mark = match Severity::parse(&difference.severity) {
-        Some(Severity::Failure) => "✖",
-        // A severity that this kctl does not know is shown as a warning.
-        Some(Severity::Warning) | None => "▲",
-        Some(Severity::Note) => return Finding::without_command(format!("~ {message}")),
-    };
-    Finding {
-        text: format!("{mark} {message}"),
-        command: difference.command.clone(),
+/// Like [`list_findings`], for an upgrade, whose changed lines should have been measured.
+pub fn list_upgrade_findings(rehearsal: &RehearsalView, detail: Detail) -> Vec<Line> {
+    let mut findings = list_findings(rehearsal, detail);
+    if detail == Detail::Brief && rehearsal.rehearsed > 0 && rehearsal.changed_lines.is_none() {
+        findings.push(Line::new(Mark::Gap, lines::describe_share(None)));
     }
+    findings
+}
+
+fn list_limits(rehearsal: &RehearsalView) -> Vec<String> {
+    let mut limits = Vec::new();
+    if rehearsal.rehearsed < rehearsal.configurations && rehearsal.gaps.is_empty() {
+        let total = plural::count(rehearsal.configurations, "configuration");
+        limits.push(format!("rehearsed only {} of {total}", rehearsal.rehearsed));
+    }
+    if !rehearsal.untested.is_empty() && count_differences(rehearsal) == 0 {
+        limits.push(format!("not really tested, because {}", rehearsal.untested));
+    }
+    if rehearsal.is_cut_short {
+        limits.push("the rehearsal was cut short by its time limit".to_owned());
+    }
+    limits
+}
+
+/// A brief line has the request of a note left out, and a command only for harm.
+fn describe_difference(difference: &DifferenceView, detail: Detail) -> Line {
+    let DifferenceView {
+        place,
+        change,
+        message,
+        command,
+        ..
+    } = difference;
+    let mark = match Severity::parse(&difference.severity) {
+        Some(Severity::Failure) => Mark::Failure,
+        // A severity that this kctl does not know is shown as a warning.
+        Some(Severity::Warning) | None => Mark::Warning,
+        Some(Severity::Note) if detail == Detail::Full => return Line::new(Mark::Edit, message),
+        Some(Severity::Note) => {
+            let condition = describe_assumptions(&difference.assumptions);
+            return Line::new(Mark::Edit, format!("{place}: {change}{condition}"));
+        }
+    };
+    let is_harm = mark == Mark::Failure || is_grave_warning(difference);
+    let has_command = !command.is_empty() && (is_harm || detail == Detail::Full);
+    Line::new(mark, message).with_details(has_command.then(|| format!("{PROMPT}{command}")))
 }

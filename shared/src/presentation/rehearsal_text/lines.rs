@@ -38,7 +38,7 @@ pub(super) fn list_not_run(lines: &ChangedLinesView) -> Vec<String> {
             Reach::BeyondProbes => "",
             Reach::OutsideProxy => "; no request through the proxy runs them",
         };
-        texts.push(format!("– {subject}: {}{advice}", join_ranges(&ranges)));
+        texts.push(format!("{subject}: {}{advice}", join_ranges(&ranges)));
     }
 
     let mut unnamed = lines.total.saturating_sub(lines.ran);
@@ -47,7 +47,7 @@ pub(super) fn list_not_run(lines: &ChangedLinesView) -> Vec<String> {
     }
     if unnamed > 0 {
         let count = plural::count(unnamed, "more changed line");
-        texts.push(format!("– and {count} not run"));
+        texts.push(format!("and {count} not run"));
     }
     texts
 }

@@ -80,38 +80,6 @@ fn name_briefly(difference: &DifferenceView) -> String {
     format!("{}: {change}", difference.place)
 }
 
-/// As [`describe_outcome`], for several plugins together; `None` if none was rehearsed.
-pub fn describe_joint_outcome<'a>(
-    rehearsals: impl IntoIterator<Item = &'a RehearsalView>,
-) -> Option<String> {
-    let mut joint: Option<RehearsalView> = None;
-    for rehearsal in rehearsals {
-        if rehearsal.rehearsed == 0 && rehearsal.differences.is_empty() {
-            continue;
-        }
-        let joint = joint.get_or_insert_default();
-        joint.differences.extend_from_slice(&rehearsal.differences);
-        joint.omitted = joint.omitted.saturating_add(rehearsal.omitted);
-        joint.is_cut_short |= rehearsal.is_cut_short;
-        if joint.untested.is_empty() {
-            joint.untested.clone_from(&rehearsal.untested);
-        }
-        if let Some(lines) = &rehearsal.changed_lines {
-            let sum = joint.changed_lines.get_or_insert_default();
-            sum.total = sum.total.saturating_add(lines.total);
-            sum.ran = sum.ran.saturating_add(lines.ran);
-        }
-    }
-    let mut joint = joint?;
-    joint.differences.sort_by_key(|found| {
-        (
-            Severity::parse(&found.severity),
-            DifferenceKind::parse(&found.kind),
-        )
-    });
-    Some(describe_outcome(&joint))
-}
-
 pub(super) fn describe_early_end(rehearsal: &RehearsalView) -> &'static str {
     if rehearsal.is_cut_short {
         "; cut short by its time limit"
@@ -120,7 +88,7 @@ pub(super) fn describe_early_end(rehearsal: &RehearsalView) -> &'static str {
     }
 }
 
-fn count_differences(rehearsal: &RehearsalView) -> usize {
+pub(super) fn count_differences(rehearsal: &RehearsalView) -> usize {
     rehearsal.differences.len() + rehearsal.omitted as usize
 }
 
@@ -167,7 +135,7 @@ fn list_grave_warnings<'a>(
     warnings
 }
 
-fn is_grave_warning(difference: &DifferenceView) -> bool {
+pub(super) fn is_grave_warning(difference: &DifferenceView) -> bool {
     difference.severity == Severity::Warning
         && GRAVE_KINDS.iter().any(|(kind, _)| difference.kind == *kind)
 }

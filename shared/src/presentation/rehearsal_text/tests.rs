@@ -2,13 +2,14 @@
 
 use super::{
     advise_on_failures, describe_outcome, describe_rehearsed_change, describe_warnings,
-    list_findings_of,
+    list_findings,
 };
 use crate::level::Level;
 use crate::proto::v1::{OperationView, RehearsalView};
 use crate::rehearsal::{
     ChangedLines, Difference, DifferenceKind, LineRange, RehearsalReport, Severity,
 };
+use crate::report::{Detail, Line, Mark};
 
 fn build_range(file: &str, first: u32, last: u32) -> LineRange {
     LineRange {
@@ -50,7 +51,7 @@ fn build_report() -> RehearsalReport {
 }
 
 fn render_findings(report: &RehearsalReport) -> Vec<String> {
-    let findings = list_findings_of(&RehearsalView::from(report));
+    let findings = list_findings(&RehearsalView::from(report), Detail::Full);
     findings.iter().map(ToString::to_string).collect()
 }
 
@@ -152,8 +153,11 @@ fn the_advice_names_an_option_that_the_cluster_takes() {
 fn a_change_that_was_not_rehearsed_takes_one_line() {
     let report = RehearsalReport::not_rehearsed(1, "the agent is too old");
     assert_eq!(
-        describe_rehearsed_change(&RehearsalView::from(&report), &[]),
-        ["Not rehearsed, because the agent is too old."]
+        describe_rehearsed_change(&RehearsalView::from(&report), &[], Detail::Brief),
+        [Line::new(
+            Mark::Gap,
+            "Not rehearsed, because the agent is too old."
+        )]
     );
 }
 
@@ -166,7 +170,10 @@ fn a_change_counts_a_shown_difference_without_repeating_it() {
         ..RehearsalReport::default()
     });
     assert_eq!(
-        describe_rehearsed_change(&view, &view.differences),
-        ["Rehearsed 1 of 2 changed configurations: 1 difference (▲ 1 error)."]
+        describe_rehearsed_change(&view, &view.differences, Detail::Full),
+        [Line::new(
+            Mark::Remark,
+            "Rehearsed 1 of 2 changed configurations: 1 difference (▲ 1 error)."
+        )]
     );
 }

@@ -178,3 +178,15 @@ fn ends_inside_quotation(text: &str) -> bool {
     let has_open_quote = line.matches('"').count() % 2 == 1;
     has_open_parenthesis || has_open_quote
 }
+
+/// `text` up to the clause that has its first command. Returns all of `text` if it has no command,
+/// or has one in its first clause.
+pub fn before_commands(text: &str) -> &str {
+    let Some(command) = find_commands(text).next() else {
+        return text;
+    };
+    match text[..command.range.start].rsplit_once("; ") {
+        Some((earlier_clauses, _)) => earlier_clauses,
+        None => text,
+    }
+}

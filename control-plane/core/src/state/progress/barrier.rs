@@ -13,6 +13,7 @@
 use kctl_shared::mutant::Mutant;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::Grant;
+use kctl_shared::traffic_notes::TrafficNotes;
 
 use crate::state::command::{Event, LogStamp, Rejection};
 use crate::state::cursor::{operation_at_step, operation_mut, pass_barrier, superseded};
@@ -20,9 +21,14 @@ use crate::state::model::ClusterState;
 use crate::state::operation::{Operation, OperationKind, Phase, Step, StepKind, StepPhase};
 use crate::state::{batch, churn, configs, fence};
 
+pub(in crate::state) struct CheckedTraffic {
+    pub sentence: Option<String>,
+    pub notes: Option<Box<TrafficNotes>>,
+}
+
 /// Passes the barrier after the step at `step_index`, which moves the cursor to the next step.
 ///
-/// `summary` describes the step's result, and `traffic_summary` is its part about traffic. In a
+/// `summary` describes the step's result, and `traffic` is its part about traffic. In a
 /// removal, `scan_grant` identifies the scan of Kong that found no configuration of the plugin.
 pub(in crate::state) fn advance(
     state: &mut ClusterState,
@@ -30,7 +36,7 @@ pub(in crate::state) fn advance(
     id: &OperationId,
     step_index: usize,
     summary: String,
-    traffic_summary: Option<String>,
+    traffic: CheckedTraffic,
     scan_grant: Option<Grant>,
 ) -> Result<Vec<Event>, Rejection> {
     let operation = operation_at_step(state, id, step_index)?;
@@ -48,7 +54,8 @@ pub(in crate::state) fn advance(
             .retain(|node, _| !failed_nodes.contains(node));
     }
 
-    operation.steps[step_index].checked = traffic_summary;
+    operation.steps[step_index].checked = traffic.sentence;
+    operation.steps[step_index].traffic_notes = traffic.notes;
     pass_barrier(operation, at, step_index, summary);
     // If that was the last step, this has the plugin's configurations compared with Kong again.
     configs::begin_finishing(state, at, id);

@@ -24,6 +24,7 @@ use kctl_shared::operation_id::OperationId;
 use kctl_shared::rehearsal::RehearsalReport;
 use kctl_shared::spec::{Failure, Grant};
 use kctl_shared::time::Timestamp;
+use kctl_shared::traffic_notes::TrafficNotes;
 use serde::{Deserialize, Serialize};
 
 use super::access_change::AccessChange;
@@ -151,6 +152,9 @@ pub enum Command {
         /// The part of `summary` that says what was checked on traffic. From feature level 5.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         checked: Option<String>,
+        /// From feature level 7.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        traffic_notes: Option<Box<TrafficNotes>>,
         /// The grant under which the applier scanned Kong and found no entity of the plugin. If the
         /// barrier needs a newer scan, the command is rejected. `None` skips that check.
         #[serde(default)]

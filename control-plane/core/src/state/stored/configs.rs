@@ -15,6 +15,7 @@ use kctl_shared::name::NodeId;
 use kctl_shared::routes::RouteScope;
 use kctl_shared::spec::{Failure, Grant};
 use kctl_shared::time::Timestamp;
+use kctl_shared::traffic_notes::TrafficNotes;
 use serde::{Deserialize, Serialize};
 
 use super::operation::{RequestKey, TrafficCheck};
@@ -208,6 +209,9 @@ pub struct RevisionWatch {
 pub struct WatchOutcome {
     /// What was checked, and what could not be.
     pub checked: String,
+    /// From feature level 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traffic_notes: Option<Box<TrafficNotes>>,
     /// Clients are served worse, in a way that may be intended.
     pub is_worse: bool,
     /// Why the leader undoes the revision.

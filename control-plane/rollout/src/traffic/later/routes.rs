@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_core::state::changes::effects::Part;
 use kctl_core::state::configs::Denials;
 use kctl_core::state::model::ClusterState;
+use kctl_shared::attention::join_names;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::routes::{LaterReport, RouteCounts, RouteKey, RouteTrail, Span};
 use kctl_shared::time::Timestamp;
@@ -35,8 +36,10 @@ pub struct RouteHarm<'a> {
     /// The group of the change. For data planes, it may be that of their control plane.
     pub group: &'a GroupName,
     pub part: Part<'a>,
-    /// Of the route on which it began. Its figures name that route.
+    /// Of the route on which it began. Its figures name all routes.
     pub turn: Turn,
+    /// Such as `route pay` or `service shop`.
+    place: String,
     pub nodes: BTreeSet<&'a NodeId>,
 }
 
@@ -120,19 +123,35 @@ pub fn find_in_group<'a>(
     merge_routes(found)
 }
 
-/// Keeps the earliest harm of each kind and part, with the nodes of all.
+/// Keeps the earliest harm of each kind and part, with the nodes and the places of all.
 fn merge_routes<'a>(mut found: Vec<RouteHarm<'a>>) -> Vec<RouteHarm<'a>> {
     found.sort_by_key(|harm| *harm.turn.began.end());
     let mut harms: Vec<RouteHarm<'a>> = Vec::new();
+    let mut figures: Vec<BTreeMap<String, String>> = Vec::new();
     for harm in found {
-        let same = harms.iter_mut().find(|first| {
+        let same = harms.iter().position(|first| {
             first.group == harm.group
                 && first.part.is(harm.part)
                 && first.turn.harm == harm.turn.harm
         });
         match same {
-            Some(first) => first.nodes.extend(harm.nodes),
-            None => harms.push(harm),
+            Some(index) => {
+                harms[index].nodes.extend(harm.nodes);
+                figures[index].insert(harm.place, harm.turn.figures);
+            }
+            None => {
+                figures.push([(harm.place.clone(), harm.turn.figures.clone())].into());
+                harms.push(harm);
+            }
+        }
+    }
+    // The start of a harm is an estimate. By name, each look quotes the same route.
+    for (harm, mut by_place) in harms.iter_mut().zip(figures) {
+        if let Some((_, first)) = by_place.pop_first()
+            && !by_place.is_empty()
+        {
+            let others = join_names(&Vec::from_iter(by_place.into_keys()));
+            harm.turn.figures = format!("{first}; likewise on {others}");
         }
     }
     harms
@@ -239,6 +258,7 @@ fn judge<'a>(
             group: cause.recent.group,
             part: cause.recent.part,
             turn,
+            place: name.to_owned(),
             nodes: suspecting().map(|(traffic, _)| traffic.node).collect(),
         });
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use kctl_shared::routes::RouteCounts;
 
+use super::TrafficSummary;
 use crate::traffic::judged_node::JudgedNode;
 use crate::traffic::verdict::finding::{Certainty, Finding, Harm};
 
@@ -68,8 +69,32 @@ fn is_worth_reporting(finding: &Finding, exposure: Exposure) -> bool {
 }
 
 impl ReportedFinding<'_> {
+    /// Figures that may well be chance, or that have another cause, stay out of the notes.
+    pub fn add_to(&self, summary: &mut TrafficSummary) {
+        let Finding {
+            certainty, harm, ..
+        } = self.finding;
+        let is_failure = matches!(harm, Harm::Crashes | Harm::Throws | Harm::ServerErrors);
+        summary.has_doubtful_answers = true;
+        if self.finding.is_clear() || (self.finding.is_suspected() && is_failure) {
+            return summary.add_warnings([self.describe()]);
+        }
+        if *certainty == Certainty::Suspected {
+            let subject = if *harm == Harm::Slowness {
+                "times"
+            } else {
+                "statuses"
+            };
+            summary
+                .notes
+                .gaps
+                .push(format!("too few requests to compare the {subject}"));
+        }
+        summary.clauses.push(self.describe());
+    }
+
     /// The verdict comes first, so that chance is not read as harm.
-    pub fn describe(&self) -> String {
+    fn describe(&self) -> String {
         let verdict = match (self.finding.certainty, self.finding.harm) {
             (Certainty::Clear, _) => "a clear difference",
             (Certainty::Suspected, Harm::Crashes | Harm::Throws) => "too early to tell",

@@ -13,26 +13,40 @@ use kctl_shared::plural;
 use kctl_shared::timeline::Counts;
 use kctl_shared::traffic::TrafficReport;
 
-use super::findings::{Exposure, ReportedFinding, select_findings};
+use super::findings::{Exposure, select_findings};
+use super::{TrafficSummary, chart};
 use crate::traffic::judged_node::JudgedNode;
 use crate::traffic::later;
 use crate::traffic::verdict::change::{self, MIN_BASELINE_ANSWERS};
 use crate::traffic::verdict::finding::Harm;
 
-/// Describes findings, other 5xx, growing memory and gaps in the measurements, in this order.
-pub(super) fn describe_measurements(nodes: &[JudgedNode<'_>], exposure: Exposure) -> Vec<String> {
+/// Adds findings, other 5xx, growing memory and gaps in the measurements, in this order, and the chart.
+pub(super) fn add_measurements(
+    summary: &mut TrafficSummary,
+    nodes: &[JudgedNode<'_>],
+    exposure: Exposure,
+) {
+    chart::add_steps(&mut summary.notes, nodes);
     let findings = select_findings(nodes, exposure);
-    let mut clauses: Vec<_> = findings.iter().map(ReportedFinding::describe).collect();
-
+    for finding in &findings {
+        finding.add_to(summary);
+    }
     let reports_server_errors = findings
         .iter()
         .any(|reported| reported.finding.harm.code() == Harm::ServerErrors.code());
-    if !reports_server_errors && exposure.may_cause(Harm::ServerErrors) {
-        clauses.extend(describe_server_errors_without_rise(nodes));
+    if !reports_server_errors
+        && exposure.may_cause(Harm::ServerErrors)
+        && let Some(clause) = describe_server_errors_without_rise(nodes)
+    {
+        summary.has_doubtful_answers = true;
+        summary.clauses.push(clause);
     }
-    clauses.extend(nodes.iter().find_map(describe_memory_growth));
-    clauses.extend(describe_gaps(nodes));
-    clauses
+    summary.add_warnings(nodes.iter().find_map(describe_memory_growth));
+    summary.add_gaps(describe_gaps(nodes));
+    summary.has_doubtful_answers |= nodes.is_empty()
+        || nodes
+            .iter()
+            .any(|node| node.count_requests() > 0 && !node.has_statuses());
 }
 
 fn describe_server_errors_without_rise(nodes: &[JudgedNode<'_>]) -> Option<String> {

@@ -15,6 +15,7 @@ use kctl_shared::plural::count;
 use kctl_shared::routes::{RouteCounts, RouteKey, RouteLabel};
 use kctl_shared::statistics::{Share, Significance};
 
+use super::TrafficSummary;
 use super::findings::{Exposure, select_findings};
 use super::protocols::ProtocolGaps;
 use crate::traffic::judged_node::JudgedNode;
@@ -47,6 +48,14 @@ pub(super) struct RouteCoverage<'a> {
     lacks_hosts: bool,
     /// The same for their durations.
     lacks_times: bool,
+}
+
+/// How the routes were served just before the change.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Baseline {
+    Usual,
+    /// The change is a rescue, so "as before" would say that the harm goes on.
+    Harmed,
 }
 
 struct VisitedRoute<'a> {
@@ -139,18 +148,18 @@ impl<'a> RouteCoverage<'a> {
     }
 
     /// Says whether the leader goes on judging the routes, if the watch has left something open.
-    pub fn describe_later_watch(&self, state: &ClusterState) -> Option<String> {
+    pub fn add_later_watch(&self, summary: &mut TrafficSummary, state: &ClusterState) {
         let is_complete = self.visited.len() >= self.route_count as usize && !self.has_suspicion;
         if is_complete || self.has_blind_node {
-            return None;
+            return;
         }
-        Some(
-            if self.is_watched_later && state.feature_level >= Level::SIX {
-                "still watching the routes for 10 minutes".to_owned()
-            } else {
-                "not watched afterwards".to_owned()
-            },
-        )
+        if self.is_watched_later && state.feature_level >= Level::SIX {
+            summary
+                .clauses
+                .push("still watching the routes for 10 minutes".to_owned());
+        } else {
+            summary.add_gaps(["not watched afterwards".to_owned()]);
+        }
     }
 
     pub fn has_certain_requests(&self) -> bool {
@@ -187,26 +196,26 @@ impl<'a> RouteCoverage<'a> {
     }
 
     /// Describes the certain requests, and then the other ones.
-    pub fn describe_requests(&self) -> Vec<String> {
-        let mut clauses = Vec::new();
+    pub fn add_requests(&self, summary: &mut TrafficSummary, baseline: Baseline) {
         if self.has_certain_requests() {
+            summary.notes.requests = self.certain_total.answers();
+            summary.notes.routes = self.route_count;
+            summary.notes.visited_routes = self.count_visited_routes();
             let requests = count(self.certain_total.answers(), self.name_unit());
             let mut clause = format!("{requests} on {}", self.name_visited_routes());
-            if let Some(outcome) = self.describe_outcome() {
+            if let Some(outcome) = self.judge_outcome(summary, baseline) {
                 clause += &format!(", {outcome}");
             }
-            clauses.push(clause);
+            summary.clauses.push(clause);
         }
-
-        if let Some(name) = self.find_silent_route() {
-            clauses.push(format!(
-                "route {name} had steady requests before, and no answer since"
-            ));
-        }
-
-        clauses.extend(self.describe_uncertain_requests());
-        clauses.extend(self.protocol_gaps.describe());
-        clauses
+        summary.add_warnings(
+            self.find_silent_route().map(|name| {
+                format!("route {name} had steady requests before, and no answer since")
+            }),
+        );
+        summary.add_gaps(self.describe_uncertain_requests());
+        summary.add_gaps(self.protocol_gaps.describe());
+        summary.has_doubtful_answers |= !self.protocol_gaps.is_empty();
     }
 
     fn describe_uncertain_requests(&self) -> Option<String> {
@@ -243,23 +252,28 @@ impl<'a> RouteCoverage<'a> {
         self.visited.values().filter(|route| route.label.is_certain)
     }
 
-    fn name_visited_routes(&self) -> String {
-        let routes = self.name_routes();
+    /// A lower bound. With certain requests, at least one route had some, even if none can be named.
+    fn count_visited_routes(&self) -> u32 {
         let distinct = self
             .certain_routes()
-            .filter(|route| !route.label.is_ambiguous)
-            .count();
-        let is_exact = !self.omits_routes && distinct == self.certain_routes().count();
-        // There were certain requests, so at least one route had some, even if none can be named.
-        match distinct.max(1) {
-            visited if visited >= self.route_count as usize => routes,
+            .filter(|route| !route.label.is_ambiguous);
+        u32::try_from(distinct.count()).unwrap_or(u32::MAX).max(1)
+    }
+
+    fn name_visited_routes(&self) -> String {
+        let routes = self.name_routes();
+        let is_exact =
+            !self.omits_routes && self.certain_routes().all(|route| !route.label.is_ambiguous);
+        match self.count_visited_routes() {
+            visited if visited >= self.route_count => routes,
             visited if is_exact => format!("{visited} of {routes}"),
             visited => format!("at least {visited} of {routes}"),
         }
     }
 
     /// Says how the certain requests were served. `None` if a finding or a silent route says more.
-    fn describe_outcome(&self) -> Option<String> {
+    /// The notes get the outcomes that are not the usual ones.
+    fn judge_outcome(&self, summary: &mut TrafficSummary, baseline: Baseline) -> Option<String> {
         if self.has_findings || self.find_silent_route().is_some() {
             return None;
         }
@@ -269,9 +283,20 @@ impl<'a> RouteCoverage<'a> {
         let has_new_errors = self
             .certain_routes()
             .any(|route| route.has_new_errors(before));
+        let failures = format!("{} with 4xx or 5xx", count(errors, "answer"));
         Some(if before.answers() == 0 {
+            if errors > 0 {
+                summary.has_doubtful_answers = true;
+                summary.notes.gaps.push(format!(
+                    "{failures}, and no requests before to compare with"
+                ));
+            }
             format!("{errors} with 4xx or 5xx, none before to compare with")
         } else if has_new_errors || self.have_errors_risen(before) {
+            summary.has_doubtful_answers = true;
+            summary.notes.remarks.extend(
+                has_new_errors.then(|| format!("{failures}, some on a route that had none")),
+            );
             // There are more errors, but too few for a finding.
             format!("{errors} with 4xx or 5xx, no clear rise")
         } else if !self.protocol_gaps.is_empty() {
@@ -289,7 +314,14 @@ impl<'a> RouteCoverage<'a> {
             )
         } else if since.successes == 0 {
             // Such requests may have ended before they reached the plugin's work.
+            summary.has_doubtful_answers = true;
+            summary
+                .notes
+                .gaps
+                .push("no request succeeded, before or after".to_owned());
             "without a success, as before".to_owned()
+        } else if baseline == Baseline::Harmed {
+            format!("{} with 5xx", since.server_errors)
         } else if self.lacks_times && u64::from(since.timed) < since.answers() {
             "served as before (by status)".to_owned()
         } else {

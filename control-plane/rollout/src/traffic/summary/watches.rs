@@ -13,16 +13,17 @@ use kctl_shared::level::Level;
 use kctl_shared::name::NodeId;
 use kctl_shared::plural::count;
 use kctl_shared::spec::KongRole;
+use kctl_shared::spec::Purpose;
 use kctl_shared::traffic::{LuaError, Watch};
 
 use super::findings::Exposure;
 use super::measurements::{
-    UnreadableLog, describe_measurements, describe_unknown_routes, describe_unmeasured,
+    UnreadableLog, add_measurements, describe_unknown_routes, describe_unmeasured,
     describe_unreadable_logs,
 };
 use super::protocols::describe_silence;
-use super::routes::RouteCoverage;
-use super::{NO_LUA_ERRORS, OLDER_MEMBER, UNCHECKED, describe_all_requests};
+use super::routes::{Baseline, RouteCoverage};
+use super::{OLDER_MEMBER, TrafficSummary, UNCHECKED};
 use crate::fleet::Liveness;
 use crate::round::PlanningRound;
 use crate::traffic::judged_node::JudgedNode;
@@ -30,30 +31,34 @@ use crate::traffic::release::ReleaseTraffic;
 use crate::traffic::wave::{is_plugin_in_use, passed_waves, reported_watch};
 use crate::traffic::{lua_errors, traffic_report};
 
+const UNCOUNTED: &str = "requests not counted (no access log or Status API)";
+
 /// Describes what was checked in `wave` and in the waves before it.
-pub(super) fn describe_release(round: &PlanningRound<'_>, wave: &Step) -> String {
+pub(super) fn describe_release(round: &PlanningRound<'_>, wave: &Step) -> TrafficSummary {
     let policy = &round.operation.policy;
     let coverage = Coverage::collect(round, wave);
 
-    let mut clauses = match policy.traffic {
+    let mut summary = match policy.traffic {
         // Below this level, a member of the control plane is too old to check traffic.
         TrafficCheck::Off if round.state.feature_level < Level::THREE => {
-            vec![OLDER_MEMBER.to_owned()]
+            TrafficSummary::unchecked(OLDER_MEMBER)
         }
-        TrafficCheck::Off => vec![UNCHECKED.to_owned()],
+        TrafficCheck::Off => TrafficSummary::unchecked(UNCHECKED),
         TrafficCheck::Report | TrafficCheck::Enforce => describe_traffic(round, &coverage),
     };
     if !policy.probes.is_empty() {
-        clauses.push(describe_probes(&coverage.watches));
+        let probes = describe_probes(&coverage.watches);
+        summary.notes.remarks.push(probes.clone());
+        summary.clauses.push(probes);
     }
     if policy.is_watched() && !coverage.unwatched_nodes.is_empty() {
         let nodes = join_names(&coverage.unwatched_nodes);
-        clauses.push(format!("not checked on {nodes} (no report from the agent)"));
+        summary.add_gaps([format!("not checked on {nodes} (no report from the agent)")]);
     }
     if policy.bake_ms > 0 && !has_any_node_baked(round.operation, wave) {
-        clauses.push("no bake (there is only one wave)".into());
+        summary.add_gaps(["no bake (there is only one wave)".into()]);
     }
-    clauses.join("; ")
+    summary
 }
 
 /// The verified nodes, grouped by how much their agents could observe.
@@ -94,7 +99,7 @@ impl<'a> Coverage<'a> {
     }
 }
 
-fn describe_traffic(round: &PlanningRound<'_>, coverage: &Coverage<'_>) -> Vec<String> {
+fn describe_traffic(round: &PlanningRound<'_>, coverage: &Coverage<'_>) -> TrafficSummary {
     let watches = &coverage.watches_with_log;
     // Kong may log the error of a timer without a stack, and so without a plugin.
     let (plugin_errors, timer_errors): (Vec<_>, Vec<_>) = watches
@@ -104,20 +109,25 @@ fn describe_traffic(round: &PlanningRound<'_>, coverage: &Coverage<'_>) -> Vec<S
 
     let (judged_nodes, unmeasured_nodes) = judge_nodes(round, &coverage.watched_nodes);
     let routes = RouteCoverage::collect(round.state, &judged_nodes);
-    let route_clauses = match &routes {
-        Some(routes) if routes.is_unvisited() => vec![describe_unvisited(round.operation, routes)],
-        Some(routes) => routes.describe_requests(),
-        None => Vec::new(),
+    let baseline = match round.operation.policy.purpose {
+        Purpose::Rescue => Baseline::Harmed,
+        _ => Baseline::Usual,
     };
-    let totals = (!watches.is_empty()).then(|| {
+    let mut summary = TrafficSummary::default();
+    match &routes {
+        Some(routes) if routes.is_unvisited() => {
+            summary.add_gaps([describe_unvisited(round.operation, routes)])
+        }
+        Some(routes) => routes.add_requests(&mut summary, baseline),
+        None => {}
+    }
+    if !watches.is_empty() {
         let errors = describe_plugin_errors(round, &plugin_errors);
-        describe_whole_nodes(round, watches, &judged_nodes, errors, &route_clauses)
-    });
+        add_whole_nodes(&mut summary, round, watches, &judged_nodes, errors);
+    }
+    summary.add_warnings(describe_timer_errors(&timer_errors));
+    summary.add_gaps(describe_unreadable_logs(&coverage.unreadable_logs));
 
-    let mut clauses = route_clauses;
-    clauses.extend(totals);
-    clauses.extend(describe_timer_errors(&timer_errors));
-    clauses.extend(describe_unreadable_logs(&coverage.unreadable_logs));
     let exposure = if is_plugin_in_use(round) {
         routes
             .as_ref()
@@ -125,25 +135,27 @@ fn describe_traffic(round: &PlanningRound<'_>, coverage: &Coverage<'_>) -> Vec<S
     } else {
         Exposure::Unused
     };
-    clauses.extend(describe_measurements(&judged_nodes, exposure));
-    clauses.extend(describe_unmeasured(&unmeasured_nodes));
+    add_measurements(&mut summary, &judged_nodes, exposure);
+    summary.add_gaps(describe_unmeasured(&unmeasured_nodes));
     if !is_plugin_in_use(round) {
-        return clauses;
-    }
-    clauses.extend(describe_unknown_routes(&judged_nodes));
-    if let Some(routes) = &routes {
-        clauses.extend(routes.describe_later_watch(round.state));
+        return summary;
     }
 
+    summary.add_gaps(describe_unknown_routes(&judged_nodes));
+    if let Some(routes) = &routes {
+        routes.add_later_watch(&mut summary, round.state);
+    }
     // A probe speaks only HTTP.
     let can_probe_reach = !routes
         .as_ref()
         .is_some_and(RouteCoverage::has_only_stream_routes);
     let has_plugin_run = routes.is_some_and(|routes| routes.has_certain_requests());
     if !has_plugin_run && can_probe_reach && could_add_probe(round, &judged_nodes) {
-        clauses.push("to check the plugin with a request, use --probe".to_owned());
+        summary
+            .clauses
+            .push("to check the plugin with a request, use --probe".to_owned());
     }
-    clauses
+    summary
 }
 
 /// Says that the plugin's routes have had no requests from clients.
@@ -173,19 +185,19 @@ fn could_add_probe(round: &PlanningRound<'_>, nodes: &[JudgedNode<'_>]) -> bool 
     operation.policy.probes.is_empty() && is_plain_install && has_proxy
 }
 
-/// Describes all requests of the nodes, and the plugin's `errors`. In the summary, this total
-/// follows the `route_clauses`, which count only the requests on the plugin's routes.
-fn describe_whole_nodes(
+/// Adds all requests of the nodes, and the plugin's `errors`. In the summary, this total follows the
+/// clauses that count only the requests on the plugin's routes.
+fn add_whole_nodes(
+    summary: &mut TrafficSummary,
     round: &PlanningRound<'_>,
     watches: &[&Watch],
     judged_nodes: &[JudgedNode<'_>],
     errors: Option<String>,
-    route_clauses: &[String],
-) -> String {
+) {
     // A watch begins only once the node is verified, whereas routes are counted from the reload.
     // Take the larger count, so that the total is not below that of the routes.
     let watched: u64 = watches.iter().filter_map(|watch| watch.requests).sum();
-    let requests = if route_clauses.is_empty() {
+    let requests = if summary.clauses.is_empty() {
         watched
     } else {
         watched.max(judged_nodes.iter().map(JudgedNode::count_requests).sum())
@@ -193,20 +205,23 @@ fn describe_whole_nodes(
 
     if let Some(no_traffic) = describe_missing_traffic(round, watches, judged_nodes, requests) {
         return match errors {
-            Some(errors) => format!("{no_traffic}, {errors}"),
+            Some(errors) => summary.add_warnings([format!("{no_traffic}, {errors}")]),
             // Without traffic, "no Lua errors" would claim a check that did not happen.
-            None => no_traffic.to_owned(),
+            None => summary.add_gaps([no_traffic.to_owned()]),
         };
     }
-    let errors = errors.as_deref().unwrap_or(NO_LUA_ERRORS);
+
     // A true count of 0 was handled above. Here, 0 means that some agent could not count.
-    if requests == 0 {
-        return format!("requests not counted (no access log or Status API), {errors}");
+    let requests = if requests == 0 {
+        summary.notes.gaps.push(UNCOUNTED.to_owned());
+        UNCOUNTED.to_owned()
+    } else {
+        summary.count_all_requests(requests)
+    };
+    match errors {
+        Some(errors) => summary.add_warnings([format!("{requests}, {errors}")]),
+        None => summary.add_absence_of_errors(&requests),
     }
-    format!(
-        "{}, {errors}",
-        describe_all_requests(requests, route_clauses)
-    )
 }
 
 /// Says that no request has run the release, if that is known.

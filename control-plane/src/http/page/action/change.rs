@@ -3,15 +3,16 @@
 
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{
-    AcceptConfigsRequest, ChangeDetails, ChangeView, DenialsView, SuggestedUndo, UndoChangeRequest,
+    AcceptConfigsRequest, ChangeDetails, DenialsView, SuggestedUndo, UndoChangeRequest,
 };
+use kctl_shared::report::Line;
+use kctl_shared::report::plan::{describe_step, title_undo};
 use kctl_shared::suggestion::SuggestedCommand;
 
 use super::{Action, Mode, Preview, no_such_verb, request_id};
 use crate::http::page::change::ChangeId;
-use crate::http::page::change_steps::{ChangeSteps, describe_plan};
 use crate::http::page::frame::clip;
-use crate::http::page::history::change_title;
+use crate::http::page::report::ReportCard;
 use crate::http::page::request::into_message;
 use crate::http::page::{PageRequest, link};
 
@@ -74,15 +75,8 @@ impl ChangeAction {
         };
         Ok(Preview {
             title: format!("undo change {number} in group {group}"),
-            text: details
-                .undone
-                .as_ref()
-                .map(|undone| self.describe_undone(undone))
-                .unwrap_or_default(),
-            steps: details
-                .change
-                .as_ref()
-                .map(|plan| ChangeSteps::new(plan, &details.steps, request)),
+            text: self.describe_undo(&details),
+            report: ReportCard(list_lines(&details).into()),
             warnings: list_warnings(&details),
             command: undo.to_command().to_string(),
             back: self.change.address(),
@@ -91,23 +85,23 @@ impl ChangeAction {
         })
     }
 
-    fn describe_undone(&self, undone: &ChangeView) -> String {
-        let mut text = change_title(undone);
-        if !undone.author.is_empty() {
-            text += &format!(", by {}", undone.author);
-        }
-        if !undone.reason.is_empty() {
-            text += &format!(", “{}”", clip(&undone.reason));
-        }
-        for line in undone.lines() {
-            text += &format!("\n  {line}");
-        }
-        let part = if self.plugins.is_empty() {
-            "this change".to_owned()
-        } else {
-            format!("only what this change did to {}", self.plugins.join(", "))
+    fn describe_undo(&self, details: &ChangeDetails) -> String {
+        let title = details
+            .change
+            .as_ref()
+            .zip(details.undone.as_ref())
+            .map(|(undo, undone)| title_undo(undo, undone));
+        let part = match &self.plugins[..] {
+            [] => String::new(),
+            plugins => format!(
+                " It takes back only what the change did to {}.",
+                plugins.join(", ")
+            ),
         };
-        format!("{text}\n\nThe undo takes back {part}. Later changes stay.")
+        format!(
+            "{}.{part} Later changes stay.",
+            clip(&title.unwrap_or_default())
+        )
     }
 
     async fn preview_accept(&self, request: &PageRequest) -> Result<Preview, Fault> {
@@ -148,20 +142,25 @@ fn list_warnings(details: &ChangeDetails) -> Vec<String> {
     warnings
 }
 
-/// The steps, releases and values that the person agrees to.
+fn list_lines(details: &ChangeDetails) -> Vec<Line> {
+    let steps = details.change.iter().flat_map(|change| &change.steps);
+    steps
+        .zip(&details.steps)
+        .flat_map(|(step, details)| describe_step(step, details))
+        .collect()
+}
+
+/// The releases and values that the person agrees to.
 fn list_terms(details: &ChangeDetails) -> Vec<String> {
-    let mut terms: Vec<String> = details
-        .change
+    let plans = details
+        .steps
         .iter()
-        .flat_map(ChangeView::lines)
-        .cloned()
-        .collect();
-    for step in &details.steps {
-        terms.push(format!("{:?}", step.configs));
-        for accepted in &step.operations {
-            terms.extend(describe_plan(accepted));
-            terms.extend(accepted.operation.as_ref().map(|plan| plan.digest.clone()));
-        }
+        .flat_map(|step| &step.operations)
+        .flat_map(|accepted| &accepted.operation);
+    let mut terms = Vec::from_iter(list_lines(details).iter().map(Line::to_string));
+    for plan in plans {
+        let nodes = plan.steps.iter().map(|step| step.nodes.len()).max();
+        terms.push(format!("{} {nodes:?}", plan.digest));
     }
     terms
 }

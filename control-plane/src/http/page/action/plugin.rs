@@ -241,7 +241,7 @@ impl Action for PluginAction {
             command: command.to_string(),
             back: link::plugin(name, group),
             plan: Some(plan),
-            steps: None,
+            report: Default::default(),
             name_to_type: matches!(self.verb, Verb::Remove).then(|| name.clone()),
             needs_reason: false,
         })

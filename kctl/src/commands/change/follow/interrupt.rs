@@ -2,6 +2,7 @@
 
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
+use crate::output::plain_note;
 
 /// Drops `work` at Ctrl-C. With `--local`, the embedded daemons handle that signal instead.
 pub(crate) async fn until_ctrl_c(
@@ -13,7 +14,7 @@ pub(crate) async fn until_ctrl_c(
         biased;
         outcome = work => outcome,
         _ = tokio::signal::ctrl_c(), if !ctx.client.is_local => {
-            eprintln!("\nno longer watching");
+            plain_note!("\nno longer watching");
             Err(CliError::Interrupted)
         }
     }

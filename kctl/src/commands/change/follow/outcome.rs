@@ -9,11 +9,13 @@ use kctl_shared::suggestion::SuggestedCommand;
 
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
-use crate::output::note;
+use crate::output::{note, set_next_command};
 
 /// Prints what is still to come, or is missing. Prints nothing for a change that has succeeded.
 pub fn print_remainder(ctx: &CommandContext, change: &ChangeView) {
     if let Some(text) = describe_remainder(change, ctx.client.is_local) {
+        // The text ends with the next command.
+        set_next_command(None);
         note!("{text}");
     }
 }
@@ -36,16 +38,16 @@ pub fn describe_remainder(change: &ChangeView, is_local: bool) -> Option<String>
         };
         text += &format!("; {label}: {}", join_tasks(&change.missing));
     }
-    let history = SuggestedCommand::new("history")
-        .arg(id)
-        .group(&change.group);
-    text += &format!(".\n  details: {history}");
-    if change.outcome == ChangeOutcome::Partial
-        && let Some(undo) = change.suggest_undo()
-    {
-        text += &format!("   undo: {undo}");
-    }
-    Some(text)
+    let next = match change.suggest_undo() {
+        Some(undo) if change.outcome == ChangeOutcome::Partial => format!("undo: {undo}"),
+        _ => format!(
+            "details: {}",
+            SuggestedCommand::new("history")
+                .arg(id)
+                .group(&change.group)
+        ),
+    };
+    Some(format!("{text}.\n  {next}"))
 }
 
 /// The tasks have commas of their own.

@@ -3,20 +3,22 @@
 use std::time::Duration;
 
 use kctl_shared::change::ChangeStepState;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ChangeView, ConfigChange, GetChangeRequest, OperationAccepted};
+use kctl_shared::proto::v1::{ErrorView, WaitingOn};
 use kctl_shared::runtime::Poller;
 use kctl_shared::suggestion::SuggestedCommand;
 use tokio::time::Instant;
 
-use crate::cli::{FlowArgs, ProgressStyle};
+use crate::cli::FlowArgs;
 use crate::client::{ChangeApi, Client};
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
-use crate::output::plain_note;
+use crate::progress::WaitThrottle;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// A step usually starts at once. A wait of this length gets a line.
+/// A step usually starts at once. After this time, an obstacle gets a line.
 const LONG_WAIT: Duration = Duration::from_secs(10);
 
 /// What a step has started. All of it is empty if the step had nothing to do.
@@ -93,16 +95,15 @@ async fn poll_while(
 ) -> Outcome {
     let poller = Poller::every(POLL_INTERVAL).for_at_most(flow.timeout);
     let start = Instant::now();
-    let mut may_print = matches!(flow.progress, ProgressStyle::Auto | ProgressStyle::Plain);
+    let mut waits = WaitThrottle::new(flow.progress, flow.timeout);
     loop {
         let latest = fetch_change(&ctx.client, &change.group, change.id).await;
         *change = latest.map_err(|fault| explain_loss(fault, change))?;
         if !must_wait(change) {
             return Ok(());
         }
-        if may_print && start.elapsed() > LONG_WAIT {
-            print_wait(change);
-            may_print = false;
+        if let Some(wait) = describe_wait(change, start.elapsed()) {
+            waits.show(&wait);
         }
         poller.pause().await.map_err(|_| CliError::Unfinished)?;
     }
@@ -115,20 +116,26 @@ fn explain_loss(fault: Fault, change: &ChangeView) -> CliError {
     CliError::from(fault).while_following(history)
 }
 
-fn print_wait(change: &ChangeView) {
-    if let Some(obstacle) = &change.obstacle {
-        plain_note!(
-            "… change {} waits: {}   {}",
-            change.id,
-            obstacle.message,
-            obstacle.code
-        );
-        return;
-    }
-    let open_step = change.steps.iter().find(|step| {
-        step.state == ChangeStepState::Running || step.state == ChangeStepState::Pending
-    });
-    if let Some(step) = open_step {
-        plain_note!("… change {} waits at its step `{}`", change.id, step.kind);
-    }
+fn describe_wait(change: &ChangeView, elapsed: Duration) -> Option<WaitingOn> {
+    let id = change.id;
+    let (reason, message) = match &change.obstacle {
+        Some(ErrorView { code, message }) if elapsed > LONG_WAIT => (
+            code.clone(),
+            format!("change {id} waits: {message}   {code}"),
+        ),
+        _ => {
+            let step = change.steps.iter().find(|step| {
+                step.state == ChangeStepState::Running || step.state == ChangeStepState::Pending
+            })?;
+            (
+                Code::IN_PROGRESS.into(),
+                format!("change {id} waits at its step `{}`", step.kind),
+            )
+        }
+    };
+    Some(WaitingOn {
+        reason,
+        message,
+        ..WaitingOn::default()
+    })
 }

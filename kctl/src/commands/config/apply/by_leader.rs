@@ -67,12 +67,12 @@ pub(super) async fn follow(results: &mut Results<'_>, files: &Files, flow: &Flow
         return follow_from(results, 0, files, flow).await;
     }
     match &results.change {
-        Some(change) if results.layout == Layout::EachStep => {
+        Some(change) if results.layout != Layout::OneDocument => {
             let id = change.id;
             results
                 .ctx
                 .printer
-                .print_report(change, &format!("change/{id}"), || format!("change {id}\n"))
+                .print_value(change, &format!("change/{id}"), || format!("change {id}\n"))
         }
         _ => Ok(()),
     }

@@ -63,13 +63,8 @@ pub(super) async fn write_configs(
         }
         Err(error) => Err(error),
         Ok(report) => {
-            // Otherwise the question, the plan or the report itself shows the rehearsal.
-            let is_new = report.rehearsal.as_ref() != results.find_rehearsal();
-            if flow.yes && report.revision.is_some() && results.report.is_none() {
-                show_plan(flow.progress, &report.render_overwriting());
-            }
-            if flow.yes && is_new && report.revision.is_some() {
-                show_plan(flow.progress, &report.render_rehearsal());
+            if report.revision.is_some() {
+                show_plan(flow.progress, report.list_briefly());
             }
             results.follow_configs(report, flow).await
         }

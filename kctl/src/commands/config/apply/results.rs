@@ -4,12 +4,12 @@
 
 use std::time::Duration;
 
-use kctl_shared::change::ChangeOutcome;
+use kctl_shared::change::ChangeKind;
 use kctl_shared::operation::OperationKind;
 use kctl_shared::proto::v1::{
     ChangeView, ConfigChange, ConfigHistoryRequest, OperationAccepted, OperationView, RehearsalView,
 };
-use kctl_shared::rehearsal_text::{describe_joint_outcome, qualify_success};
+use kctl_shared::report::change::Achievement;
 use serde_json::json;
 
 use crate::cli::{FlowArgs, TargetArgs};
@@ -25,9 +25,12 @@ use crate::commands::config::follow::wait_and_print;
 use crate::commands::config::inline_json::inline_json;
 use crate::commands::config::report::DiffOutput;
 use crate::commands::operation::fetch_operation;
+use crate::commands::plugin::summary;
 use crate::commands::plugin::{install, remove};
 use crate::fail::{CliError, Outcome};
-use crate::output::adapt_suggestions;
+use crate::output::{adapt_for_people, print_folded};
+use crate::output::{detail, render, show_report};
+use crate::progress::read_clock;
 use crate::progress::{show_warnings, verdict};
 
 /// How long a command that has failed or was interrupted waits for the latest state of its change.
@@ -39,6 +42,19 @@ pub(super) enum Layout {
     EachStep,
     /// The plan, with the results added, is printed at the end.
     OneDocument,
+    /// For people: one result for all steps, at the end.
+    OneReport,
+}
+
+impl Layout {
+    /// For the formats that have no single document.
+    pub fn choose(ctx: &CommandContext, flow: &FlowArgs) -> Self {
+        if ctx.printer.is_table() && !flow.detach {
+            Self::OneReport
+        } else {
+            Self::EachStep
+        }
+    }
 }
 
 pub(super) struct Results<'a> {
@@ -51,6 +67,7 @@ pub(super) struct Results<'a> {
     operations: Vec<OperationView>,
     /// What the revisions have changed. Unlike the plan, this includes deferred plugins.
     written: Vec<ConfigChange>,
+    done: Achievement,
 }
 
 impl<'a> Results<'a> {
@@ -63,12 +80,13 @@ impl<'a> Results<'a> {
             change: None,
             operations: Vec::new(),
             written: Vec::new(),
+            done: Achievement::default(),
         }
     }
 
     /// Shows a plan or a comparison. Fails if it has problems.
     pub fn show(&mut self, report: DiffOutput) -> Outcome {
-        if self.layout == Layout::EachStep {
+        if self.layout != Layout::OneDocument {
             return report.print(self.ctx);
         }
         let outcome = report.ensure_no_problem();
@@ -111,7 +129,9 @@ impl<'a> Results<'a> {
         if report.rehearsal.is_none() {
             report.rehearsal = self.find_rehearsal().cloned();
         }
-        if self.layout == Layout::EachStep {
+        let is_only_step =
+            self.change.is_none() && self.operations.is_empty() && !report.is_one_step;
+        if self.layout == Layout::EachStep || (self.layout == Layout::OneReport && is_only_step) {
             return until_ctrl_c(
                 ctx,
                 wait_and_print(ctx, &self.group, revision, report, flow),
@@ -132,6 +152,7 @@ impl<'a> Results<'a> {
         let report = self.report.get_or_insert_default();
         result.masked_values = report.masked_values.clone();
         report.result = Some(result.to_view());
+        result.add_to(&mut self.done);
         result.ensure_succeeded()
     }
 
@@ -143,10 +164,6 @@ impl<'a> Results<'a> {
     ) -> Outcome {
         answers.retain(|answer| answer.operation.is_some());
         if self.layout == Layout::EachStep {
-            // The last line of the command sums up their rehearsals.
-            let started = answers.iter().flat_map(|answer| &answer.operation);
-            self.operations
-                .extend(started.filter(|view| view.rehearsal.is_some()).cloned());
             return self.follow_and_print(answers, flow).await;
         }
         // The document needs the operations even if the command stops watching them.
@@ -159,6 +176,7 @@ impl<'a> Results<'a> {
         let ended = follow_operations(self.ctx, &answers, flow).await?;
         self.operations.truncate(earlier);
         self.operations.extend_from_slice(&ended);
+        summary::add_operations(&mut self.done, &ended, &answers);
         verdict::ensure_all_succeeded(&self.ctx.client, &ended)
     }
 
@@ -190,13 +208,18 @@ impl<'a> Results<'a> {
         if let (Some(change), Some(report)) = (&mut self.change, &self.report) {
             mask_change(change, &report.masked_values);
         }
+        if outcome.is_err() && self.layout == Layout::OneReport {
+            // The steps that have succeeded may have warnings.
+            show_report(&self.done.list_lines(detail()).into());
+        }
         if let Some(change) = &self.change
             && outcome.is_err()
         {
             print_remainder(self.ctx, change);
         }
         match self.layout {
-            Layout::EachStep => self.print_success()?,
+            Layout::EachStep => {}
+            Layout::OneReport => self.print_success(&outcome)?,
             Layout::OneDocument => self.print_document(&outcome)?,
         }
         outcome
@@ -206,7 +229,8 @@ impl<'a> Results<'a> {
     async fn refresh(&mut self) -> Outcome {
         let id = match &self.change {
             Some(change) => change.is_running().then_some(change.id),
-            None => self.find_change_of_revision().await?,
+            None if self.layout == Layout::OneDocument => self.find_change_of_revision().await?,
+            None => None,
         };
         if let Some(id) = id {
             self.change = Some(fetch_change(&self.ctx.client, &self.group, id).await?);
@@ -232,25 +256,27 @@ impl<'a> Results<'a> {
         Ok(revision.map(|view| view.change).filter(|id| *id != 0))
     }
 
-    fn print_success(&self) -> Outcome {
-        if let Some(change) = &self.change
-            && change.outcome == ChangeOutcome::Succeeded
-            && self.ctx.printer.is_table()
-            && let Some(undo) = change.suggest_undo()
-        {
-            let rehearsals = self.operations.iter().flat_map(|view| &view.rehearsal);
-            let mut warnings = qualify_success(self.find_rehearsal());
-            // A sum would count an error twice that both have found.
-            if warnings.is_empty() {
-                warnings = qualify_success(rehearsals.clone());
+    fn print_success(mut self, outcome: &Outcome) -> Outcome {
+        let has_done_something =
+            !self.done.operations.is_empty() || !self.done.revisions.is_empty();
+        if outcome.is_ok() && has_done_something {
+            self.done.rehearsal = self.find_rehearsal().cloned();
+            self.done.configs = self.written;
+            self.done.duration = read_clock();
+            self.done.undo = self
+                .change
+                .as_ref()
+                .and_then(ChangeView::suggest_undo)
+                .map(String::from);
+            if self
+                .change
+                .is_some_and(|change| change.kind == ChangeKind::Apply)
+                && self.done.revisions.len() + self.done.operations.len() > 1
+            {
+                // The plan has shown the parts.
+                self.done.title = Some("Applied".to_owned());
             }
-            let outcome = match describe_joint_outcome(rehearsals) {
-                Some(outcome) => format!(" Rehearsed: {outcome}."),
-                None => String::new(),
-            };
-            let id = change.id;
-            let line = format!("✔ Change {id} is complete{warnings}.{outcome}   undo: {undo}\n");
-            self.ctx.printer.print_text(&adapt_suggestions(&line))?;
+            print_folded(&adapt_for_people(&render(&self.done.to_report(detail()))))?;
         }
         Ok(())
     }

@@ -21,6 +21,8 @@ use crate::commands::plugin::install::check::{CheckedPlugin, check};
 use crate::commands::plugin::install::{self, Accepted, InstallOptions};
 use crate::commands::plugin::source::NewLock;
 use crate::fail::Outcome;
+use crate::output::detail;
+use crate::output::plain_note;
 use crate::progress::show_plan;
 
 const INSTALL_STEP: usize = 0;
@@ -77,12 +79,12 @@ pub(crate) async fn install_and_apply(
     if report.is_refused() {
         return report.print(ctx);
     }
-    show_plan(args.flow.progress, &report.render_rehearsal());
+    show_plan(args.flow.progress, report.list_findings(detail()));
     if args.flow.dry_run {
         return checked.roll_out(ctx).await;
     }
 
-    let mut results = Results::new(ctx, Layout::EachStep);
+    let mut results = Results::new(ctx, Layout::choose(ctx, &args.flow));
     results.group = group_name(&files.request.group).to_owned();
     results.report = Some(report);
     // After an install on some nodes, the leader would wait in vain for the others to get the plugin.
@@ -143,8 +145,18 @@ async fn follow(
     // Even `--detach` waits for this step to start, because it prints the ids of the operations.
     let change = results.change.get_or_insert_default();
     if let Some(step) = wait_for_step(ctx, change, INSTALL_STEP, flow).await? {
-        let accepted = Accepted::of_step(plugins, &step.operations);
-        by_leader::leave_failure_to_change(install::follow(ctx, accepted, plugins, options).await)?;
+        let outcome = if results.layout == Layout::OneReport {
+            results.follow_operations(step.operations, flow).await
+        } else {
+            install::follow(
+                ctx,
+                Accepted::of_step(plugins, &step.operations),
+                plugins,
+                options,
+            )
+            .await
+        };
+        by_leader::leave_failure_to_change(outcome)?;
         if options.flow.detach {
             // The id stays the only output, even if the change is complete by now.
             results.change = None;
@@ -171,7 +183,7 @@ async fn run_in_turn(
     let request = build_request(&files, &args.rollout, no_intent);
     checked.roll_out(results.ctx).await?;
     if flow.detach {
-        eprintln!("▲ --detach skips the configurations; after the install: kctl apply -f FILE");
+        plain_note!("▲ --detach skips the configurations; after the install: kctl apply -f FILE");
         return Ok(());
     }
     files.failure_note = ONLY_INSTALLED;

@@ -1,14 +1,17 @@
 //! The result of a revision, for commands that print it as a part of their own output.
 
 use kctl_shared::proto::v1::ConfigRevisionView;
+use kctl_shared::report::change::Achievement;
+use kctl_shared::suggestion::SuggestedCommand;
 
 use super::{describe_harm, ensure_none_rejected, mask_messages, wait_for_newest_revision};
 use crate::cli::FlowArgs;
 use crate::command_context::CommandContext;
 use crate::commands::config::denials;
 use crate::commands::config::environment::EnvValues;
+use crate::commands::plugin::summary;
 use crate::fail::{CliError, Outcome};
-use crate::output::note;
+use crate::output::show_report;
 
 pub struct RevisionResult {
     group: String,
@@ -40,14 +43,41 @@ impl RevisionResult {
         mask_messages(self.own_revision.clone(), &self.masked_values)
     }
 
+    /// Adds the revision, unless it did harm.
+    pub fn add_to(&self, done: &mut Achievement) {
+        let mut view = self.to_view();
+        if view.checked.is_empty() && self.newest.number != view.number {
+            view.checked = "not checked (a newer revision came during the watch)".to_owned();
+        }
+        view.refused.clone_from(&self.newest.refused);
+        done.revisions.extend(view.harm.is_none().then_some(view));
+    }
+
+    /// The command that takes the revision back. `None` if the leader would reject it, or if a
+    /// warning of denials names it.
+    pub(crate) async fn find_undo(&self, ctx: &CommandContext) -> Option<SuggestedCommand> {
+        let own = &self.own_revision;
+        if own.denials.is_some() || !ctx.printer.is_table() {
+            return None;
+        }
+        if own.change != 0 {
+            return summary::find_undo(ctx, &self.group, own.change).await;
+        }
+        // A cluster with older members records no changes, and can only undo its newest revision.
+        let is_undoable = own.number == self.newest.number && own.undo_to.is_none();
+        is_undoable.then(|| SuggestedCommand::new("config undo").group(&self.group))
+    }
+
     /// Fails if the revision did harm or Kong rejected a part of it, after printing the details.
     pub fn ensure_succeeded(&self) -> Outcome {
         let own_revision = self.to_view();
         if let Some(harm) = &own_revision.harm {
-            note!(
-                "{}",
-                describe_harm(&own_revision, harm, &self.newest, &self.group)
-            );
+            show_report(&describe_harm(
+                &own_revision,
+                harm,
+                &self.newest,
+                &self.group,
+            ));
             return Err(CliError::OperationFailed);
         }
         if let Some(open) = &own_revision.denials {

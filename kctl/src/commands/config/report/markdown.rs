@@ -4,11 +4,11 @@
 //! embed HTML. The fence is longer than any run of backticks inside.
 
 use kctl_shared::plural;
-use kctl_shared::rehearsal_text::summarize_change;
+use kctl_shared::report::{Line, Mark};
 use kctl_shared::text::abbreviate;
 
 use super::DiffOutput;
-use super::text::join_lines;
+use crate::output::join_lines;
 use crate::output::replace_controls;
 
 /// GitHub takes 65,536 characters in a comment. The fences need some of them.
@@ -16,35 +16,36 @@ const MAX_BYTES: usize = 60_000;
 const MAX_LINE_CHARS: usize = 1_000;
 const MIN_FENCE_CHARS: usize = 3;
 
-pub fn render(report: &DiffOutput) -> String {
-    let title = render_title(report);
-    // Warnings and findings come first, so that a long plan does not push them out.
-    let mut lines: Vec<String> = report
+pub fn render(plan: &DiffOutput) -> String {
+    let mut report = plan.to_report();
+    let title = if plan.has_failed_rehearsal() {
+        "✖ the rehearsal did not pass".to_owned()
+    } else if !plan.problems.is_empty() {
+        format!("✖ {}", plural::count(plan.problems.len(), "problem"))
+    } else {
+        let Line { mark, text, .. } = report.results.remove(0);
+        let sign = if mark == Mark::Warning { "▲ " } else { "" };
+        format!("{sign}{}", to_code_span(&text))
+    };
+
+    let mut lines: Vec<_> = plan
         .warnings
         .iter()
-        .map(|warning| format!("▲ {warning}"))
+        .map(|text| Line::new(Mark::Warning, text))
         .collect();
-    lines.extend(report.list_rehearsals());
-    lines.extend(report.list_details());
-    lines.extend(report.list_notes());
-    format!("**kctl plan:** {title}\n{}", to_code_block(lines))
-}
-
-fn render_title(report: &DiffOutput) -> String {
-    if report.has_failed_rehearsal() {
-        return "✖ the rehearsal did not pass".to_owned();
+    lines.extend(report.lines.into_iter().chain(report.results));
+    // The end of a long plan is left out, and that must not hit a warning.
+    if lines
+        .iter()
+        .map(|line| line.to_string().len())
+        .sum::<usize>()
+        > MAX_BYTES / 2
+    {
+        lines.sort_by_key(|line| !matches!(line.mark, Mark::Failure | Mark::Warning | Mark::Gap));
     }
-    if !report.problems.is_empty() {
-        return format!("✖ {}", plural::count(report.problems.len(), "problem"));
-    }
-    let mut title = report.summarize();
-    if let Some(warning) = report.describe_rehearsal_warnings() {
-        title += &format!("; ▲ {}", to_code_span(&warning));
-    }
-    if let Some(rehearsal) = &report.rehearsal {
-        title += &format!(". {}", to_code_span(&summarize_change(rehearsal)));
-    }
-    title
+    // Without an indent, the signs give the lines their colours.
+    let rows = lines.iter().flat_map(Line::to_rows).chain(report.next);
+    format!("**kctl plan:** {title}\n{}", to_code_block(rows.collect()))
 }
 
 fn to_code_span(text: &str) -> String {

@@ -4,15 +4,14 @@
 //! upgrades. They show the state between the steps of an `apply`: new code with today's values.
 
 use kctl_shared::codes::Code;
-use kctl_shared::proto::v1::{ConfigComparison, DifferenceView};
+use kctl_shared::plural;
+use kctl_shared::proto::v1::ConfigComparison;
+use kctl_shared::rehearsal_text::list_upgrade_findings;
 use kctl_shared::rehearsal_text::{describe_rehearsed_change, describe_warnings};
+use kctl_shared::report::{Detail, Line, Mark};
 
-use super::{DiffOutput, join_lines};
-use crate::commands::config::problem::{PASS_REHEARSAL, ProblemOutput};
-use crate::output::fold;
-
-const UPGRADES_TITLE: &str = "First, the new code runs with today's configurations:";
-const OUTCOME_TITLE: &str = "After the whole change:";
+use super::DiffOutput;
+use crate::commands::config::problem::ProblemOutput;
 
 impl DiffOutput {
     /// Adds the rehearsal of the whole change, and the problem of a failed one.
@@ -36,7 +35,7 @@ impl DiffOutput {
     }
 
     /// The errors, hangs and openings that stop nothing, for the headline.
-    pub(super) fn describe_rehearsal_warnings(&self) -> Option<String> {
+    fn describe_rehearsal_warnings(&self) -> Option<String> {
         let of_upgrades = self
             .rehearsals
             .as_ref()
@@ -50,39 +49,49 @@ impl DiffOutput {
         (!warnings.is_empty()).then(|| warnings.join("; "))
     }
 
-    pub fn render_rehearsal(&self) -> String {
-        fold(&join_lines(&self.list_outcome()))
-    }
-
-    pub(super) fn list_rehearsals(&self) -> Vec<String> {
-        let mut lines = match &self.rehearsals {
-            Some(upgrades) => upgrades.lines.clone(),
-            None => Vec::new(),
-        };
-        if !lines.is_empty() && self.rehearsal.is_some() {
-            lines.insert(0, UPGRADES_TITLE.to_owned());
-            lines.push(OUTCOME_TITLE.to_owned());
+    pub fn list_findings(&self, detail: Detail) -> Vec<Line> {
+        let mut lines = Vec::new();
+        let mut shown = Vec::new();
+        if let Some(upgrades) = &self.rehearsals {
+            for (plugin, result) in upgrades.plugins.iter().zip(&upgrades.results) {
+                for mut line in list_upgrade_findings(result, Detail::Brief) {
+                    // Until the values are written, the new code runs with today's.
+                    let is_passing = self.rehearsal.is_some() && line.mark != Mark::Gap;
+                    let when = if is_passing {
+                        ", with today's configurations"
+                    } else {
+                        ""
+                    };
+                    line.text = format!("{plugin}{when}: {}", line.text);
+                    lines.push(line);
+                }
+                shown.extend_from_slice(&result.differences);
+            }
+            lines.extend_from_slice(&upgrades.remarks);
         }
-        lines.extend(self.list_outcome());
+        if let Some(rehearsal) = &self.rehearsal {
+            lines.extend(describe_rehearsed_change(rehearsal, &shown, detail));
+        }
         lines
     }
 
-    fn list_outcome(&self) -> Vec<String> {
-        let Some(rehearsal) = &self.rehearsal else {
-            return Vec::new();
-        };
-        let shown: Vec<DifferenceView> = self
+    /// For the headline of a plan: the grave warnings, and the changed lines that did not run.
+    pub(super) fn list_caveats(&self) -> Vec<String> {
+        let results = self
             .rehearsals
             .iter()
-            .flat_map(|upgrades| &upgrades.results)
-            .flat_map(|result| result.differences.clone())
-            .collect();
-        let mut lines = describe_rehearsed_change(rehearsal, &shown);
-        if self.is_refused() {
-            // The message of the problem would repeat the first finding.
-            lines.push("✖ the lines with ✖ stop the change, so nothing was written".to_owned());
-            lines.push(format!("    {}   {PASS_REHEARSAL}", Code::REHEARSAL_FAILED));
+            .flat_map(|upgrades| &upgrades.results);
+        let measured = results.flat_map(|result| &result.changed_lines);
+        let untested: u32 = measured
+            .map(|lines| lines.total.saturating_sub(lines.ran))
+            .sum();
+        let mut caveats = Vec::from_iter(self.describe_rehearsal_warnings());
+        if untested > 0 {
+            caveats.push(format!(
+                "{} untested",
+                plural::count(untested, "changed line")
+            ));
         }
-        lines
+        caveats
     }
 }

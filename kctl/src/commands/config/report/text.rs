@@ -4,93 +4,119 @@ use kctl_kong_config::compare::Action;
 use kctl_kong_config::deck::FilePosition;
 use kctl_lint::format_location;
 use kctl_shared::attention::{MAX_NAMED, join_names};
+use kctl_shared::codes::Code;
 use kctl_shared::plural;
-use kctl_shared::proto::v1::ConfigChange;
+use kctl_shared::report::plan::{describe_config, describe_release};
+use kctl_shared::report::{Detail, Line, Mark, Report};
 
 use super::DiffOutput;
 use crate::commands::config::plugin_diff::{DroppedValue, Install, Removal};
+use crate::commands::config::problem::PASS_REHEARSAL;
 use crate::commands::config::problem::{ProblemOutput, UNCHANGED};
-use crate::output::{adapt_suggestions, fold, group_by_key, is_many, replace_controls};
+use crate::confirmation;
+use crate::output::{adapt_suggestions, group_by_key, is_many};
+use crate::output::{detail, render};
 
 impl DiffOutput {
     pub fn render(&self) -> String {
-        let details = [self.list_details(), self.list_rehearsals()].concat();
-        // A refusal says so itself.
-        if self.has_refusal_with_findings() && self.failure_note == UNCHANGED {
-            return fold(&join_lines(&details));
-        }
-        if !self.problems.is_empty() {
-            return fold(&join_lines(&details)) + self.failure_note;
-        }
-        self.render_with_summary(details)
+        let note = if self.problems.is_empty()
+            || (self.has_refusal_with_findings() && self.failure_note == UNCHANGED)
+        {
+            ""
+        } else {
+            self.failure_note
+        };
+        render(&self.to_report()) + note
     }
 
-    /// Renders a plan that needs no confirmation. It has only examples of the usual changes, but
-    /// every removal, downgrade, dropped or overwritten value and changed priority.
-    pub fn render_briefly(&self) -> String {
+    /// The problems; or else the changes in the order in which they are made, and their rehearsals.
+    pub(super) fn to_report(&self) -> Report {
+        if !self.problems.is_empty() && !self.has_refusal_with_findings() {
+            return Report {
+                results: self.list_problems(),
+                ..Report::default()
+            };
+        }
+        let mut report = Report::from(self.list_changes());
+        report.lines.extend(self.list_findings(detail()));
+        if self.is_refused() {
+            // The message of the problem would repeat the first finding.
+            let message = "the lines with ✖ stop the change, so nothing was written";
+            report.results.push(Line::of_problem(
+                Mark::Failure,
+                message,
+                Code::REHEARSAL_FAILED,
+            ));
+            report.next.push(PASS_REHEARSAL.to_owned());
+            return report;
+        }
+        report.lines.extend(self.list_notes(Detail::Full));
+        let caveats = self.list_caveats();
+        report.results.push(match caveats[..] {
+            [] => Line::new(Mark::Remark, self.summarize()),
+            _ => Line::new(
+                Mark::Warning,
+                format!("{}; {}", self.summarize(), caveats.join("; ")),
+            ),
+        });
+        report
+    }
+
+    /// The plan before a question. A short one needs no sum.
+    pub fn to_question(&self) -> Report {
+        let mut lines = self.list_changes();
+        let sum = is_many(lines.len()).then(|| Line::new(Mark::Remark, self.summarize()));
+        lines.extend(self.list_findings(detail()));
+        lines.extend(self.list_notes(detail()));
+        Report {
+            lines,
+            results: Vec::from_iter(sum),
+            next: Vec::new(),
+        }
+    }
+
+    fn list_changes(&self) -> Vec<Line> {
+        let installs = self
+            .installs
+            .iter()
+            .map(|install| describe_install(install, Detail::Full));
+        installs
+            .chain(self.changes.iter().map(describe_config))
+            .chain(self.removals.iter().map(describe_removal))
+            .collect()
+    }
+
+    /// The plan of a change that needs no confirmation. It has only examples of the usual changes,
+    /// but every removal, downgrade, dropped or overwritten value and changed priority.
+    pub fn list_briefly(&self) -> Vec<Line> {
+        if confirmation::has_asked() {
+            return self.list_findings(detail());
+        }
+        let describe = |install: &Install| describe_install(install, detail());
         let (notable, usual): (Vec<_>, Vec<_>) = self
             .installs
             .iter()
             .partition(|install| is_notable(install));
-        let mut lines: Vec<_> = notable.into_iter().flat_map(describe_install).collect();
-        lines.extend(list_examples(&usual, describe_install, "to install"));
-        lines.extend(self.list_overwriting().flat_map(describe_change));
-        let changes = self
+        let mut lines: Vec<_> = notable.into_iter().map(describe).collect();
+        lines.extend(list_examples(&usual, describe, "to install"));
+
+        let (plain, overwriting): (Vec<_>, Vec<_>) = self
             .changes
             .iter()
-            .filter(|change| change.overwrites.is_empty());
-        let changes_by_action = group_by_key(changes.map(|change| (&change.action, change)));
-        for (action, changes) in changes_by_action {
+            .partition(|change| change.overwrites.is_empty());
+        lines.extend(overwriting.into_iter().map(describe_config));
+        for (action, changes) in
+            group_by_key(plain.into_iter().map(|change| (&change.action, change)))
+        {
             lines.extend(list_examples(
                 &changes,
-                describe_change,
+                describe_config,
                 &format!("to {action}"),
             ));
         }
         lines.extend(self.removals.iter().map(describe_removal));
-        lines.extend(self.list_rehearsals());
-        self.render_with_summary(lines)
-    }
-
-    /// Only the changed configurations, with their fields and values.
-    pub fn render_changes(&self) -> String {
-        let changes = self
-            .changes
-            .iter()
-            .filter(|change| change.overwrites.is_empty());
-        let examples = list_examples(&Vec::from_iter(changes), describe_change, "configurations");
-        self.render_overwriting() + &fold(&join_lines(&examples))
-    }
-
-    /// Only the configurations in which the change overwrites another writer's values.
-    pub fn render_overwriting(&self) -> String {
-        let lines: Vec<_> = self.list_overwriting().flat_map(describe_change).collect();
-        fold(&join_lines(&lines))
-    }
-
-    fn list_overwriting(&self) -> impl Iterator<Item = &ConfigChange> {
-        self.changes
-            .iter()
-            .filter(|change| !change.overwrites.is_empty())
-    }
-
-    fn render_with_summary(&self, mut lines: Vec<String>) -> String {
-        lines.push(match self.describe_rehearsal_warnings() {
-            Some(warning) => format!("{}; ▲ {warning}", self.summarize()),
-            None => self.summarize(),
-        });
-        lines.extend(self.list_notes());
-        fold(&join_lines(&lines))
-    }
-
-    /// The problems, or else the changes in the order in which they are made.
-    pub(super) fn list_details(&self) -> Vec<String> {
-        if !self.problems.is_empty() && !self.has_refusal_with_findings() {
-            return self.list_problems();
-        }
-        let mut lines: Vec<String> = self.installs.iter().flat_map(describe_install).collect();
-        lines.extend(self.changes.iter().flat_map(describe_change));
-        lines.extend(self.removals.iter().map(describe_removal));
+        lines.extend(self.list_findings(detail()));
+        lines.extend(self.list_notes(detail()));
         lines
     }
 
@@ -99,7 +125,7 @@ impl DiffOutput {
     }
 
     /// Of many problems with the same message, this lists only the first few.
-    fn list_problems(&self) -> Vec<String> {
+    fn list_problems(&self) -> Vec<Line> {
         let problems_by_message = group_by_key(
             self.problems
                 .iter()
@@ -116,35 +142,28 @@ impl DiffOutput {
         lines
     }
 
-    /// For example `1 plugin to install. Configurations: 2 to create; 5 as in Kong`. The line has
-    /// no names or values from the files, so Markdown can use it without escaping.
-    pub(super) fn summarize(&self) -> String {
-        let plugins = self.count_plugin_changes().join(", ");
+    /// For example `gate 1.0.0 → 1.1.0. Configurations: 2 to create; 5 as in Kong`.
+    fn summarize(&self) -> String {
+        let installs = self
+            .installs
+            .iter()
+            .map(|install| match install.from.as_str() {
+                "" => format!("install {} {}", install.plugin, install.to),
+                from => format!("{} {from} → {}", install.plugin, install.to),
+            });
+        let removals = self
+            .removals
+            .iter()
+            .map(|removal| format!("remove {}", removal.plugin));
+        let plugins = join_names(&Vec::from_iter(installs.chain(removals)));
         let configs = self.count_config_changes().join(", ");
         let unchanged = format!("{} as in Kong", self.unchanged);
-        // As one step of a command that also changes plugins, say what these counts are about.
-        let title = if self.is_one_step {
-            "Configurations: "
-        } else {
-            ""
-        };
         match (plugins.as_str(), configs.as_str()) {
-            ("", "") => format!("{title}no differences; {unchanged}"),
-            ("", _) => format!("{title}{configs}; {unchanged}"),
+            ("", "") => format!("no differences; {unchanged}"),
+            ("", _) => format!("{configs}; {unchanged}"),
             (_, "") => format!("{plugins}. Configurations: {unchanged}"),
             _ => format!("{plugins}. Configurations: {configs}; {unchanged}"),
         }
-    }
-
-    fn count_plugin_changes(&self) -> Vec<String> {
-        [
-            (self.installs.len(), "install"),
-            (self.removals.len(), "remove"),
-        ]
-        .into_iter()
-        .filter(|(count, _)| *count > 0)
-        .map(|(count, verb)| format!("{} to {verb}", plural::count(count, "plugin")))
-        .collect()
     }
 
     fn count_config_changes(&self) -> Vec<String> {
@@ -162,31 +181,39 @@ impl DiffOutput {
         counts
     }
 
-    /// The lines below the summary: what kctl cannot compare yet, does not remove, or leaves to
-    /// decK.
-    pub(super) fn list_notes(&self) -> Vec<String> {
-        let mut lines = Vec::new();
+    /// What kctl cannot compare yet, does not remove, or leaves to others.
+    fn list_notes(&self, detail: Detail) -> Vec<Line> {
+        let mut notes = Vec::new();
         if self.after_installs > 0 {
             let later = plural::count(self.after_installs, "configuration");
-            lines.push(format!("after the installs: {later} of these plugins"));
+            notes.push(format!("after the installs: {later} of these plugins"));
         }
-        lines.extend(self.describe_unlisted());
+        // A change warns of them when it writes.
+        notes.extend(self.describe_unlisted().filter(|_| detail == Detail::Full));
+        let (first, rest) = if self.is_declarative {
+            (
+                "add to each node's declarative file first, and reload Kong",
+                "left to the declarative file",
+            )
+        } else {
+            ("decK must create first", "left to decK")
+        };
         if !self.from_deck.is_empty() {
-            lines.push(format!(
-                "decK must create first: {}",
-                join_names(&self.from_deck)
-            ));
+            notes.push(format!("{first}: {}", join_names(&self.from_deck)));
         }
-        if !self.left_alone.is_empty() {
+        if !self.left_alone.is_empty() && detail == Detail::Full {
             // A kind is a key of the file, such as `routes`, so it is printed unchanged.
             let others: Vec<_> = self
                 .left_alone
                 .iter()
                 .map(|(kind, n)| format!("{kind} ({n})"))
                 .collect();
-            lines.push(format!("left to decK: {}", others.join(", ")));
+            notes.push(format!("{rest}: {}", others.join(", ")));
         }
-        lines
+        notes
+            .into_iter()
+            .map(|note| Line::new(Mark::Remark, note))
+            .collect()
     }
 
     pub fn describe_unlisted(&self) -> Option<String> {
@@ -207,33 +234,24 @@ fn is_notable(install: &Install) -> bool {
     drops_values || changes_priority || rejects_present_values || install.is_downgrade()
 }
 
-/// Joins lines that may have users' text.
-pub fn join_lines(lines: &[String]) -> String {
-    lines
-        .iter()
-        .map(|line| replace_controls(line) + "\n")
-        .collect()
-}
-
 /// Describes the first items, and counts the others in a line that ends with `rest`.
-fn list_examples<T, Lines: IntoIterator<Item = String>>(
-    items: &[&T],
-    describe: fn(&T) -> Lines,
-    rest: &str,
-) -> Vec<String> {
+fn list_examples<T>(items: &[&T], describe: impl Fn(&T) -> Line, rest: &str) -> Vec<Line> {
     let mut lines: Vec<_> = items
         .iter()
         .copied()
         .take(MAX_NAMED)
-        .flat_map(describe)
+        .map(describe)
         .collect();
     if is_many(items.len()) {
-        lines.push(format!("  and {} more {rest}", items.len() - MAX_NAMED));
+        lines.push(Line::new(
+            Mark::Remark,
+            format!("and {} more {rest}", items.len() - MAX_NAMED),
+        ));
     }
     lines
 }
 
-fn describe_problem(problem: &ProblemOutput) -> [String; 2] {
+fn describe_problem(problem: &ProblemOutput) -> Line {
     let FilePosition { file, line, path } = &problem.place;
     let place = format_location(file, *line);
     let path = if path.is_empty() {
@@ -241,45 +259,32 @@ fn describe_problem(problem: &ProblemOutput) -> [String; 2] {
     } else {
         format!("{path}: ")
     };
-    [
-        format!("✖ {place}{path}{}", problem.message),
-        format!(
-            "    {}   {}",
-            problem.code,
-            adapt_suggestions(&problem.hint)
-        ),
-    ]
+    let advice = format!("{}   {}", problem.code, adapt_suggestions(&problem.hint));
+    Line::new(Mark::Failure, format!("{place}{path}{}", problem.message)).with_details([advice])
 }
 
-fn describe_install(install: &Install) -> Vec<String> {
-    let Install {
-        plugin, from, to, ..
-    } = install;
-    let mut lines = vec![match from.as_str() {
-        "" => format!("+ install {plugin} {to}"),
-        from => format!("~ install {plugin} {from} → {to}"),
-    }];
-    for file in &install.files {
-        lines.push(format!("    file  {} {}", file.change.sign(), file.path));
+fn describe_install(install: &Install, detail: Detail) -> Line {
+    let mut details = Vec::new();
+    for file in install.files.iter().filter(|_| detail == Detail::Full) {
+        details.push(format!("file  {} {}", file.change.sign(), file.path));
     }
     for field in &install.fields {
-        lines.push(format!("    field {}", field.line().trim()));
+        details.push(format!("field {}", field.line().trim()));
     }
     if let Some([old, new]) = install.priority {
-        lines.push(format!("    priority {old} → {new}"));
+        details.push(format!("priority {old} → {new}"));
     }
     if install.values_first {
-        lines.push(
-            "    gets its values first, because it rejects those that Kong has now".to_owned(),
-        );
+        details
+            .push("gets its values first, because it rejects those that Kong has now".to_owned());
     }
     for DroppedValue { scope, path, old } in &install.dropped {
-        lines.push(format!("    drops {path} = {old}, {scope}"));
+        details.push(format!("drops {path} = {old}, {scope}"));
     }
-    lines
+    describe_release(&install.plugin, &install.from, &install.to).with_details(details)
 }
 
-fn describe_removal(removal: &Removal) -> String {
+fn describe_removal(removal: &Removal) -> Line {
     let configurations = match removal.configurations {
         Some(0) => String::new(),
         Some(count) => format!(
@@ -289,46 +294,8 @@ fn describe_removal(removal: &Removal) -> String {
         // Their number is unknown.
         None => ", with all its configurations in Kong".to_owned(),
     };
-    format!(
-        "- remove {} {}{configurations}",
-        removal.plugin, removal.version
+    Line::new(
+        Mark::Remove,
+        format!("{} {}{configurations}", removal.plugin, removal.version),
     )
-}
-
-pub fn describe_change(change: &ConfigChange) -> Vec<String> {
-    let sign = match Action::parse(&change.action) {
-        Some(Action::Create) => '+',
-        Some(Action::Delete) => '-',
-        _ => '~',
-    };
-    let mark = |path: &str| {
-        let is_marked = change.overwrites.iter().any(|marked| marked == path);
-        if is_marked {
-            "   ▲ overwrites a change made without kctl"
-        } else {
-            ""
-        }
-    };
-    let whole_configuration = "";
-    let mut lines = vec![format!(
-        "{sign} {}, {}{}",
-        change.plugin,
-        change.scope,
-        mark(whole_configuration)
-    )];
-    for field in &change.fields {
-        lines.push(match sign {
-            '~' => format!(
-                "    {}: {} → {}{}",
-                field.path,
-                field.old,
-                field.new,
-                mark(&field.path)
-            ),
-            '+' => format!("    {}: {}", field.path, field.new),
-            // A deletion lists no fields.
-            _ => continue,
-        });
-    }
-    lines
 }

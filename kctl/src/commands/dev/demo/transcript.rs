@@ -4,15 +4,11 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::{env, io};
 
-use tokio::io::{AsyncBufReadExt as _, BufReader};
-use tokio::net::unix::pipe::Receiver;
-use tokio::process::{Child, Command};
+use tokio::io::AsyncBufReadExt as _;
+use tokio::process::Command;
 
 use crate::fail::{CliError, Outcome};
-use crate::output::{self, fold_to};
-
-/// The default width of a terminal.
-const WIDTH: usize = 80;
+use crate::output::{self};
 
 /// Begins a paragraph with a comment.
 pub(super) fn narrate(text: &str) -> Outcome {
@@ -45,17 +41,6 @@ impl<'a> Shell<'a> {
     pub async fn try_kctl(&self, arguments: &str) -> Outcome<ExitStatus> {
         print_line(&format!("$ kctl {arguments}"))?;
 
-        // One pipe for both streams keeps the lines in order.
-        let (reader, writer) = io::pipe()?;
-        let mut child = self.spawn_kctl(arguments, writer)?;
-        let mut lines = BufReader::new(Receiver::from_owned_fd(reader.into())?).lines();
-        while let Some(line) = lines.next_line().await? {
-            print_line(&line)?;
-        }
-        Ok(child.wait().await?)
-    }
-
-    fn spawn_kctl(&self, arguments: &str, output: io::PipeWriter) -> io::Result<Child> {
         let mut command = Command::new(&self.executable);
         // A variable such as KCTL_SERVER would send the command to the user's own cluster.
         for (name, _) in env::vars_os() {
@@ -68,13 +53,13 @@ impl<'a> Shell<'a> {
             .current_dir(self.dir)
             .env("KCTL_CONFIG", self.dir.join("kctl.toml"))
             .stdin(Stdio::null())
-            .stdout(output.try_clone()?)
-            .stderr(output)
-            .kill_on_drop(true)
-            .spawn()
+            // One stream keeps the lines in order.
+            .stderr(io::stdout())
+            .kill_on_drop(true);
+        Ok(command.status().await?)
     }
 }
 
 fn print_line(line: &str) -> Outcome {
-    output::write(format!("{}\n", fold_to(line, WIDTH)).as_bytes())
+    output::print_folded(&format!("{line}\n"))
 }

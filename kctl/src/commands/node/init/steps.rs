@@ -16,6 +16,7 @@ use kctl_shared::proto::v1::{GetNodeRequest, NodeView};
 
 use super::Node;
 use crate::client::{Client, NodeApi};
+use crate::output::plain_note;
 use crate::setup::execute::Role;
 use crate::setup::machine;
 use crate::setup::service::POLL_INTERVAL;
@@ -66,21 +67,21 @@ impl Role for Node {
                 untested: Some(why),
                 ..
             }) => {
-                eprintln!(
+                plain_note!(
                     "▲ Kong will start with {sentence}\n  the plugins were not tested: {why}"
                 );
             }
-            Ok(report) => eprintln!("✔ Kong will start with {}", report.sentence),
+            Ok(report) => plain_note!("✔ Kong will start with {}", report.sentence),
             // Failures are only warnings, so that the agent still starts. An install through the
             // agent can then repair a Kong that is down.
             Err(Obstacle::Other(fault)) => {
-                eprintln!(
+                plain_note!(
                     "▲ the boot gate could not prepare Kong: {fault}\n  {}",
                     fault.hint
                 )
             }
             Err(Obstacle::Plugin(fault)) => {
-                eprintln!(
+                plain_note!(
                     "▲ the boot gate would not let Kong start: {fault}\n  {}",
                     fault.hint
                 )

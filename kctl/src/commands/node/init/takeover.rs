@@ -131,7 +131,7 @@ async fn adopt_and_wait(client: &Client, node: &NodeId, plugin: &str) -> Outcome
     let no_timeout = None;
     let final_view = progress::follow(
         client,
-        &operation.id,
+        &operation,
         ProgressStyle::None,
         no_timeout,
         progress::is_done,

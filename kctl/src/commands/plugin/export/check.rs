@@ -25,6 +25,7 @@ use crate::cli::{ExportPreflight, LintPolicyArgs};
 use crate::commands::plugin::machine_kong::TemporaryKong;
 use crate::commands::plugin::{install, source};
 use crate::fail::Outcome;
+use crate::output::plain_note;
 
 /// Fails on conflicts between the releases, on errors of the linter, and on required modules that
 /// neither the export nor Kong has.
@@ -148,7 +149,7 @@ impl LocalKong {
         let observation = kong.adapter.observe().await;
         let Some(known) = KnownKong::new(&observation.facts.version, observation.shipped) else {
             if let Some(trouble) = observation.trouble {
-                eprintln!(
+                plain_note!(
                     "▲ the Kong on this machine does not work: {}",
                     trouble.message
                 );
@@ -198,18 +199,18 @@ impl LocalKong {
         // Without the memory or a licence for a scratch Kong, Kong has only parsed the plugins.
         for warning in self.kong.adapter.observe().await.warnings {
             if matches!(warning.code, Code::NO_PREFLIGHT | Code::SCRATCH_UNLICENSED) {
-                eprintln!("▲ {}", warning.message);
+                plain_note!("▲ {}", warning.message);
             }
         }
         let version = &self.known.version;
         match check {
-            PreflightCheck::Booted => eprintln!("✔ loaded     in a scratch Kong {version}"),
+            PreflightCheck::Booted => plain_note!("✔ loaded     in a scratch Kong {version}"),
             PreflightCheck::BootedWithoutDatabase => {
-                eprintln!("✔ loaded     in a scratch Kong {version}");
-                eprintln!("▲ an `init_worker` needs the database, and was not tested");
+                plain_note!("✔ loaded     in a scratch Kong {version}");
+                plain_note!("▲ an `init_worker` needs the database, and was not tested");
             }
             PreflightCheck::Parsed => {
-                eprintln!("✔ parsed     with `kong config parse` of Kong {version}")
+                plain_note!("✔ parsed     with `kong config parse` of Kong {version}")
             }
             PreflightCheck::Skipped | PreflightCheck::Unknown => return Ok(None),
         }

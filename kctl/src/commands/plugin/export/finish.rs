@@ -25,6 +25,7 @@ use crate::cli::ExportArgs;
 use crate::commands::plugin::machine_kong::unless_interrupted;
 use crate::commands::plugin::source::NewLock;
 use crate::fail::Outcome;
+use crate::output::plain_note;
 use crate::output::{Printer, prefix_lines};
 
 #[derive(Serialize)]
@@ -109,12 +110,12 @@ fn ensure_no_needed_plugin_is_dropped(target: &Target, tree: &Tree<'_>) -> Resul
 fn announce_lost_files(target: &Target, tree: &Tree<'_>, releases: &[Release]) {
     let Target { image, lua_dir, .. } = target;
     for plugin in target.list_dropped(tree) {
-        eprintln!("▲ deletes    {plugin} of the earlier export");
+        plain_note!("▲ deletes    {plugin} of the earlier export");
     }
 
     for release in releases {
         if let Some(copy) = image.describe_replaced(&release.loaded.package.plugin, lua_dir) {
-            eprintln!("▲ replaces   {copy}");
+            plain_note!("▲ replaces   {copy}");
         }
     }
     let modules = BTreeSet::from_iter(
@@ -123,7 +124,7 @@ fn announce_lost_files(target: &Target, tree: &Tree<'_>, releases: &[Release]) {
             .flat_map(|release| image.list_replaced_modules(&release.loaded.package, lua_dir)),
     );
     if !modules.is_empty() {
-        eprintln!(
+        plain_note!(
             "▲ replaces   the image's {}, also for its other plugins",
             Vec::from_iter(modules).join(", ")
         );
@@ -140,20 +141,20 @@ fn announce_extended_settings(target: &Target, settings: &BTreeMap<String, Strin
             .filter(|key| image.get(key).is_some() && !key.starts_with("pluginserver_")),
     );
     if !extended.is_empty() {
-        eprintln!("✔ adds to    the image's {}", join_names(&extended));
+        plain_note!("✔ adds to    the image's {}", join_names(&extended));
     }
 }
 
 /// `tested_with` is the version of the Kong that has loaded the plugins, if one has.
 fn warn_of_untested_plugins(tree: &Tree<'_>, tested_with: Option<&str>) {
     if tested_with.is_none() {
-        eprintln!(
+        plain_note!(
             "▲ no Kong has loaded these plugins; to test them, run this command in Kong's image"
         );
     }
 
     for plugin in tree.go_plugins() {
-        eprintln!(
+        plain_note!(
             "▲ the server of {plugin} was not tried. Without kctl, Kong starts it with its \
              workers, so the first requests get 500, or pass without the plugin before Kong 3.8"
         );

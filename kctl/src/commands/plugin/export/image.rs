@@ -23,6 +23,7 @@ use kctl_shared::name::{PluginName, is_bundled};
 
 use crate::commands::plugin::machine_kong::render_settings;
 use crate::local::directory::find_lua_dirs;
+use crate::output::plain_note;
 
 const LUA_PATH: &str = "lua_package_path";
 const C_PATH: &str = "lua_package_cpath";
@@ -210,7 +211,7 @@ fn read_conf(path: &Path) -> Result<BTreeMap<String, String>, Fault> {
     }
     let text = match kctl_net::file::read(path, kctl_net::file::MAX_SETTINGS_BYTES) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
-            eprintln!(
+            plain_note!(
                 "▲ kong.env may override settings of {}, which is unreadable: {error}",
                 path.display()
             );

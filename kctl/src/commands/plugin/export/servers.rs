@@ -16,6 +16,7 @@ use kctl_shared::spec::DUMP_FILE;
 
 use super::image::BaseImage;
 use crate::commands::plugin::install::go_server::join_args;
+use crate::output::plain_note;
 
 /// The only directory that Kong's workers can write in every image.
 pub const DEFAULT_SOCKET_DIR: &str = "/tmp";
@@ -110,7 +111,7 @@ pub fn keep_priority(package: Package) -> Result<Package, Fault> {
         return Ok(package);
     };
     if let Some(priority) = find_priority_from_variable(&package, stored) {
-        eprintln!("▲ kept       the priority {priority} from a variable; without it: {stored}");
+        plain_note!("▲ kept       the priority {priority} from a variable; without it: {stored}");
         options.override_priority(priority);
     }
     options.apply(package)

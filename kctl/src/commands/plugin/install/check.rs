@@ -14,6 +14,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{InstallRequest, NodeView, PluginView};
+use kctl_shared::report::{Detail, Line, Mark, merge_lines};
 use kctl_shared::spec::{Architecture, SERVER_FILE};
 
 use super::reproduce::record_source;
@@ -23,7 +24,8 @@ use crate::command_context::CommandContext;
 use crate::commands::plugin::change::group_name;
 use crate::commands::plugin::{catalogue, sign, source};
 use crate::fail::{CliError, Outcome};
-use crate::output::{fold, is_many, merge_facts, plain_note, prefix_lines};
+use crate::output::{detail, is_many, plain_note, prefix_lines, print_to_stderr, show_detail};
+use crate::progress::show_news;
 use crate::query::{group_kongs, group_nodes, group_plugins};
 
 /// A packed plugin that is not yet checked against its target group.
@@ -77,7 +79,7 @@ pub(crate) async fn prepare(
         if has_many_plugins && describe_special_contents(package).is_empty() {
             names_for_shared_line.push(format!("{} {}", package.plugin, package.version));
         } else {
-            print_contents("packed", package);
+            print_special_contents("packed", package);
         }
 
         // A signature of the sources does not cover kept options, so the error mentions them.
@@ -91,7 +93,10 @@ pub(crate) async fn prepare(
         candidates.push(Candidate { loaded, signature });
     }
     if !names_for_shared_line.is_empty() {
-        plain_note!("✔ packed     {}", join_names(&names_for_shared_line));
+        show_detail(&format!(
+            "✔ packed     {}",
+            join_names(&names_for_shared_line)
+        ));
     }
     Ok(candidates)
 }
@@ -153,15 +158,22 @@ async fn lint_candidates(
             }
             outcome => outcome?,
         };
-        summaries.extend(
-            reports
-                .iter()
-                .map(|report| (report.summary(), loaded.package.plugin.to_string())),
-        );
+        for report in reports
+            .iter()
+            .filter(|report| report.warnings > 0 || detail() == Detail::Full)
+        {
+            let mark = if report.warnings > 0 {
+                Mark::Warning
+            } else {
+                Mark::Success
+            };
+            summaries.push((
+                Line::new(mark, format!("lint: {}", report.summary())),
+                loaded.package.plugin.to_string(),
+            ));
+        }
     }
-    for summary in merge_facts(summaries, candidates.len()) {
-        plain_note!("✔ lint       {summary}");
-    }
+    show_news(merge_lines(summaries, candidates.len()).into());
     Ok(())
 }
 
@@ -193,7 +205,18 @@ pub fn print_contents(verb: &str, package: &Package) {
         size as f64 / 1024.0,
         package.digest()
     );
-    eprint!("{}", fold(&describe_special_contents(package)));
+    print_to_stderr(&describe_special_contents(package));
+}
+
+/// Like [`print_contents`], but an ordinary package is a detail.
+fn print_special_contents(verb: &str, package: &Package) {
+    let details = describe_special_contents(package);
+    if detail() == Detail::Full {
+        print_contents(verb, package);
+    } else if !details.is_empty() {
+        plain_note!("· {} {}", package.plugin, package.version);
+        print_to_stderr(&details);
+    }
 }
 
 /// Lines about what a package has or lacks, besides a plugin's own Lua files.
@@ -303,14 +326,14 @@ fn do_agents_set_nginx(plugin: &str, options: &InstallOptions, installed: &[Plug
 /// Prints the nginx settings that the plugin needs, and who has to set them.
 fn print_nginx_settings(package: &Package, agents_set_them: bool) -> Result<(), Fault> {
     let needs = package.nginx_settings()?;
-    eprint!("{}", prefix_lines("  needs      ", &needs));
+    print_to_stderr(&prefix_lines("  needs      ", &needs));
     if needs.is_empty() {
         return Ok(());
     }
     if agents_set_them {
-        eprintln!("  nginx      the agents add missing settings to kong.conf");
+        plain_note!("  nginx      the agents add missing settings to kong.conf");
     } else {
-        eprintln!(
+        plain_note!(
             "  nginx      add these settings to kong.conf on every node, \
              or let kctl do it: --set-nginx"
         );
@@ -331,7 +354,7 @@ pub(crate) async fn find_kongs_to_lint_for(
     if kongs.is_empty() {
         let assumed = KongTarget::default();
         if !group_nodes(ctx, group).await?.is_empty() {
-            eprintln!(
+            plain_note!(
                 "▲ no node of group {group} has reported its version of Kong, so the linter \
                  assumes {assumed}; name another with --kong"
             );

@@ -11,9 +11,9 @@ use kctl_shared::operation::Phase;
 use kctl_shared::proto::v1::{DifferenceView, OperationView, RehearsalView};
 use kctl_shared::rehearsal::Severity;
 use kctl_shared::rehearsal_text::{
-    Finding, advise_on_failures, describe_warnings, is_among, list_findings, list_findings_of,
-    qualify_success, summarize,
+    advise_on_failures, describe_warnings, is_among, list_findings, qualify_success, summarize,
 };
+use kctl_shared::report::{Detail, Line, Mark};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -47,8 +47,11 @@ struct Skipped {
 }
 
 impl Skipped {
-    fn describe(&self) -> String {
-        format!("– {} {}: {}", self.plugin, self.version, self.message)
+    fn describe(&self) -> Line {
+        Line::new(
+            Mark::Gap,
+            format!("{} {}: {}", self.plugin, self.version, self.message),
+        )
     }
 }
 
@@ -127,7 +130,7 @@ pub(crate) async fn run(
     ctx.printer.print_value(&output, &names.join("\n"), || {
         views
             .iter()
-            .map(|view| describe_result(view, list_findings(view), verdict))
+            .map(|view| describe_result(view, &view.rehearsal.clone().unwrap_or_default(), verdict))
             .collect()
     })?;
     for line in describe_errors(level, &views) {
@@ -183,6 +186,12 @@ pub struct Rehearsals {
     /// Their reports, with only the differences that `lines` has.
     #[serde(skip)]
     pub results: Vec<RehearsalView>,
+    /// The plugin of each result.
+    #[serde(skip)]
+    pub plugins: Vec<String>,
+    /// What was skipped, and the errors.
+    #[serde(skip)]
+    pub remarks: Vec<Line>,
 }
 
 impl Rehearsals {
@@ -201,7 +210,9 @@ impl Rehearsals {
             skipped,
             warnings,
         } = select_upgrades(ctx, plugins, options).await?;
-        self.lines.extend(skipped.iter().map(Skipped::describe));
+        self.lines
+            .extend(skipped.iter().map(|skip| skip.describe().to_string()));
+        self.remarks.extend(skipped.iter().map(Skipped::describe));
         if upgrades.is_empty() {
             return Ok(());
         }
@@ -211,12 +222,14 @@ impl Rehearsals {
         let verdict = Verdict::of(&views);
         for view in &views {
             let result = omit_outcome(&view.rehearsal.clone().unwrap_or_default(), outcome);
-            let text = describe_result(view, list_findings_of(&result), verdict);
+            let text = describe_result(view, &result, verdict);
             self.lines.extend(text.lines().map(str::to_owned));
             self.operations.push(view.id.clone());
             self.results.push(result);
+            self.plugins.push(view.plugins.join(" "));
         }
         self.lines.extend(describe_errors(level, &views));
+        self.remarks.extend(list_errors(level, &views));
         self.has_failed |= verdict != Verdict::Passed;
         self.warning = describe_warnings(&self.results);
         Ok(())
@@ -290,15 +303,14 @@ async fn rehearse(
     let started = request_dry_run(ctx, plugins, options).await?;
     let warnings = started.iter().flat_map(|part| &part.warnings);
     warn(warnings.filter(|warning| !shown_warnings.contains(warning)));
-    let labels_and_ids: Vec<_> = started
+    let operations: Vec<_> = started
         .into_iter()
         .filter_map(|part| part.operation)
-        .map(|view| (view.plugins.join(" "), view.id))
         .collect();
     let flow = &options.flow;
     let views = progress::follow_all(
         &ctx.client,
-        &labels_and_ids,
+        &operations,
         flow.progress,
         flow.timeout,
         OperationView::has_ended,
@@ -308,7 +320,7 @@ async fn rehearse(
     Ok(views)
 }
 
-fn describe_result(view: &OperationView, findings: Vec<Finding>, verdict: Verdict) -> String {
+fn describe_result(view: &OperationView, shown: &RehearsalView, verdict: Verdict) -> String {
     let release = format!("{} {}", view.plugins.join(" "), view.version);
     let result = match verdict {
         Verdict::Passed => format!(
@@ -323,25 +335,36 @@ fn describe_result(view: &OperationView, findings: Vec<Finding>, verdict: Verdic
         None if verdict == Verdict::Passed => " It has no configuration to rehearse.".to_owned(),
         None => String::new(),
     };
-    let findings = prefix_lines("  ", findings);
+    let findings = prefix_lines("  ", list_findings(shown, Detail::Full));
     format!("{findings}{result}; nothing was changed.{summary}\n")
 }
 
-/// The last lines, each with a code and the next command.
-fn describe_errors(level: Level, views: &[OperationView]) -> Vec<String> {
+/// Each error has a code and the next command.
+fn list_errors(level: Level, views: &[OperationView]) -> Vec<Line> {
     let mut lines: Vec<_> = list_causes(views)
         .map(|(code, message)| match code {
             // The message would repeat the first finding.
             Code::REHEARSAL_FAILED => format!(
-                "✖ {code} the lines with ✖ would stop the upgrade. {}",
+                "{code} the lines with ✖ would stop the upgrade. {}",
                 advise_on_failures(level, views)
             ),
-            _ => format!("✖ {code} {message}; for help: kctl explain {code}"),
+            _ => format!("{code} {message}; for help: kctl explain {code}"),
         })
+        .map(|text| Line::new(Mark::Failure, text))
         .collect();
     lines.dedup();
-    lines.extend(views.iter().filter_map(suggest_comparison));
     lines
+}
+
+/// The last lines.
+fn describe_errors(level: Level, views: &[OperationView]) -> Vec<String> {
+    let errors = list_errors(level, views)
+        .into_iter()
+        .map(|line| line.to_string());
+    let advice = views.iter().filter_map(suggest_comparison);
+    errors
+        .chain(advice.map(|advice| format!("  {advice}")))
+        .collect()
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::sync::{Mutex, PoisonError};
 use kctl_package::Package;
 use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::{GetOperationRequest, OperationAccepted, OperationView};
+use kctl_shared::rehearsal::DifferenceKind;
 use kctl_shared::spec::Runtime;
 use kctl_shared::suggestion::SuggestedCommand;
 use kctl_source::{Options, Source};
@@ -14,7 +15,7 @@ use kctl_source::{Options, Source};
 use crate::client::OperationApi;
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
-use crate::output::note;
+use crate::output::set_next_command;
 
 /// The trial of each packed plugin. Global like the output streams: a process runs one command.
 static TRIALS: Mutex<BTreeMap<String, Trial>> = Mutex::new(BTreeMap::new());
@@ -91,6 +92,12 @@ pub(super) fn suggest_comparison(view: &OperationView) -> Option<String> {
     }
     let plugin = view.plugins.first()?;
     let trial = find_trial(view)?;
+    // A release that throws needs no other one to show it.
+    let differences = &view.rehearsal.as_ref()?.differences;
+    if differences.first()?.kind == DifferenceKind::Error {
+        return Some(format!("to debug it: {}", trial.command));
+    }
+
     let extension = if trial.runtime == Runtime::Lua {
         "rock"
     } else {
@@ -103,11 +110,11 @@ pub(super) fn suggest_comparison(view: &OperationView) -> Option<String> {
         .arg(&file)
         .group(&view.group);
     let compare = trial.command.arg("--against").arg(file);
-    Some(format!("  to reproduce it: {pull}; {compare}"))
+    Some(format!("to reproduce it: {pull} && {compare}"))
 }
 
-/// Prints [`suggest_comparison`] for the `started` operations, if following them has failed.
-pub(super) async fn advise_on_outcome(
+/// Ends the command with [`suggest_comparison`] for the `started` operations, if following them has failed.
+pub(crate) async fn advise_on_outcome(
     ctx: &CommandContext,
     started: &[OperationAccepted],
     outcome: &Outcome,
@@ -122,7 +129,7 @@ pub(super) async fn advise_on_outcome(
         if let Ok(view) = ctx.client.unary(OperationApi::get, request).await
             && let Some(advice) = suggest_comparison(&view)
         {
-            note!("{advice}");
+            set_next_command(Some(advice));
         }
     }
 }

@@ -21,6 +21,7 @@ use crate::command_context::CommandContext;
 use crate::commands::plugin::release;
 use crate::fail::{CliError, Outcome};
 use crate::global_flags::Format;
+use crate::output::plain_note;
 use crate::query::{all_nodes, all_plugins};
 
 #[derive(Serialize)]
@@ -153,7 +154,7 @@ fn print_reports(
     let silent_nodes: Vec<&NodeView> = nodes.iter().filter(|node| is_silent(node)).collect();
     if !silent_nodes.is_empty() {
         let silent_nodes = join_names(&ids(&silent_nodes));
-        eprintln!(
+        plain_note!(
             "▲ {silent_nodes}: no recent report, \
              so plugins that were installed by hand may be missing here"
         );

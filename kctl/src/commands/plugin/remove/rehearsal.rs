@@ -3,13 +3,13 @@
 
 use kctl_shared::proto::v1::{ConfigsRequest, RehearsalView, RemovePreview};
 use kctl_shared::rehearsal_text::describe_rehearsed_change;
+use kctl_shared::report::{Detail, Line};
 use serde_json::{Value, json};
 
 use crate::cli::RemovalArgs;
 use crate::command_context::CommandContext;
 use crate::commands::config::environment::EnvValues;
 use crate::commands::config::rehearsal::{GatewayChange, report_not_rehearsed};
-use crate::commands::config::report::join_lines;
 
 /// Empty with `--no-traffic-check`, and for unconfigured plugins that no other plugin needs.
 pub struct RemovalEffect(Option<RehearsalView>);
@@ -55,11 +55,9 @@ impl RemovalEffect {
         )
     }
 
-    pub fn render(&self) -> String {
-        match &self.0 {
-            Some(rehearsal) => join_lines(&describe_rehearsed_change(rehearsal, &[])),
-            None => String::new(),
-        }
+    pub fn list_findings(&self, detail: Detail) -> Vec<Line> {
+        let describe = |rehearsal| describe_rehearsed_change(rehearsal, &[], detail);
+        self.0.iter().flat_map(describe).collect()
     }
 
     pub fn add_to(&self, output: &mut Value) {

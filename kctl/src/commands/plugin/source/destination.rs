@@ -10,6 +10,7 @@ use kctl_source::PUBLIC_SERVER;
 use crate::command_context::CommandContext;
 use crate::commands::plugin::{catalogue, release};
 use crate::confirmation;
+use crate::output::plain_note;
 use crate::query::{group_kongs, group_plugins};
 
 pub struct Destination<'a> {
@@ -57,7 +58,7 @@ impl kctl_source::Destination for Destination<'_> {
         {
             return Ok(true);
         }
-        eprintln!(
+        plain_note!(
             "▲ not packed {missing}: the nodes must have it, or add --rocks-server {PUBLIC_SERVER}"
         );
         Ok(false)

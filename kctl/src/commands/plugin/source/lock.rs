@@ -6,6 +6,7 @@ use kctl_rocks::Lock;
 
 use crate::fail::Outcome;
 use crate::file;
+use crate::output::plain_note;
 
 #[derive(Debug)]
 pub struct NewLock {
@@ -31,7 +32,7 @@ impl NewLock {
 
     pub fn save(&self) -> Outcome {
         file::write(&self.path, self.lock.to_toml().as_bytes(), "--lock")?;
-        eprintln!("✔ locked     {}", self.path.display());
+        plain_note!("✔ locked     {}", self.path.display());
         Ok(())
     }
 }

@@ -37,7 +37,7 @@ impl TrialKong {
         let kong = match installed {
             Some(bin) => TemporaryKong::of_executable(std::path::absolute(bin)?)?,
             None => {
-                eprintln!("{STAND_IN_WARNING}");
+                plain_note!("{STAND_IN_WARNING}");
                 TemporaryKong::of_stand_in()?
             }
         };

@@ -3,7 +3,8 @@
 use kctl_rehearsal::outputs::Channel;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::RehearsalView;
-use kctl_shared::rehearsal_text::{PROMPT, describe_outcome, list_findings_of};
+use kctl_shared::rehearsal_text::{PROMPT, describe_outcome, list_findings};
+use kctl_shared::report::{Detail, Line};
 
 use super::exchange::{Content, OutputReport, RequestReport};
 use super::lines::FileLines;
@@ -174,25 +175,24 @@ impl Page<'_> {
     fn add_exploration(&mut self, report: &Report) {
         self.add_line(&describe_exploration(report));
         for error in &report.invented_errors {
-            self.add_finding(&format!("▲ {error}"), &error.command);
+            self.add_line(&format!("  ▲ {error}"));
+            if !error.command.is_empty() {
+                self.add_line(&format!("    {PROMPT}{}", error.command));
+            }
         }
         for file in report.lines.iter().filter(|file| !file.not_run.is_empty()) {
             self.add_line(&format!("  – lines not run: {}", file.describe_not_run()));
         }
     }
 
-    fn add_finding(&mut self, text: &str, command: &str) {
-        self.add_line(&format!("  {text}"));
-        if !command.is_empty() {
-            self.add_line(&format!("    {PROMPT}{command}"));
-        }
-    }
-
     fn add_comparison(&mut self, comparison: &RehearsalView) {
         let outcome = describe_outcome(comparison);
         self.add_line(&format!("Compared with the other release: {outcome}."));
-        for finding in list_findings_of(comparison) {
-            self.add_finding(&finding.text, &finding.command);
+        for row in list_findings(comparison, Detail::Full)
+            .iter()
+            .flat_map(Line::to_rows)
+        {
+            self.add_line(&format!("  {row}"));
         }
     }
 

@@ -197,6 +197,7 @@ fn complete_step(number: usize, nodes: usize, step: usize) -> [Command; 3] {
             summary: format!("{nodes}/{nodes} nodes run it"),
             scanned: None,
             checked: None,
+            traffic_notes: None,
         },
     ]
 }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use kctl_shared::name::NodeId;
 use kctl_shared::spec::{Failure, Grant};
 use kctl_shared::time::Timestamp;
+use kctl_shared::traffic_notes::TrafficNotes;
 use serde::{Deserialize, Serialize};
 
 use super::{StepKind, StepPhase};
@@ -29,6 +30,9 @@ pub struct Step {
     /// The part of `summary` that says what was checked on traffic. From feature level 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checked: Option<String>,
+    /// From feature level 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traffic_notes: Option<Box<TrafficNotes>>,
     /// Number of nodes whose entries were dropped long after the operation ended, because nothing
     /// went wrong there.
     #[serde(default)]
@@ -71,6 +75,7 @@ impl Step {
                 .collect(),
             summary: String::new(),
             checked: None,
+            traffic_notes: None,
             forgotten: 0,
         }
     }

@@ -1,0 +1,76 @@
+//! Collects the clauses of a traffic summary. Its sentence has all of them, and its notes only those
+//! that change what a reader knows or does.
+
+use kctl_core::state::model::ClusterState;
+use kctl_shared::level::Level;
+use kctl_shared::plural::count;
+use kctl_shared::traffic_notes::{TrafficNotes, TrafficVerdict};
+
+#[derive(Debug, Default)]
+pub(crate) struct TrafficSummary {
+    pub(super) clauses: Vec<String>,
+    pub(super) notes: TrafficNotes,
+    /// Some answers are worse than before, or unknown. The notes then claim only that no Lua error occurred.
+    pub(super) has_doubtful_answers: bool,
+}
+
+impl TrafficSummary {
+    /// The summary of a change whose traffic was not watched.
+    pub fn unchecked(clause: &str) -> Self {
+        let mut summary = Self::default();
+        summary.add_gaps([clause.to_owned()]);
+        summary
+    }
+
+    pub(super) fn add_warnings(&mut self, clauses: impl IntoIterator<Item = String>) {
+        for clause in clauses {
+            self.notes.warnings.push(clause.clone());
+            self.clauses.push(clause);
+        }
+    }
+
+    pub fn add_gaps(&mut self, clauses: impl IntoIterator<Item = String>) {
+        for clause in clauses {
+            self.notes.gaps.push(clause.clone());
+            self.clauses.push(clause);
+        }
+    }
+
+    /// Words the requests of whole nodes: "250 requests". After clauses about the requests on some
+    /// routes, it is "250 requests in all", and the notes have only the requests on those routes.
+    pub(super) fn count_all_requests(&mut self, requests: u64) -> String {
+        if self.clauses.is_empty() {
+            self.notes.requests = requests;
+            return count(requests, "request");
+        }
+        format!("{} in all", count(requests, "request"))
+    }
+
+    pub(super) fn add_absence_of_errors(&mut self, requests: &str) {
+        self.notes.verdict = TrafficVerdict::NoLuaErrors;
+        self.clauses
+            .push(format!("{requests}, {}", self.notes.verdict));
+    }
+
+    /// Adds a gap in parentheses to the last clause.
+    pub fn qualify(&mut self, gap: &str) {
+        if let Some(clause) = self.clauses.last_mut() {
+            *clause += &format!(" ({gap})");
+        }
+        self.notes.gaps.push(gap.to_owned());
+    }
+
+    pub fn to_sentence(&self) -> String {
+        self.clauses.join("; ")
+    }
+
+    /// `None` while a member could not store them.
+    pub fn into_notes(mut self, state: &ClusterState) -> Option<Box<TrafficNotes>> {
+        let has_doubts = self.has_doubtful_answers || !self.notes.warnings.is_empty();
+        if self.notes.verdict == TrafficVerdict::NoLuaErrors && !has_doubts {
+            self.notes.verdict = TrafficVerdict::NoErrors;
+        }
+
+        (state.feature_level >= Level::SEVEN).then(|| Box::new(self.notes))
+    }
+}

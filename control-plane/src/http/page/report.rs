@@ -1,0 +1,16 @@
+//! Renders a [`Report`]. The terminal prints the same lines.
+
+use askama::Template;
+use kctl_shared::rehearsal_text::PROMPT;
+use kctl_shared::report::Report;
+
+use super::advice::Advice;
+use super::code::CodeLink;
+use super::frame::clip;
+
+/// A plan can have thousands.
+const MAX_LINES: usize = 50;
+
+#[derive(Debug, Default, Template)]
+#[template(path = "report.html")]
+pub(super) struct ReportCard(pub Report);

@@ -33,7 +33,7 @@ pub fn parse(args: &[OsString]) -> Result<(Cli, ArgMatches), ExitCode> {
             let _closed = if line.asks_for_short_help() {
                 help::shorten(command).print_help()
             } else {
-                help::add_examples(command).print_long_help()
+                help::lead_with_common(command).print_long_help()
             };
             return Err(ExitCode::SUCCESS);
         }

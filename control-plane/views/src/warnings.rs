@@ -151,17 +151,18 @@ impl ViewSources<'_> {
         }
         let plugin = &operation.plugin;
         let group = self.state.groups.get(&operation.group)?;
-        let was_removed = group.history.get(plugin)?.last()?.is_removal();
+        let last = group.history.get(plugin)?.last()?;
         let newest = group.configs.newest()?;
         let has_configs = newest.plugins.contains(plugin.as_str())
             && !is_outdated(group, plugin.as_str(), newest.at);
-        if !was_removed || !has_configs {
+        if !last.is_removal() || !has_configs {
             return None;
         }
-        let undo = SuggestedCommand::new("plugin undo")
-            .arg(plugin)
-            .all_nodes()
-            .group(&operation.group);
+        let undo = match group.change_of_operation(&last.operation) {
+            Some(removal) => SuggestedCommand::new("undo").arg(removal.number),
+            None => SuggestedCommand::new("plugin undo").arg(plugin).all_nodes(),
+        }
+        .group(&operation.group);
         let way_out = if self.state.operations.contains_key(&operation.id) {
             let abort = SuggestedCommand::new("operation abort").arg(&operation.id);
             format!("abort it before it ends, and undo the removal: {abort}; {undo}")

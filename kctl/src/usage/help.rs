@@ -57,8 +57,7 @@ pub fn find_examples(command: &Command) -> &'static str {
         .trim_end()
 }
 
-/// The command with its whole help.
-pub fn add_examples(command: &Command) -> Command {
+fn add_examples(command: &Command) -> Command {
     let examples = find_examples(command);
     if examples.is_empty() {
         return command.clone();
@@ -75,6 +74,24 @@ pub fn add_examples(command: &Command) -> Command {
         "{{about-with-newline}}\n{style}{title}{style:#}\n{examples}\n\n\
          {{usage-heading}} {{usage}}\n\n{{all-args}}{{after-help}}"
     ))
+}
+
+/// The command with its whole help, in which the options that most people use come first.
+pub fn lead_with_common(command: &Command) -> Command {
+    let examples = find_examples(command);
+    add_examples(command).mut_args(|arg| {
+        let is_common = is_essential(&arg, examples)
+            || arg
+                .get_long()
+                .is_some_and(|name| COMMON_OPTIONS.contains(&name));
+        match arg.get_help_heading() {
+            _ if is_common && !arg.is_global_set() => arg.help_heading(None::<&'static str>),
+            None if !examples.is_empty() && !command.has_subcommands() => {
+                arg.help_heading("More options")
+            }
+            _ => arg,
+        }
+    })
 }
 
 /// The command with the options of its examples, and as many common ones as fit on the screen.

@@ -45,7 +45,9 @@ fn every_example_is_a_valid_use_of_its_command() {
 #[test]
 fn every_long_help_has_all_options() {
     for command in list_commands(&build_tree()) {
-        let text = help::add_examples(command).render_long_help().to_string();
+        let text = help::lead_with_common(command)
+            .render_long_help()
+            .to_string();
         let options = command.get_arguments().filter(|arg| !arg.is_hide_set());
         for name in options.filter_map(clap::Arg::get_long) {
             assert!(text.contains(&format!("--{name}")), "{name}: {text}");

@@ -176,7 +176,7 @@ impl From<SuggestedCommand> for String {
     }
 }
 
-/// Rewrites the commands in `text` that name the operation, so that they name its change. The
+/// Rewrites the commands and phrases that name the operation, so that they name its change. The
 /// members' own texts keep the operation's id, because scripts read them.
 pub fn use_change_number(text: &str, operation: &OperationView) -> String {
     let mut text = text.to_owned();
@@ -206,5 +206,8 @@ pub fn use_change_number(text: &str, operation: &OperationView) -> String {
         }
         text.replace_range(range, &command.group(&operation.group).to_string());
     }
-    text
+    text.replace(
+        &format!("operation {}", operation.id),
+        &format!("change {}", operation.change),
+    )
 }

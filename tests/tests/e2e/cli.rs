@@ -6,6 +6,7 @@ mod conveniences;
 mod demo;
 mod explain;
 mod misspelt;
+mod screens;
 mod usage;
 
 use std::process::Command;

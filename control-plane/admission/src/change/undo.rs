@@ -186,43 +186,24 @@ impl<'a> Planner<'a> {
     }
 
     fn ensure_no_return_to_harm(&self, effects: &[Effect<'_>]) -> Result<(), Fault> {
-        let cure = effects.iter().find(|effect| {
+        let has_cure = effects.iter().any(|effect| {
             matches!(
                 self.history.judge(effect),
                 Verdict::Refused(Obstacle::ReturnsToHarm)
             )
         });
-        if cure.is_none() && !self.undone.is_rescue {
+        if !has_cure && !self.undone.is_rescue {
             return Ok(());
         }
         let message = format!(
             "change {} ended harm to clients, which its undo would bring back",
             self.undone.number
         );
-        let mut hint = format!(
+        let hint = format!(
             "to find another change: {}",
             SuggestedCommand::new("history").group(self.name)
         );
-        if let Some(command) = cure.and_then(|effect| self.suggest_explicit_return(effect)) {
-            hint += &format!("; to return anyway: {command}");
-        }
         Err(Fault::new(Code::UNDO_RETURNS_TO_HARM, message).hint(hint))
-    }
-
-    fn suggest_explicit_return(&self, effect: &Effect<'_>) -> Option<SuggestedCommand> {
-        let (command, revision) = match effect.part {
-            Part::Release(operation) => (
-                SuggestedCommand::new("plugin undo")
-                    .arg(effect.plugin)
-                    .all_nodes(),
-                self.history.find_former_revision(operation)?.number,
-            ),
-            Part::Configs(revision) => (
-                SuggestedCommand::new("config undo"),
-                self.group.configs.revision_before(revision)?.number,
-            ),
-        };
-        Some(command.arg("--to").arg(revision).group(self.name))
     }
 
     fn add_abort(&self, plan: &mut ChangePlan, effects: &[Effect<'_>]) {

@@ -87,11 +87,7 @@ impl Api {
             return Ok(comparison.changes);
         };
         let undo = repeat_undo(undo.undoes.unwrap_or_default(), &["NAME".to_owned()]).group(group);
-        let release = SuggestedCommand::new("plugin undo")
-            .arg("NAME")
-            .all_nodes()
-            .group(group);
-        let hint = format!("to undo only another plugin: {undo}; only a release: {release}");
+        let hint = format!("to undo only another plugin: {undo}");
         Err(Fault::new(Code::parse(&problem.code), &problem.message).hint(hint))
     }
 

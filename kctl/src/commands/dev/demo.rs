@@ -66,7 +66,7 @@ async fn run_all_steps(shell: &Shell<'_>, gateway: &Gateway<'_>) -> Outcome {
 
 async fn install(shell: &Shell<'_>, gateway: &Gateway<'_>) -> Outcome {
     let source = GOOD.write_into(shell.dir)?;
-    let command = format!("plugin install {source}  --all-nodes");
+    let command = format!("plugin install {source} --all-nodes");
     shell.run_kctl(&command).await?;
     gateway.check_good_release_runs().await
 }

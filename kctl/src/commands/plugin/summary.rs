@@ -65,8 +65,8 @@ pub fn add_operations(
 fn list_remarks(view: &OperationView, note: &str) -> Vec<Line> {
     let is_removal = view.kind == OperationKind::Remove;
     let mut lines = Vec::new();
-    // The plan before a question has named them.
-    if view.configurations > 0 && !confirmation::has_asked() {
+    // The question before a removal has named them.
+    if view.configurations > 0 && !(is_removal && confirmation::has_asked()) {
         let configs = plural::count(view.configurations, "configuration");
         let mark = if is_removal { Mark::Remove } else { Mark::Add };
         lines.push(Line::new(

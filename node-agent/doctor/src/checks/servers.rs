@@ -38,7 +38,7 @@ fn report_outage(facts: &Facts, outage: &Outage) -> Finding {
     let finding = Finding::of(&outage.failure).about(&outage.server);
     if outage.is_own {
         return finding
-            .fix("read its output; if the release is at fault: kctl plugin undo NAME --all-nodes");
+            .fix("read its output; if the release is at fault: kctl history --plugin NAME");
     }
     finding.fix(format!(
         "run its start command by hand as the user of Kong's workers, to see why it ends; if \

@@ -12,11 +12,12 @@ pub const PROMPT: &str = "$ ";
 
 /// A brief list is not followed by a summary, so it has the limits that only the summary names.
 pub fn list_findings(rehearsal: &RehearsalView, detail: Detail) -> Vec<Line> {
-    let mut findings: Vec<_> = rehearsal
-        .differences
-        .iter()
-        .map(|difference| describe_difference(difference, detail))
-        .collect();
+    let mut findings = Vec::new();
+    let mut previous_place = "";
+    for difference in &rehearsal.differences {
+        findings.push(describe_difference(difference, previous_place, detail));
+        previous_place = &difference.place;
+    }
     if rehearsal.omitted > 0 {
         let omitted = plural::count(rehearsal.omitted, "more difference");
         findings.push(Line::new(Mark::Edit, format!("and {omitted}")));
@@ -60,7 +61,7 @@ fn list_limits(rehearsal: &RehearsalView) -> Vec<String> {
 }
 
 /// A brief line has the request of a note left out, and a command only for harm.
-fn describe_difference(difference: &DifferenceView, detail: Detail) -> Line {
+fn describe_difference(difference: &DifferenceView, previous_place: &str, detail: Detail) -> Line {
     let DifferenceView {
         place,
         change,
@@ -75,7 +76,16 @@ fn describe_difference(difference: &DifferenceView, detail: Detail) -> Line {
         Some(Severity::Note) if detail == Detail::Full => return Line::new(Mark::Edit, message),
         Some(Severity::Note) => {
             let condition = describe_assumptions(&difference.assumptions);
-            return Line::new(Mark::Edit, format!("{place}: {change}{condition}"));
+            let place = if place == previous_place {
+                "there too"
+            } else {
+                place
+            };
+            let others = match difference.repeats {
+                0 => String::new(),
+                repeats => format!(" (and {repeats} more like it)"),
+            };
+            return Line::new(Mark::Edit, format!("{place}: {change}{condition}{others}"));
         }
     };
     let is_harm = mark == Mark::Failure || is_grave_warning(difference);

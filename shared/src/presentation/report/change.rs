@@ -82,7 +82,7 @@ impl Achievement {
                 own.extend(
                     rehearsal_text::summarize(view).map(|text| Line::new(Mark::Remark, text)),
                 );
-                own.push(Line::new(Mark::Remark, format!("operation {}", view.id)));
+                own.push(Line::new(Mark::Remark, format!("id {}", view.id)));
             }
             lines.extend(own.into_iter().map(|line| (line, view.plugins.join(" "))));
         }

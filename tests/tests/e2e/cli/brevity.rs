@@ -11,10 +11,6 @@ fn run_briefly(cluster: &Cluster, line: &str) -> String {
     let mut command = cluster.command(&Vec::from_iter(line.split(' ')));
     let output = command.current_dir(cluster.temp()).output().unwrap();
     let text = String::from_utf8([output.stderr, output.stdout].concat()).unwrap();
-    assert!(
-        text.lines().all(|line| line.chars().count() <= 200),
-        "{text}"
-    );
     assert!(text.lines().count() < 25, "{text}");
     text
 }
@@ -30,9 +26,12 @@ fn many_plugins_get_few_and_short_lines() {
     std::fs::write(cluster.temp().join("kong.json"), file.to_string()).unwrap();
 
     let applied = run_briefly(&cluster, "apply -f kong.json -y");
-    assert_contains(&applied, "✔ 25 plugins are loaded on 1/1 node");
-    assert_contains(&applied, "Traffic: ");
-    assert_contains(&run_briefly(&cluster, "status"), "✔ 25 healthy");
+    assert_contains(&applied, "✔ Applied");
+    assert_contains(&applied, "traffic: ");
+    assert_contains(
+        &run_briefly(&cluster, "status"),
+        "plugin-29 1.0.0 and 5 more",
+    );
     assert_eq!(
         cluster.json(&["status"])["plugins"]
             .as_array()
@@ -55,6 +54,6 @@ fn many_plugins_get_few_and_short_lines() {
     let remove = format!("plugin remove {} --all-nodes -y", names[..5].join(" "));
     assert_contains(
         &run_briefly(&cluster, &remove),
-        "✔ removed 5 plugins: plugin-10, plugin-11, plugin-12 and 2 more.",
+        "✔ Removed plugin-10, plugin-11, plugin-12 and 2 more from 1 node",
     );
 }

@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::{env, io};
 
-use tokio::io::AsyncBufReadExt as _;
 use tokio::process::Command;
 
 use crate::fail::{CliError, Outcome};

@@ -5,8 +5,8 @@
 //! are its modules outside the plugin's own directory. A *loader* is the Lua file that kctl writes
 //! for a C module.
 
-use kctl_lint::KongTarget;
 use kctl_lint::instance::Changes;
+use kctl_lint::{KongTarget, LintReport, Severity};
 use kctl_package::go::ServerOptions;
 use kctl_package::{KnownKong, LoadedPackage, OtherRelease, Package, find_clashes, vault};
 use kctl_shared::attention::join_names;
@@ -158,23 +158,31 @@ async fn lint_candidates(
             }
             outcome => outcome?,
         };
-        for report in reports
-            .iter()
-            .filter(|report| report.warnings > 0 || detail() == Detail::Full)
-        {
-            let mark = if report.warnings > 0 {
-                Mark::Warning
-            } else {
-                Mark::Success
-            };
-            summaries.push((
-                Line::new(mark, format!("lint: {}", report.summary())),
-                loaded.package.plugin.to_string(),
-            ));
-        }
+        let lines = reports.iter().filter_map(describe_lint);
+        summaries.extend(lines.map(|line| (line, loaded.package.plugin.to_string())));
     }
     show_news(merge_lines(summaries, candidates.len()).into());
     Ok(())
+}
+
+/// The first warning. A clean result is a detail.
+fn describe_lint(report: &LintReport) -> Option<Line> {
+    let Some(first) = report
+        .findings
+        .iter()
+        .find(|finding| finding.severity >= Severity::Warning)
+    else {
+        return (detail() == Detail::Full)
+            .then(|| Line::new(Mark::Success, format!("lint: {}", report.summary())));
+    };
+    let more = match report.warnings {
+        0 | 1 => String::new(),
+        warnings => format!(" (and {} more)", warnings - 1),
+    };
+    Some(Line::new(
+        Mark::Warning,
+        format!("lint: {}{more}", first.message),
+    ))
 }
 
 /// The nodes that the request installs on.

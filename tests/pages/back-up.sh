@@ -12,7 +12,7 @@ systemctl() {
     kill "$former"
     while kill -0 "$former"; do sleep 0.1; done
 
-    kctl control-plane --config member.toml &
+    env kctl control-plane --config member.toml &
     on_exit "kill $!; wait $!"
     until [ "$(kctl node list | grep -c Refused)" = 2 ]; do sleep 0.2; done
 } >member.log 2>&1

@@ -12,16 +12,17 @@ sed -i 's/0\.1\.0/0.2.0/' rate-guard/kong/plugins/rate-guard/handler.lua
 # Acts as the reader: presses Ctrl-C when the install has paused, and sets CANARY.
 kctl() {
     if [[ $* != *--pause-after* ]]; then
-        command kctl "$@"
+        run_kctl "$@"
         return
     fi
     local install proxy code=0
     env kctl "$@" >install.log 2>&1 &
     install=$!
-    while kill -0 "$install" && ! grep -qs CANARY_PAUSED install.log; do sleep 0.2; done
+    while kill -0 "$install" && ! grep -qs 'kctl operation promote' install.log; do sleep 0.2; done
     kill -INT "$install" || true
     wait "$install" || code=$?
-    cat install.log
+    # The page ends where the reader presses the keys.
+    sed -e '/^… /d' -e '/^no longer watching/,$d' install.log
     for proxy in "${PROXIES[@]}"; do
         if [[ $(curl -si "$proxy/orders") == *"rate-guard: 0.2.0"* ]]; then export CANARY=$proxy; fi
     done

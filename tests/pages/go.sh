@@ -4,7 +4,7 @@
 # `plugin-server` imitates a plugin in Go, and reads its version from its own last line. A real Kong can load it, but cannot
 # send requests to it. So the page's configuration is not run.
 build_plugin() { # build_plugin VERSION FILE
-    install -D "$(dirname "$(realpath "$(command -v kctl)")")/plugin-server" "$2"
+    install -D "$(dirname "$(realpath "$(type -P kctl)")")/plugin-server" "$2"
     printf '\n%s \n' "$1" >>"$2"
 }
 

@@ -30,7 +30,7 @@ kctl() {
         touch undone
     elif [[ $1 == status && -e undone ]]; then
         local deadline=$((SECONDS + 60))
-        while [[ $(command kctl status) == "NEEDS ATTENTION"* ]] && ((SECONDS < deadline)); do sleep 0.5; done
+        while [[ $(command kctl status) != "✔ Nothing"* ]] && ((SECONDS < deadline)); do sleep 0.5; done
     fi
-    command kctl "$@"
+    run_kctl "$@"
 }

@@ -15,10 +15,10 @@ kctl() {
         run_kctl "$@"
         return
     fi
-    local install proxy code=0
+    local install proxy code=0 deadline=$((SECONDS + 120))
     env kctl "$@" >install.log 2>&1 &
     install=$!
-    while kill -0 "$install" && ! grep -qs 'kctl operation promote' install.log; do sleep 0.2; done
+    while kill -0 "$install" && ((SECONDS < deadline)) && ! grep -qs 'kctl operation promote' install.log; do sleep 0.2; done
     kill -INT "$install" || true
     wait "$install" || code=$?
     # The page ends where the reader presses the keys.

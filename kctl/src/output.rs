@@ -6,7 +6,7 @@
 
 mod attachments;
 mod fold;
-mod groups;
+
 mod suggestions;
 mod table;
 pub mod terminal;
@@ -19,13 +19,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use console::Term;
+use kctl_shared::attention::MAX_NAMED;
 use kctl_shared::report::{Detail, Report};
 use serde::Serialize;
 
 use crate::fail::{CliError, Outcome};
 use crate::global_flags::{Format, Global};
 pub use attachments::attach;
-pub use groups::{is_many, merge_facts};
+
 pub use kctl_shared::report::group_by_key;
 #[cfg(test)]
 pub use suggestions::adapt_for_local;
@@ -139,9 +140,14 @@ impl Printer {
         matches!(self.format, Format::Table | Format::Wide)
     }
 
-    /// The length above which a description summarises a list. The wide format summarises nothing.
+    /// Whether descriptions summarise nothing.
+    pub fn is_whole(&self) -> bool {
+        self.format == Format::Wide || detail() == Detail::Full
+    }
+
+    /// The length above which a description summarises a list.
     pub fn limit(&self) -> usize {
-        if self.format == Format::Wide {
+        if self.is_whole() {
             usize::MAX
         } else {
             LIST_LIMIT
@@ -313,6 +319,11 @@ pub fn sort_naturally<T>(items: &[T], name: impl Fn(&T) -> &String) -> Vec<&T> {
 /// terminal.
 pub fn replace_controls(text: &str) -> String {
     text.replace(char::is_control, "\u{fffd}")
+}
+
+/// Whether so many items get a summary instead of lines of their own.
+pub fn is_many(count: usize) -> bool {
+    count > MAX_NAMED
 }
 
 pub fn or_dash(text: &str) -> String {

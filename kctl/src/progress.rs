@@ -23,8 +23,7 @@ use crate::cli::ProgressStyle;
 use crate::client::{Client, OperationApi};
 use crate::fail::{CliError, Outcome};
 use crate::output::{
-    adapt_suggestions, note, print_to_stderr, remember_changes, render, show_detail, show_report,
-    terminal, warn,
+    adapt_suggestions, note, print_to_stderr, remember_changes, render, show_detail, terminal, warn,
 };
 use lines::ProgressLines;
 pub use lines::describe_progress;
@@ -184,10 +183,7 @@ pub(crate) async fn follow_all(
         }
     };
     match lines.borrow().list_views().find_map(describe_pause) {
-        Some(pause) => {
-            note!("\nno longer watching");
-            show_report(&pause);
-        }
+        Some(pause) => note!("\nno longer watching; {}", pause.next.join("; ")),
         None => note!("{farewell}: {watch_again}"),
     }
     Err(error)

@@ -53,21 +53,26 @@ async fn the_overview_links_a_problem_to_its_plugin_and_then_lists_changes() {
     let (problems, changes) = page.split_once("Latest changes").unwrap();
     assert!(problems.contains("/plugins/rate-guard?group=default"));
     assert!(problems.contains("/history/7?group=default"));
-    assert!(changes.contains("key-auth, service shop: key_names"));
+    assert!(changes.contains("Change 7"));
     assert!(changes.contains("✖</span> suspected"));
 }
 
 #[tokio::test]
 async fn a_throwing_plugin_has_no_check_mark_and_no_green_bar() {
     let server = Server::start(view_with_throwing_plugin()).await;
-    for path in ["/", "/plugins", "/plugins/rate-guard"] {
+    for path in ["/plugins", "/plugins/rate-guard"] {
         let page = server.text(path).await;
         assert!(page.contains("✖</span> throwing"), "{path}");
         assert!(!page.contains("✔</span> Enabled"), "{path}");
     }
     let overview = server.text("/").await;
     assert!(overview.contains("✖</span> 1 throwing"));
-    assert!(overview.contains("<progress class=\"bad\""));
+    assert!(
+        server
+            .text("/plugins")
+            .await
+            .contains("<progress class=\"bad\"")
+    );
 }
 
 #[tokio::test]

@@ -33,8 +33,7 @@ async fn the_overview_shows_nodes_states_and_reasons_for_waiting() {
         "nothing heard from kong-c3",
         "DRIFT",
         "kong.conf cannot be parsed",
-        "term 7",
-        "Member 1 leads and cannot reach member 3",
+        "member 1 leads, others unreachable",
         "op-1",
     ] {
         assert!(page.contains(expected), "{expected} is missing");
@@ -44,7 +43,7 @@ async fn the_overview_shows_nodes_states_and_reasons_for_waiting() {
 #[tokio::test]
 async fn every_state_has_a_symbol_and_a_word() {
     let server = Server::start(view()).await;
-    let page = server.text("/").await;
+    let page = server.text("/").await + &server.text("/members").await;
     for (symbol, word) in [
         ("✔", "healthy"),
         ("◐", "proving"),
@@ -71,9 +70,12 @@ async fn the_progress_bar_puts_pending_nodes_last() {
 }
 
 #[tokio::test]
-async fn the_overview_shows_recently_ended_operations() {
+async fn the_page_of_operations_shows_the_ended_ones() {
     // The fixture's fake member has one failed install, whatever the view says.
-    let page = Server::start(StatusView::default()).await.text("/").await;
+    let page = Server::start(StatusView::default())
+        .await
+        .text("/operations")
+        .await;
     assert!(page.contains("install broken 0.0.1"));
     assert!(page.contains("MISSING_DEPENDENCY"));
     assert!(page.contains("module &#39;resty.foo&#39; not found"));
@@ -338,8 +340,8 @@ async fn pages_stay_small_with_ten_thousand_nodes_and_show_exceptions_first() {
         listed_nodes(&page)[..3],
         ["kong-8001", "kong-7001", "kong-9001"]
     );
-    assert!(page.contains("Held</span> 10<"));
-    assert!(page.contains("Live</span> 9990<"));
+    assert!(page.contains("10 held"));
+    assert!(page.contains("9990/10000"));
 }
 
 #[tokio::test]

@@ -15,22 +15,23 @@ use kctl_shared::plural;
 use kctl_shared::proto::v1::{OperationView, StepView, WaitingOn};
 use kctl_shared::rehearsal_text::list_upgrade_findings;
 use kctl_shared::report::change::describe_pause;
-use kctl_shared::report::merge_lines;
+use kctl_shared::report::{Line, Mark, merge_lines};
 
 use super::waits::{WaitThrottle, has_all_steps};
 use super::{is_done, is_ordinary, render_traffic_table, show_news};
 use crate::cli::ProgressStyle;
 use crate::output::{
-    adapt_for_people, detail, group_by_key, merge_facts, note, prefix_lines, print_to_stderr,
-    show_report, terminal,
+    adapt_for_people, detail, group_by_key, note, prefix_lines, print_to_stderr, show_report,
+    terminal,
 };
 
 pub(super) struct ProgressLines {
     style: ProgressStyle,
     operations: Vec<OperationProgress>,
     throttle: WaitThrottle,
-    /// The waves whose pause was printed, each with whether it had figures of traffic.
-    shown_pauses: BTreeSet<(usize, bool)>,
+    /// The stages whose pause was printed, and those whose figures of traffic were.
+    shown_pauses: BTreeSet<usize>,
+    shown_figures: BTreeSet<usize>,
 }
 
 struct OperationProgress {
@@ -50,6 +51,7 @@ impl ProgressLines {
             operations: views.iter().map(track).collect(),
             throttle: WaitThrottle::new(style, timeout),
             shown_pauses: BTreeSet::new(),
+            shown_figures: BTreeSet::new(),
         }
     }
 
@@ -106,17 +108,15 @@ impl ProgressLines {
                     && !open_titles.contains(&title)
                     && ended_steps.insert(index)
                 {
-                    ended.push((title, (describe_result(step), view.plugins.join(" "))));
+                    ended.push((describe_result(step), view.plugins.join(" ")));
                 }
             }
         }
-        for (title, results) in group_by_key(ended) {
+        if !ended.is_empty() {
             self.throttle.note_progress();
-            if has_all_steps(self.style) {
-                for result in merge_facts(results, self.operations.len()) {
-                    note!("{title:14} {result}");
-                }
-            }
+        }
+        if has_all_steps(self.style) {
+            show_report(&merge_lines(ended, self.operations.len()).into());
         }
     }
 
@@ -166,11 +166,16 @@ impl ProgressLines {
             .new_traffic
             .as_ref()
             .is_some_and(|traffic| traffic.requests > 0);
-        if self.shown_pauses.insert((stage, has_traffic)) {
-            if has_traffic {
-                print_to_stderr(&prefix_lines("  ", render_traffic_table(first).lines()));
-            }
-            show_report(&pause.unwrap_or_default());
+        if has_traffic && self.shown_figures.insert(stage) {
+            print_to_stderr(&prefix_lines("  ", render_traffic_table(first).lines()));
+            // The ways on must stay the last lines.
+            self.shown_pauses.remove(&stage);
+        }
+        // The reason of a pause may arrive after its phase.
+        if let Some(pause) = pause
+            && self.shown_pauses.insert(stage)
+        {
+            show_report(&pause);
         }
     }
 }
@@ -182,7 +187,8 @@ pub fn describe_progress(view: &OperationView) -> String {
     };
     let mut text = step_title(step);
     if !step.nodes.is_empty() {
-        text += &format!(", {}", count_verified_nodes(step));
+        let verified = step.nodes_with(NodeResult::Verified).count();
+        text += &format!(", {verified}/{}", plural::count(step.nodes.len(), "node"));
     }
     match view.waiting_on.first() {
         Some(wait) => format!("{text}: {}", wait.message),
@@ -190,25 +196,15 @@ pub fn describe_progress(view: &OperationView) -> String {
     }
 }
 
-fn count_verified_nodes(step: &StepView) -> String {
-    let verified = step.nodes_with(NodeResult::Verified).count();
-    format!("{verified}/{}", plural::count(step.nodes.len(), "node"))
-}
-
-fn describe_result(step: &StepView) -> String {
-    match StepPhase::parse(&step.phase) {
-        Some(StepPhase::Done) if step.summary.is_empty() => "done".to_owned(),
-        // The result has the traffic of all waves.
-        Some(StepPhase::Done) => {
-            let traffic = format!("{TRAFFIC_SEPARATOR}{}", step.checked);
-            step.summary
-                .strip_suffix(&traffic)
-                .unwrap_or(&step.summary)
-                .to_owned()
-        }
-        _ if step.nodes.is_empty() => "not completed".to_owned(),
-        _ => format!("not completed: {}", count_verified_nodes(step)),
+fn describe_result(step: &StepView) -> Line {
+    let title = step_title(step);
+    if step.phase != StepPhase::Done {
+        return Line::new(Mark::Gap, format!("{title}: not completed"));
     }
+    // The result has the traffic of all waves.
+    let traffic = format!("{TRAFFIC_SEPARATOR}{}", step.checked);
+    let summary = step.summary.strip_suffix(&traffic).unwrap_or(&step.summary);
+    Line::new(Mark::Success, format!("{title}: {summary}"))
 }
 
 /// `others` wait for the same reason.

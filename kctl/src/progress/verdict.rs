@@ -4,7 +4,7 @@
 //! An operation is *partial* if it went on without some nodes (they were *excused*), or could not
 //! restore a configuration (`refused` lists those). That fails the command too.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
@@ -25,33 +25,31 @@ use crate::output::{group_by_key, note, plain_note};
 ///
 /// The operations of a batch roll back together. Those that add no new error share one line.
 pub fn ensure_all_succeeded(client: &Client, views: &[OperationView]) -> Outcome {
-    let possible_causes = views
+    let mut views = Vec::from_iter(views);
+    // Causes come first, so that they are printed in full.
+    views.sort_by_key(|view| is_caused_by_other_operation(view));
+    let releases: Vec<_> = views
         .iter()
-        .filter(|view| !is_caused_by_other_operation(view));
-    let consequences = views
-        .iter()
-        .filter(|view| is_caused_by_other_operation(view));
-
-    // Causes come first, so that they are printed in full. `ensure_succeeded` does the printing.
-    let mut printed_failures = Vec::new();
+        .map(|view| format!("{} {}", view.plugins.join(" "), view.version))
+        .collect();
+    let mut outcome = Ok(());
+    let mut printed_errors = BTreeSet::new();
     let mut also_rolled_back = Vec::new();
-    for view in possible_causes.chain(consequences) {
-        if let Some(error) = &view.error
-            && is_explained_by(view, &printed_failures)
-        {
-            also_rolled_back.push((&error.code, view.plugins.join(" ")));
-        } else if ensure_succeeded(client, view).is_err() {
-            printed_failures.push(view);
+    for view in views {
+        let errors = list_errors(view, &releases);
+        let is_restored =
+            evidence::describe_rollback(view).is_some() && view.migrations_left.is_empty();
+        if outcome.is_err() && is_restored && errors.is_subset(&printed_errors) {
+            also_rolled_back.push(view.plugins.join(" "));
+        } else {
+            outcome = ensure_succeeded(client, view).and(outcome);
+            printed_errors.extend(errors);
         }
     }
-    for (code, plugins) in group_by_key(also_rolled_back) {
-        note!("↺ Also rolled back: {}   {code}", join_names(&plugins));
+    if !also_rolled_back.is_empty() {
+        note!("↺ Also rolled back: {}", join_names(&also_rolled_back));
     }
-    if printed_failures.is_empty() {
-        Ok(())
-    } else {
-        Err(CliError::OperationFailed)
-    }
+    outcome
 }
 
 /// Whether it rolled back only because another operation of the same command failed.
@@ -61,48 +59,23 @@ fn is_caused_by_other_operation(view: &OperationView) -> bool {
         .is_some_and(|error| error.code == Code::BATCH_WENT_BACK)
 }
 
-/// Whether the operation has rolled back completely, and has no error that the `others` lack.
-fn is_explained_by(view: &OperationView, others: &[&OperationView]) -> bool {
-    let is_rolled_back = evidence::describe_rollback(view).is_some();
-    if others.is_empty() || !is_rolled_back || !view.migrations_left.is_empty() {
-        return false;
-    }
-    let other_errors: Vec<_> = others.iter().copied().flat_map(list_errors).collect();
-    list_errors(view)
+/// The errors of the operation and its nodes. The `releases` are left out of them: if requests fail
+/// after a batch, each of its operations reports the same error under its own plugin's name.
+fn list_errors(view: &OperationView, releases: &[String]) -> BTreeSet<String> {
+    let own_error = view
+        .error
         .iter()
-        .all(|error| other_errors.iter().any(|other| error.is_same_as(other)))
-}
-
-struct ErrorText<'a> {
-    message: &'a str,
-    /// The message without the plugin's name and version. If requests fail after a batch, each of
-    /// its operations reports the same error under its own plugin's name.
-    without_release: String,
-}
-
-impl ErrorText<'_> {
-    fn is_same_as(&self, other: &Self) -> bool {
-        self.message == other.message || self.without_release == other.without_release
-    }
-}
-
-/// The errors of the operation's nodes, and its own unless that only points to another operation.
-fn list_errors(view: &OperationView) -> Vec<ErrorText<'_>> {
-    let release = format!("{} {}", view.plugins.join(" "), view.version);
-    let own_error = if is_caused_by_other_operation(view) {
-        None
-    } else {
-        view.error.as_ref()
-    };
+        .filter(|_| !is_caused_by_other_operation(view));
     view.steps
         .iter()
         .flat_map(|step| &step.nodes)
         .filter(|node| node.status == NodeResult::Failed || node.status == NodeResult::Excused)
         .map(|node| &node.message)
         .chain(own_error.map(|error| &error.message))
-        .map(|message| ErrorText {
-            message,
-            without_release: message.replace(&release, ""),
+        .map(|message| {
+            releases
+                .iter()
+                .fold(message.clone(), |text, release| text.replace(release, ""))
         })
         .collect()
 }

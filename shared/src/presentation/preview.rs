@@ -40,7 +40,7 @@ pub fn summarize_removal(full_preview: &RemovePreview) -> Line {
             .collect();
         format!("{plugin} {version}, used by {}", uses.join(", "))
     } else {
-        format!("{plugin} {version} {}", describe_uses(preview))
+        format!("{plugin} {version}, {}", describe_uses(preview))
     };
     let needs_user = describe_deletion_by_user(&full_preview.entities, true).is_some();
     let line = Line::new(Mark::Remove, text);
@@ -69,7 +69,7 @@ pub fn describe_removal_until(full_preview: &RemovePreview, last_step: &str) -> 
     let disable = format!("drop it from `plugins` and reload {nodes}, waves {waves}");
 
     let uses = describe_uses(preview);
-    let mut text = format!("{plugin} {version} {uses}\nRemoving will:\n");
+    let mut text = format!("{plugin} {version} is {uses}.\nRemoving will:\n");
     for (number, step, work) in [
         (1, StepKind::Detach, detach),
         (2, StepKind::Disable, disable),
@@ -236,16 +236,16 @@ fn list_files_to_edit(entities: &[EntityView], is_complete: bool) -> Vec<String>
         .collect()
 }
 
-/// Says what uses the plugin, as in "is used by 2 routes and 1 service: route r-7, …."
+/// Says what uses the plugin, as in "used by 2 routes and 1 service: route r-7, …".
 fn describe_uses(preview: &RemovePreview) -> String {
     if let Some(why) = &preview.unknown {
         return format!(
-            "may be in use; its uses are not known: {} ({})",
+            "maybe in use; its uses are not known: {} ({})",
             why.message, why.code
         );
     }
     if preview.references == 0 {
-        return "is used by nothing.".into();
+        return "used by nothing".into();
     }
 
     let named: Vec<String> = preview
@@ -260,14 +260,14 @@ fn describe_uses(preview: &RemovePreview) -> String {
     let global = count_global(&preview.entities).min(total);
     let more = total - named.len() - global;
 
-    let mut sentence = format!("is used by {}", describe_scopes(preview));
+    let mut sentence = format!("used by {}", describe_scopes(preview));
     if !named.is_empty() {
         sentence += &format!(": {}", named.join(", "));
         if more > 0 {
             sentence += &format!(" and {more} more");
         }
     }
-    sentence + "."
+    sentence
 }
 
 fn count_global(entities: &[EntityView]) -> usize {

@@ -98,7 +98,10 @@ fn files_are_applied_once_and_restored_when_others_change_kong() {
 
     let output = run_on_file(&cluster, "apply", &deck_file, &["-y"]);
     assert_eq!(output.code, 0, "{output:?}");
-    assert!(output.stdout.contains("2 created"), "{output:?}");
+    assert!(
+        output.stdout.contains("Created 2 configurations"),
+        "{output:?}"
+    );
     let entities_after = entities(&cluster);
     assert_eq!(entities_after.len(), 3, "{entities_after:#?}");
     assert!(entities_after.contains(&before[0]), "{entities_after:#?}");
@@ -506,7 +509,7 @@ fn deleting_only_a_suspended_configuration_names_no_undo() {
         .ok();
     cluster.remove("golden").ok();
     let result = cluster.kctl(&["config", "delete", "golden", "-y"]).ok();
-    assert_contains(&result, "Kong has revision");
+    assert_contains(&result, "Deleted 1 configuration");
     assert!(!result.contains("undo:"), "{result}");
 }
 

@@ -300,7 +300,8 @@ fn excuse_a_node_from_an_upgrade(cluster: &Cluster) {
         &[],
     );
     cluster.wait_for_reason(&id, "AGENT_UNREACHABLE");
-    let excuse = format!("kctl operation excuse {id} --node kong-2");
+    let change = &cluster.operation(&id)["change"];
+    let excuse = format!("kctl operation excuse {change} --node kong-2");
     assert_contains(&kctl_operation(cluster, &["status", &id]).stdout, &excuse);
     wait_for_status(cluster, &excuse);
 

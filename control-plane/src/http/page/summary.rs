@@ -14,8 +14,10 @@ use kctl_shared::operation::Phase;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{AttentionView, OperationView, StatusView};
 use kctl_shared::reach::Reach;
+use kctl_shared::report::Line;
+use kctl_shared::report::status::list_causes;
 
-use super::attention::{first_nodes, severity_badge};
+use super::attention::severity_badge;
 use super::badge::{self, Tone};
 use super::frame::clip;
 use kctl_shared::suggestion::before_commands;
@@ -53,7 +55,11 @@ impl Summary {
         }
 
         let mut sentences = Vec::new();
-        sentences.extend(view.attention.first().map(headline));
+        for cause in list_causes(view.attention.first(), &[]) {
+            for Line { mark, text, .. } in cause.to_report().results {
+                sentences.push(format!("{mark} {}", clip(before_commands(&text))));
+            }
+        }
         for tile in &tiles {
             sentences.push(format!("{}: {}, {}.", tile.label, tile.value, tile.note));
         }
@@ -79,24 +85,6 @@ fn tab_title(view: &StatusView, tiles: &[Tile]) -> String {
         Some(operation) => format!("◐ {}", operation_title(operation)),
         None => "✔ no problems".into(),
     }
-}
-
-/// E.g. `✖ kong-2, kong-3: rate-guard is in use but not enabled in kong.conf`.
-fn headline(problem: &AttentionView) -> String {
-    let named = first_nodes(problem);
-    let more = problem.nodes.len() - named.len();
-    let nodes = if named.is_empty() {
-        String::new()
-    } else if more == 0 {
-        format!("{}: ", named.join(", "))
-    } else {
-        format!("{} and {more} more: ", named.join(", "))
-    };
-    format!(
-        "{} {nodes}{}",
-        severity_badge(problem).symbol,
-        clip(before_commands(&problem.message))
-    )
 }
 
 /// What fits into a tab, e.g. `✖ DISK_FULL on 2 nodes` or `▲ upgrade rate-guard 1.2.0 waits`.

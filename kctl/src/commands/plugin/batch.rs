@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::{change, summary};
 use crate::cli::FlowArgs;
 use crate::command_context::CommandContext;
+use crate::commands::change::follow::follow_operations;
 use crate::commands::operation;
 use crate::fail::Outcome;
 use crate::output::prefix_lines;
@@ -53,21 +54,7 @@ pub(crate) async fn finish(
         return print_ids(ctx, &accepted);
     }
 
-    let started: Vec<_> = accepted
-        .operations
-        .iter()
-        .filter_map(|answer| answer.operation.clone())
-        .collect();
-    let operations = progress::follow_all(
-        &ctx.client,
-        &started,
-        flow.progress,
-        flow.timeout,
-        progress::is_done,
-    )
-    .await?;
-    change::warn_of_node_conditions(ctx, &operations).await;
-
+    let operations = follow_operations(ctx, &accepted.operations, flow).await?;
     let output = json!({"batch": accepted.batch, "operations": operations});
     let text = summary::describe_operations(ctx, &operations, &accepted.operations, wording).await;
     ctx.printer

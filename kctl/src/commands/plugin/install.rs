@@ -43,7 +43,6 @@ use crate::client::{Api as _, ArtifactApi, PluginApi};
 use crate::command_context::CommandContext;
 use crate::commands::konnect::hooks::{adapt_answer, around_install};
 use crate::fail::{CliError, Outcome};
-use crate::output::merge_facts;
 use crate::output::show_detail;
 use crate::query::group_plugins;
 use check::{CheckedPlugin, check};
@@ -255,17 +254,9 @@ async fn group_has_releases(ctx: &CommandContext, group: &str, plugins: &[Checke
 /// Uploads the artifacts, which binds each version to its files.
 pub(crate) async fn upload(ctx: &CommandContext, plugins: &[CheckedPlugin]) -> Result<(), Fault> {
     let provisional = false;
-    let mut uploads = Vec::new();
     for plugin in plugins {
-        let copies = send_artifact(ctx, plugin, provisional).await?;
-        uploads.push((
-            plural::count(copies, "copy"),
-            plugin.package.plugin.to_string(),
-        ));
-    }
-    // Plugins that are stored on the same number of members share a line.
-    for copies in merge_facts(uploads, plugins.len()) {
-        show_detail(&format!("✔ uploaded   {copies}"));
+        let copies = plural::count(send_artifact(ctx, plugin, provisional).await?, "copy");
+        show_detail(&format!("✔ uploaded   {}: {copies}", plugin.package.plugin));
     }
     Ok(())
 }

@@ -1,36 +1,35 @@
 //! Renders `kctl status` as text: problems first, and running changes last.
 //!
-//! By default, nodes and plugins get rows only if they are *exceptions*, which need a look. `-v` adds
-//! the tables, and summarises only long ones. The wide format summarises nothing.
+//! By default, only nodes and plugins that need a look get rows, so the text does not grow with the
+//! fleet. With `-v` or the wide format, it has all of them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use kctl_shared::attention::join_first;
-use kctl_shared::attention::{self, MAX_NAMED, UnmanagedPlugin, join_names};
+use kctl_shared::attention::{self, UnmanagedPlugin, join_names};
 use kctl_shared::change::ChangeStepState;
 use kctl_shared::codes::Code;
 use kctl_shared::node_state::NodeState;
 use kctl_shared::plural;
-use kctl_shared::proto::v1::{AttentionView, ChangeView, NodeView, OperationView, StatusView};
+use kctl_shared::proto::v1::{AttentionView, ChangeView, NodeView, StatusView};
 use kctl_shared::reach::Reach;
 use kctl_shared::report::change::describe_pause;
 use kctl_shared::report::status::{Cause, count_healthy, keep_foremost, list_causes};
-use kctl_shared::report::{Detail, Mark, Report};
+use kctl_shared::report::{Mark, Report};
+use kctl_shared::spec::KongState;
 use kctl_shared::suggestion::before_commands;
 use kctl_shared::suggestion::{SuggestedCommand, find_commands};
-use kctl_shared::word::{Tone, mark};
 
 use crate::commands::cluster::status::member_table;
 use crate::commands::node::list::node_table;
 use crate::commands::operation;
 use crate::commands::plugin::list::plugin_table;
-use crate::global_flags::Format;
-use crate::output::{Printer, count_states, group_by_key, prefix_lines, sort_naturally};
-use crate::output::{detail, format_age, join_lines, or_dash, render};
+use crate::output::{Printer, group_by_key, prefix_lines, sort_naturally};
+use crate::output::{format_age, join_lines, or_dash, render};
 use crate::progress::{describe_progress, render_traffic_table};
 
 pub fn describe(printer: &Printer, view: &StatusView) -> String {
-    let is_brief = detail() == Detail::Brief && printer.format != Format::Wide;
+    let is_brief = !printer.is_whole();
     let mut out = describe_problems(view, printer.limit());
     if is_brief {
         out += &describe_briefly(printer, view);
@@ -40,24 +39,27 @@ pub fn describe(printer: &Printer, view: &StatusView) -> String {
     out.push_str(&describe_starts_without_members(&view.nodes));
     out.push_str(&describe_unmanaged_plugins(view));
     out.extend(view.changes.iter().filter_map(describe_steps_left));
-    if !is_brief {
-        return out + &describe_operations(printer, view);
+    if is_brief {
+        return out + &describe_running(view);
     }
-    out + &describe_running(view)
+    let operations = view
+        .operations
+        .iter()
+        .map(|running| operation::describe(printer, running));
+    out.extend(operations.map(|text| format!("\n{text}")));
+    out
 }
 
 fn describe_tables(printer: &Printer, view: &StatusView) -> String {
-    let mut out = String::from("\n");
-    if let Some(cluster) = &view.cluster {
-        out += &printer.render_table(&member_table(cluster));
-        out.push('\n');
-    }
-    out += &describe_nodes(printer, view);
+    let mut tables = Vec::from_iter(view.cluster.iter().map(member_table));
+    tables.push(node_table(sort_naturally(&view.nodes, |node| &node.id)));
     if !view.plugins.is_empty() {
-        out.push('\n');
-        out += &describe_plugins(printer, view);
+        tables.push(plugin_table(&view.plugins, &view.nodes, false));
     }
-    out
+    tables
+        .iter()
+        .map(|table| format!("\n{}", printer.render_table(table)))
+        .collect()
 }
 
 /// The releases and the last change, and tables of the exceptions.
@@ -94,14 +96,16 @@ fn describe_briefly(printer: &Printer, view: &StatusView) -> String {
     }
 
     let mut out = join_lines(&rows);
-    let mut nodes = rank_exceptions(
-        sort_naturally(&view.nodes, |node| &node.id),
-        &view.attention,
-    );
+    let mut nodes = sort_naturally(&view.nodes, |node| &node.id);
     // The problem says it all for a node that works.
-    nodes.retain(|node| node.state != NodeState::Live || !node.ready);
+    nodes.retain(|node| {
+        node.state != NodeState::Live || !node.ready || node.kong_state != KongState::Running
+    });
     if !nodes.is_empty() {
         out += &printer.render_table(&node_table(nodes.iter().copied().take(printer.limit())));
+    }
+    if nodes.len() > printer.limit() {
+        out += "all nodes: kctl node list\n";
     }
     let reaches = Reach::all(&view.plugins, &view.nodes);
     let lacking = reaches
@@ -176,100 +180,6 @@ fn describe_steps_left(change: &ChangeView) -> Option<String> {
     Some(heading + &prefix_lines("  · ", tasks))
 }
 
-/// Lists a few plugins. Many get counts, and rows only if they change, throw or lack a node.
-fn describe_plugins(printer: &Printer, view: &StatusView) -> String {
-    let wide = false;
-    let limit = printer.limit();
-    if view.plugins.len() <= limit {
-        return printer.render_table(&plugin_table(&view.plugins, &view.nodes, wide));
-    }
-
-    // A plugin's `Reach` says on how many of its nodes it runs.
-    let all = Reach::all(&view.plugins, &view.nodes);
-    let stages = count_states(all.iter().map(Reach::stage));
-    let mut out = format!("{}: {stages}\n", plural::count(all.len(), "plugin"));
-    let exceptions: Vec<_> = all
-        .iter()
-        .filter(|reach| {
-            reach.plugin.throwing > 0
-                || !reach.is_running_everywhere()
-                || !reach.plugin.operation.is_empty()
-        })
-        .map(|reach| reach.plugin.clone())
-        .collect();
-    if !exceptions.is_empty() {
-        let shown = &exceptions[..exceptions.len().min(limit)];
-        out.push_str(&printer.render_table(&plugin_table(shown, &view.nodes, wide)));
-    }
-    out + &mention_hidden_exceptions(exceptions.len(), limit) + "all plugins: kctl plugin list\n"
-}
-
-fn mention_hidden_exceptions(total: usize, limit: usize) -> String {
-    match total.saturating_sub(limit) {
-        0 => String::new(),
-        more => format!("and {}; ", plural::count(more, "more exception")),
-    }
-}
-
-/// What operations must have in common, so that a few of them can stand for the others.
-#[derive(PartialEq)]
-enum Situation<'a> {
-    /// The operation with this id is always shown.
-    Alone(&'a str),
-    InBatch {
-        batch: &'a str,
-        phase: &'a str,
-        reasons_to_wait: BTreeSet<&'a String>,
-    },
-}
-
-impl<'a> Situation<'a> {
-    fn of(operation: &'a OperationView, format: Format) -> Self {
-        if operation.batch.is_empty() || format == Format::Wide {
-            return Self::Alone(&operation.id);
-        }
-        Self::InBatch {
-            batch: &operation.batch,
-            phase: &operation.phase,
-            reasons_to_wait: operation
-                .waiting_on
-                .iter()
-                .map(|wait| &wait.reason)
-                .collect(),
-        }
-    }
-}
-
-/// Shows the running operations, but only examples if many of a batch wait for the same reason.
-fn describe_operations(printer: &Printer, view: &StatusView) -> String {
-    let mut operations: Vec<_> = view.operations.iter().collect();
-    operations.sort_by_key(|operation| operation.created_at.map(|at| (at.seconds, at.nanos)));
-    let groups = group_by_key(
-        operations
-            .into_iter()
-            .map(|running| (Situation::of(running, printer.format), running)),
-    );
-
-    let mut out = String::new();
-    for (_, alike) in groups {
-        for running in alike.iter().take(MAX_NAMED) {
-            out.push_str(&format!("\n{}", operation::describe(printer, running)));
-        }
-        let others: Vec<_> = alike
-            .iter()
-            .skip(MAX_NAMED)
-            .flat_map(|running| &running.plugins)
-            .collect();
-        if !others.is_empty() {
-            out.push_str(&format!(
-                "\nlikewise {}: kctl status -o wide\n",
-                join_names(&others)
-            ));
-        }
-    }
-    out
-}
-
 fn describe_problems(view: &StatusView, limit: usize) -> String {
     let mut causes = list_causes(&view.attention, &view.operations);
     let is_well = causes.is_empty();
@@ -316,81 +226,6 @@ fn strip_node_names(item: &AttentionView) -> Option<&str> {
     let start_of_names = without_names.len();
     let names_are_in_command = command.range.contains(&start_of_names);
     names_are_in_command.then_some(without_names)
-}
-
-/// Lists every node of a small fleet. A large one gets counts, and rows for unusual nodes only.
-fn describe_nodes(printer: &Printer, view: &StatusView) -> String {
-    let all = sort_naturally(&view.nodes, |node| &node.id);
-    let limit = printer.limit();
-    if all.len() <= limit {
-        return printer.render_table(&node_table(all));
-    }
-
-    let states = count_states(all.iter().map(|node| node.state.as_str()));
-    let mut out = format!("{}: {states}\n", plural::count(all.len(), "node"));
-    let exceptions = rank_exceptions(all, &view.attention);
-    if !exceptions.is_empty() {
-        out.push_str(&printer.render_table(&node_table(exceptions.iter().copied().take(limit))));
-    }
-    out + &mention_hidden_exceptions(exceptions.len(), limit) + "all nodes: kctl node list\n"
-}
-
-/// Orders nodes by their most urgent problem. Errors and warnings hold the number of nodes that
-/// have the same problem.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Rank {
-    Error(usize),
-    Warning(usize),
-    NoProblem,
-}
-
-/// The nodes that a person should look at: errors before warnings, and rare problems before common
-/// ones.
-fn rank_exceptions<'a>(
-    mut nodes: Vec<&'a NodeView>,
-    problems: &[AttentionView],
-) -> Vec<&'a NodeView> {
-    let ranks = rank_nodes_with_problems(problems);
-    nodes.retain(|node| ranks.contains_key(node.id.as_str()) || is_unusual(node));
-    nodes.sort_by_key(|node| {
-        ranks
-            .get(node.id.as_str())
-            .copied()
-            .unwrap_or(Rank::NoProblem)
-    });
-    nodes
-}
-
-/// The rank of each node's most urgent problem, by the id of the node.
-fn rank_nodes_with_problems(problems: &[AttentionView]) -> BTreeMap<&str, Rank> {
-    let mut node_count_by_code: BTreeMap<&str, usize> = BTreeMap::new();
-    for problem in problems {
-        *node_count_by_code.entry(&problem.code).or_default() += problem.nodes.len();
-    }
-    let mut ranks = BTreeMap::new();
-    for problem in problems {
-        let count = node_count_by_code[problem.code.as_str()];
-        let rank = if problem.is_error() {
-            Rank::Error(count)
-        } else {
-            Rank::Warning(count)
-        };
-        for node in &problem.nodes {
-            let most_urgent = ranks.entry(node.as_str()).or_insert(rank);
-            *most_urgent = rank.min(*most_urgent);
-        }
-    }
-    ranks
-}
-
-fn is_unusual(node: &NodeView) -> bool {
-    let is_troubled = |word: &str| {
-        let (tone, _symbol) = mark(word);
-        matches!(tone, Tone::Warn | Tone::Bad)
-    };
-    node.state != NodeState::Live
-        || !node.ready
-        || node.plugins.iter().any(|plugin| is_troubled(&plugin.state))
 }
 
 /// The containers that started while no member of the control plane answered.
@@ -466,10 +301,11 @@ fn describe_versions_and_nodes(plugin: &UnmanagedPlugin<'_>) -> String {
 #[cfg(test)]
 mod tests {
     use kctl_shared::proto::v1::{
-        Condition, NodePluginView, NodeStepView, PluginView, StepView, WaitingOn,
+        Condition, NodePluginView, NodeStepView, OperationView, PluginView, StepView, WaitingOn,
     };
 
     use super::*;
+    use crate::global_flags::Format;
 
     /// Nodes in the order in which members send them.
     fn fleet(count: usize) -> StatusView {
@@ -507,9 +343,9 @@ mod tests {
     }
 
     #[test]
-    fn a_small_fleet_is_listed_in_natural_order() {
+    fn the_wide_format_lists_nodes_in_natural_order() {
         let expected: Vec<_> = (1..=12).map(|number| format!("kong-{number}")).collect();
-        assert_eq!(listed_nodes(&render(fleet(12), Format::Table)), expected);
+        assert_eq!(listed_nodes(&render(fleet(12), Format::Wide)), expected);
     }
 
     #[test]
@@ -535,13 +371,13 @@ mod tests {
             nodes_total: 2,
             ..PluginView::default()
         });
-        let healthy = render(view.clone(), Format::Table);
+        let healthy = render(view.clone(), Format::Wide);
         assert!(healthy.contains("✔ Enabled  2/2"), "{healthy}");
         assert!(!healthy.contains('✖'), "{healthy}");
 
         view.nodes[1].kong_state = "down".into();
         let shown = render(view, Format::Table);
-        for part in ["✔ guard 1.0.0\nkong-2", "✖ guard 1.0.0", "▲ degraded  1/2"] {
+        for part in ["✖ guard 1.0.0", "▲ degraded  1/2"] {
             assert!(shown.contains(part), "{part} is not in {shown}");
         }
     }
@@ -558,12 +394,9 @@ mod tests {
         }
 
         let summary = render(view.clone(), Format::Table);
-        assert!(
-            summary.contains("10000 nodes: ✖ 2 Lost, ✔ 9998 Live\n"),
-            "{summary}"
-        );
+        assert!(summary.contains("9998/10000 nodes\n"), "{summary}");
         assert!(summary.contains("kong-9, kong-10: "), "{summary}");
-        assert!(summary.contains("kctl node list"), "{summary}");
+
         assert_eq!(listed_nodes(&summary), ["kong-9", "kong-10"]);
         assert_eq!(listed_nodes(&render(view, Format::Wide)).len(), 10_000);
     }
@@ -598,6 +431,7 @@ mod tests {
             });
         }
         view.operations.push(OperationView {
+            id: "op-1".into(),
             steps: vec![step],
             waiting_on,
             ..OperationView::default()
@@ -606,14 +440,8 @@ mod tests {
         let summary = render(view, Format::Table);
         assert!(summary.lines().count() < 80, "{summary}");
         assert!(summary.lines().all(|line| line.len() < 250), "{summary}");
-        for part in [
-            "KONG_DOWN",
-            "kctl node unhold NODE…",
-            "○ 10000 pending",
-            "9997 more NODE_HELD",
-        ] {
+        for part in ["KONG_DOWN", "kctl node unhold NODE…", "0/10000 nodes"] {
             assert!(summary.contains(part), "{part} is not in {summary}");
         }
-        assert_eq!(listed_nodes(&summary)[0], "kong-9999");
     }
 }

@@ -4,7 +4,7 @@ use super::lines;
 use super::summary::{count_differences, is_grave_warning};
 use crate::plural;
 use crate::proto::v1::{DifferenceView, RehearsalView};
-use crate::rehearsal::{Severity, describe_assumptions};
+use crate::rehearsal::{DifferenceKind, Severity, describe_assumptions};
 use crate::report::{Detail, Line, Mark};
 
 /// Begins a line that holds only a shell command. People copy it, so it has to stay whole.
@@ -60,7 +60,7 @@ fn list_limits(rehearsal: &RehearsalView) -> Vec<String> {
     limits
 }
 
-/// A brief line has the request of a note left out, and a command only for harm.
+/// A brief line has its request only if a status changes or it warns, and a command only for harm.
 fn describe_difference(difference: &DifferenceView, previous_place: &str, detail: Detail) -> Line {
     let DifferenceView {
         place,
@@ -69,11 +69,17 @@ fn describe_difference(difference: &DifferenceView, previous_place: &str, detail
         command,
         ..
     } = difference;
+    let changes_status = matches!(
+        DifferenceKind::parse(&difference.kind),
+        Some(DifferenceKind::Opened | DifferenceKind::Denied | DifferenceKind::Status)
+    );
     let mark = match Severity::parse(&difference.severity) {
         Some(Severity::Failure) => Mark::Failure,
         // A severity that this kctl does not know is shown as a warning.
         Some(Severity::Warning) | None => Mark::Warning,
-        Some(Severity::Note) if detail == Detail::Full => return Line::new(Mark::Edit, message),
+        Some(Severity::Note) if detail == Detail::Full || changes_status => {
+            return Line::new(Mark::Edit, message);
+        }
         Some(Severity::Note) => {
             let condition = describe_assumptions(&difference.assumptions);
             let place = if place == previous_place {

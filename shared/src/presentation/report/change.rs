@@ -254,11 +254,16 @@ pub fn is_blamed(change: &ChangeView, problem: &AttentionView) -> bool {
 /// A change that succeeded loses its check mark while a problem suggests its undo.
 pub fn name_outcome<'a>(change: &'a ChangeView, problems: &[AttentionView]) -> (Mark, &'a str) {
     let blame = problems.iter().find(|problem| is_blamed(change, problem));
+    let is_aborted = change
+        .error
+        .as_ref()
+        .is_some_and(|error| error.code == Code::ABORTED);
     let mark = match (ChangeOutcome::parse(&change.outcome), blame) {
         (Some(ChangeOutcome::Succeeded), Some(problem)) => return (problem.mark(), "suspected"),
         (Some(ChangeOutcome::Succeeded), None) => Mark::Success,
         (Some(ChangeOutcome::Running), _) => Mark::Running,
         (Some(ChangeOutcome::Partial), _) => Mark::Warning,
+        (Some(ChangeOutcome::Failed), _) if is_aborted => return (Mark::Undone, "aborted"),
         (Some(ChangeOutcome::Failed), _) => Mark::Failure,
         (Some(ChangeOutcome::Undone), _) => Mark::Undone,
         (None, _) => Mark::Remark,

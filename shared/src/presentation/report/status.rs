@@ -30,11 +30,16 @@ pub fn list_causes<'a>(
         let operation = operations
             .iter()
             .find(|view| problem.fix.contains(&view.id));
-        let same = causes.iter_mut().find(|cause| {
-            let has_same_undo = problem.undo.is_some() && cause.problem.undo == problem.undo;
-            let has_same_operation = operation.is_some() && cause.operation == operation;
-            has_same_undo || (has_same_operation && cause.problem.is_error())
-        });
+        let is_same = |cause: &&mut Cause<'_>| match operation {
+            Some(view) => {
+                cause.problem.is_error() && cause.operation.is_some_and(|own| own.id == view.id)
+            }
+            None => cause.problem.undo == problem.undo,
+        };
+        let has_way_back = operation.is_some() || problem.undo.is_some();
+        let same = has_way_back
+            .then(|| causes.iter_mut().find(is_same))
+            .flatten();
         match same {
             Some(cause) => cause.symptoms.push(problem),
             None => causes.push(Cause {
@@ -79,7 +84,13 @@ impl Cause<'_> {
                 &symptom.code,
             )
         };
-        self.symptoms.iter().map(describe).collect()
+        // Each node may have figures of its own for the same symptom.
+        let mut codes = BTreeSet::new();
+        let distinct = self
+            .symptoms
+            .iter()
+            .filter(|symptom| codes.insert((&symptom.code, &symptom.subject)));
+        distinct.map(describe).collect()
     }
 
     pub fn to_report(&self) -> Report {

@@ -43,7 +43,7 @@ impl Proxy {
             .read_line(&mut link)
             .unwrap();
         browser.open(link.trim());
-        browser.wait_for_text("#attention", "Needs attention");
+        browser.wait_for_text("#changes", "Latest changes");
         proxy
     }
 }
@@ -195,20 +195,12 @@ fn promote_canary(cluster: &Cluster, browser: &Browser, id: &str) {
 /// Undoes the upgrade from its page, and waits until clients get the former release.
 fn undo_upgrade(cluster: &Cluster, browser: &Browser) {
     browser.click("undo");
-    browser.wait_for_text(
-        ".plan",
-        "shown returns to 1.0.0 (revision 1) on all nodes of group default",
-    );
+    browser.wait_for_text(".report", "shown 1.1.0 → 1.0.0");
     browser.check_layout("undo");
-    confirm(
-        browser,
-        "kctl plugin undo shown --to 1 --all-nodes",
-        "back again",
-    );
-    browser.wait_for_text(
-        ".operation header",
-        "downgrade shown 1.0.0 from 1.1.0 ✔ Succeeded",
-    );
+    confirm(browser, "kctl undo 2", "back again");
+    browser.wait_for_text(".report", "Restored shown 1.0.0 on 3 nodes");
+    browser.wait_for_text(".chart", "Answers on the routes of shown");
+    browser.check_layout("change");
     wait_until_served(&cluster.nodes(), Some("1.0.0"));
 }
 
@@ -221,7 +213,7 @@ fn assert_audit_page_shows_actions(cluster: &Cluster, browser: &Browser) {
     assert!(browser.text(".log").contains(str_field(&identity, "name")));
     assert!(browser.text(".log").contains(MARKUP));
 
-    assert!(browser.text(".log").contains("undo shown"));
+    assert!(browser.text(".log").contains("undo"));
     let digest = cluster.newest_operation()["digest"].clone();
     assert!(!browser.text(".log").contains(digest.as_str().unwrap()));
 
@@ -416,7 +408,7 @@ fn buttons_follow_the_role_and_work_without_javascript() {
         assert!(browser.text(".error").contains(code));
         for path in ["/", "/history", "/history/1"] {
             browser.open_path(path);
-            let shows_change = browser.text("main").contains("Change 1: install");
+            let shows_change = browser.text("main").contains("Change 1");
             assert_eq!(shows_change, role == ["viewer"], "{role:?} {path}");
         }
         browser.open_path("/");

@@ -28,8 +28,8 @@ fn an_apply_that_replaces_a_plugin_is_undone_and_redone() {
     assert_contains(&details, "undo: kctl undo 2\n");
 
     let plan = run(cluster, "undo --dry-run").ok();
-    assert_contains(&plan, "1 return\n    former 1.0.0");
-    assert_contains(&plan, "Removing will:");
+    assert_contains(&plan, "+ former 1.0.0");
+    assert_contains(&plan, "- latter 1.0.0, used by all requests");
     assert_eq!(run(cluster, "history -o name").ok(), "2\n1\n");
 
     let undo = run_json(cluster, "undo 2");
@@ -87,7 +87,7 @@ fn several_removed_plugins_return_in_one_change() {
     let undo = "kctl plugin undo aa bb --all-nodes";
     assert_contains(
         &run(cluster, "plugin remove aa bb --all-nodes -y").ok(),
-        undo,
+        "undo: kctl undo 2",
     );
     assert_eq!(
         run(cluster, &format!("{undo} --to 1")).code,

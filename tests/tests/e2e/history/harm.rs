@@ -55,7 +55,7 @@ fn the_pasted_fix_undoes_the_apply_and_keeps_a_later_change() {
             .cloned()
     });
     let undo = run(cluster, str_field(&problem, "fix"));
-    assert_contains(&undo.stderr, "This is a rescue");
+    assert_contains(&undo.stderr, "which harms clients");
     assert_contains(&undo.stderr, "revert its commit");
     let result = undo.ok();
     assert!(!result.contains("kctl undo"), "{result}");

@@ -266,7 +266,7 @@ fn a_hybrid_cluster_of_two_groups_removes_from_the_control_plane_first() {
 
     let second = install("edge", &[]);
     assert_eq!(second.code, 0, "{second:?}");
-    assert!(!second.stdout.contains("--group"), "{second:?}");
+    assert!(!second.stdout.contains("kctl plugin"), "{second:?}");
     use_on_route(&cluster, "golden");
     wait_until_served(&edge_nodes, Some("1.0.0"));
 

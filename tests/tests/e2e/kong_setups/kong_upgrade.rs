@@ -270,7 +270,7 @@ fn the_status_warns_while_the_kong_on_the_disk_would_not_start() {
         "kong-1, kong-2: Kong 3.9.1 has replaced the running 3.4.2",
         "kong.tracing.propagation",
         "--installed --kong 3.9.1",
-        "✖ would not restart",
+        "would not start",
     ] {
         assert!(
             status_text.contains(expected_text),

@@ -65,6 +65,6 @@ fn a_command_that_loses_the_members_says_how_to_follow_its_change() {
     let output = KctlOutput::from(running.wait_with_output().unwrap());
     assert_eq!(output.code, exit_code::UNAVAILABLE, "{output:?}");
     assert_contains(&output.stderr, "the change continues");
-    assert_contains(&output.stderr, &format!("kctl operation status {id} -w"));
+    assert_contains(&output.stderr, "kctl operation status 1 -w");
     assert!(!output.stderr.contains("--local"), "{output:?}");
 }

@@ -57,7 +57,7 @@ fn a_node_that_keeps_its_plugins_serves_and_restarts_without_kctl() {
     let stdout = cluster
         .install(&plugins::working(cluster.temp(), "used", "2.0.0"))
         .ok();
-    assert!(stdout.contains("on 1/1 node "), "{stdout}");
+    assert!(stdout.contains("on 1 node "), "{stdout}");
 
     // The machine may still run the boot gate, `sync --once`, before Kong starts. That command
     // must neither wait for the cluster nor change kong.conf.
@@ -118,7 +118,7 @@ fn a_decommission_that_waits_is_cancelled_or_keeps_the_plugins_instead() {
         &cluster
             .install(&plugins::working(cluster.temp(), "used", "2.0.0"))
             .ok(),
-        "on 2/2 nodes",
+        "on 2 nodes",
     );
 
     start_blocked_decommission();

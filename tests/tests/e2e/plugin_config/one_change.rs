@@ -12,10 +12,7 @@ use serde_json::json;
 fn start_pipeline(cluster: &Cluster) -> Pipeline<'_> {
     let pipeline = Pipeline(cluster);
     pipeline.commit(1);
-    assert_contains(
-        &pipeline.apply(&[]).ok(),
-        "✔ Change 1 is complete.   undo: kctl undo 1",
-    );
+    assert_contains(&pipeline.apply(&[]).ok(), "undo: kctl undo 1");
     pipeline.commit(2);
     pipeline
 }

@@ -189,6 +189,6 @@ fn a_plugin_on_luas_default_path_is_adopted_and_a_skipped_one_is_named() {
     let reloads = cluster.sighup_count(&node);
     let output = cluster.kctl(&["node", "adopt", "kong-1", "--yes"]);
     assert_contains(&output.stderr, "cannot read or pack the files of odd");
-    assert_contains(&output.ok(), "kctl manages handmade 1.0.0");
+    assert_contains(&output.ok(), "Adopted handmade 1.0.0");
     assert_eq!(cluster.sighup_count(&node), reloads);
 }

@@ -60,7 +60,7 @@ fn a_batch_reloads_each_node_once() {
         assert!(
             output
                 .stdout
-                .contains(&format!("✔ {name} 1.0.0 is loaded on 3/3 nodes")),
+                .contains("✔ Installed alpha 1.0.0, beta 1.0.0 on 3 nodes"),
             "{output:?}"
         );
         assert_eq!(
@@ -182,12 +182,7 @@ fn one_rejected_plugin_rejects_the_whole_batch() {
     let output = install(&cluster, &["beta", "alpha"], &["--detach"]);
     assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
     assert!(output.stderr.contains("PLUGIN_BUSY"), "{output:?}");
-    assert!(
-        output
-            .stderr
-            .contains(&format!("alpha: operation {first_id}")),
-        "{output:?}"
-    );
+    assert!(output.stderr.contains("alpha: change 1"), "{output:?}");
     assert!(!output.stderr.contains("beta: "), "{output:?}");
     assert_eq!(
         operations(&cluster).len(),
@@ -279,10 +274,7 @@ fn interventions_apply_to_the_whole_batch() {
     for _again in 0..2 {
         let output = cluster.kctl(&[&["operation", "promote", batch][..], &request_id].concat());
         assert_eq!(output.code, 0, "{output:?}");
-        assert!(
-            output.stdout.matches("Succeeded").count() >= 2,
-            "{output:?}"
-        );
+        assert!(output.stdout.matches(" 1.0.0").count() == 2, "{output:?}");
     }
 
     for name in ["alpha", "beta"] {

@@ -540,7 +540,7 @@ fn an_install_with_lint_errors_changes_nothing() {
     let output = cluster.install_without_lint(&broken);
     assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
     let good = plugins::working(root, "probe", "1.0.0");
-    let output = cluster.install(&good);
+    let output = cluster.install_with(&good, &["-v"]);
     assert_eq!(output.code, 0, "{output:?}");
 
     let digest = load(&good, &LoadOptions::default(), &NoEvaluator)
@@ -550,7 +550,7 @@ fn an_install_with_lint_errors_changes_nothing() {
     for line in [
         "✔ packed     probe 1.0.0   2 files",
         &digest,
-        "✔ lint       0 errors, 1 warning (PRIORITY 801",
+        "▲ lint: PRIORITY 801",
     ] {
         assert!(output.stderr.contains(line), "{line}: {output:?}");
     }

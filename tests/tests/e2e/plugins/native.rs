@@ -90,5 +90,5 @@ fn an_upgrade_keeps_allow_native_only_for_the_plugin_that_had_it() {
         TestRock::plugin(name, "1.1.0-1", &["fast"], None).publish(&server);
     }
     kctl("plugin upgrade quick plain").fails_with("plain has a compiled library");
-    assert_contains(&kctl("plugin upgrade quick").ok(), "quick 1.1.0");
+    assert_contains(&kctl("plugin upgrade quick").ok(), "quick 1.0.0 → 1.1.0");
 }

@@ -202,10 +202,7 @@ fn a_promotion_installs_the_settled_release_under_the_rules_of_the_target() {
         )
     };
     promote_as_operator_of("default").fails_with("GROUP_NOT_ALLOWED");
-    assert_contains(
-        &promote_as_operator_of("prod").ok(),
-        "x 2.0.0 is loaded on 1/1",
-    );
+    assert_contains(&promote_as_operator_of("prod").ok(), "→ 2.0.0 on 1 node");
     assert_eq!(digest("prod"), digest("default"));
 
     // A promotion to an older version needs consent.

@@ -370,7 +370,7 @@ fn a_disabled_plugin_can_be_enabled_again() {
     // Disabling deletes the entity and unlists the plugin, but keeps its files.
     let output = cluster.kctl(&["plugin", "disable", "golden", "--all-nodes", "--yes"]);
     assert_eq!(output.code, 0, "{output:?}");
-    assert!(output.stdout.contains("disable is done"), "{output:?}");
+    assert!(output.stdout.contains("Paused after disable"), "{output:?}");
     assert_eq!(count_entities(&cluster, "golden"), 0);
     for node in cluster.nodes() {
         assert!(

@@ -231,10 +231,7 @@ fn undoing_a_removal_restores_the_plugin_and_its_entities() {
     let before = configure(&cluster, "golden");
     let output = cluster.remove("golden");
     assert_eq!(output.code, 0, "{output:?}");
-    assert!(
-        output.stdout.contains("undo: kctl plugin undo golden"),
-        "{output:?}"
-    );
+    assert!(output.stdout.contains("undo: kctl undo 2"), "{output:?}");
     assert_eq!(entities(&cluster, "golden"), Vec::<Value>::new());
 
     // The history shows that the removal saved three entities.

@@ -128,7 +128,7 @@ fn install_upgrade_rollback_and_removal_keep_the_same_kong_master() {
         "3.0.0",
         THROWS,
     ));
-    assert!(output.stderr.contains("pod failed"), "{output:?}");
+    assert!(output.stderr.contains("✖ pod: "), "{output:?}");
 
     output.fails_with("PLUGIN_THROWS");
     wait_for_version(&pod, "2.0.0");

@@ -153,7 +153,7 @@ fn a_machine_deregisters_and_returns_with_the_current_plugins() {
     assert_eq!(cluster.kctl(&["audit", "-o", "jsonl"]).ok(), audit);
 
     cluster.remove("old").ok();
-    assert_contains(&install(&cluster, "new").ok(), "1/1 node ");
+    assert_contains(&install(&cluster, "new").ok(), "on 1 node ");
 
     // The machine has used up its join token, so it joins again with its certificate.
     let (_agent, plugins) = machine.boot();
@@ -226,8 +226,12 @@ fn a_silent_machine_is_named_then_forgotten_and_catches_up_when_it_is_back() {
 
     freeze(&agent.pid());
     let output = install(&cluster, "probe");
-    assert!(output.stdout.contains("loaded on 1/2 nodes"), "{output:?}");
-    assert!(!output.stdout.contains("Safe to attach"), "{output:?}");
+    assert!(
+        output
+            .stdout
+            .contains("▲ Installed probe 1.0.0 on 1/2 nodes"),
+        "{output:?}"
+    );
     output.fails_with("excused auto-1: silent since");
     wait_until_forgotten(&cluster, "auto-1");
 

@@ -202,7 +202,7 @@ fn the_printed_commands_lead_from_empty_machines_to_a_running_plugin() {
 fn assert_new_plugin_reaches_nodes(member: Machine<'_>, nodes: [Machine<'_>; 3]) {
     let output = member.sh("cd; kctl plugin new stamp; kctl plugin install ./stamp --all-nodes");
     assert!(
-        format!("{}{}", output.stdout, output.stderr).contains("is loaded on 3/3 nodes"),
+        format!("{}{}", output.stdout, output.stderr).contains("on 3 nodes"),
         "{output:?}"
     );
 

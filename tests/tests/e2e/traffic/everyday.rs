@@ -67,7 +67,7 @@ fn the_rehearsal_keeps_accepted_wrong_keys_and_errors_from_every_node() {
         let source = write_release(cluster.temp(), version, code);
         let output = cluster.install_with(&source, &[]);
         assert_rolled_back(&output, &["REHEARSAL_FAILED"]);
-        let trial = format!("kctl plugin try {} ", source.display());
+        let trial = format!("kctl plugin try {}", source.display());
         assert!(output.stderr.contains(&trial), "{output:?}");
     }
     assert_eq!(reload_counts(cluster), before);

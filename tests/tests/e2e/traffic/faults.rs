@@ -172,8 +172,8 @@ fn with_full_log_disks_a_rollout_pauses_unless_a_probe_passes() {
     cluster.wait_for_reason(&id, "TRAFFIC_UNSEEN");
     let resumed = cluster.kctl(&["operation", "resume", &id]);
     assert_eq!(resumed.code, exit_code::SUCCESS, "{resumed:?}");
-    assert_contains(&resumed.stderr, "cannot read the error log");
-    assert!(!resumed.stderr.contains("no Lua errors"), "{resumed:?}");
+    assert_contains(&resumed.stdout, "cannot read the error log");
+    assert!(!resumed.stdout.contains(" errors\n"), "{resumed:?}");
 
     let probed = install(cluster, "4.0.0", "", &["--probe", "GET /r"]).ok();
     assert_contains(&probed, "2 probes passed");

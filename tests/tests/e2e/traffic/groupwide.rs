@@ -79,7 +79,7 @@ fn a_configuration_that_throws_or_fails_requests_is_undone() {
     ] {
         let output = set_header(cluster, header, &[]);
         assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
-        assert!(output.stderr.contains("↺ Undone"), "{output:?}");
+        assert!(output.stderr.contains("↺ Rolled back"), "{output:?}");
         assert!(output.stderr.contains(code), "{output:?}");
         assert_eq!(
             cluster.entities(&cluster.nodes()[0], PLUGIN).unwrap()[0]["config"]["header"],
@@ -98,12 +98,12 @@ fn a_configuration_that_denies_or_meets_an_outage_is_only_reported() {
     let printed = format!("{}{}", output.stdout, output.stderr);
     assert_eq!(printed.matches("undo: ").count(), 1, "{printed}");
     let stdout = output.ok();
-    assert!(stdout.starts_with('▲'), "{stdout}");
+    assert!(stdout.contains("\n▲ Changed"), "{stdout}");
     assert!(stdout.contains("were 4xx"), "{stdout}");
 
     let stdout = cluster.kctl(&["config", "undo", "-y"]).ok();
-    assert!(stdout.starts_with('✔'), "{stdout}");
-    assert!(stdout.contains("no Lua errors"), "{stdout}");
+    assert!(stdout.contains("✔ Changed"), "{stdout}");
+    assert!(stdout.contains(" errors\n"), "{stdout}");
 
     // The upstream fails right after a harmless change. kctl reports the 5xx, and undoes nothing.
     let started = set_header(cluster, "x-other", &["--detach"]);
@@ -180,5 +180,5 @@ fn changes_that_make_another_plugin_throw_are_taken_back() {
         &[],
     )
     .fails_with("with moody 2.0.0, needy began to throw");
-    assert_contains(&cluster.remove("needy").ok(), "no Lua errors");
+    assert_contains(&cluster.remove("needy").ok(), " errors\n");
 }

@@ -138,7 +138,7 @@ fn only_new_errors_of_the_plugin_itself_count() {
         pcall(function() error('caught') end))) end";
     let output = install(&cluster, "1.1.0", logs_caught_error, &["--bake", "1s"]);
     assert_eq!(output.code, 0, "{output:?}");
-    assert!(output.stdout.contains("no Lua errors; "), "{output:?}");
+    assert!(output.stdout.contains("no Lua errors"), "{output:?}");
     assert!(output.stdout.contains("no bake"), "{output:?}");
 
     // An error that the former release had too does not count, even if it is now on another line.
@@ -235,7 +235,7 @@ fn probes_check_a_quiet_route() {
     let output = install(&cluster, "1.1.0", guard, &probe);
     assert_eq!(output.code, 0, "{output:?}");
     assert!(
-        ["no traffic seen; ", "; 2 probes passed"]
+        ["no client's request ran", "2 probes passed"]
             .iter()
             .all(|words| output.stdout.contains(words)),
         "{output:?}"

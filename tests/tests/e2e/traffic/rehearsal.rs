@@ -76,7 +76,7 @@ fn a_release_that_opens_throws_or_denies_a_probe_reaches_no_node() {
     assert_eq!(reload_counts(&gateway.cluster), reloads);
 
     let accepted = gateway.install("2.0.0", opens, &["--accept", "open"]).ok();
-    assert_contains(&accepted, "Rehearsed 3 of 3 configurations");
+    assert_contains(&accepted, "but the rehearsal warns of 1 opening");
     gateway.assert_nothing_left_the_rehearsal();
 }
 

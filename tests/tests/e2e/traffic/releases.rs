@@ -31,7 +31,7 @@ pub(super) fn assert_rolled_back(output: &KctlOutput, expected_parts: &[&str]) {
     let summary = output
         .stderr
         .lines()
-        .find(|line| line.starts_with(['↺', '✖']))
+        .find(|line| line.starts_with('↺'))
         .unwrap_or_default();
     assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
     assert!(summary.contains("Rolled back"), "{output:?}");
@@ -139,7 +139,7 @@ fn a_pod_is_judged_by_the_access_log_on_its_standard_output() {
 
     assert_rolled_back(
         &install(cluster, "2.0.0", &access_phase(DENIES), &[]),
-        &["pod failed", "REJECTIONS_ROSE"],
+        &["✖ pod: ", "REJECTIONS_ROSE"],
     );
 }
 

@@ -96,7 +96,7 @@ fn an_undo_aborts_a_paused_canary_once_it_does_harm() {
     cluster.wait_for_reason(PLUGIN, "CANARY_PAUSED");
 
     // Without evidence of harm, the undo only suggests the abort.
-    undo(cluster).fails_with("kctl operation abort");
+    undo(cluster).fails_with("to take it back: kctl undo 3");
 
     let _clients = send_traffic_until_errors(cluster);
     undo(cluster).ok();

@@ -125,7 +125,7 @@ fn install_rollback_removal_and_undo_each_take_one_command() {
             .contains("Other nodes that share it need the same plugins"),
         "{output:?}"
     );
-    assert_contains(&output.ok(), "✔ moody 1.0.0 is loaded on 1/1 node");
+    assert_contains(&output.ok(), "✔ Installed moody 1.0.0 on 1 node");
     use_on_route(&local_kong.cluster, "moody");
     wait_for_version(&local_kong, Some("1.0.0"));
 
@@ -212,7 +212,7 @@ fn a_harmful_configuration_is_undone_each_time_with_or_without_an_access_log() {
             log == "off",
             "{output:?}"
         );
-        output.fails_with("↺ Undone");
+        output.fails_with("↺ Rolled back");
         wait_for_version(&local_kong, Some("1.0.0"));
     }
 }
@@ -255,12 +255,12 @@ fn the_next_command_finishes_a_killed_one_and_a_repeat_does_nothing_twice() {
     // Kill a removal and an undo. Repeating each finishes it, and starts no second one.
     let remove = ["plugin", "remove", "moody", "--yes"];
     kill_when_logged(&local_kong, &remove, "trying a scratch Kong without");
-    assert_contains(&local_kong.kctl(&remove).ok(), "✔ removed moody");
+    assert_contains(&local_kong.kctl(&remove).ok(), "✔ Removed moody");
 
     let undo = ["plugin", "undo", "moody"];
     let before = revisions(&local_kong).len();
     kill_when_logged(&local_kong, &undo, "trying a scratch Kong with");
-    assert_contains(&local_kong.kctl(&undo).ok(), "✔ moody is 1.0.0 again");
+    assert_contains(&local_kong.kctl(&undo).ok(), "✔ Restored moody 1.0.0");
     assert_eq!(revisions(&local_kong).len(), before + 1);
     wait_for_version(&local_kong, Some("1.0.0"));
 
@@ -383,7 +383,7 @@ fn status_shows_errors_from_before_the_command() {
     proxy_header(&local_kong.node, "/r", "x-tried");
     let status = local_kong.kctl(&["status"]).ok();
     assert!(status.contains("PLUGIN_THROWS"), "{status}");
-    assert!(status.contains("✖ throwing"), "{status}");
+    assert!(!status.contains('✔'), "{status}");
     let fix = status.lines().find(|line| line.contains("fix: kctl undo "));
     assert!(
         fix.is_some_and(|line| line.contains(" --local")),

@@ -207,7 +207,9 @@ fn add_whole_nodes(
         return match errors {
             Some(errors) => summary.add_warnings([format!("{no_traffic}, {errors}")]),
             // Without traffic, "no Lua errors" would claim a check that did not happen.
-            None => summary.add_gaps([no_traffic.to_owned()]),
+            None if summary.notes.gaps.is_empty() => summary.add_gaps([no_traffic.to_owned()]),
+            // The gap about the routes has said enough.
+            None => summary.clauses.push(no_traffic.to_owned()),
         };
     }
 

@@ -4,13 +4,13 @@
 //! pause for a person's approval. The button `promote` ends both.
 
 use kctl_shared::codes::Code;
-use kctl_shared::operation::{NodeResult, OperationKind, Phase};
+use kctl_shared::operation::{NodeResult, Phase};
 use kctl_shared::proto::v1::OperationView;
 
 use super::current_step;
 use crate::http::page::PageRequest;
+use crate::http::page::history::undo_button;
 use crate::http::page::link::{self, Buttons};
-use crate::http::page::plugin::can_undo;
 
 /// The buttons that make sense now, the likeliest first.
 pub(super) fn choose_buttons(operation: &OperationView, request: &PageRequest) -> Buttons {
@@ -21,7 +21,11 @@ pub(super) fn choose_buttons(operation: &OperationView, request: &PageRequest) -
         }
         Some(Phase::Pending | Phase::Progressing) => &["pause", "abort"],
         Some(Phase::Succeeded) => {
-            return Buttons(undo_button(operation, request).into_iter().collect());
+            let changes = request.reads().changes(&operation.group);
+            let own = changes.iter().find(|change| change.id == operation.change);
+            return own
+                .map(|change| undo_button(change, request))
+                .unwrap_or_default();
         }
         _ => &[],
     };
@@ -64,31 +68,4 @@ fn has_failed_node(operation: &OperationView) -> bool {
     step.nodes
         .iter()
         .any(|node| node.status == NodeResult::Failed)
-}
-
-/// The button that takes back an operation, while it is the plugin's last change.
-fn undo_button(operation: &OperationView, request: &PageRequest) -> Option<(&'static str, String)> {
-    let plugin = operation.plugins.first()?;
-    let history = request.reads().history(Some(&operation.group), plugin);
-    let (newest, earlier) = history.split_last()?;
-    if newest.operation != operation.id {
-        return None;
-    }
-
-    let was_installed_before = earlier
-        .last()
-        .is_some_and(|former| former.what != OperationKind::Remove);
-    let verb = if can_undo(&history) {
-        "undo"
-    } else if operation.kind == OperationKind::Remove || was_installed_before {
-        // The release to return to was pruned.
-        return None;
-    } else {
-        // There is no release to return to.
-        "remove"
-    };
-    Some((
-        verb,
-        link::plugin_subpage(plugin, &operation.group, verb, &[]),
-    ))
 }

@@ -86,6 +86,10 @@ impl<'a> Results<'a> {
 
     /// Shows a plan or a comparison. Fails if it has problems.
     pub fn show(&mut self, report: DiffOutput) -> Outcome {
+        // A step without differences is no result of the change.
+        if self.layout == Layout::OneReport && report.is_one_step && report.problems.is_empty() {
+            return Ok(());
+        }
         if self.layout != Layout::OneDocument {
             return report.print(self.ctx);
         }

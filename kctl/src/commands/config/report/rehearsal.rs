@@ -6,7 +6,7 @@
 use kctl_shared::codes::Code;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::ConfigComparison;
-use kctl_shared::rehearsal_text::list_upgrade_findings;
+use kctl_shared::rehearsal_text::{describe_outcome, list_findings};
 use kctl_shared::rehearsal_text::{describe_rehearsed_change, describe_warnings};
 use kctl_shared::report::{Detail, Line, Mark};
 
@@ -54,7 +54,12 @@ impl DiffOutput {
         let mut shown = Vec::new();
         if let Some(upgrades) = &self.rehearsals {
             for (plugin, result) in upgrades.plugins.iter().zip(&upgrades.results) {
-                for mut line in list_upgrade_findings(result, Detail::Brief) {
+                let outcome = (result.rehearsed > 0)
+                    .then(|| Line::new(Mark::Remark, describe_outcome(result)));
+                for mut line in list_findings(result, Detail::Full)
+                    .into_iter()
+                    .chain(outcome)
+                {
                     // Until the values are written, the new code runs with today's.
                     let is_passing = self.rehearsal.is_some() && line.mark != Mark::Gap;
                     let when = if is_passing {

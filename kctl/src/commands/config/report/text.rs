@@ -38,7 +38,7 @@ impl DiffOutput {
             };
         }
         let mut report = Report::from(self.list_changes());
-        report.lines.extend(self.list_findings(detail()));
+        report.lines.extend(self.list_findings(Detail::Full));
         if self.is_refused() {
             // The message of the problem would repeat the first finding.
             let message = "the lines with ✖ stop the change, so nothing was written";

@@ -24,7 +24,7 @@ use crate::command_context::CommandContext;
 use crate::commands::plugin::change::group_name;
 use crate::commands::plugin::{catalogue, sign, source};
 use crate::fail::{CliError, Outcome};
-use crate::output::{detail, is_many, plain_note, prefix_lines, print_to_stderr, show_detail};
+use crate::output::{detail, plain_note, prefix_lines, print_to_stderr};
 use crate::progress::show_news;
 use crate::query::{group_kongs, group_nodes, group_plugins};
 
@@ -58,9 +58,6 @@ pub(crate) async fn prepare(
     plugins: Vec<ResolvedPlugin>,
     options: &InstallOptions,
 ) -> Outcome<Vec<Candidate>> {
-    // Among many plugins, those with nothing special to report share one line.
-    let has_many_plugins = is_many(plugins.len());
-    let mut names_for_shared_line = Vec::new();
     let mut candidates = Vec::new();
     for ResolvedPlugin { source, loaded, .. } in plugins {
         let mut loaded =
@@ -76,12 +73,7 @@ pub(crate) async fn prepare(
         }
         let package = &loaded.package;
 
-        if has_many_plugins && describe_special_contents(package).is_empty() {
-            names_for_shared_line.push(format!("{} {}", package.plugin, package.version));
-        } else {
-            print_special_contents("packed", package);
-        }
-
+        print_special_contents("packed", package);
         // A signature of the sources does not cover kept options, so the error mentions them.
         let signature = sign::find_signature(options.signature.as_deref(), &source, package)
             .map_err(|error| {
@@ -91,12 +83,6 @@ pub(crate) async fn prepare(
         instances::avoid_version_conflict(ctx, &source, &mut loaded.package).await?;
         record_source(&source, &loaded.package);
         candidates.push(Candidate { loaded, signature });
-    }
-    if !names_for_shared_line.is_empty() {
-        show_detail(&format!(
-            "✔ packed     {}",
-            join_names(&names_for_shared_line)
-        ));
     }
     Ok(candidates)
 }

@@ -89,7 +89,10 @@ async fn all_nodes_are_shown_by_every_member_and_one_that_joins() {
             .args(["--server", &servers[0], "status"])
             .output();
         let status = KctlOutput::from(status.unwrap()).stdout;
-        assert!(status.contains(&format!("{count} nodes: ")), "{status}");
+        assert!(
+            status.contains(&format!("{count}/{count} nodes")),
+            "{status}"
+        );
         assert!(status.lines().count() < 100, "{status}");
         for http in members.http_urls() {
             until(&format!("{http} to know all nodes"), || {

@@ -67,7 +67,14 @@ fn a_cluster_shows_every_version_and_leaves_the_store_of_a_later_build_unchanged
     assert_eq!(status["nodes"][0]["agent_version"], version);
 
     // Three members and one agent.
-    assert_eq!(cluster.kctl(&["status"]).ok().matches(version).count(), 4);
+    assert_eq!(
+        cluster
+            .kctl(&["status", "-v"])
+            .ok()
+            .matches(version)
+            .count(),
+        4
+    );
 
     // With the mark of a later build, the member refuses to start and changes no file.
     let data = cluster.dir.join("members/1/data");

@@ -48,7 +48,7 @@ fn a_plugin_is_installed_by_name_and_kept_current() {
     // A dry run writes no lock. The install shows the checksums before it uploads anything.
     kctl(&cluster, &format!("{install} --lock my.lock --dry-run")).ok();
     assert!(!cluster.temp().join("my.lock").exists());
-    let first = kctl(&cluster, &format!("{install} --lock my.lock"));
+    let first = kctl(&cluster, &format!("{install} --lock my.lock -v"));
     assert_eq!(first.code, 0, "{first:?}");
     assert!(
         first.stderr.find("SHA-256").unwrap() < first.stderr.find("uploaded").unwrap(),

@@ -72,7 +72,7 @@ fn new_pods_serve_from_the_fallback_and_catch_up() {
         &cluster,
         "current: started from the fallback with moody 2.0.0, because no member answered\n",
     );
-    wait_for_status(&cluster, "✔ Nothing needs attention.");
+    wait_for_status(&cluster, "✔ Nothing needs attention");
     assert!(!current_container.read_log().contains("(SIGHUP) received"));
 
     // With a member, the fallback leaves no trace.

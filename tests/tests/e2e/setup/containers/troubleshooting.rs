@@ -106,8 +106,8 @@ fn pods_that_ended_without_deregistering_do_not_make_an_install_partial() {
     // One pod is killed.
     drop(killed_container);
     let stdout = install("first");
-    assert!(stdout.contains("2/2 nodes"), "{stdout}");
-    assert!(stdout.contains("Not checked: killed"), "{stdout}");
+    assert!(stdout.contains("on 2 nodes"), "{stdout}");
+    assert!(stdout.contains("not checked: killed"), "{stdout}");
 
     // The other stops cleanly, but while no member can hear it.
     stop(&cluster.members()[0]["pid"]);
@@ -117,8 +117,8 @@ fn pods_that_ended_without_deregistering_do_not_make_an_install_partial() {
         (cluster.kctl(&["status"]).code == 0).then_some(())
     });
     let stdout = install("second");
-    assert!(stdout.contains("1/1 node "), "{stdout}");
-    assert!(stdout.contains("Not checked: deleted, killed"), "{stdout}");
+    assert!(stdout.contains("on 1 node "), "{stdout}");
+    assert!(stdout.contains("not checked: deleted, killed"), "{stdout}");
 
     // Both pods share one notice, which asks for no action.
     let items = problems(&cluster);

@@ -83,7 +83,7 @@ fn a_value_that_makes_a_plugin_throw_is_written_only_if_accepted() {
         &["provider=part[ners", "-y", "--accept=rehearsal"],
     )
     .ok();
-    assert_contains(&text, "1 updated, but the rehearsal warns of 1 error");
+    assert_contains(&text, ", but the rehearsal warns of 1 error");
     assert_eq!(read_value(&gateway, "provider"), "part[ners");
     gateway.assert_nothing_left_the_rehearsal();
 }
@@ -122,12 +122,12 @@ fn new_code_that_throws_with_new_values_changes_nothing_and_keeps_its_version() 
 
     let file = write_commit(&gateway, NO_EDIT, json!({"key": "opensesame"}));
     let plan = cluster.kctl(&["diff", &file, "--rehearse"]).ok();
-    let (upgrade, outcome) = plan.split_once("After the whole change:").expect(&plan);
+    let (upgrade, outcome) = plan.split_once("  ▲").expect(&plan);
     assert_contains(
         upgrade,
         "no differences in what was tested; no line of code changed",
     );
-    assert_contains(outcome, DENIAL);
+    assert_contains(&format!("▲{outcome}"), DENIAL);
     cluster.kctl(&["apply", &file, "-y"]).ok();
 }
 

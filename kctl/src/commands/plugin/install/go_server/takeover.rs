@@ -8,9 +8,10 @@ use kctl_package::go::{Dump, ServerOptions};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{FoundServerView, NodeView};
+use kctl_shared::report::{Line, Mark, merge_lines};
 
 use super::join_args;
-use crate::output::{merge_facts, plain_note};
+use crate::output::plain_note;
 
 /// The servers of a plugin that were set up by hand.
 pub(super) struct Takeover<'a> {
@@ -141,11 +142,11 @@ impl<'a> Takeover<'a> {
                 server
                     .warnings
                     .iter()
-                    .map(|warning| (warning.clone(), (*node).to_owned())),
+                    .map(|warning| (Line::new(Mark::Warning, warning), (*node).to_owned())),
             );
         }
-        for warning in merge_facts(warnings, self.servers.len()) {
-            plain_note!("▲ {warning}");
+        for warning in merge_lines(warnings, self.servers.len()) {
+            plain_note!("{warning}");
         }
     }
 }

@@ -58,7 +58,7 @@ fn a_person_and_a_node_that_reach_only_a_follower_can_do_everything() {
     let kctl = |args: &[&str]| net.kctl(&[&["--context", "remote"], args].concat());
     let source = plugins::working(net.dir.path(), "remote", "1.0.0");
     let stdout = kctl(&["plugin", "install", source.to_str().unwrap(), "--all-nodes"]).ok();
-    assert!(stdout.contains("on 3/3 nodes"), "{stdout}");
+    assert!(stdout.contains("on 3 nodes"), "{stdout}");
 
     let removal = kctl(&[
         "plugin",

@@ -16,7 +16,7 @@ run_kctl() {
     case "$1 ${2-}" in
     "plugin install" | "plugin upgrade" | "plugin remove" | "plugin disable" | "config set" | "config delete" | "node adopt" | \
         "operation promote" | "apply "* | "undo "*)
-        command kctl "$@" 2>&1 | sed -e '/^… /d' -e '/traffic: too few requests to compare/d'
+        command kctl "$@" 2>&1 | sed -e '/^… /d' -e '/traffic: too few requests to tell from chance/d'
         ;;
     "history " | "status "*) command kctl "$@" | sed -E 's/ ([0-9]+)m / \1s /' ;;
     *) command kctl "$@" ;;

@@ -67,7 +67,8 @@ fn list_remarks(view: &OperationView, note: &str) -> Vec<Line> {
     let mut lines = Vec::new();
     // The question before a removal has named them.
     if view.configurations > 0 && !(is_removal && confirmation::has_asked()) {
-        let configs = plural::count(view.configurations, "configuration");
+        let count = (view.configurations as usize).saturating_sub(view.refused.len());
+        let configs = plural::count(count, "configuration");
         let mark = if is_removal { Mark::Remove } else { Mark::Add };
         lines.push(Line::new(
             mark,

@@ -456,7 +456,7 @@ fn buttons_follow_the_role_and_work_without_javascript() {
     browser.click("change 1");
     reload_until("/history/1", "[data-key=missing]", "kong-3");
     browser.click("undo");
-    confirm(&browser, "Removing will", "");
+    confirm(&browser, "- shown 1.0.0", "");
     assert_eq!(browser.text("h1"), "Change 2: undo of 1");
 }
 
@@ -491,14 +491,15 @@ fn the_button_on_the_first_page_ends_the_errors_of_a_release() {
     let clients = Clients::start(&cluster.nodes());
 
     browser.wait_for_text("#attention .subject", "late change 2");
-    browser.wait_for_text("#plugins", "✖ throwing");
-    browser.wait_for_text("#changes", "Change 2: install ✖ suspected");
+    browser.wait_for_text(".tiles", "✖ 1 throwing");
+    browser.wait_for_text("#changes", "Change 2 ✖ suspected");
     assert!(browser.text("#changes").contains(MARKUP));
     browser.check_layout("incident");
 
-    // The first button is the problem's, and not that of the newest change.
+    // One cause has one card, and the only button.
+    assert_eq!(browser.text("main .button"), "undo");
     browser.click("undo");
-    browser.wait_for_text(".change-steps", "downgrade late 1.0.0 from 1.1.0");
+    browser.wait_for_text(".report", "late 1.1.0 → 1.0.0");
     assert!(browser.text(".plan").contains(MARKUP));
     browser.check_layout("undo-change");
     browser.click("undo");

@@ -84,7 +84,7 @@ fn a_batch_reloads_each_node_once() {
     let output = install(&cluster, &["alpha", "beta"], &[]);
     assert_eq!(output.code, 0, "{output:?}");
     assert!(
-        output.stdout.contains("alpha is already installed"),
+        output.stdout.contains("nothing to do for alpha, beta"),
         "{output:?}"
     );
 
@@ -92,7 +92,7 @@ fn a_batch_reloads_each_node_once() {
     let output = cluster.kctl(&["plugin", "remove", "alpha", "beta", "--all-nodes", "--yes"]);
     assert_eq!(output.code, 0, "{output:?}");
     assert!(
-        output.stdout.contains("✔ removed 2 plugins: alpha, beta."),
+        output.stdout.contains("✔ Removed alpha, beta from 3 nodes"),
         "{output:?}"
     );
     for name in ["alpha", "beta"] {

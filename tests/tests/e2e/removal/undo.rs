@@ -135,9 +135,7 @@ fn aborting_a_removal_restores_the_plugin_and_its_entities() {
     let output = abort(&cluster, &id);
     assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
     assert!(
-        output
-            .stderr
-            .contains("3 of 3 configurations are there again"),
+        output.stderr.contains("+ 3 configurations of golden"),
         "{output:?}"
     );
 
@@ -277,9 +275,7 @@ fn undoing_a_removal_restores_the_plugin_and_its_entities() {
         ]);
         assert_eq!(output.code, 0, "{output:?}");
         assert!(
-            output
-                .stdout
-                .contains("3 of 3 configurations are there again"),
+            output.stdout.contains("+ 3 configurations of golden"),
             "{output:?}"
         );
     }

@@ -143,7 +143,7 @@ fn install_rollback_removal_and_undo_each_take_one_command() {
         ));
         assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
         assert!(
-            output.stderr.contains("kctl operation status --local "),
+            output.stderr.contains("kctl history --local "),
             "{output:?}"
         );
         output.fails_with(error_code);
@@ -155,17 +155,14 @@ fn install_rollback_removal_and_undo_each_take_one_command() {
     let stdout = local_kong
         .kctl(&["plugin", "remove", "moody", "--yes"])
         .ok();
-    assert!(
-        stdout.contains("undo: kctl plugin undo moody --local\n"),
-        "{stdout}"
-    );
+    assert!(stdout.contains("undo: kctl undo --local 4\n"), "{stdout}");
     assert_eq!(fs::read_to_string(&local_kong.node.conf).unwrap(), conf);
     assert_eq!(local_kong.json(&["plugin", "list"]), serde_json::json!([]));
 
     local_kong.kctl(&["plugin", "undo", "moody"]).ok();
     wait_for_version(&local_kong, Some("1.0.0"));
     let status = local_kong.kctl(&["status"]).ok();
-    assert!(status.contains("✔ moody 1.0.0"), "{status}");
+    assert!(status.contains("1/1 node\n  moody 1.0.0"), "{status}");
     assert!(!status.contains("MEMBER"), "{status}");
 }
 
@@ -267,7 +264,7 @@ fn the_next_command_finishes_a_killed_one_and_a_repeat_does_nothing_twice() {
     // The same for the undo of a whole change, which removes the plugin again.
     let undo = ["undo", "--yes"];
     kill_when_logged(&local_kong, &undo, "trying a scratch Kong without");
-    assert_contains(&local_kong.kctl(&undo).ok(), "moody 1.0.0 removed");
+    assert_contains(&local_kong.kctl(&undo).ok(), "✔ Undid change 4");
     assert_eq!(revisions(&local_kong).len(), before + 2);
 }
 

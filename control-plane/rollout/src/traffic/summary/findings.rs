@@ -4,10 +4,12 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use kctl_shared::routes::RouteCounts;
+use kctl_shared::statistics::Share;
 
 use super::TrafficSummary;
 use crate::traffic::judged_node::JudgedNode;
 use crate::traffic::verdict::finding::{Certainty, Finding, Harm};
+use crate::traffic::verdict::routes::DRASTIC;
 
 /// Which of the nodes' requests can have run the change.
 #[derive(Clone, Copy)]
@@ -69,28 +71,20 @@ fn is_worth_reporting(finding: &Finding, exposure: Exposure) -> bool {
 }
 
 impl ReportedFinding<'_> {
-    /// Figures that may well be chance, or that have another cause, stay out of the notes.
-    pub fn add_to(&self, summary: &mut TrafficSummary) {
-        let Finding {
-            certainty, harm, ..
-        } = self.finding;
-        let is_failure = matches!(harm, Harm::Crashes | Harm::Throws | Harm::ServerErrors);
+    /// The notes leave out what has another cause, and a few more 4xx, which wrong keys give by chance.
+    pub fn add_to(&self, summary: &mut TrafficSummary, exposure: Exposure) {
+        let is_minor = match (self.finding.harm, exposure) {
+            (Harm::Rejections, Exposure::Routes(counts)) => {
+                Share::new(counts.client_errors.into(), counts.answers()).ratio() < DRASTIC
+            }
+            _ => false,
+        };
         summary.has_doubtful_answers = true;
-        if self.finding.is_clear() || (self.finding.is_suspected() && is_failure) {
-            return summary.add_warnings([self.describe()]);
+        if self.finding.is_clear() || (self.finding.is_suspected() && !is_minor) {
+            summary.add_warnings([self.describe()]);
+        } else {
+            summary.clauses.push(self.describe());
         }
-        if *certainty == Certainty::Suspected {
-            let subject = if *harm == Harm::Slowness {
-                "times"
-            } else {
-                "statuses"
-            };
-            summary
-                .notes
-                .gaps
-                .push(format!("too few requests to compare the {subject}"));
-        }
-        summary.clauses.push(self.describe());
     }
 
     /// The verdict comes first, so that chance is not read as harm.

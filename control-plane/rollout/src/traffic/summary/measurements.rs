@@ -29,7 +29,7 @@ pub(super) fn add_measurements(
     chart::add_steps(&mut summary.notes, nodes);
     let findings = select_findings(nodes, exposure);
     for finding in &findings {
-        finding.add_to(summary);
+        finding.add_to(summary, exposure);
     }
     let reports_server_errors = findings
         .iter()

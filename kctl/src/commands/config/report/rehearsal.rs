@@ -6,7 +6,7 @@
 use kctl_shared::codes::Code;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::ConfigComparison;
-use kctl_shared::rehearsal_text::{describe_outcome, list_findings};
+use kctl_shared::rehearsal_text::list_upgrade_findings;
 use kctl_shared::rehearsal_text::{describe_rehearsed_change, describe_warnings};
 use kctl_shared::report::{Detail, Line, Mark};
 
@@ -54,12 +54,7 @@ impl DiffOutput {
         let mut shown = Vec::new();
         if let Some(upgrades) = &self.rehearsals {
             for (plugin, result) in upgrades.plugins.iter().zip(&upgrades.results) {
-                let outcome = (result.rehearsed > 0)
-                    .then(|| Line::new(Mark::Remark, describe_outcome(result)));
-                for mut line in list_findings(result, Detail::Full)
-                    .into_iter()
-                    .chain(outcome)
-                {
+                for mut line in list_upgrade_findings(result, detail) {
                     // Until the values are written, the new code runs with today's.
                     let is_passing = self.rehearsal.is_some() && line.mark != Mark::Gap;
                     let when = if is_passing {
@@ -78,6 +73,20 @@ impl DiffOutput {
             lines.extend(describe_rehearsed_change(rehearsal, &shown, detail));
         }
         lines
+    }
+
+    /// Without it, a reader could not tell a rehearsal that found nothing from none at all.
+    pub(super) fn describe_sameness(&self) -> Option<Line> {
+        let of_upgrades = self
+            .rehearsals
+            .iter()
+            .flat_map(|upgrades| &upgrades.results);
+        let all = Vec::from_iter(of_upgrades.chain(&self.rehearsal));
+        let is_same = all.iter().all(|result| result.differences.is_empty())
+            && all
+                .iter()
+                .any(|result| result.rehearsed > 0 && result.untested.is_empty());
+        is_same.then(|| Line::new(Mark::Remark, "rehearsed: no differences in what was tested"))
     }
 
     /// For the headline of a plan: the grave warnings, and the changed lines that did not run.

@@ -38,7 +38,8 @@ impl DiffOutput {
             };
         }
         let mut report = Report::from(self.list_changes());
-        report.lines.extend(self.list_findings(Detail::Full));
+        report.lines.extend(self.list_findings(detail()));
+        report.lines.extend(self.describe_sameness());
         if self.is_refused() {
             // The message of the problem would repeat the first finding.
             let message = "the lines with ✖ stop the change, so nothing was written";

@@ -92,7 +92,7 @@ fn a_plugin_is_installed_by_name_and_kept_current() {
     // A copy of the plugin under another name keeps that name and its priority in an upgrade.
     kctl(&cluster, &format!("{install} --as edge --priority 950")).ok();
     let output = kctl(&cluster, "plugin upgrade edge");
-    assert!(output.stdout.contains("edge 1.1.0 is loaded"), "{output:?}");
+    assert!(output.stdout.contains("edge 1.0.0 → 1.1.0"), "{output:?}");
     assert!(output.stderr.contains("priority   950"), "{output:?}");
 
     // A server that is gone makes `outdated` fail.

@@ -122,12 +122,8 @@ fn new_code_that_throws_with_new_values_changes_nothing_and_keeps_its_version() 
 
     let file = write_commit(&gateway, NO_EDIT, json!({"key": "opensesame"}));
     let plan = cluster.kctl(&["diff", &file, "--rehearse"]).ok();
-    let (upgrade, outcome) = plan.split_once("  ▲").expect(&plan);
-    assert_contains(
-        upgrade,
-        "no differences in what was tested; no line of code changed",
-    );
-    assert_contains(&format!("▲{outcome}"), DENIAL);
+    assert!(!plan.contains("with today's configurations"), "{plan}");
+    assert_contains(&plan, DENIAL);
     cluster.kctl(&["apply", &file, "-y"]).ok();
 }
 

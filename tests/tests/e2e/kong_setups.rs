@@ -244,6 +244,22 @@ fn kctl_writes_its_configurations_into_declarative_files_if_it_may() {
         assert_eq!(entities[0]["config"]["header"], "x-mine", "{entities:#?}");
     }
 
+    // decK cannot write to such a node, so it is no advice for a new route.
+    let next = cluster.temp().join("next.yml");
+    let service = "{name: s2, url: 'http://127.0.0.1:9', routes: [{name: new, paths: [/new], plugins: [{name: cors}]}]}";
+    fs::write(
+        &next,
+        format!("_format_version: '3.0'\nservices: [{service}]"),
+    )
+    .unwrap();
+    for verb in ["diff", "apply"] {
+        let text = cluster
+            .kctl(&[verb, "-f", next.to_str().unwrap(), "-y"])
+            .stdout;
+        assert!(text.contains("each node's declarative file"), "{text}");
+        assert!(!text.contains("decK"), "{text}");
+    }
+
     // Its removal takes the configuration out of the files without help.
     cluster.remove("golden").ok();
     for node in &nodes {

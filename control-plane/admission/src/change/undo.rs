@@ -346,11 +346,8 @@ fn list_operations<'a>(effects: &[Effect<'a>]) -> impl Iterator<Item = &'a Opera
 /// The files of an `apply` still have the change, so the next run of a pipeline would repeat it.
 pub fn advise_revert_of_commit(undone: &Change) -> Option<String> {
     let number = undone.number;
-    (undone.kind == ChangeKind::Apply).then(|| {
-        format!(
-            "change {number} came from files: revert its commit too, or the next apply repeats it"
-        )
-    })
+    (undone.kind == ChangeKind::Apply)
+        .then(|| format!("revert the commit of change {number} too, or apply repeats it"))
 }
 
 /// The error for an undo of `undone` that would overwrite `subject`, which belongs to the `blocked`

@@ -221,18 +221,20 @@ fn report_result(done: &Achievement, has_succeeded: bool) -> Report {
 }
 
 fn draw_charts(done: &Achievement) -> Vec<AnswerChart> {
-    let of_operations = done
-        .operations
-        .iter()
-        .map(|view| (view.plugins.join(" "), &view.traffic_notes));
+    let of_operations = done.operations.iter().map(|view| {
+        (
+            format!("routes of {}", view.plugins.join(" ")),
+            &view.traffic_notes,
+        )
+    });
     let of_revisions = done
         .revisions
         .iter()
-        .map(|view| ("the configurations".to_owned(), &view.traffic_notes));
+        .map(|view| ("configured routes".to_owned(), &view.traffic_notes));
     of_operations
         .chain(of_revisions)
         .filter_map(|(name, notes)| {
-            AnswerChart::new(format!("Answers on the routes of {name}"), notes.as_ref()?)
+            AnswerChart::new(format!("Answers on the {name}"), notes.as_ref()?)
         })
         .take(MAX_CARDS)
         .collect()

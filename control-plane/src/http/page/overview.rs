@@ -55,6 +55,7 @@ pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
         .as_ref()
         .is_some_and(|cluster| cluster.leader.is_some());
     let mut causes = list_causes(&view.attention, &view.operations);
+    let problems = causes.len();
     // The card of the operation says what it waits for, and has the buttons.
     causes.retain(|cause| cause.problem.is_error() || cause.operation.is_none());
     keep_foremost(&mut causes, MAX_PROBLEMS);
@@ -62,7 +63,7 @@ pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
     let page = OverviewPage {
         summary: &summary,
         attention: Attention::of_causes(&causes, request),
-        problems: view.attention.len(),
+        problems,
         changes: ChangeList::new(changes.take(MAX_CHANGES), request).brief(),
         records_changes: request.records_changes(),
         running: request

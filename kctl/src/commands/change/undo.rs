@@ -171,6 +171,9 @@ fn describe_success(followed: &mut Followed) -> String {
     let Followed { change, done, .. } = followed;
     // The plan has shown what the undo does.
     done.title = (change.undoes != 0).then(|| format!("Undid change {}", change.undoes));
+    // A rescue does not watch its configurations, which their sentence puts down to an option.
+    done.revisions
+        .retain(|view| !change.rescue || !view.refused.is_empty());
     done.duration = read_clock();
     done.undo = change.suggest_undo().map(String::from);
     adapt_for_people(&render(&done.to_report(detail())))

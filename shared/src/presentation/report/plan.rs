@@ -6,6 +6,10 @@ use crate::preview;
 use crate::proto::v1::{
     ChangeStepDetails, ChangeStepView, ChangeView, ConfigChange, OperationAccepted,
 };
+use crate::text::abbreviate;
+
+/// Enough to recognise a change. `kctl history` has the rest.
+const MAX_REASON_CHARS: usize = 32;
 
 /// `from` is empty for a first install.
 pub fn describe_release(plugin: &str, from: &str, to: &str) -> Line {
@@ -56,7 +60,10 @@ pub fn title_undo(undo: &ChangeView, undone: &ChangeView) -> String {
         title += &format!(" by {}", undone.author_name());
     }
     if !undone.reason.is_empty() {
-        title += &format!(", \"{}\"", undone.reason);
+        title += &format!(
+            ", \"{}\"",
+            abbreviate(undone.reason.clone(), MAX_REASON_CHARS)
+        );
     }
     if undo.rescue {
         title += ", which harms clients";

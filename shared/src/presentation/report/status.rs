@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Line, Mark, Report};
-use crate::attention::join_names;
+use crate::attention::{MAX_NAMED, join_names};
 use crate::codes::Code;
 use crate::member_state::MemberState;
 use crate::node_state::NodeState;
@@ -76,21 +76,24 @@ impl Cause<'_> {
         (!is_in_message && !fix.is_empty()).then_some(fix)
     }
 
+    /// Each node may have figures of its own, so this names only a few.
     pub fn describe_symptoms(&self) -> Vec<Line> {
         let describe = |symptom: &&AttentionView| {
-            Line::of_problem(
-                symptom.mark(),
-                before_commands(&symptom.message),
-                &symptom.code,
-            )
+            let mut message = before_commands(&symptom.message).to_owned();
+            if !symptom.nodes.is_empty() && symptom.nodes != self.problem.nodes {
+                message = format!("{}: {message}", join_names(&symptom.nodes));
+            }
+            Line::of_problem(symptom.mark(), &message, &symptom.code)
         };
-        // Each node may have figures of its own for the same symptom.
-        let mut codes = BTreeSet::new();
-        let distinct = self
-            .symptoms
-            .iter()
-            .filter(|symptom| codes.insert((&symptom.code, &symptom.subject)));
-        distinct.map(describe).collect()
+        let mut lines: Vec<_> = self.symptoms.iter().take(MAX_NAMED).map(describe).collect();
+        if self.symptoms.len() > MAX_NAMED {
+            let more = self.symptoms.len() - MAX_NAMED;
+            lines.push(Line::new(
+                Mark::Remark,
+                format!("and {more} more with this cause"),
+            ));
+        }
+        lines
     }
 
     pub fn to_report(&self) -> Report {

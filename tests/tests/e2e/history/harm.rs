@@ -56,7 +56,7 @@ fn the_pasted_fix_undoes_the_apply_and_keeps_a_later_change() {
     });
     let undo = run(cluster, str_field(&problem, "fix"));
     assert_contains(&undo.stderr, "which harms clients");
-    assert_contains(&undo.stderr, "revert its commit");
+    assert_contains(&undo.stderr, "revert the commit of change 2");
     let result = undo.ok();
     assert!(!result.contains("kctl undo"), "{result}");
     for node in cluster.nodes() {

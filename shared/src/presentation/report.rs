@@ -75,7 +75,7 @@ impl Line {
 
     /// A problem. Kong's errors can have several rows; all but the first become details.
     pub fn of_problem(mark: Mark, message: &str, code: impl ToString) -> Self {
-        let mut rows = message.lines();
+        let mut rows = message.lines().map(|row| row.replace('\t', "  "));
         Self {
             code: code.to_string(),
             ..Self::new(mark, rows.next().unwrap_or_default()).with_details(rows)

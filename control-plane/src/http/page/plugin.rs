@@ -335,29 +335,15 @@ fn can_restore(revision: &RevisionView, installed: Option<&PluginView>) -> bool 
     }
 }
 
-/// An undo takes back a removal, or returns to the release before the newest revision.
-pub(super) fn can_undo(history: &[RevisionView]) -> bool {
-    match history {
-        [.., newest] if newest.what == OperationKind::Remove => !newest.pruned,
-        [.., previous, _newest] => previous.what != OperationKind::Remove && !previous.pruned,
-        _ => false,
-    }
-}
-
+/// The list of changes has the buttons that undo them.
 fn buttons(name: &str, subject: &PluginInGroup<'_>) -> Buttons {
-    let mut verbs = Vec::new();
-    if can_undo(&subject.history) {
-        verbs.push("undo");
-    }
-    if subject.installed.is_some() {
-        verbs.push("remove");
-    }
-    Buttons(
-        verbs
-            .into_iter()
-            .map(|verb| (verb, link::plugin_subpage(name, &subject.group, verb, &[])))
-            .collect(),
-    )
+    let remove = |_| {
+        (
+            "remove",
+            link::plugin_subpage(name, &subject.group, "remove", &[]),
+        )
+    };
+    Buttons(Vec::from_iter(subject.installed.map(remove)))
 }
 
 /// The problems of this plugin in this group. One without a known group concerns every group.

@@ -222,8 +222,8 @@ impl<'a> Results<'a> {
             print_remainder(self.ctx, change);
         }
         match self.layout {
-            Layout::EachStep => {}
-            Layout::OneReport => self.print_success(&outcome)?,
+            Layout::OneReport if outcome.is_ok() => self.print_success()?,
+            Layout::OneReport | Layout::EachStep => {}
             Layout::OneDocument => self.print_document(&outcome)?,
         }
         outcome
@@ -260,29 +260,30 @@ impl<'a> Results<'a> {
         Ok(revision.map(|view| view.change).filter(|id| *id != 0))
     }
 
-    fn print_success(mut self, outcome: &Outcome) -> Outcome {
-        let has_done_something =
-            !self.done.operations.is_empty() || !self.done.revisions.is_empty();
-        if outcome.is_ok() && has_done_something {
-            self.done.rehearsal = self.find_rehearsal().cloned();
-            self.done.configs = self.written;
-            self.done.duration = read_clock();
-            self.done.undo = self
+    fn print_success(self) -> Outcome {
+        let rehearsal = self.find_rehearsal().cloned();
+        let mut done = Achievement {
+            rehearsal,
+            configs: self.written,
+            duration: read_clock(),
+            undo: self
                 .change
                 .as_ref()
                 .and_then(ChangeView::suggest_undo)
-                .map(String::from);
-            if self
-                .change
-                .is_some_and(|change| change.kind == ChangeKind::Apply)
-                && self.done.revisions.len() + self.done.operations.len() > 1
-            {
-                // The plan has shown the parts.
-                self.done.title = Some("Applied".to_owned());
+                .map(String::from),
+            ..self.done
+        };
+        match (self.change, done.operations.len() + done.revisions.len()) {
+            // The only step has printed its own result.
+            (None, 0) => return Ok(()),
+            (Some(_), 0) => return print_folded("✔ Nothing to do.\n"),
+            // The plan has shown the parts.
+            (Some(change), 2..) if change.kind == ChangeKind::Apply => {
+                done.title = Some("Applied".to_owned())
             }
-            print_folded(&adapt_for_people(&render(&self.done.to_report(detail()))))?;
+            _ => {}
         }
-        Ok(())
+        print_folded(&adapt_for_people(&render(&done.to_report(detail()))))
     }
 
     fn print_document(self, outcome: &Outcome) -> Outcome {

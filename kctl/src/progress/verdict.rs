@@ -178,9 +178,15 @@ fn print_failures(view: &OperationView) {
                 message = message.replace(&format!(": {}", difference.message), "");
             }
         }
+        // A person has asked for an abort, so it is no failure.
+        let mark = if error.code == Code::ABORTED {
+            Mark::Remark
+        } else {
+            Mark::Failure
+        };
         report
             .results
-            .push(Line::of_problem(Mark::Failure, &message, &error.code));
+            .push(Line::of_problem(mark, &message, &error.code));
     }
     show_report(&report);
 }

@@ -373,21 +373,21 @@ mod tests {
     #[test]
     fn uses_are_counted_by_scope_and_named() {
         for (entities, expected) in [
-            (&[][..], "is used by nothing."),
-            (&[("route", "route r-7")], "is used by 1 route: route r-7."),
+            (&[][..], "used by nothing"),
+            (&[("route", "route r-7")], "used by 1 route: route r-7"),
             (
                 &[
                     ("route", "route r-7"),
                     ("service", "service s"),
                     ("route", "route r-8"),
                 ],
-                "is used by 2 routes and 1 service: route r-7, service s, route r-8.",
+                "used by 2 routes and 1 service: route r-7, service s, route r-8",
             ),
-            (&[("global", "")], "is used by all requests (globally)."),
+            (&[("global", "")], "used by all requests (globally)"),
             (
                 &[("route+consumer", "route r+consumer c"), ("global", "")],
-                "is used by all requests (globally) and 1 route with consumer: \
-                 route r with consumer c.",
+                "used by all requests (globally) and 1 route with consumer: \
+                 route r with consumer c",
             ),
         ] {
             assert_eq!(describe_uses(&preview(entities)), expected);
@@ -398,7 +398,7 @@ mod tests {
     fn uses_beyond_the_list_are_counted() {
         let mut many = preview(&[("route", "route r"); 12]);
         assert!(
-            describe_uses(&many).ends_with("route r and 9 more."),
+            describe_uses(&many).ends_with("route r and 9 more"),
             "{}",
             describe_uses(&many)
         );
@@ -423,7 +423,7 @@ mod tests {
             entity.declared_in = "/etc/kong/kong.yml".into();
         }
         let text = describe_removal(&both);
-        assert!(text.contains("is used by 1 route: route r."), "{text}");
+        assert!(text.contains("used by 1 route: route r"), "{text}");
         assert!(text.contains("kong-1: /etc"), "{text}");
         assert!(text.contains("kong-2: /etc"), "{text}");
     }

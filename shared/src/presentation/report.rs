@@ -6,6 +6,8 @@
 pub mod change;
 pub mod plan;
 pub mod status;
+#[cfg(test)]
+mod tests;
 mod traffic;
 
 use std::fmt;

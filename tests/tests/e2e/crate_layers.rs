@@ -209,7 +209,7 @@ fn the_state_machine_depends_on_no_heavy_library() {
 fn the_source_crate_depends_on_no_terminal_library() {
     let workspace = Workspace::read();
     let used = workspace.find("kctl-source").used_crates();
-    for library in ["clap", "indicatif"] {
+    for library in ["clap", "console"] {
         assert!(!used.contains(library), "kctl-source depends on {library}");
     }
 }

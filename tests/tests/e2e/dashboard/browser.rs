@@ -500,7 +500,11 @@ fn the_button_on_the_first_page_ends_the_errors_of_a_release() {
     assert_eq!(browser.text("main .button"), "undo");
     browser.click("undo");
     browser.wait_for_text(".report", "late 1.1.0 → 1.0.0");
-    assert!(browser.text(".plan").contains(MARKUP));
+    assert!(
+        browser
+            .text(".plan")
+            .contains("<img src=x onerror=alert(1)>")
+    );
     browser.check_layout("undo-change");
     browser.click("undo");
     browser.wait_for_text(".title", "Change 4: undo of 2 ✔ succeeded");

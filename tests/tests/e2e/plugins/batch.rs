@@ -323,7 +323,10 @@ fn a_failed_install_rolls_the_whole_batch_back() {
         output.stderr.contains("this node is poisoned"),
         "{output:?}"
     );
-    assert!(output.stderr.contains("BATCH_WENT_BACK"), "{output:?}");
+    assert!(
+        output.stderr.contains("Also rolled back: alpha, beta"),
+        "{output:?}"
+    );
     assert_eq!(
         cluster.loaded_versions("alpha"),
         vec![Some("1.0.0".to_owned()); 4]

@@ -135,7 +135,9 @@ fn aborting_a_removal_restores_the_plugin_and_its_entities() {
     let output = abort(&cluster, &id);
     assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
     assert!(
-        output.stderr.contains("+ 3 configurations of golden"),
+        output
+            .stderr
+            .contains("3 of 3 configurations are there again"),
         "{output:?}"
     );
 

@@ -404,7 +404,7 @@ mod tests {
         );
         many.references = 5_000;
         assert!(
-            describe_uses(&many).starts_with("is used by 5000 configurations: "),
+            describe_uses(&many).starts_with("used by 5000 configurations: "),
             "{}",
             describe_uses(&many)
         );

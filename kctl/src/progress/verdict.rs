@@ -62,10 +62,11 @@ fn is_caused_by_other_operation(view: &OperationView) -> bool {
 /// The errors of the operation and its nodes. The `releases` are left out of them: if requests fail
 /// after a batch, each of its operations reports the same error under its own plugin's name.
 fn list_errors(view: &OperationView, releases: &[String]) -> BTreeSet<String> {
-    let own_error = view
-        .error
-        .iter()
-        .filter(|_| !is_caused_by_other_operation(view));
+    let own_error = if is_caused_by_other_operation(view) {
+        None
+    } else {
+        view.error.as_ref()
+    };
     view.steps
         .iter()
         .flat_map(|step| &step.nodes)
@@ -165,10 +166,8 @@ fn print_failures(view: &OperationView) {
             .any(|((code, message), _)| **code == error.code && error.message.ends_with(*message))
     {
         let mut message = error.message.clone();
-        if let Some(rehearsal) = view
-            .rehearsal
-            .as_ref()
-            .filter(|_| error.code == Code::REHEARSAL_FAILED)
+        if error.code == Code::REHEARSAL_FAILED
+            && let Some(rehearsal) = &view.rehearsal
         {
             let findings = rehearsal_text::list_upgrade_findings(rehearsal, detail());
             if view.batch.is_empty() {
@@ -178,12 +177,7 @@ fn print_failures(view: &OperationView) {
                 message = message.replace(&format!(": {}", difference.message), "");
             }
         }
-        // A person has asked for an abort, so it is no failure.
-        let mark = if error.code == Code::ABORTED {
-            Mark::Remark
-        } else {
-            Mark::Failure
-        };
+        let mark = Mark::of_error(&error.code);
         report
             .results
             .push(Line::of_problem(mark, &message, &error.code));

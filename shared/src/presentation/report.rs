@@ -12,6 +12,7 @@ mod traffic;
 
 use std::fmt;
 
+use crate::codes::Code;
 use crate::word::Tone;
 use crate::word_enum;
 
@@ -43,6 +44,15 @@ word_enum! {
 }
 
 impl Mark {
+    /// A person has asked for an abort, so it is no failure.
+    pub fn of_error(code: &str) -> Self {
+        if Code::parse(code) == Code::ABORTED {
+            Self::Remark
+        } else {
+            Self::Failure
+        }
+    }
+
     pub fn tone(self) -> Tone {
         match self {
             Self::Add | Self::Edit | Self::Remove => Tone::Calm,

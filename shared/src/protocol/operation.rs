@@ -147,6 +147,15 @@ impl OperationView {
         self.phase == Phase::Succeeded && (self.partial || !self.refused.is_empty())
     }
 
+    /// The id that names the operation together with those that started with it.
+    pub fn batch_or_id(&self) -> &str {
+        if self.batch.is_empty() {
+            &self.id
+        } else {
+            &self.batch
+        }
+    }
+
     /// The step at which a person has aborted is stored as failed, although nothing failed in it.
     pub fn name_phase_of<'a>(&self, step: &'a StepView) -> &'a str {
         let is_aborted = self

@@ -61,9 +61,10 @@ pub fn latest_notes(operation: &Operation) -> Option<&TrafficNotes> {
         .steps
         .iter()
         .rfind(|step| of_step(step).is_some())?;
-    step.traffic_notes
-        .as_deref()
-        .filter(|_| step.kind != StepKind::Restore)
+    if step.kind == StepKind::Restore {
+        return None;
+    }
+    step.traffic_notes.as_deref()
 }
 
 /// The sentence of a finished step, if it has one. Below level 5, only its summary has it.

@@ -169,7 +169,8 @@ fn link_subjects(
 fn choose_buttons(cause: &Cause<'_>, request: &PageRequest) -> Buttons {
     let problem = cause.problem;
     let mut buttons = Vec::new();
-    if let Some(operation) = cause.operation.filter(|_| problem.is_error())
+    if let Some(operation) = cause.operation
+        && problem.is_error()
         && problem.fix
             == SuggestedCommand::new("operation abort")
                 .arg(&operation.id)

@@ -167,19 +167,17 @@ impl<'a> ChangePage<'a> {
                 .collect(),
             ..Achievement::default()
         };
+        let badge = outcome_badge(change, request);
         Self {
             // A ✔ would contradict a problem that blames the change.
-            report: ReportCard(report_result(
-                &done,
-                outcome_badge(change, request).tone == Tone::Good,
-            )),
+            report: ReportCard(report_result(&done, badge.tone == Tone::Good)),
             charts: draw_charts(&done),
             error_charts: operations()
                 .take(MAX_CARDS)
                 .filter_map(|operation| Chart::new(operation, request))
                 .collect(),
             change,
-            badge: outcome_badge(change, request),
+            badge,
             buttons: undo_button(change, request),
             problems: Attention::new(problems.take(MAX_CARDS), request),
             running: request

@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 
 use kctl_shared::attention::join_names;
-use kctl_shared::codes::Code;
 use kctl_shared::evidence::{describe_migrations_left, describe_rollback};
 use kctl_shared::operation::NodeResult;
 use kctl_shared::proto::v1::{OperationView, StepView, WaitingOn};
 use kctl_shared::rehearsal_text;
-use kctl_shared::report::Detail;
+use kctl_shared::report::{Detail, Mark};
 
 use crate::output::{
     Printer, build_table, count_states, format_time, prefix_lines, render_table, sort_naturally,
@@ -96,12 +95,7 @@ fn describe_heading(view: &OperationView) -> String {
         ));
     }
     if let Some(error) = &view.error {
-        // A person has asked for an abort, so it is no failure.
-        let mark = if error.code == Code::ABORTED {
-            "·"
-        } else {
-            "✖"
-        };
+        let mark = Mark::of_error(&error.code);
         out.push_str(&format!("{mark} {} {}\n", error.code, error.message));
     }
     out

@@ -69,14 +69,13 @@ pub(crate) async fn resolve(
     remember_changes(all.iter().find(|view| changes_plugin(view, argument)));
     let by_name = resolve_among(&all, argument, purpose);
     // A plugin or the start of an id may look like a number too. Scripts rely on those.
-    let Some(number) = argument.parse().ok().filter(|_| by_name.is_err()) else {
-        return Ok(by_name?);
-    };
-    Ok(find_in_change(
-        &all,
-        group_name(name.group.as_deref().unwrap_or_default()),
-        number,
-    )?)
+    if by_name.is_err()
+        && let Ok(number) = argument.parse()
+    {
+        let group = group_name(name.group.as_deref().unwrap_or_default());
+        return Ok(find_in_change(&all, group, number)?);
+    }
+    Ok(by_name?)
 }
 
 /// The newest operation of the change, or its batch. Earlier steps of the change have ended.
@@ -90,12 +89,7 @@ fn find_in_change(all: &[OperationView], group: &str, number: u32) -> Result<Str
         return Err(Fault::new(Code::OPERATION_NOT_FOUND, message)
             .hint(SuggestedCommand::new("history").group(group)));
     };
-    Ok(if view.batch.is_empty() {
-        &view.id
-    } else {
-        &view.batch
-    }
-    .clone())
+    Ok(view.batch_or_id().to_owned())
 }
 
 /// `all` has the newest operation first. A name comes before a prefix, because a plugin may be

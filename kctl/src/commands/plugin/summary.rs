@@ -117,7 +117,10 @@ pub(crate) async fn describe_operations(
         ..Achievement::default()
     };
     add_operations(&mut done, views, answers);
-    let Some(first) = done.operations.first().filter(|_| ctx.printer.is_table()) else {
+    if !ctx.printer.is_table() {
+        return String::new();
+    }
+    let Some(first) = done.operations.first() else {
         return String::new();
     };
     if let Some(mut pause) = describe_pause(first) {

@@ -123,16 +123,10 @@ fn describe_briefly(printer: &Printer, view: &StatusView) -> String {
 
 /// One entry for each running command. A pause comes last, with both ways on.
 fn describe_running(view: &StatusView) -> String {
-    let commands = view.operations.iter().map(|view| {
-        (
-            if view.batch.is_empty() {
-                &view.id
-            } else {
-                &view.batch
-            },
-            view,
-        )
-    });
+    let commands = view
+        .operations
+        .iter()
+        .map(|view| (view.batch_or_id(), view));
     let mut running = String::new();
     let mut paused = String::new();
     for (_, operations) in group_by_key(commands) {
@@ -210,7 +204,9 @@ fn describe_problem(cause: &Cause<'_>, limit: usize) -> String {
     // If the fix lists too many nodes, show a placeholder. A shortened list would look like the
     // complete command.
     let nodes = cause.problem.nodes.len();
-    if let Some(command) = strip_node_names(cause.problem).filter(|_| nodes > limit) {
+    if nodes > limit
+        && let Some(command) = strip_node_names(cause.problem)
+    {
         report.next = vec![format!(
             "fix: {command}NODE…   with all {nodes} names: kctl status -o wide"
         )];

@@ -12,7 +12,7 @@ pub(super) fn list_lines(
     detail: Detail,
 ) -> Vec<Line> {
     let line = |mark: Mark, text: &str| Line::new(mark, format!("traffic: {text}"));
-    let Some(notes) = notes.filter(|_| detail == Detail::Brief) else {
+    let (Some(notes), Detail::Brief) = (notes, detail) else {
         return Vec::from_iter((!sentence.is_empty()).then(|| line(Mark::Remark, sentence)));
     };
     let mut lines = Vec::new();

@@ -101,10 +101,7 @@ fn target_id(request: &PageRequest) -> &str {
     let operation = request
         .running_operations()
         .find(|operation| operation.id == request.name);
-    match operation {
-        Some(operation) if !operation.batch.is_empty() => &operation.batch,
-        _ => &request.name,
-    }
+    operation.map_or(&request.name, OperationView::batch_or_id)
 }
 
 /// A warning if the verb also reaches other operations of the plan's batch.

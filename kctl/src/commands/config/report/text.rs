@@ -190,7 +190,9 @@ impl DiffOutput {
             notes.push(format!("after the installs: {later} of these plugins"));
         }
         // A change warns of them when it writes.
-        notes.extend(self.describe_unlisted().filter(|_| detail == Detail::Full));
+        if detail == Detail::Full {
+            notes.extend(self.describe_unlisted());
+        }
         let (first, rest) = if self.is_declarative {
             (
                 "add to each node's declarative file first, and reload Kong",
@@ -266,8 +268,10 @@ fn describe_problem(problem: &ProblemOutput) -> Line {
 
 fn describe_install(install: &Install, detail: Detail) -> Line {
     let mut details = Vec::new();
-    for file in install.files.iter().filter(|_| detail == Detail::Full) {
-        details.push(format!("file  {} {}", file.change.sign(), file.path));
+    if detail == Detail::Full {
+        for file in &install.files {
+            details.push(format!("file  {} {}", file.change.sign(), file.path));
+        }
     }
     for field in &install.fields {
         details.push(format!("field {}", field.line().trim()));

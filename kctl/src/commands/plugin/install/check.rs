@@ -73,7 +73,7 @@ pub(crate) async fn prepare(
         }
         let package = &loaded.package;
 
-        print_special_contents("packed", package);
+        print_special_contents(package);
         // A signature of the sources does not cover kept options, so the error mentions them.
         let signature = sign::find_signature(options.signature.as_deref(), &source, package)
             .map_err(|error| {
@@ -203,11 +203,13 @@ pub fn print_contents(verb: &str, package: &Package) {
 }
 
 /// Like [`print_contents`], but an ordinary package is a detail.
-fn print_special_contents(verb: &str, package: &Package) {
-    let details = describe_special_contents(package);
+fn print_special_contents(package: &Package) {
     if detail() == Detail::Full {
-        print_contents(verb, package);
-    } else if !details.is_empty() {
+        print_contents("packed", package);
+        return;
+    }
+    let details = describe_special_contents(package);
+    if !details.is_empty() {
         plain_note!("· {} {}", package.plugin, package.version);
         print_to_stderr(&details);
     }

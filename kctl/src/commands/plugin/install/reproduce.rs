@@ -114,7 +114,7 @@ pub(super) fn suggest_comparison(view: &OperationView) -> Option<String> {
 }
 
 /// Ends the command with [`suggest_comparison`] for the `started` operations, if following them has failed.
-pub(crate) async fn advise_on_outcome(
+pub(super) async fn advise_on_outcome(
     ctx: &CommandContext,
     started: &[OperationAccepted],
     outcome: &Outcome,

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kctl_shared::member_state::MemberState;
-use kctl_shared::proto::v1::ClusterView;
+use kctl_protocol::member_state::MemberState;
+use kctl_protocol::proto::v1::ClusterView;
 use tokio::time::{Instant, sleep};
 
 use crate::status_publisher::StatusPublisher;

@@ -37,17 +37,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_admission::request;
-use kctl_core::state::command::{Command, Event};
-use kctl_core::state::maintenance::unknown_node;
-use kctl_core::state::members::MemberAddress;
-use kctl_core::state::{LogStamp, apply};
 use kctl_inventory::{AgentRequest, Inventory};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::proto::v1::StatusView;
+use kctl_protocol::time::Timestamp;
 use kctl_raft::{Consensus, ProposeError};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::NodeId;
-use kctl_shared::proto::v1::StatusView;
-use kctl_shared::time::Timestamp;
+use kctl_state::state::command::{Command, Event};
+use kctl_state::state::maintenance::unknown_node;
+use kctl_state::state::members::MemberAddress;
+use kctl_state::state::{LogStamp, apply};
 use kctl_storage::artifacts::Artifacts;
 use kctl_storage::vault::Vault;
 use kctl_views::ViewSources;
@@ -205,7 +205,7 @@ impl Api {
 
     /// Commits a decision of the control plane itself. It checks no caller's rights.
     async fn propose_as_control_plane(&self, command: Command) -> Result<Vec<Event>, Fault> {
-        self.commit_by(kctl_core::state::CONTROL_PLANE.into(), command)
+        self.commit_by(kctl_state::state::CONTROL_PLANE.into(), command)
             .await
     }
 

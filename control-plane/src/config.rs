@@ -8,14 +8,14 @@ use std::num::NonZeroUsize;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use kctl_core::state::SealingKey;
 use kctl_net::endpoint;
 use kctl_net::tls::{is_host, join_token};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::GroupName;
+use kctl_protocol::text::normalize_spaces;
 use kctl_raft::MemberAddress;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::GroupName;
-use kctl_shared::text::normalize_spaces;
+use kctl_state::state::SealingKey;
 use serde::Deserialize;
 
 use webhook::WebhookConfig;

@@ -1,6 +1,6 @@
 //! One member of the control plane.
 //!
-//! The decisions are in pure crates: [`kctl_core`] (`apply` and `node_spec`), [`kctl_rollout`]
+//! The decisions are in pure crates: [`kctl_state`] (`apply` and `node_spec`), [`kctl_rollout`]
 //! (`plan`), [`kctl_admission`] (what a request leads to) and [`kctl_views`] (what users see).
 //! [`kctl_raft`] and [`kctl_storage`] keep the data. This crate serves gRPC and HTTP on top of
 //! them. Its tasks and the data between them:
@@ -16,7 +16,7 @@
 //! Watches carry state (the newest value wins), channels carry requests. [`server`] connects
 //! everything, [`ports`] are its access to network and disks, [`entry`] is the command line.
 //!
-//! May use: `kctl-shared`, `kctl-kong-config`, `kctl-package`, `kctl-net`, `kctl-core`,
+//! May use: `kctl-protocol`, `kctl-kong-config`, `kctl-package`, `kctl-net`, `kctl-state`,
 //! `kctl-rollout`, `kctl-views`, `kctl-admission`, `kctl-inventory`, `kctl-raft`, `kctl-storage`.
 
 mod absences;

@@ -17,13 +17,13 @@ pub mod levels;
 
 use std::collections::BTreeMap;
 
-use kctl_core::state::ClusterState;
-use kctl_core::state::members::{Member, MemberAddress, MemberState};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::plural;
 use kctl_raft::MemberInfo;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::plural;
+use kctl_state::state::ClusterState;
+use kctl_state::state::members::{Member, MemberAddress, MemberState};
 use kctl_storage::holdings::{Holdings, HoldingsByMember};
 
 /// A learner that is at most this many entries behind the leader counts as caught up.

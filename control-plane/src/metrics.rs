@@ -10,8 +10,8 @@ mod operations;
 
 use std::sync::Arc;
 
+use kctl_protocol::proto::v1::StatusView;
 use kctl_raft::Consensus;
-use kctl_shared::proto::v1::StatusView;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;

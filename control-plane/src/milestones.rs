@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kctl_core::state::ClusterState;
-use kctl_core::state::operation::{Operation, OperationKind, Phase, Step, StepPhase};
+use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::time::Timestamp;
 use kctl_raft::Consensus;
-use kctl_shared::operation_id::OperationId;
-use kctl_shared::time::Timestamp;
+use kctl_state::state::ClusterState;
+use kctl_state::state::operation::{Operation, OperationKind, Phase, Step, StepPhase};
 
 /// Log entries closer together than this are examined together.
 const DEBOUNCE: Duration = Duration::from_millis(50);

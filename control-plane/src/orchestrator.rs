@@ -10,12 +10,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kctl_core::state::command::{Command, Event, Rejection};
 use kctl_inventory::Inventory;
+use kctl_protocol::time::Timestamp;
 use kctl_raft::{Consensus, ProposeError};
 use kctl_rollout::Plan;
 use kctl_rollout::waiting::WaitingReport;
-use kctl_shared::time::Timestamp;
+use kctl_state::state::command::{Command, Event, Rejection};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -212,7 +212,7 @@ fn backoff(rejected_rounds: u32) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use kctl_net::network::{Tcp, dialer};
-    use kctl_shared::level::Level;
+    use kctl_protocol::level::Level;
 
     use super::*;
     use kctl_raft::{ConsensusConfig, MemberAddress, Sled};

@@ -1,8 +1,8 @@
 //! Decides whether an operation is stalled, for the metrics and the webhook.
 
-use kctl_shared::codes::Code;
-use kctl_shared::proto::v1::OperationView;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::codes::Code;
+use kctl_protocol::proto::v1::OperationView;
+use kctl_protocol::time::Timestamp;
 
 /// Whether the operation waits for something that ends by itself: a bake, a maintenance window, or
 /// another operation of its batch, which has its own reason.

@@ -5,18 +5,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kctl_core::state::members::MemberAddress;
 use kctl_inventory::Inventory;
 use kctl_kong_config::secret::Masker;
 use kctl_net::network::{Dialer, MAX_MESSAGE};
 use kctl_net::tls::Keys;
+use kctl_protocol::member_state::{MemberRole, MemberState};
+use kctl_protocol::proto::v1::cluster_service_client::ClusterServiceClient;
+use kctl_protocol::proto::v1::{ClusterView, MemberView, StatusRequest, StatusView};
+use kctl_protocol::time::Timestamp;
 use kctl_raft::{Consensus, MemberInfo, PEER_TIMEOUTS};
 use kctl_rollout::fleet::Fleet;
 use kctl_rollout::waiting::WaitingReport;
-use kctl_shared::member_state::{MemberRole, MemberState};
-use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
-use kctl_shared::proto::v1::{ClusterView, MemberView, StatusRequest, StatusView};
-use kctl_shared::time::Timestamp;
+use kctl_state::state::members::MemberAddress;
 use kctl_storage::artifacts::conditions;
 use kctl_storage::holdings::HoldingsByMember;
 use kctl_storage::vault;

@@ -10,11 +10,11 @@ mod stalls;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kctl_protocol::fault::Fault;
+use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::proto::v1::StatusView;
+use kctl_protocol::time::Timestamp;
 use kctl_raft::Consensus;
-use kctl_shared::fault::Fault;
-use kctl_shared::operation_id::OperationId;
-use kctl_shared::proto::v1::StatusView;
-use kctl_shared::time::Timestamp;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 

@@ -28,7 +28,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::{ArgMatches, CommandFactory as _};
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 use crate::cli::{Cli, Command, ConfigCommand, PluginCommand};
 use crate::client::Client;

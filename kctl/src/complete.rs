@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::{Args as _, FromArgMatches as _};
 use clap_complete::{ArgValueCandidates, CompletionCandidate};
-use kctl_shared::proto::v1::{
+use kctl_protocol::proto::v1::{
     ListChangesRequest, ListGroupsRequest, ListNodesRequest, ListOperationsRequest,
     ListPluginsRequest,
 };

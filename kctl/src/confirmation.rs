@@ -3,7 +3,7 @@
 use std::io::{self, BufRead as _, IsTerminal as _};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 use crate::fail::{CliError, Outcome};
 use crate::output::print_to_stderr;

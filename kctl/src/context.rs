@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use kctl_net::endpoint;
 use kctl_net::tls::{Keys, Material, Token, write_private};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use serde::Deserialize;
 use toml_edit::{DocumentMut, Item, Table, value};
 

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use kctl_net::endpoint;
 use kctl_net::tls::Token;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::spelling::did_you_mean;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::spelling::did_you_mean;
 
 use crate::context::{Context, invalid_config, load_file};
 use crate::global_flags::Global;

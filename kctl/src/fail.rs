@@ -2,8 +2,8 @@
 
 use std::fmt::Display;
 
-use kctl_shared::codes::{Class, Code};
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::{Class, Code};
+use kctl_protocol::fault::Fault;
 use kctl_source::FetchError;
 
 #[derive(Debug)]
@@ -150,7 +150,7 @@ fn exit_code(fault: &Fault) -> u8 {
 
 #[cfg(test)]
 mod tests {
-    use kctl_shared::codes;
+    use kctl_protocol::codes;
 
     use super::*;
 

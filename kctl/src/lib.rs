@@ -1,9 +1,9 @@
 //! kctl: one executable for the command line, the daemons and the stand-in Kong for development.
 //!
-//! May use: `kctl-agent-core`, `kctl-conf-editor`, `kctl-control-plane`, `kctl-core`,
+//! May use: `kctl-reconcile`, `kctl-conf-editor`, `kctl-control-plane`, `kctl-state`,
 //! `kctl-doctor`, `kctl-host`, `kctl-kong`, `kctl-kong-adapter`, `kctl-kong-config`, `kctl-lint`,
 //! `kctl-net`, `kctl-node-agent`, `kctl-package`, `kctl-raft`, `kctl-rehearsal`, `kctl-rocks`,
-//! `kctl-sandbox`, `kctl-shared`, `kctl-source`, `kctl-storage`, `kctl-konnect`.
+//! `kctl-stand-in`, `kctl-protocol`, `kctl-source`, `kctl-storage`, `kctl-konnect`.
 
 mod allocator;
 mod cli;
@@ -38,8 +38,8 @@ use kctl_kong::servers::{dump, keeper};
 pub fn main() -> ExitCode {
     commands::konnect::settings::take_token();
     let mut args: Vec<_> = std::env::args_os().collect();
-    if kctl_sandbox::kong::is_invoked() {
-        return kctl_sandbox::kong::main(args);
+    if kctl_stand_in::kong::is_invoked() {
+        return kctl_stand_in::kong::main(args);
     }
     reaper::enable();
     if let [_, subcommand, file] = &args[..]

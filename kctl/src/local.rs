@@ -17,8 +17,8 @@ mod settle;
 
 use std::time::Duration;
 
-use kctl_shared::spec::{KongFacts, KongRole};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::spec::{KongFacts, KongRole};
+use kctl_protocol::time::Timestamp;
 
 use crate::cli::Cli;
 use crate::client::Client;

@@ -7,13 +7,13 @@
 use clap::builder::ArgExt;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::BUNDLED;
-use kctl_shared::proto::v1::{
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::BUNDLED;
+use kctl_protocol::proto::v1::{
     ListGroupsRequest, ListOperationsRequest, ListTokensRequest, OperationView, ReleasesRequest,
 };
-use kctl_shared::spelling::did_you_mean;
+use kctl_protocol::spelling::did_you_mean;
 
 use crate::client::{AuthApi, GroupApi, OperationApi, PluginApi};
 use crate::command_context::CommandContext;

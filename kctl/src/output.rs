@@ -19,15 +19,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use console::Term;
-use kctl_shared::attention::MAX_NAMED;
-use kctl_shared::report::{Detail, Report};
+use kctl_protocol::attention::MAX_NAMED;
+use kctl_protocol::report::{Detail, Report};
 use serde::Serialize;
 
 use crate::fail::{CliError, Outcome};
 use crate::global_flags::{Format, Global};
 pub use attachments::attach;
 
-pub use kctl_shared::report::group_by_key;
+pub use kctl_protocol::report::group_by_key;
 #[cfg(test)]
 pub use suggestions::adapt_for_local;
 pub use suggestions::{
@@ -284,7 +284,7 @@ pub fn prefix_lines(prefix: &str, items: impl IntoIterator<Item: Display>) -> St
 
 /// The symbol of a state, so that the state shows without colour too.
 pub fn symbol(word: &str) -> &'static str {
-    kctl_shared::word::mark(word).1
+    kctl_protocol::word::mark(word).1
 }
 
 /// A state after its symbol: `✔ Live`.

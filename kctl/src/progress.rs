@@ -13,11 +13,11 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
-use kctl_shared::codes::Code;
-use kctl_shared::operation::Phase;
-use kctl_shared::proto::v1::{GetOperationRequest, OperationAccepted, OperationView};
-use kctl_shared::report::Report;
-use kctl_shared::report::change::describe_pause;
+use kctl_protocol::codes::Code;
+use kctl_protocol::operation::Phase;
+use kctl_protocol::proto::v1::{GetOperationRequest, OperationAccepted, OperationView};
+use kctl_protocol::report::Report;
+use kctl_protocol::report::change::describe_pause;
 
 use crate::cli::ProgressStyle;
 use crate::client::{Client, OperationApi};

@@ -1,14 +1,14 @@
 //! Read-only requests to the control plane that several commands share.
 
 use kctl_package::KnownKong;
-use kctl_shared::fault::Fault;
-use kctl_shared::node_state::NodeState;
-use kctl_shared::proto::v1::{
+use kctl_protocol::fault::Fault;
+use kctl_protocol::node_state::NodeState;
+use kctl_protocol::proto::v1::{
     CallerView, ClusterRequest, ClusterView, GetNodeRequest, GetPluginRequest, ListNodesRequest,
     ListPluginsRequest, NodeView, PluginView, WhoAmIRequest,
 };
-use kctl_shared::spec::KongLibraries;
-use kctl_shared::version::kong_numbers;
+use kctl_protocol::spec::KongLibraries;
+use kctl_protocol::version::kong_numbers;
 
 use crate::client::{AuthApi, Client, ClusterApi, NodeApi, PluginApi};
 use crate::command_context::CommandContext;

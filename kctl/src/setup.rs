@@ -15,7 +15,7 @@ pub mod machine;
 pub mod plan;
 pub mod service;
 
-use kctl_shared::certificate::JoinRole;
+use kctl_protocol::certificate::JoinRole;
 use serde::Serialize;
 
 use crate::fail::Outcome;

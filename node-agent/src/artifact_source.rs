@@ -4,8 +4,8 @@ use std::path::Path;
 
 use async_trait::async_trait;
 use kctl_net::blob::Blob;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
 
 /// Where artifacts come from.
 #[async_trait]

@@ -5,7 +5,7 @@
 //! desired state:
 //!
 //! 1. Get the spec from the control plane, or take the last known one if no member answers.
-//! 2. Decide which releases Kong should load ([`kctl_agent_core::boot_plan`]).
+//! 2. Decide which releases Kong should load ([`kctl_reconcile::boot_plan`]).
 //! 3. Fetch missing files, and make a directory of links to them for Kong's Lua path.
 //! 4. Test that Kong can load them.
 //! 5. Write kong.conf.
@@ -32,15 +32,15 @@ pub(crate) mod unregistered;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kctl_agent_core::gateway::Runtime as _;
-use kctl_agent_core::ledger_state::LedgerState;
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong::process::stale_sockets;
 use kctl_kong_adapter::{Kong, Limits};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, NodeStatus, ReleaseRef};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{Failure, NodeStatus, ReleaseRef};
+use kctl_reconcile::gateway::Runtime as _;
+use kctl_reconcile::ledger_state::LedgerState;
+use kctl_reconcile::wanted::WantedPlugins;
 
 use crate::config::Config;
 use crate::ledger::Ledger;

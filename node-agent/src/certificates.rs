@@ -17,10 +17,10 @@ use std::time::Duration;
 use kctl_net::endpoint::is_encrypted;
 use kctl_net::network::{Dialer, Network, Tcp, dialer};
 use kctl_net::tls::{Keys, Material, Token, join_token, request_certificate};
-use kctl_shared::certificate::Subject;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::NodeId;
+use kctl_protocol::certificate::Subject;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::NodeId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

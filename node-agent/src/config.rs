@@ -5,18 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kctl_agent_core::gateway::Preflight;
-use kctl_agent_core::reconcile::AgentPolicy;
 use kctl_kong::admin_api::Credentials;
 use kctl_kong::config::{Apply, KongConfig};
 use kctl_kong::environment::Variables;
 use kctl_kong::installation::locate;
 use kctl_net::endpoint;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::{GroupName, NodeId, PluginName};
-use kctl_shared::signature;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::{GroupName, NodeId, PluginName};
+use kctl_protocol::signature;
+use kctl_reconcile::gateway::Preflight;
+use kctl_reconcile::reconcile::AgentPolicy;
 use serde::{Deserialize, Deserializer};
 
 use crate::hooks::Hooks;

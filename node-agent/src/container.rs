@@ -41,8 +41,8 @@ use kctl_kong::environment::Variables;
 use kctl_kong::process::supervised::Stream;
 use kctl_kong::process::{self, ProcessTree};
 use kctl_net::tls::JOIN_TOKEN_VAR;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 
 use crate::boot_gate::{BootGateOptions, BootOutcome, NextStep};
 use crate::config::Config;

@@ -16,14 +16,14 @@ use std::sync::Arc;
 use ::kctl_kong_adapter;
 use clap::Command;
 use futures_util::future::LocalBoxFuture;
-use kctl_agent_core::gateway::{Gateway, KongObservation};
 use kctl_host::directory_lock::DirectoryLock;
 use kctl_kong_adapter::Kong;
 use kctl_net::daemon::Daemon;
 use kctl_net::network::{Network, Tcp, dialer};
-use kctl_shared::fault::Fault;
-use kctl_shared::spec::NodeStatus;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::spec::NodeStatus;
+use kctl_protocol::time::Timestamp;
+use kctl_reconcile::gateway::{Gateway, KongObservation};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 

@@ -6,12 +6,12 @@
 use std::time::Duration;
 
 use futures_util::future::select_ok;
-use kctl_agent_core::gateway::Runtime;
 use kctl_net::network::Dialer;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::agent as pb;
-use kctl_shared::spec::KongState;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::agent as pb;
+use kctl_protocol::spec::KongState;
+use kctl_reconcile::gateway::Runtime;
 
 use crate::certificates::{self, Certificates};
 use crate::config::Config;

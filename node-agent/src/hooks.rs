@@ -4,10 +4,10 @@
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
-use kctl_shared::codes::Code;
-use kctl_shared::name::NodeId;
-use kctl_shared::spec::Failure;
-use kctl_shared::word_enum;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::spec::Failure;
+use kctl_protocol::word_enum;
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde::Deserialize;
 use tokio::process::Command;

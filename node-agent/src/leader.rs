@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use kctl_net::network::{Dialer, MAX_MESSAGE, Timeouts};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::NodeId;
-use kctl_shared::proto::agent::agent_service_client::AgentServiceClient;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::proto::agent::agent_service_client::AgentServiceClient;
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::transport::Channel;

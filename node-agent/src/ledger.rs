@@ -12,14 +12,14 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use kctl_agent_core::ledger_state::LedgerState;
 use kctl_host::{disk, durable, guarded};
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::NodeId;
-use kctl_shared::nonce;
-use kctl_shared::spec::{Failure, NodeSpec};
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::nonce;
+use kctl_protocol::spec::{Failure, NodeSpec};
+use kctl_reconcile::ledger_state::LedgerState;
 
 use crate::config::Config;
 
@@ -345,9 +345,9 @@ fn parse(bytes: &[u8]) -> Result<LedgerState, String> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use kctl_shared::level::Level;
-    use kctl_shared::operation_id::OperationId;
-    use kctl_shared::spec::{EntityTask, PluginSpec, ReleaseRef};
+    use kctl_protocol::level::Level;
+    use kctl_protocol::operation_id::OperationId;
+    use kctl_protocol::spec::{EntityTask, PluginSpec, ReleaseRef};
 
     use super::*;
 

@@ -1,10 +1,10 @@
 //! The agent that runs beside one Kong node. It makes the node match its *spec*, the desired state
 //! from the control plane, and *proves* the result by checking what the running Kong has loaded.
 //!
-//! This crate is the loop. [`kctl_agent_core`] decides, and [`kctl_kong_adapter`] acts on Kong.
+//! This crate is the loop. [`kctl_reconcile`] decides, and [`kctl_kong_adapter`] acts on Kong.
 //!
-//! May use: `kctl-shared`, `kctl-kong-config`, `kctl-package`, `kctl-net`, `kctl-conf-editor`,
-//! `kctl-host`, `kctl-agent-core`, `kctl-kong`, `kctl-kong-adapter`.
+//! May use: `kctl-protocol`, `kctl-kong-config`, `kctl-package`, `kctl-net`, `kctl-conf-editor`,
+//! `kctl-host`, `kctl-reconcile`, `kctl-kong`, `kctl-kong-adapter`.
 //!
 //! ```text
 //! control plane ◀──stream── session ──specs──▶ agent ──▶ ledger (fences, proof, attempts)

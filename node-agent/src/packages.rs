@@ -38,16 +38,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_host::disk::io_failure;
 use kctl_host::durable;
 use kctl_kong::slot::{self, Note, TREE_LUA_DIR, modules_dir, read_extras, slot_path};
 use kctl_package::hash_release;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::method::Method;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{DUMP_FILE, Failure, Placement};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::method::Method;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{DUMP_FILE, Failure, Placement};
+use kctl_reconcile::wanted::WantedPlugins;
 use parking_lot::Mutex;
 use tempfile::TempDir;
 

@@ -14,7 +14,7 @@ use kctl_conf_editor::kong_conf::is_usable_lua_dir;
 use kctl_host::durable::{make_directories, rename, sync_directory};
 use kctl_host::guarded::{self, Place, find_exposure};
 use kctl_net::tls::write_private;
-use kctl_shared::method::Method;
+use kctl_protocol::method::Method;
 
 use crate::config::{Config, default_lua_dir, default_state_dir};
 

@@ -16,13 +16,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use bytes::Bytes;
-use kctl_agent_core::wanted::{ProvenPlugins, WantedPlugins};
 use kctl_node_agent::packages::{LinkTargets, Packages, Preview};
 use kctl_package::Package;
-use kctl_shared::codes::Code;
-use kctl_shared::method::Method;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, ReleaseRef};
+use kctl_protocol::codes::Code;
+use kctl_protocol::method::Method;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{Failure, ReleaseRef};
+use kctl_reconcile::wanted::{ProvenPlugins, WantedPlugins};
 use tempfile::TempDir;
 
 /// The number of files in each plugin of [`package`].

@@ -3,7 +3,7 @@
 //! This crate is part of the shipped `kctl` executable. The linter imports the Lua of
 //! `kong::prelude`, so a change there can change lint results.
 //!
-//! May use: `kctl-shared`, `kctl-net`.
+//! May use: `kctl-protocol`, `kctl-net`.
 
 pub mod dev;
 pub mod kong;

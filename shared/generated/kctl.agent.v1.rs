@@ -1713,14 +1713,14 @@ pub mod agent_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.agent.v1.AgentService/Goodbye",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.agent.v1.AgentService", "Goodbye"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// What a Kong of the group has to start with. Registers nothing. Every member answers from its own state, also without
         /// a majority.
@@ -1739,14 +1739,14 @@ pub mod agent_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.agent.v1.AgentService/BootSpec",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.agent.v1.AgentService", "BootSpec"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// The artifact of a release that BootSpec named.
         pub async fn boot_artifact(
@@ -1789,7 +1789,7 @@ pub mod agent_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.agent.v1.AgentService/ReportFailedStart",
             );
@@ -1798,7 +1798,7 @@ pub mod agent_service_client {
                 .insert(
                     GrpcMethod::new("kctl.agent.v1.AgentService", "ReportFailedStart"),
                 );
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -2271,7 +2271,7 @@ pub mod agent_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GoodbyeSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2281,7 +2281,7 @@ pub mod agent_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -2315,7 +2315,7 @@ pub mod agent_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = BootSpecSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2325,7 +2325,7 @@ pub mod agent_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -2408,7 +2408,7 @@ pub mod agent_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReportFailedStartSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2418,7 +2418,7 @@ pub mod agent_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };

@@ -215,14 +215,14 @@ pub mod raft_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.raft.v1.RaftService/Call",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.raft.v1.RaftService", "Call"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Streams entries without waiting for each answer. Answers come in the same order.
         pub async fn append(
@@ -418,7 +418,7 @@ pub mod raft_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CallSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -428,7 +428,7 @@ pub mod raft_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -718,14 +718,14 @@ pub mod peer_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.raft.v1.PeerService/HasArtifact",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.raft.v1.PeerService", "HasArtifact"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn holdings(
             &mut self,
@@ -742,14 +742,14 @@ pub mod peer_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.raft.v1.PeerService/Holdings",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.raft.v1.PeerService", "Holdings"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Only the leader answers: with those of the releases that neither the catalogue, an upload nor a backup needs.
         pub async fn find_unneeded(
@@ -764,14 +764,14 @@ pub mod peer_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.raft.v1.PeerService/FindUnneeded",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.raft.v1.PeerService", "FindUnneeded"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Has the member delete its unneeded releases now. It answers with those of the named ones that it still has.
         pub async fn sweep(
@@ -786,14 +786,14 @@ pub mod peer_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.raft.v1.PeerService/Sweep",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.raft.v1.PeerService", "Sweep"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -1066,7 +1066,7 @@ pub mod peer_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = HasArtifactSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1076,7 +1076,7 @@ pub mod peer_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -1112,7 +1112,7 @@ pub mod peer_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = HoldingsSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1122,7 +1122,7 @@ pub mod peer_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -1156,7 +1156,7 @@ pub mod peer_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = FindUnneededSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1166,7 +1166,7 @@ pub mod peer_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -1200,7 +1200,7 @@ pub mod peer_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SweepSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1210,7 +1210,7 @@ pub mod peer_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };

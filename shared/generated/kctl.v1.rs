@@ -2316,14 +2316,14 @@ pub mod plugin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.PluginService/Install",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.PluginService", "Install"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Begins to remove a plugin with its configurations and files.
         pub async fn remove(
@@ -2341,14 +2341,14 @@ pub mod plugin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.PluginService/Remove",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.PluginService", "Remove"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Installs several plugins at once: either all of their operations begin or none does. A node reloads once for all
         /// plugins that get as far as the reload.
@@ -2364,14 +2364,14 @@ pub mod plugin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.PluginService/InstallBatch",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.PluginService", "InstallBatch"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Removes several plugins at once: either all of their operations begin or none does.
         pub async fn remove_batch(
@@ -2386,14 +2386,14 @@ pub mod plugin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.PluginService/RemoveBatch",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.PluginService", "RemoveBatch"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// The installed plugins.
         pub async fn list(
@@ -2411,14 +2411,14 @@ pub mod plugin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.PluginService/List",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.PluginService", "List"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// One installed plugin.
         pub async fn get(
@@ -2433,13 +2433,13 @@ pub mod plugin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.PluginService/Get",
             );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("kctl.v1.PluginService", "Get"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Shows what a removal would do and which Kong configurations refer to the plugin now. Changes nothing.
         pub async fn preview_remove(
@@ -2454,14 +2454,14 @@ pub mod plugin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.PluginService/PreviewRemove",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.PluginService", "PreviewRemove"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// The revisions of a plugin, oldest first: one for each operation that succeeded. They are kept after the plugin is
         /// removed.
@@ -2480,14 +2480,14 @@ pub mod plugin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.PluginService/History",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.PluginService", "History"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Installs the release of an earlier revision and re-creates the configurations that the newest removal deleted.
         pub async fn undo(
@@ -2505,14 +2505,14 @@ pub mod plugin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.PluginService/Undo",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.PluginService", "Undo"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Pins a plugin to a version: operations to any other version are rejected until it is unpinned.
         pub async fn pin(
@@ -2527,13 +2527,13 @@ pub mod plugin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.PluginService/Pin",
             );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("kctl.v1.PluginService", "Pin"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// The releases of a plugin in the catalogue, which all groups share, oldest first. `Download` has their files.
         pub async fn releases(
@@ -2551,14 +2551,14 @@ pub mod plugin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.PluginService/Releases",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.PluginService", "Releases"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Deletes releases from the catalogue, and their files from the members. History and audit log keep their records.
         pub async fn prune(
@@ -2573,14 +2573,14 @@ pub mod plugin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.PluginService/Prune",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.PluginService", "Prune"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -2825,7 +2825,7 @@ pub mod plugin_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = InstallSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2835,7 +2835,7 @@ pub mod plugin_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -2871,7 +2871,7 @@ pub mod plugin_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RemoveSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2881,7 +2881,7 @@ pub mod plugin_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -2917,7 +2917,7 @@ pub mod plugin_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = InstallBatchSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2927,7 +2927,7 @@ pub mod plugin_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -2963,7 +2963,7 @@ pub mod plugin_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RemoveBatchSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2973,7 +2973,7 @@ pub mod plugin_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -3009,7 +3009,7 @@ pub mod plugin_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3019,7 +3019,7 @@ pub mod plugin_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -3055,7 +3055,7 @@ pub mod plugin_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3065,7 +3065,7 @@ pub mod plugin_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -3101,7 +3101,7 @@ pub mod plugin_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PreviewRemoveSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3111,7 +3111,7 @@ pub mod plugin_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -3147,7 +3147,7 @@ pub mod plugin_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = HistorySvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3157,7 +3157,7 @@ pub mod plugin_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -3192,7 +3192,7 @@ pub mod plugin_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = UndoSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3202,7 +3202,7 @@ pub mod plugin_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -3236,7 +3236,7 @@ pub mod plugin_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PinSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3246,7 +3246,7 @@ pub mod plugin_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -3282,7 +3282,7 @@ pub mod plugin_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReleasesSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3292,7 +3292,7 @@ pub mod plugin_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -3327,7 +3327,7 @@ pub mod plugin_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PruneSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3337,7 +3337,7 @@ pub mod plugin_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -3487,14 +3487,14 @@ pub mod operation_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.OperationService/Get",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.OperationService", "Get"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Operations, newest first.
         pub async fn list(
@@ -3512,14 +3512,14 @@ pub mod operation_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.OperationService/List",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.OperationService", "List"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Sends the current view at once, then again after every change, until the operation has ended.
         pub async fn watch(
@@ -3559,14 +3559,14 @@ pub mod operation_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.OperationService/Pause",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.OperationService", "Pause"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Continues a paused operation.
         pub async fn resume(
@@ -3581,14 +3581,14 @@ pub mod operation_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.OperationService/Resume",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.OperationService", "Resume"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Ends a wave's bake, and the pause after it, at once.
         pub async fn promote(
@@ -3603,14 +3603,14 @@ pub mod operation_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.OperationService/Promote",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.OperationService", "Promote"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Retries the interrupted step of a paused operation.
         pub async fn retry(
@@ -3625,14 +3625,14 @@ pub mod operation_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.OperationService/Retry",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.OperationService", "Retry"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Excuses a node: no barrier waits for it any more, and the operation ends as partial.
         pub async fn excuse(
@@ -3647,14 +3647,14 @@ pub mod operation_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.OperationService/Excuse",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.OperationService", "Excuse"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Rolls the operation back. A removal can be aborted until it deletes files.
         pub async fn abort(
@@ -3669,14 +3669,14 @@ pub mod operation_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.OperationService/Abort",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.OperationService", "Abort"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -3895,7 +3895,7 @@ pub mod operation_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3905,7 +3905,7 @@ pub mod operation_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -3941,7 +3941,7 @@ pub mod operation_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -3951,7 +3951,7 @@ pub mod operation_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -4032,7 +4032,7 @@ pub mod operation_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PauseSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4042,7 +4042,7 @@ pub mod operation_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -4078,7 +4078,7 @@ pub mod operation_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ResumeSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4088,7 +4088,7 @@ pub mod operation_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -4124,7 +4124,7 @@ pub mod operation_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PromoteSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4134,7 +4134,7 @@ pub mod operation_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -4169,7 +4169,7 @@ pub mod operation_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RetrySvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4179,7 +4179,7 @@ pub mod operation_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -4215,7 +4215,7 @@ pub mod operation_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ExcuseSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4225,7 +4225,7 @@ pub mod operation_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -4260,7 +4260,7 @@ pub mod operation_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AbortSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4270,7 +4270,7 @@ pub mod operation_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -4423,11 +4423,11 @@ pub mod node_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static("/kctl.v1.NodeService/List");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("kctl.v1.NodeService", "List"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// One node, with the fields that lists leave out.
         pub async fn get(
@@ -4442,11 +4442,11 @@ pub mod node_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static("/kctl.v1.NodeService/Get");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("kctl.v1.NodeService", "Get"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Has the node's agent upload a plugin that was installed without kctl. Answers once it is a release of the
         /// catalogue.
@@ -4465,14 +4465,14 @@ pub mod node_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.NodeService/Collect",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.NodeService", "Collect"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Accepts nodes that were rejected after a restore, reinstall or decommission. Changes nothing on the nodes.
         pub async fn approve(
@@ -4490,14 +4490,14 @@ pub mod node_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.NodeService/Approve",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.NodeService", "Approve"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Stops changes to nodes, also takes them out of their load balancers, or allows changes again.
         pub async fn hold(
@@ -4512,11 +4512,11 @@ pub mod node_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static("/kctl.v1.NodeService/Hold");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("kctl.v1.NodeService", "Hold"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Has nodes retry everything that their spec asks for, including what failed before.
         pub async fn reconcile(
@@ -4531,14 +4531,14 @@ pub mod node_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.NodeService/Reconcile",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.NodeService", "Reconcile"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Removes a node for good: once its agent has proved that no plugin of kctl's runs there, or at once.
         pub async fn decommission(
@@ -4553,14 +4553,14 @@ pub mod node_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.NodeService/Decommission",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.NodeService", "Decommission"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -4751,7 +4751,7 @@ pub mod node_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4761,7 +4761,7 @@ pub mod node_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -4796,7 +4796,7 @@ pub mod node_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4806,7 +4806,7 @@ pub mod node_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -4842,7 +4842,7 @@ pub mod node_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CollectSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4852,7 +4852,7 @@ pub mod node_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -4888,7 +4888,7 @@ pub mod node_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ApproveSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4898,7 +4898,7 @@ pub mod node_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -4934,7 +4934,7 @@ pub mod node_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = HoldSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4944,7 +4944,7 @@ pub mod node_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -4980,7 +4980,7 @@ pub mod node_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReconcileSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -4990,7 +4990,7 @@ pub mod node_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -5026,7 +5026,7 @@ pub mod node_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DecommissionSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5036,7 +5036,7 @@ pub mod node_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -5189,13 +5189,13 @@ pub mod group_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.GroupService/List",
             );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("kctl.v1.GroupService", "List"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Changes the given fields and answers with the resulting group.
         pub async fn set(
@@ -5210,11 +5210,11 @@ pub mod group_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static("/kctl.v1.GroupService/Set");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("kctl.v1.GroupService", "Set"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -5357,7 +5357,7 @@ pub mod group_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5367,7 +5367,7 @@ pub mod group_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -5402,7 +5402,7 @@ pub mod group_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SetSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -5412,7 +5412,7 @@ pub mod group_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -5562,14 +5562,14 @@ pub mod cluster_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.ClusterService/Cluster",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.ClusterService", "Cluster"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Members, nodes, plugins, running operations and what needs attention.
         pub async fn status(
@@ -5584,14 +5584,14 @@ pub mod cluster_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.ClusterService/Status",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.ClusterService", "Status"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Sends the current status at once, then again after every change. Changes closer than 100 ms are merged.
         pub async fn watch_status(
@@ -5631,14 +5631,14 @@ pub mod cluster_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.ClusterService/Version",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.ClusterService", "Version"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Identifies the answering member. A member that waits to join answers, too.
         pub async fn identify(
@@ -5656,14 +5656,14 @@ pub mod cluster_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.ClusterService/Identify",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.ClusterService", "Identify"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Adds a waiting member: as a learner first, as a voter once it has the log and every artifact of the catalogue.
         pub async fn join(
@@ -5678,14 +5678,14 @@ pub mod cluster_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.ClusterService/Join",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.ClusterService", "Join"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Removes a member for good. Its id is never used again.
         pub async fn remove_member(
@@ -5700,14 +5700,14 @@ pub mod cluster_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.ClusterService/RemoveMember",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.ClusterService", "RemoveMember"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Makes another voter the leader.
         pub async fn transfer_leader(
@@ -5725,14 +5725,14 @@ pub mod cluster_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.ClusterService/TransferLeader",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.ClusterService", "TransferLeader"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// The audit log: who changed what, newest last.
         pub async fn audit(
@@ -5747,14 +5747,14 @@ pub mod cluster_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.ClusterService/Audit",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.ClusterService", "Audit"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// A tar archive of the replicated state and all artifacts it names, as of one log index.
         pub async fn backup(
@@ -6014,7 +6014,7 @@ pub mod cluster_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ClusterSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -6024,7 +6024,7 @@ pub mod cluster_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -6060,7 +6060,7 @@ pub mod cluster_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = StatusSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -6070,7 +6070,7 @@ pub mod cluster_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -6152,7 +6152,7 @@ pub mod cluster_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = VersionSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -6162,7 +6162,7 @@ pub mod cluster_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -6198,7 +6198,7 @@ pub mod cluster_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = IdentifySvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -6208,7 +6208,7 @@ pub mod cluster_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -6243,7 +6243,7 @@ pub mod cluster_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = JoinSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -6253,7 +6253,7 @@ pub mod cluster_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -6289,7 +6289,7 @@ pub mod cluster_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RemoveMemberSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -6299,7 +6299,7 @@ pub mod cluster_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -6336,7 +6336,7 @@ pub mod cluster_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TransferLeaderSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -6346,7 +6346,7 @@ pub mod cluster_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -6381,7 +6381,7 @@ pub mod cluster_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AuditSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -6391,7 +6391,7 @@ pub mod cluster_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -6609,14 +6609,14 @@ pub mod artifact_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.ArtifactService/Import",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.ArtifactService", "Import"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// The files of a release as a tar archive.
         pub async fn download(
@@ -6847,7 +6847,7 @@ pub mod artifact_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ImportSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -6857,7 +6857,7 @@ pub mod artifact_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -7557,14 +7557,14 @@ pub mod config_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.ConfigService/Compare",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.ConfigService", "Compare"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Like Compare, for Kong as it will be with other releases and with more routes, services and consumers. Kong's validator
         /// does not see the configurations of these releases.
@@ -7580,14 +7580,14 @@ pub mod config_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.ConfigService/Forecast",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.ConfigService", "Forecast"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Like Forecast, and one node sends the same requests through today's gateway and the changed one, in temporary Kongs.
         /// Changes nothing. It can take a minute. Members before feature level 6 lack this method.
@@ -7606,14 +7606,14 @@ pub mod config_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.ConfigService/Rehearse",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.ConfigService", "Rehearse"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Rehearses the request, stores it as a new revision, and has one agent of the group write the differences to Kong.
         pub async fn apply(
@@ -7631,14 +7631,14 @@ pub mod config_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.ConfigService/Apply",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.ConfigService", "Apply"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// All configurations in Kong, including those that kctl does not manage.
         pub async fn list(
@@ -7656,14 +7656,14 @@ pub mod config_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.ConfigService/List",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.ConfigService", "List"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// The revisions of a group, oldest first, and whether Kong has the newest one.
         pub async fn history(
@@ -7681,14 +7681,14 @@ pub mod config_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.ConfigService/History",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.ConfigService", "History"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Stores an earlier revision as the newest one.
         pub async fn undo(
@@ -7706,14 +7706,14 @@ pub mod config_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.ConfigService/Undo",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.ConfigService", "Undo"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Records that the denials which the group has now are intended, so that they are no longer a problem. Kong does not change.
         pub async fn accept(
@@ -7731,14 +7731,14 @@ pub mod config_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.ConfigService/Accept",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.ConfigService", "Accept"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -7945,7 +7945,7 @@ pub mod config_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CompareSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -7955,7 +7955,7 @@ pub mod config_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -7991,7 +7991,7 @@ pub mod config_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ForecastSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -8001,7 +8001,7 @@ pub mod config_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -8037,7 +8037,7 @@ pub mod config_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RehearseSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -8047,7 +8047,7 @@ pub mod config_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -8083,7 +8083,7 @@ pub mod config_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ApplySvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -8093,7 +8093,7 @@ pub mod config_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -8129,7 +8129,7 @@ pub mod config_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -8139,7 +8139,7 @@ pub mod config_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -8175,7 +8175,7 @@ pub mod config_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = HistorySvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -8185,7 +8185,7 @@ pub mod config_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -8221,7 +8221,7 @@ pub mod config_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = UndoSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -8231,7 +8231,7 @@ pub mod config_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -8267,7 +8267,7 @@ pub mod config_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AcceptSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -8277,7 +8277,7 @@ pub mod config_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -8598,14 +8598,14 @@ pub mod change_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.ChangeService/List",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.ChangeService", "List"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// One change, with its operations and the values that it changed.
         pub async fn get(
@@ -8620,13 +8620,13 @@ pub mod change_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.ChangeService/Get",
             );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("kctl.v1.ChangeService", "Get"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Begins a change of several steps. The leader starts each step after the former has succeeded. Needs feature level 6.
         pub async fn start(
@@ -8641,14 +8641,14 @@ pub mod change_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.ChangeService/Start",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.ChangeService", "Start"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Begins a change that takes another one back and keeps later ones. Needs feature level 6.
         pub async fn undo(
@@ -8663,14 +8663,14 @@ pub mod change_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.ChangeService/Undo",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.ChangeService", "Undo"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -8834,7 +8834,7 @@ pub mod change_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -8844,7 +8844,7 @@ pub mod change_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -8880,7 +8880,7 @@ pub mod change_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -8890,7 +8890,7 @@ pub mod change_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -8926,7 +8926,7 @@ pub mod change_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = StartSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -8936,7 +8936,7 @@ pub mod change_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -8972,7 +8972,7 @@ pub mod change_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = UndoSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -8982,7 +8982,7 @@ pub mod change_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -9325,13 +9325,13 @@ pub mod auth_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.AuthService/Login",
             );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("kctl.v1.AuthService", "Login"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Revokes the caller's own token.
         pub async fn logout(
@@ -9346,14 +9346,14 @@ pub mod auth_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.AuthService/Logout",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.AuthService", "Logout"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// What the caller may do.
         pub async fn who_am_i(
@@ -9368,14 +9368,14 @@ pub mod auth_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.AuthService/WhoAmI",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.AuthService", "WhoAmI"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Creates a token for requests, or for machines to join.
         pub async fn create_token(
@@ -9390,14 +9390,14 @@ pub mod auth_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.AuthService/CreateToken",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.AuthService", "CreateToken"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// The tokens, without their secrets.
         pub async fn list_tokens(
@@ -9415,14 +9415,14 @@ pub mod auth_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.AuthService/ListTokens",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.AuthService", "ListTokens"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// The token stops counting everywhere within seconds, also in streams that are open.
         pub async fn revoke_token(
@@ -9437,14 +9437,14 @@ pub mod auth_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.AuthService/RevokeToken",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.AuthService", "RevokeToken"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Issues the first certificate of a node or member, for a token.
         pub async fn certify(
@@ -9459,14 +9459,14 @@ pub mod auth_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.AuthService/Certify",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.AuthService", "Certify"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Issues the next certificate of the node that asks. It is the only method that accepts an expired one.
         pub async fn renew(
@@ -9481,13 +9481,13 @@ pub mod auth_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.AuthService/Renew",
             );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("kctl.v1.AuthService", "Renew"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Creates a new certificate authority. Members and agents change over by themselves.
         pub async fn rotate_authority(
@@ -9502,14 +9502,14 @@ pub mod auth_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.AuthService/RotateAuthority",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.AuthService", "RotateAuthority"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Turns on encryption in a running cluster. Repeat it to see what still uses plain connections.
         pub async fn encrypt(
@@ -9527,14 +9527,14 @@ pub mod auth_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::protocol::unary::UnaryCodec;
+            let codec = crate::wire::unary::UnaryCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/kctl.v1.AuthService/Encrypt",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kctl.v1.AuthService", "Encrypt"));
-            crate::protocol::unary::call(&mut self.inner, req, path, codec).await
+            crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -9751,7 +9751,7 @@ pub mod auth_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = LoginSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -9761,7 +9761,7 @@ pub mod auth_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -9797,7 +9797,7 @@ pub mod auth_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = LogoutSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -9807,7 +9807,7 @@ pub mod auth_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -9843,7 +9843,7 @@ pub mod auth_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = WhoAmISvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -9853,7 +9853,7 @@ pub mod auth_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -9889,7 +9889,7 @@ pub mod auth_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CreateTokenSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -9899,7 +9899,7 @@ pub mod auth_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -9935,7 +9935,7 @@ pub mod auth_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListTokensSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -9945,7 +9945,7 @@ pub mod auth_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -9981,7 +9981,7 @@ pub mod auth_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RevokeTokenSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -9991,7 +9991,7 @@ pub mod auth_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -10027,7 +10027,7 @@ pub mod auth_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CertifySvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -10037,7 +10037,7 @@ pub mod auth_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -10071,7 +10071,7 @@ pub mod auth_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RenewSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -10081,7 +10081,7 @@ pub mod auth_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -10117,7 +10117,7 @@ pub mod auth_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RotateAuthoritySvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -10127,7 +10127,7 @@ pub mod auth_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };
@@ -10163,7 +10163,7 @@ pub mod auth_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = EncryptSvc(inner);
-                        let codec = crate::protocol::unary::UnaryCodec;
+                        let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -10173,7 +10173,7 @@ pub mod auth_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = crate::protocol::unary::serve(&mut grpc, method, req)
+                        let res = crate::wire::unary::serve(&mut grpc, method, req)
                             .await;
                         Ok(res)
                     };

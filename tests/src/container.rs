@@ -7,7 +7,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use kctl_sandbox::dev::ports;
+use kctl_stand_in::dev::ports;
 use procfs::process::Process;
 use serde_json::Value;
 

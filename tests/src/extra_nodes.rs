@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use kctl_sandbox::dev::ports;
+use kctl_stand_in::dev::ports;
 
 use crate::cluster::Cluster;
 use crate::dev_node::DevNode;

@@ -13,7 +13,7 @@ use std::process::Command;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
-use kctl_shared::word_enum;
+use kctl_protocol::word_enum;
 use serde_json::json;
 
 use crate::clients::Clients;

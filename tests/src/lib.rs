@@ -3,7 +3,7 @@
 //! Start with [`Cluster`], a cluster of real processes that tests use only from outside. Most tests
 //! also write a plugin with [`plugins`], and wait for a condition with [`until`].
 //!
-//! May use: `kctl-net`, `kctl-package`, `kctl-rocks`, `kctl-sandbox`, `kctl-shared`.
+//! May use: `kctl-net`, `kctl-package`, `kctl-rocks`, `kctl-stand-in`, `kctl-protocol`.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use kctl_shared::spec::Architecture;
+use kctl_protocol::spec::Architecture;
 
 /// Where an ELF header names the architecture, and two values of that field.
 const ELF_MACHINE_OFFSET: u64 = 18;

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use kctl_package::rock::write_source_rock;
+use kctl_protocol::digest::Digest;
 use kctl_rocks::{Manifest, RockFile};
-use kctl_shared::digest::Digest;
 
 use crate::plugins;
 

@@ -12,7 +12,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use kctl_sandbox::dev::ports;
+use kctl_stand_in::dev::ports;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -70,7 +70,7 @@ pub fn kong_binary() -> PathBuf {
     let path = tests.parent().and_then(Path::parent).unwrap().join("kong");
     assert!(
         path.exists(),
-        "{} is not built: cargo build -p kctl-sandbox",
+        "{} is not built: cargo build -p kctl-stand-in",
         path.display()
     );
     path

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kctl_net::connection::Io;
 use kctl_net::network::{Dialer, Timeouts};
-use kctl_sandbox::dev::access::load_admin_credentials;
+use kctl_stand_in::dev::access::load_admin_credentials;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 

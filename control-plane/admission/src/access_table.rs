@@ -2,8 +2,8 @@
 //!
 //! A gRPC method without a row does not compile.
 
-use kctl_core::state::access::Role;
-use kctl_shared::proto;
+use kctl_protocol::proto;
+use kctl_state::state::access::Role;
 
 /// Who may make a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

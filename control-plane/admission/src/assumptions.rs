@@ -5,9 +5,9 @@ use kctl_kong_config::exchange::Assumptions;
 use kctl_kong_config::message::non_empty;
 use kctl_kong_config::schema::Schema;
 use kctl_kong_config::scope::{DeclaredObject, ScopeKind};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1;
 use serde_json::Value;
 
 use crate::request;

@@ -10,16 +10,16 @@ mod undo;
 
 use std::collections::BTreeSet;
 
-use kctl_core::state::batch::MAX_BATCH;
-use kctl_core::state::changes::{Change, ChangeStep};
-use kctl_core::state::operation::RequestKey;
-use kctl_shared::attention::join_names;
-use kctl_shared::change::{ChangeKind, ChangeStepKind};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::GroupName;
-use kctl_shared::plural;
-use kctl_shared::proto::v1;
+use kctl_protocol::attention::join_names;
+use kctl_protocol::change::{ChangeKind, ChangeStepKind};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::GroupName;
+use kctl_protocol::plural;
+use kctl_protocol::proto::v1;
+use kctl_state::state::batch::MAX_BATCH;
+use kctl_state::state::changes::{Change, ChangeStep};
+use kctl_state::state::operation::RequestKey;
 
 pub use self::consent::ensure_spares_foreign_configs;
 pub use self::rescue::is_harm_seen;

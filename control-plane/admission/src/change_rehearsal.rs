@@ -2,16 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use kctl_core::desired::signature_policy;
-use kctl_core::state::ensure_no_conflict;
-use kctl_core::state::rejections::unknown_group;
 use kctl_kong_config::exchange::{ComingRelease, RehearsalRequest};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::name::{GroupName, PluginName};
-use kctl_shared::proto::v1;
-use kctl_shared::spec::ReleaseRef;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::name::{GroupName, PluginName};
+use kctl_protocol::proto::v1;
+use kctl_protocol::spec::ReleaseRef;
+use kctl_state::desired::signature_policy;
+use kctl_state::state::ensure_no_conflict;
+use kctl_state::state::rejections::unknown_group;
 use kctl_views::ViewSources;
 
 use crate::configs::parse_intended;

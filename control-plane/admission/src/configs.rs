@@ -6,18 +6,18 @@
 
 use std::collections::BTreeSet;
 
-use kctl_core::state::configs::is_suspended;
-use kctl_core::state::model::{Group, Node, Plugin};
-use kctl_core::state::operation::Accepted;
-use kctl_core::state::rejections::unknown_group;
-use kctl_shared::attention::join_names;
-use kctl_shared::change::ChangeStepKind;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::{GroupName, NodeId, PluginName};
-use kctl_shared::rehearsal::IntendedEffects;
-use kctl_shared::spec::{KongState, Stage};
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_protocol::attention::join_names;
+use kctl_protocol::change::ChangeStepKind;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::{GroupName, NodeId, PluginName};
+use kctl_protocol::rehearsal::IntendedEffects;
+use kctl_protocol::spec::{KongState, Stage};
+use kctl_protocol::suggestion::SuggestedCommand;
+use kctl_state::state::configs::is_suspended;
+use kctl_state::state::model::{Group, Node, Plugin};
+use kctl_state::state::operation::Accepted;
+use kctl_state::state::rejections::unknown_group;
 use kctl_views::ViewSources;
 
 use crate::hybrid::ConfigOwner;

@@ -1,11 +1,11 @@
 //! Reads the release that a dry run *declares* instead of uploading it, so that it meets the same
 //! checks as in the install.
 
-use kctl_core::state::model::Release;
-use kctl_shared::digest::FileEntry;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::digest::FileEntry;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1;
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::model::Release;
 
 use crate::request;
 

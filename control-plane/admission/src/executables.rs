@@ -3,15 +3,15 @@
 //! A release in Go has one executable for each processor architecture that it supports. A release
 //! in Lua has none, but may bring compiled libraries.
 
-use kctl_core::state::model::{ClusterState, Release};
-use kctl_core::state::operation::Operation;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::name::NodeId;
-use kctl_shared::proto::v1;
-use kctl_shared::spec::{Architecture, KongFacts, KongRole};
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::proto::v1;
+use kctl_protocol::spec::{Architecture, KongFacts, KongRole};
+use kctl_state::state::model::{ClusterState, Release};
+use kctl_state::state::operation::Operation;
 use kctl_views::ViewSources;
 
 /// The architectures of the release's executables; none for a release in Lua.

@@ -8,14 +8,14 @@
 
 use std::collections::BTreeSet;
 
-use kctl_core::state::operation::Operation;
+use kctl_protocol::attention::join_names;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::{GroupName, PluginName};
+use kctl_protocol::spec::KongRole;
+use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_rollout::fleet::Liveness;
-use kctl_shared::attention::join_names;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::{GroupName, PluginName};
-use kctl_shared::spec::KongRole;
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_state::state::operation::Operation;
 use kctl_views::ViewSources;
 
 /// Where a group's plugin configurations can be read and deleted.

@@ -6,21 +6,21 @@
 
 use std::cmp::Ordering;
 
-use kctl_core::state::installed::InstalledRelease;
-use kctl_core::state::model::{ClusterState, Plugin, Release};
-use kctl_core::state::operation::{OnFailure, Operation, OperationKind};
-use kctl_core::state::target::Target;
-use kctl_core::state::{ensure_not_pinned, ensure_same_content, ensure_signed};
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::method::Method;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::proto::v1;
+use kctl_protocol::spec::{Architecture, StepWord};
+use kctl_protocol::version;
 use kctl_rollout::runbook;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::method::Method;
-use kctl_shared::name::PluginName;
-use kctl_shared::proto::v1;
-use kctl_shared::spec::{Architecture, StepWord};
-use kctl_shared::version;
+use kctl_state::state::installed::InstalledRelease;
+use kctl_state::state::model::{ClusterState, Plugin, Release};
+use kctl_state::state::operation::{OnFailure, Operation, OperationKind};
+use kctl_state::state::target::Target;
+use kctl_state::state::{ensure_not_pinned, ensure_same_content, ensure_signed};
 use kctl_views::ViewSources;
 
 use crate::{

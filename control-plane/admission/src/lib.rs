@@ -9,7 +9,7 @@
 //! plans several of these as steps. A request is a *retry* if an earlier one had the same id and
 //! the same body.
 //!
-//! May use: `kctl-shared`, `kctl-kong-config`, `kctl-package`, `kctl-core`, `kctl-rollout`,
+//! May use: `kctl-protocol`, `kctl-kong-config`, `kctl-package`, `kctl-state`, `kctl-rollout`,
 //! `kctl-views`.
 #![deny(clippy::disallowed_methods)]
 
@@ -36,16 +36,16 @@ pub mod request;
 pub mod revision;
 mod undo;
 
-use kctl_core::state::installed::InstalledRelease;
-use kctl_core::state::model::ClusterState;
-use kctl_core::state::operation::{Operation, OperationKind, Phase, Step, TrafficCheck};
-use kctl_core::state::target::Target;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::name::{GroupName, NodeId, PluginName};
-use kctl_shared::operation_id::OperationId;
-use kctl_shared::proto::v1;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::name::{GroupName, NodeId, PluginName};
+use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::proto::v1;
+use kctl_state::state::installed::InstalledRelease;
+use kctl_state::state::model::ClusterState;
+use kctl_state::state::operation::{Operation, OperationKind, Phase, Step, TrafficCheck};
+use kctl_state::state::target::Target;
 use kctl_views::ViewSources;
 
 pub use install::install;
@@ -84,7 +84,7 @@ macro_rules! operation_request {
     ($kind:expr, $request:ident) => {
         $crate::OperationRequest {
             kind: $kind,
-            id: kctl_shared::operation_id::OperationId::new($crate::request::parse_request_id(
+            id: kctl_protocol::operation_id::OperationId::new($crate::request::parse_request_id(
                 &$request.request_id,
             )?),
             body_hash: $crate::request::body_hash($request),

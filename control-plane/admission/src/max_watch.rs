@@ -1,10 +1,10 @@
 //! Validates the limit on a change's waits for traffic, as an option and as a group's setting.
 
-use kctl_core::state::maintenance::GroupChange;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1;
-use kctl_shared::traffic::LONGEST_WATCH_MS;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1;
+use kctl_protocol::traffic::LONGEST_WATCH_MS;
+use kctl_state::state::maintenance::GroupChange;
 
 /// Returns a valid limit unchanged.
 pub fn validate(max_watch_ms: Option<u64>) -> Result<Option<u64>, Fault> {

@@ -7,16 +7,16 @@ mod findings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_core::state::history::{Revision, find_undo_target};
-use kctl_core::state::migrations::{AppliedMigration, MigrationPlan, Progress};
-use kctl_core::state::model::{ClusterState, Group};
-use kctl_core::state::operation::{Operation, Phase, StepKind};
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::{GroupName, PluginName};
+use kctl_protocol::proto::v1;
+use kctl_protocol::spec::migration::Migration;
 use kctl_rollout::migrations::is_teardown_waiting;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::{GroupName, PluginName};
-use kctl_shared::proto::v1;
-use kctl_shared::spec::migration::Migration;
+use kctl_state::state::history::{Revision, find_undo_target};
+use kctl_state::state::migrations::{AppliedMigration, MigrationPlan, Progress};
+use kctl_state::state::model::{ClusterState, Group};
+use kctl_state::state::operation::{Operation, Phase, StepKind};
 use kctl_views::ViewSources;
 
 use crate::request;

@@ -1,9 +1,9 @@
 //! Chooses which nodes get a release first, by what their agents report.
 
+use kctl_protocol::name::NodeId;
+use kctl_protocol::spec::KongState;
 use kctl_rollout::fleet::Liveness;
 use kctl_rollout::traffic;
-use kctl_shared::name::NodeId;
-use kctl_shared::spec::KongState;
 use kctl_views::ViewSources;
 
 /// Nodes that can show whether a release works come first: those with traffic, then those with a

@@ -3,13 +3,13 @@
 //! A plugin that Kong bundles is never replaced. A foreign copy of the plugin, or a module that
 //! Kong ships, is replaced only if the request says so.
 
-use kctl_core::state::model::Release;
-use kctl_core::state::operation::Operation;
 use kctl_package::{KnownKong, ensure_no_shadows};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::{NodeId, PluginName};
+use kctl_protocol::suggestion::SuggestedCommand;
+use kctl_state::state::model::Release;
+use kctl_state::state::operation::Operation;
 use kctl_views::ViewSources;
 
 /// Rejects an install if a target node has another plugin of the same name. `is_lua` describes the

@@ -1,10 +1,10 @@
 //! Validates a request to pin or unpin a plugin. A pinned plugin may have only one version.
 
-use kctl_core::state::{ClusterState, Command};
 use kctl_package::check_version;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::{GroupName, PluginName};
-use kctl_shared::proto::v1;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::{GroupName, PluginName};
+use kctl_protocol::proto::v1;
+use kctl_state::state::{ClusterState, Command};
 
 use crate::request;
 

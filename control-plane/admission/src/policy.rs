@@ -7,15 +7,15 @@
 
 use std::collections::BTreeSet;
 
-use kctl_core::state::operation::{
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::probe::Probe;
+use kctl_protocol::proto::v1;
+use kctl_protocol::spec::Purpose;
+use kctl_rollout::waves;
+use kctl_state::state::operation::{
     Accepted, OnFailure, OperationKind, Policy, Preflight, StepKind, TrafficCheck,
 };
-use kctl_rollout::waves;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::probe::Probe;
-use kctl_shared::proto::v1;
-use kctl_shared::spec::Purpose;
 
 use crate::max_watch;
 

@@ -6,16 +6,16 @@
 
 use std::collections::BTreeSet;
 
-use kctl_core::state::model::Release;
-use kctl_core::state::operation::{RequestKey, Verdict};
-use kctl_core::state::pruning::{self, Need, PruneRecord, PrunedRelease};
-use kctl_core::state::rejections::id_reused;
-use kctl_core::state::{ClusterState, Command};
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::proto::v1;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::proto::v1;
+use kctl_state::state::model::Release;
+use kctl_state::state::operation::{RequestKey, Verdict};
+use kctl_state::state::pruning::{self, Need, PruneRecord, PrunedRelease};
+use kctl_state::state::rejections::id_reused;
+use kctl_state::state::{ClusterState, Command};
 use kctl_views::ViewSources;
 
 use crate::request;

@@ -12,17 +12,17 @@
 
 use std::cmp::Ordering;
 
-use kctl_core::state::changes::Change;
-use kctl_core::state::changes::effects::Part;
-use kctl_core::state::model::ClusterState;
-use kctl_core::state::operation::{OnFailure, Operation, Preflight, StepKind, TrafficCheck};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::proto::v1;
+use kctl_protocol::spec::Purpose;
+use kctl_protocol::version;
 use kctl_rollout::{runbook, traffic};
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::name::NodeId;
-use kctl_shared::proto::v1;
-use kctl_shared::spec::Purpose;
-use kctl_shared::version;
+use kctl_state::state::changes::Change;
+use kctl_state::state::changes::effects::Part;
+use kctl_state::state::model::ClusterState;
+use kctl_state::state::operation::{OnFailure, Operation, Preflight, StepKind, TrafficCheck};
 use kctl_views::ViewSources;
 
 /// Sets the purpose of an install. A rescue also gets a quicker policy, but keeps what `requested`

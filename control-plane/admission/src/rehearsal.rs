@@ -6,12 +6,12 @@
 //! (*scratch*) Kongs on one node. It is part of the *preflight*, the step that tests a release.
 //! It needs feature level 5, because older members of the control plane cannot store it.
 
-use kctl_core::state::operation::{OnFailure, Operation, Preflight, Rehearsal, TrafficCheck};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
 use kctl_rollout::rehearsal::{choose_node, runs_former_release};
 use kctl_rollout::runbook;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
+use kctl_state::state::operation::{OnFailure, Operation, Preflight, Rehearsal, TrafficCheck};
 use kctl_views::ViewSources;
 
 use crate::Decision;

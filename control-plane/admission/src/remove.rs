@@ -1,11 +1,11 @@
 //! Validates a request to remove a plugin, and builds its operation.
 
-use kctl_core::state::operation::OperationKind;
-use kctl_core::state::rejections::not_installed;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1;
 use kctl_rollout::runbook;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1;
+use kctl_state::state::operation::OperationKind;
+use kctl_state::state::rejections::not_installed;
 use kctl_views::ViewSources;
 
 use crate::{Decision, operation_request, policy, purpose, recognize_retry, request};

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use kctl_core::state::grouping;
-use kctl_core::state::model::ClusterState;
-use kctl_core::state::target::Target;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::{GroupName, NodeId, PluginName};
-use kctl_shared::proto::v1;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::{GroupName, NodeId, PluginName};
+use kctl_protocol::proto::v1;
+use kctl_state::state::grouping;
+use kctl_state::state::model::ClusterState;
+use kctl_state::state::target::Target;
 use sha2::{Digest as _, Sha256};
 
 const DEFAULT_GROUP: &str = "default";

@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_core::state::changes::effects::Part;
-use kctl_core::state::configs::{ConfigRevision, Edit, Edits, PluginEdits, has_lost_configs};
-use kctl_core::state::model::ClusterState;
 use kctl_kong_config::compare::{Action, Change};
-use kctl_shared::attention::join_names;
-use kctl_shared::digest::Digest;
-use kctl_shared::name::GroupName;
-use kctl_shared::routes::RouteScope;
+use kctl_protocol::attention::join_names;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::name::GroupName;
+use kctl_protocol::routes::RouteScope;
+use kctl_state::state::changes::effects::Part;
+use kctl_state::state::configs::{ConfigRevision, Edit, Edits, PluginEdits, has_lost_configs};
+use kctl_state::state::model::ClusterState;
 use kctl_views::ViewSources;
 
 /// The log names this many edits of each plugin, and counts the others.

@@ -9,16 +9,16 @@
 
 mod obstacle;
 
-use kctl_core::state::changes::harm::find_rescue;
-use kctl_core::state::history::{Revision, find_undo_target, last_removal_with_entities};
-use kctl_core::state::model::{ClusterState, Group};
-use kctl_core::state::operation::{Operation, Step, StepKind};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::{GroupName, PluginName};
-use kctl_shared::plural;
-use kctl_shared::proto::v1;
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::{GroupName, PluginName};
+use kctl_protocol::plural;
+use kctl_protocol::proto::v1;
+use kctl_protocol::suggestion::SuggestedCommand;
+use kctl_state::state::changes::harm::find_rescue;
+use kctl_state::state::history::{Revision, find_undo_target, last_removal_with_entities};
+use kctl_state::state::model::{ClusterState, Group};
+use kctl_state::state::operation::{Operation, Step, StepKind};
 use kctl_views::ViewSources;
 
 use crate::install::install_revision;
@@ -239,10 +239,10 @@ fn add_attach_step(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kctl_core::state::operation::OperationKind;
-    use kctl_core::state::target::Target;
-    use kctl_shared::digest::Digest;
-    use kctl_shared::operation_id::OperationId;
+    use kctl_protocol::digest::Digest;
+    use kctl_protocol::operation_id::OperationId;
+    use kctl_state::state::operation::OperationKind;
+    use kctl_state::state::target::Target;
 
     fn revision(number: u32, kind: OperationKind) -> Revision {
         Revision {

@@ -8,25 +8,25 @@
 //! same node replaces it, its reports are ignored. A *clone* is a second agent that runs under the
 //! same node id, for example on a copied machine.
 //!
-//! May use: `kctl-shared`, `kctl-core`, `kctl-rollout`.
+//! May use: `kctl-protocol`, `kctl-state`, `kctl-rollout`.
 
 mod reports;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use kctl_core::state::ClusterState;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::mutant::Mutant;
+use kctl_protocol::name::{NodeId, PluginName};
+use kctl_protocol::proto::agent as pb;
+use kctl_protocol::spec::KongLibraries;
+use kctl_protocol::time::Timestamp;
 use kctl_rollout::clones;
 use kctl_rollout::failed_starts::FailedStart;
 use kctl_rollout::fleet::{AgentBuild, AgentReport, Fleet, RejectedAgent, ReportInterner};
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::mutant::Mutant;
-use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::proto::agent as pb;
-use kctl_shared::spec::KongLibraries;
-use kctl_shared::time::Timestamp;
+use kctl_state::state::ClusterState;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -391,7 +391,7 @@ impl Inventory {
 
 #[cfg(test)]
 mod tests {
-    use kctl_shared::spec::NodeStatus;
+    use kctl_protocol::spec::NodeStatus;
 
     use super::*;
 

@@ -5,10 +5,10 @@
 //!
 //! Many nodes report equal lists. The *interners* let them share one copy in memory.
 
+use kctl_protocol::certificate::CertificateReport;
+use kctl_protocol::spec::{KongLibraries, KongState, NodeStatus};
+use kctl_protocol::time::Timestamp;
 use kctl_rollout::lease::LEASE_MS;
-use kctl_shared::certificate::CertificateReport;
-use kctl_shared::spec::{KongLibraries, KongState, NodeStatus};
-use kctl_shared::time::Timestamp;
 
 use crate::{Inventory, SessionHandle};
 

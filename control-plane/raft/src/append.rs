@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt as _};
-use kctl_shared::proto::raft as pb;
-use kctl_shared::proto::raft::raft_service_client::RaftServiceClient;
+use kctl_protocol::proto::raft as pb;
+use kctl_protocol::proto::raft::raft_service_client::RaftServiceClient;
 use openraft::raft::AppendEntriesRequest;
 use tonic::transport::Channel;
 use tonic::{Response, Status, Streaming};

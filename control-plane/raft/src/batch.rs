@@ -5,10 +5,10 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::{fmt, io};
 
-use kctl_core::state::command::Command;
-use kctl_shared::level::Level;
-use kctl_shared::plural;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::level::Level;
+use kctl_protocol::plural;
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::command::Command;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error as _, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};

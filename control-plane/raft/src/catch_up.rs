@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use prometheus_client::metrics::counter::Counter;

@@ -18,10 +18,10 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use kctl_net::network::find_fault;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::mutant::Mutant;
-use kctl_shared::runtime::{BlockingPoller, TimedOut};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::mutant::Mutant;
+use kctl_protocol::runtime::{BlockingPoller, TimedOut};
 
 /// Size of sled's page cache. It can be small, because readers use the copy in memory.
 const CACHE_BYTES: u64 = 4 * 1024 * 1024;

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use kctl_shared::fault::Fault;
+use kctl_protocol::fault::Fault;
 
 use crate::disk::{Disk, SledDisk};
 use crate::journal::Journal;

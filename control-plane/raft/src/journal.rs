@@ -20,8 +20,8 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use kctl_shared::fault::Fault;
-use kctl_shared::mutant::Mutant;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::mutant::Mutant;
 
 use crate::disk::{Disk, DiskWrite, Record, SledDisk, corrupt};
 use checkpointer::Checkpointer;
@@ -251,7 +251,7 @@ fn create(file_path: &Path, dir: &Path, size: usize) -> io::Result<File> {
 
 #[cfg(test)]
 mod tests {
-    use kctl_shared::codes::Code;
+    use kctl_protocol::codes::Code;
 
     use super::format::HEADER_BYTES;
     use super::*;

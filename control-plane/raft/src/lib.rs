@@ -16,7 +16,7 @@
 //! A public method that awaits openraft returns a boxed future. The body of an `async fn` is
 //! compiled in each crate that awaits it, and with it all the generic code that it calls.
 //!
-//! May use: `kctl-shared`, `kctl-net`, `kctl-core`.
+//! May use: `kctl-protocol`, `kctl-net`, `kctl-state`.
 
 mod append;
 mod batch;
@@ -46,9 +46,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use kctl_core::state::ClusterState;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_state::state::ClusterState;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::{Config, Instant as _, Raft, SnapshotPolicy, TokioInstant};
 use tokio::sync::{mpsc, watch};

@@ -14,11 +14,11 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 
 use futures_util::{Stream, StreamExt as _};
-use kctl_core::state::members::record_configuration;
-use kctl_core::state::{CONTROL_PLANE, ClusterState, LogStamp, apply_by};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::runtime::spawn_blocking;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::runtime::spawn_blocking;
+use kctl_state::state::members::record_configuration;
+use kctl_state::state::{CONTROL_PLANE, ClusterState, LogStamp, apply_by};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::watch;

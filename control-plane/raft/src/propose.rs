@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use kctl_core::state::{CONTROL_PLANE, Command};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::{CONTROL_PLANE, Command};
 use openraft::Raft;
 use openraft::error::{ClientWriteError, RaftError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};

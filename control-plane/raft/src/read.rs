@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use openraft::{Raft, ReadPolicy};
 use tokio::sync::{mpsc, oneshot};
 

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use kctl_core::state::ClusterState;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_state::state::ClusterState;
 use openraft::Membership;
 use openraft::vote::leader_id_adv::LeaderId;
 

@@ -9,12 +9,12 @@
 
 use std::sync::Arc;
 
-use kctl_core::state::ClusterState;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::raft as pb;
-use kctl_shared::proto::raft::raft_service_server::RaftService;
-use kctl_shared::runtime::spawn_blocking;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::raft as pb;
+use kctl_protocol::proto::raft::raft_service_server::RaftService;
+use kctl_protocol::runtime::spawn_blocking;
+use kctl_state::state::ClusterState;
 use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};

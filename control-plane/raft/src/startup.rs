@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use kctl_net::network::Dialer;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::raft::raft_service_server::RaftServiceServer;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::raft::raft_service_server::RaftServiceServer;
 use openraft::{Config, Raft};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;

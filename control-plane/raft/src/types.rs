@@ -1,15 +1,15 @@
 //! Binds openraft's generic types to ours: an entry holds a batch of commands, and applying it
 //! returns the outcome of each.
 
-use kctl_core::state::command::{Event, Rejection};
-use kctl_shared::fault::Fault;
+use kctl_protocol::fault::Fault;
+use kctl_state::state::command::{Event, Rejection};
 use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
 
-pub(super) use kctl_core::record::{FORMAT, decode, encode};
+pub(super) use kctl_state::record::{FORMAT, decode, encode};
 
 pub use crate::batch::{CommandBatch, Commands};
-pub use kctl_core::state::members::MemberAddress;
+pub use kctl_state::state::members::MemberAddress;
 
 /// The result of one command.
 pub type Outcome = Result<Vec<Event>, Rejection>;

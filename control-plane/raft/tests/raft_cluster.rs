@@ -20,12 +20,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kctl_core::state::Command;
-use kctl_core::state::model::NodeFacts;
 use kctl_net::network::{Network, Tcp, dialer};
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::{GroupName, NodeId};
 use kctl_raft::{Consensus, ConsensusConfig, MemberAddress, Sled};
-use kctl_shared::codes::Code;
-use kctl_shared::name::{GroupName, NodeId};
+use kctl_state::state::Command;
+use kctl_state::state::model::NodeFacts;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;

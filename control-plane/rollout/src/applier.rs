@@ -2,9 +2,9 @@
 //! or for plugin configurations. Another takes over only after the lease and a margin have passed,
 //! so two nodes never write at once.
 
-use kctl_core::state::model::Node;
-use kctl_shared::name::NodeId;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::model::Node;
 
 use super::fleet::Fleet;
 

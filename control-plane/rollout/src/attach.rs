@@ -5,14 +5,14 @@
 //! The step ends when two complete *scans*, in which the applier lists the entities in Kong, show
 //! all that the removal recorded. Entities that Kong rejects do not block it.
 
-use kctl_core::desired::node_spec;
-use kctl_core::state::command::Command;
-use kctl_core::state::model::ClusterState;
-use kctl_shared::codes::Code;
-use kctl_shared::level::Level;
-use kctl_shared::name::NodeId;
-use kctl_shared::plural;
-use kctl_shared::spec::{EntityReport, Grant};
+use kctl_protocol::codes::Code;
+use kctl_protocol::level::Level;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::plural;
+use kctl_protocol::spec::{EntityReport, Grant};
+use kctl_state::desired::node_spec;
+use kctl_state::state::command::Command;
+use kctl_state::state::model::ClusterState;
 
 use super::data_planes::{self, WaitUntil};
 use super::detach::{applier_report, wait_for_plane};

@@ -14,15 +14,15 @@
 mod explain;
 mod removal;
 
-use kctl_core::state::operation::{NodeStep, RETRY_MS, Step, StepKind, Verdict};
-use kctl_shared::codes::Code;
-use kctl_shared::level::Level;
-use kctl_shared::method::Method;
-use kctl_shared::mutant::Mutant;
-use kctl_shared::name::NodeId;
-use kctl_shared::plural;
-use kctl_shared::spec::{Failure, Grant, KongState, NodeStatus, PluginStatus};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::codes::Code;
+use kctl_protocol::level::Level;
+use kctl_protocol::method::Method;
+use kctl_protocol::mutant::Mutant;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::plural;
+use kctl_protocol::spec::{Failure, Grant, KongState, NodeStatus, PluginStatus};
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::operation::{NodeStep, RETRY_MS, Step, StepKind, Verdict};
 
 use self::explain::explain_wait;
 use super::node_lookup::JoinedNode;

@@ -7,13 +7,13 @@
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
-use kctl_core::state::changes::progress;
-use kctl_core::state::command::Command;
-use kctl_core::state::operation::{Operation, Phase, Step, StepKind};
-use kctl_core::state::{batch, entity_queue};
-use kctl_shared::codes::Code;
-use kctl_shared::mutant::Mutant;
-use kctl_shared::spec::{Failure, Purpose};
+use kctl_protocol::codes::Code;
+use kctl_protocol::mutant::Mutant;
+use kctl_protocol::spec::{Failure, Purpose};
+use kctl_state::state::changes::progress;
+use kctl_state::state::command::Command;
+use kctl_state::state::operation::{Operation, Phase, Step, StepKind};
+use kctl_state::state::{batch, entity_queue};
 
 use super::round::PlanningRound;
 use super::runbook;

@@ -5,10 +5,10 @@
 //! connected agent asks for a session (`Inventory::check_clone`). It keeps that only in memory,
 //! because a new leader finds the clone again within seconds.
 
-use kctl_core::state::operation::Phase;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::NodeId;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::NodeId;
+use kctl_state::state::operation::Phase;
 
 use super::round::PlanningRound;
 use super::waiting::WaitingOn;

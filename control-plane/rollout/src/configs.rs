@@ -19,14 +19,14 @@
 
 mod explain;
 
-use kctl_core::state::command::Command;
-use kctl_core::state::configs::{Configs, suspended_plugins};
-use kctl_core::state::model::{ClusterState, Node};
-use kctl_shared::codes::Code;
-use kctl_shared::configs::ConfigReport;
-use kctl_shared::level::Level;
-use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::codes::Code;
+use kctl_protocol::configs::ConfigReport;
+use kctl_protocol::level::Level;
+use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::command::Command;
+use kctl_state::state::configs::{Configs, suspended_plugins};
+use kctl_state::state::model::{ClusterState, Node};
 
 use super::applier::{self, Choice, CurrentApplier};
 use super::data_planes::{self, WaitUntil};

@@ -3,11 +3,11 @@
 //! In Kong's hybrid mode, data planes get their configuration from a Kong control plane. The agent
 //! there reports the *late* ones, which may still run a former configuration.
 
-use kctl_core::state::model::ClusterState;
-use kctl_shared::codes::Code;
-use kctl_shared::name::NodeId;
-use kctl_shared::spec::LatePlane;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::spec::LatePlane;
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::model::ClusterState;
 
 use super::fleet::Fleet;
 

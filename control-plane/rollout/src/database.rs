@@ -6,12 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_core::state::operation::{Operation, Phase, Step, StepKind};
-use kctl_shared::attention::join_names;
-use kctl_shared::codes::Code;
-use kctl_shared::name::NodeId;
-use kctl_shared::spec::Failure;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::attention::join_names;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::spec::Failure;
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::operation::{Operation, Phase, Step, StepKind};
 
 use super::fleet::{Fleet, Liveness};
 use super::round::{PlanningRound, WaveGate};

@@ -15,13 +15,13 @@ mod step;
 
 use std::collections::BTreeSet;
 
-use kctl_core::state::command::Command;
-use kctl_core::state::operation::{EntityWork, Operation, Phase, Step, StepKind};
-use kctl_shared::codes::Code;
-use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::plural;
-use kctl_shared::spec::{EntityReport, Failure, KongRole};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::{NodeId, PluginName};
+use kctl_protocol::plural;
+use kctl_protocol::spec::{EntityReport, Failure, KongRole};
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::command::Command;
+use kctl_state::state::operation::{EntityWork, Operation, Phase, Step, StepKind};
 
 use self::assignment::plan_applier;
 use super::data_planes::{self, LaggingPlane};

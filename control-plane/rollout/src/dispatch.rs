@@ -8,9 +8,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_core::state::command::Command;
-use kctl_core::state::operation::Step;
-use kctl_shared::name::{GroupName, NodeId};
+use kctl_protocol::name::{GroupName, NodeId};
+use kctl_state::state::command::Command;
+use kctl_state::state::operation::Step;
 
 use super::round::PlanningRound;
 use super::{barrier, batch, limits, rescue, traffic};

@@ -1,5 +1,5 @@
 //! Makes the leader's decisions about *ephemeral* nodes, such as pods, which come and go without a
-//! person's approval. [`kctl_core::state::ephemeral`] applies the decisions.
+//! person's approval. [`kctl_state::state::ephemeral`] applies the decisions.
 //!
 //! - [`decide_arrival`] decides whether a connecting agent may take its node's name.
 //! - `plan_expiry` excuses a silent node from operations, and later forgets it.
@@ -8,22 +8,22 @@
 //! To *excuse* a node is to let operations continue without it. A node has *vanished* if it ended
 //! unexpectedly after it was told to load a release.
 
-use kctl_core::state::churn::{self, Departure};
-use kctl_core::state::command::Command;
-use kctl_core::state::ephemeral::{
+use kctl_protocol::attention::join_names;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::spec::{Failure, KongFacts};
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::churn::{self, Departure};
+use kctl_state::state::command::Command;
+use kctl_state::state::ephemeral::{
     AgentStart, EphemeralAgent, EphemeralChange, find_unwanted_plugins,
 };
-use kctl_core::state::maintenance::known_since;
-use kctl_core::state::model::{ClusterState, Node, NodeFacts};
-use kctl_core::state::operation::Operation;
-use kctl_core::state::target::Target;
-use kctl_shared::attention::join_names;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::name::NodeId;
-use kctl_shared::spec::{Failure, KongFacts};
-use kctl_shared::time::Timestamp;
+use kctl_state::state::maintenance::known_since;
+use kctl_state::state::model::{ClusterState, Node, NodeFacts};
+use kctl_state::state::operation::Operation;
+use kctl_state::state::target::Target;
 
 use super::clones;
 use super::fleet::{Fleet, Liveness, RejectReason};

@@ -7,10 +7,10 @@
 
 use std::collections::BTreeMap;
 
-use kctl_shared::digest::Digest;
-use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::spec::Failure;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::spec::Failure;
+use kctl_protocol::time::Timestamp;
 
 /// How long the first report counts.
 const MIN_VALIDITY_MS: u64 = 120_000;
@@ -89,7 +89,7 @@ impl FailedStarts {
 
 #[cfg(test)]
 mod tests {
-    use kctl_shared::codes::Code;
+    use kctl_protocol::codes::Code;
 
     use super::*;
 

@@ -14,14 +14,14 @@ mod report;
 
 use std::collections::BTreeMap;
 
-use kctl_core::state::ClusterState;
-use kctl_core::state::model::Node;
-use kctl_shared::level::Level;
-use kctl_shared::mutant::Mutant;
-use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::node_state::NodeState;
-use kctl_shared::spec::{Grant, KongState, NodeStatus, PluginStatus};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::level::Level;
+use kctl_protocol::mutant::Mutant;
+use kctl_protocol::name::{NodeId, PluginName};
+use kctl_protocol::node_state::NodeState;
+use kctl_protocol::spec::{Grant, KongState, NodeStatus, PluginStatus};
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::ClusterState;
+use kctl_state::state::model::Node;
 
 use super::failed_starts::FailedStarts;
 use super::lease::{LEASE_MARGIN_MS, LEASE_MS};

@@ -13,13 +13,13 @@
 
 use std::collections::BTreeMap;
 
-use kctl_core::state::operation::{
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::spec::{Failure, KongState};
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::operation::{
     NodeStep, Operation, OperationPause, PauseCause, Step, StepKind,
 };
-use kctl_shared::codes::Code;
-use kctl_shared::name::NodeId;
-use kctl_shared::spec::{Failure, KongState};
-use kctl_shared::time::Timestamp;
 
 use super::fleet::Liveness;
 use super::proof::RequiredProof;

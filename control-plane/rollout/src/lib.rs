@@ -15,7 +15,7 @@
 //! In this crate, a function named `plan_…` returns the command to propose, and one named
 //! `check_…` returns a reason to wait. `None` means that there is no such command or reason.
 //!
-//! May use: `kctl-shared`, `kctl-core`.
+//! May use: `kctl-protocol`, `kctl-state`.
 #![deny(clippy::disallowed_methods)]
 
 mod applier;
@@ -55,14 +55,14 @@ pub mod waves;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_core::state::command::Command;
-use kctl_core::state::fence;
-use kctl_core::state::model::ClusterState;
-use kctl_core::state::operation::{Step, StepKind, Verdict};
-use kctl_core::state::progress::settle_command;
-use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::spec::{Grant, PluginStatus, Stage};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::spec::{Grant, PluginStatus, Stage};
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::command::Command;
+use kctl_state::state::fence;
+use kctl_state::state::model::ClusterState;
+use kctl_state::state::operation::{Step, StepKind, Verdict};
+use kctl_state::state::progress::settle_command;
 
 use barrier::Judgement;
 use fleet::Fleet;

@@ -9,17 +9,17 @@
 //! is its *grant*, which the agent quotes in its reports. Once a report shows that the node is
 //! done, the leader *forgets* the node: it deletes it from the cluster's state.
 
-use kctl_core::desired::node_spec;
-use kctl_core::state::command::Command;
-use kctl_core::state::intervene::suggest_excuse;
-use kctl_core::state::maintenance::NodeChange;
-use kctl_core::state::model::{ClusterState, Node};
-use kctl_core::state::operation::StepKind;
-use kctl_core::state::window;
-use kctl_shared::codes::Code;
-use kctl_shared::name::NodeId;
-use kctl_shared::operation_id::OperationId;
-use kctl_shared::spec::{Failure, Grant, KongState, NodeStatus, PluginStatus, Purpose, Stage};
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::spec::{Failure, Grant, KongState, NodeStatus, PluginStatus, Purpose, Stage};
+use kctl_state::desired::node_spec;
+use kctl_state::state::command::Command;
+use kctl_state::state::intervene::suggest_excuse;
+use kctl_state::state::maintenance::NodeChange;
+use kctl_state::state::model::{ClusterState, Node};
+use kctl_state::state::operation::StepKind;
+use kctl_state::state::window;
 
 use super::fleet::{Fleet, current_report};
 use super::proof::is_foreign;

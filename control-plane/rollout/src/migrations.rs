@@ -3,13 +3,13 @@
 //! That second part of a migration deletes what former releases still read. So the leader requests
 //! it (`FinishMigrations`) only when no node of the same database may run another release.
 
-use kctl_core::state::model::{ClusterState, Node};
-use kctl_core::state::operation::{Operation, StepKind};
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::spec::NodeStatus;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::name::{NodeId, PluginName};
+use kctl_protocol::spec::NodeStatus;
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::model::{ClusterState, Node};
+use kctl_state::state::operation::{Operation, StepKind};
 
 use super::fleet::{Fleet, Liveness, current_report};
 

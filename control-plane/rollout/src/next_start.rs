@@ -8,11 +8,11 @@
 //! A Kong that went down during the first wave with traffic is different: the release may be the
 //! cause. The wave then waits for it until the node deadline.
 
-use kctl_core::state::operation::{OperationKind, Step, StepKind, Verdict};
-use kctl_shared::codes::Code;
-use kctl_shared::name::NodeId;
-use kctl_shared::spec::PluginStatus;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::spec::PluginStatus;
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::operation::{OperationKind, Step, StepKind, Verdict};
 
 use super::round::PlanningRound;
 use super::traffic;

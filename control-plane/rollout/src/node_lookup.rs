@@ -7,10 +7,10 @@ use std::cmp::Ordering;
 use std::collections::btree_map;
 use std::iter::Peekable;
 
-use kctl_core::state::model::Node;
-use kctl_core::state::operation::NodeStep;
-use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::spec::{Grant, PluginStatus};
+use kctl_protocol::name::{NodeId, PluginName};
+use kctl_protocol::spec::{Grant, PluginStatus};
+use kctl_state::state::model::Node;
+use kctl_state::state::operation::NodeStep;
 
 use super::fleet::{AgentReport, current_report};
 use super::round::PlanningRound;

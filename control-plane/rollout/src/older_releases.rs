@@ -4,8 +4,8 @@
 //! The stored sentences can no longer change, so do not adapt these parsers when a message is
 //! reworded.
 
-use kctl_shared::codes::Code;
-use kctl_shared::name::NodeId;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::NodeId;
 
 /// Finds what was checked on traffic in the summary of a step.
 pub(super) fn parse_checked(summary: &str) -> Option<&str> {

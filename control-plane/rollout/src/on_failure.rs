@@ -2,13 +2,13 @@
 //! (`--on-failure`). A *verdict* is a node's result in a step. A *batch* is a set of operations
 //! (*siblings*) that succeed or roll back together.
 
-use kctl_core::state::batch;
-use kctl_core::state::command::Command;
-use kctl_core::state::operation::{OnFailure, OperationKind, PauseCause, Phase, Step, Verdict};
-use kctl_core::state::progress::settle_command;
-use kctl_shared::codes::Code;
-use kctl_shared::name::NodeId;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::spec::Failure;
+use kctl_state::state::batch;
+use kctl_state::state::command::Command;
+use kctl_state::state::operation::{OnFailure, OperationKind, PauseCause, Phase, Step, Verdict};
+use kctl_state::state::progress::settle_command;
 
 use super::fleet::GRACE_MS;
 use super::rehearsal::reword_failure;

@@ -3,8 +3,8 @@
 //! This follows the agents' reports and not the policy, because a node may run another check than
 //! it was asked to.
 
-use kctl_core::state::operation::Step;
-use kctl_shared::spec::PreflightCheck;
+use kctl_protocol::spec::PreflightCheck;
+use kctl_state::state::operation::Step;
 
 use super::round::PlanningRound;
 

@@ -3,11 +3,11 @@
 //! A node's *answer* is the status of the plugin that its agent reports for the step. An answer that
 //! shows what the step requires is a *proof*.
 
-use kctl_core::state::operation::{Step, StepKind};
-use kctl_core::state::target::Target;
-use kctl_shared::codes::Code;
-use kctl_shared::name::NodeId;
-use kctl_shared::spec::{PluginStatus, ReleaseRef, Stage};
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::spec::{PluginStatus, ReleaseRef, Stage};
+use kctl_state::state::operation::{Step, StepKind};
+use kctl_state::state::target::Target;
 
 use super::round::PlanningRound;
 

@@ -3,11 +3,11 @@
 //! No API tells when they do. So the leader waits for the longest delay that Kong's settings allow.
 //! It does so for idle nodes too, because their next request may come at any moment.
 
-use kctl_core::state::model::ClusterState;
-use kctl_shared::codes::Code;
-use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::spec::KongState;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::spec::KongState;
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::model::ClusterState;
 
 use super::fleet::Fleet;
 use super::round::PlanningRound;

@@ -11,17 +11,17 @@
 
 mod choice;
 
-use kctl_core::state::batch::siblings;
-use kctl_core::state::command::Command;
-use kctl_core::state::operation::{
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::rehearsal::RehearsalReport;
+use kctl_protocol::rehearsal_text::describe_failure_at;
+use kctl_protocol::spec::Failure;
+use kctl_state::state::batch::siblings;
+use kctl_state::state::command::Command;
+use kctl_state::state::operation::{
     Intervention, OnFailure, Operation, Rehearsal, Rehearser, RequestKey, Step, StepKind,
     TrafficCheck, Verdict,
 };
-use kctl_shared::codes::Code;
-use kctl_shared::name::NodeId;
-use kctl_shared::rehearsal::RehearsalReport;
-use kctl_shared::rehearsal_text::describe_failure_at;
-use kctl_shared::spec::Failure;
 
 use super::fleet::Liveness;
 use super::on_failure::pause_or_roll_back;

@@ -10,13 +10,13 @@
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
-use kctl_core::state::command::Command;
-use kctl_core::state::intervene::has_room_for;
-use kctl_core::state::operation::{Intervention, RequestKey, Step, StepKind};
-use kctl_shared::mutant::Mutant;
-use kctl_shared::name::NodeId;
-use kctl_shared::spec::{PluginStatus, Purpose};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::mutant::Mutant;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::spec::{PluginStatus, Purpose};
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::command::Command;
+use kctl_state::state::intervene::has_room_for;
+use kctl_state::state::operation::{Intervention, RequestKey, Step, StepKind};
 
 use super::fleet::Liveness;
 use super::round::PlanningRound;

@@ -5,14 +5,14 @@
 
 use std::collections::BTreeMap;
 
-use kctl_core::state::command::Command;
-use kctl_core::state::model::ClusterState;
-use kctl_core::state::operation::{Operation, PauseCause, Phase, Step, TRAFFIC_SEPARATOR};
-use kctl_shared::codes::Code;
-use kctl_shared::level::Level;
-use kctl_shared::name::NodeId;
-use kctl_shared::spec::{Failure, Grant, NodeStatus, PluginStatus};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::codes::Code;
+use kctl_protocol::level::Level;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::spec::{Failure, Grant, NodeStatus, PluginStatus};
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::command::Command;
+use kctl_state::state::model::ClusterState;
+use kctl_state::state::operation::{Operation, PauseCause, Phase, Step, TRAFFIC_SEPARATOR};
 
 use super::fleet::{self, Fleet};
 use super::waiting::WaitingOn;

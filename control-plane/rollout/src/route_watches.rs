@@ -12,12 +12,12 @@ pub mod recent;
 
 use std::collections::BTreeSet;
 
-use kctl_core::state::changes::effects::Part;
-use kctl_core::state::configs::ConfigRevision;
-use kctl_core::state::model::{ClusterState, Group};
-use kctl_core::state::operation::{Operation, OperationKind, TrafficCheck, decode_place};
-use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::routes::{RouteScope, RouteSelector};
+use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::routes::{RouteScope, RouteSelector};
+use kctl_state::state::changes::effects::Part;
+use kctl_state::state::configs::ConfigRevision;
+use kctl_state::state::model::{ClusterState, Group};
+use kctl_state::state::operation::{Operation, OperationKind, TrafficCheck, decode_place};
 
 use super::fleet::Fleet;
 

@@ -15,12 +15,12 @@
 
 use std::collections::BTreeSet;
 
-use kctl_core::state::model::{ClusterState, has_admin_api};
-use kctl_core::state::operation::{Operation, OperationKind, Step, StepKind, Verdict};
-use kctl_core::state::target::Target;
-use kctl_shared::fault::Fault;
-use kctl_shared::mutant::Mutant;
-use kctl_shared::name::NodeId;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::mutant::Mutant;
+use kctl_protocol::name::NodeId;
+use kctl_state::state::model::{ClusterState, has_admin_api};
+use kctl_state::state::operation::{Operation, OperationKind, Step, StepKind, Verdict};
+use kctl_state::state::target::Target;
 
 use super::waves;
 
@@ -265,7 +265,7 @@ fn build_waves(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kctl_core::state::model::{Node, NodeFacts};
+    use kctl_state::state::model::{Node, NodeFacts};
 
     #[test]
     fn no_wave_mixes_nodes_with_and_without_an_admin_api() {
@@ -279,7 +279,7 @@ mod tests {
                 has_admin_api: n % 2 == 0,
                 ..NodeFacts::default()
             };
-            let group = kctl_shared::name::GroupName::parse("default").unwrap();
+            let group = kctl_protocol::name::GroupName::parse("default").unwrap();
             let record = Node::new(group, String::new(), 1, Default::default(), facts);
             state.nodes.insert(id.clone(), record);
         }

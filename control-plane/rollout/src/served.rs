@@ -11,13 +11,13 @@
 use std::collections::BTreeMap;
 use std::slice;
 
-use kctl_core::state::command::Command;
-use kctl_core::state::model::Group;
-use kctl_core::state::operation::{Operation, OperationKind, StepKind};
-use kctl_shared::codes::Code;
-use kctl_shared::configs::{ConfigReport, is_declarative_file_error};
-use kctl_shared::name::NodeId;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::configs::{ConfigReport, is_declarative_file_error};
+use kctl_protocol::name::NodeId;
+use kctl_protocol::spec::Failure;
+use kctl_state::state::command::Command;
+use kctl_state::state::model::Group;
+use kctl_state::state::operation::{Operation, OperationKind, StepKind};
 
 use super::configs;
 use super::data_planes::{self, WaitUntil};

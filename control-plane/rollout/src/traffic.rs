@@ -39,12 +39,12 @@ pub mod verdict;
 pub mod watch;
 pub(super) mod wave;
 
-use kctl_core::state::model::ClusterState;
-use kctl_core::state::operation::{Step, StepKind};
-use kctl_shared::codes::Code;
-use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::time::Timestamp;
-use kctl_shared::traffic::TrafficReport;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::{NodeId, PluginName};
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::traffic::TrafficReport;
+use kctl_state::state::model::ClusterState;
+use kctl_state::state::operation::{Step, StepKind};
 
 use super::fleet::Fleet;
 use super::round::PlanningRound;

@@ -5,13 +5,13 @@
 
 mod releases;
 
-use kctl_core::state::changes::Change;
-use kctl_core::state::changes::effects::{self, Effect, Part};
-use kctl_core::state::configs::{ConfigRevision, Edit, PluginEdits, has_lost_configs};
-use kctl_core::state::model::{ClusterState, Group};
-use kctl_shared::configs::Drift;
-use kctl_shared::name::GroupName;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::configs::Drift;
+use kctl_protocol::name::GroupName;
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::changes::Change;
+use kctl_state::state::changes::effects::{self, Effect, Part};
+use kctl_state::state::configs::{ConfigRevision, Edit, PluginEdits, has_lost_configs};
+use kctl_state::state::model::{ClusterState, Group};
 
 use crate::configs::list_reports;
 use crate::fleet::Fleet;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use kctl_shared::codes::Code;
-use kctl_shared::name::NodeId;
-use kctl_shared::operation_id::OperationId;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::time::Timestamp;
 
 /// Why an operation does not move at the moment.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! Resolves counts and percents: how many nodes a wave reaches, and how many nodes act at once.
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 
 /// Default waves: one canary, a quarter, all.
 pub const DEFAULT_WAVES: [&str; 3] = ["1", "25%", "100%"];

@@ -10,15 +10,15 @@ use std::time::Duration;
 
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
-use kctl_core::state::CONTROL_PLANE;
-use kctl_core::state::access::{Role, TokenPurpose, check_holder};
 use kctl_net::tls::{CertificateStatus, Token};
+use kctl_protocol::audit::CLIENT_METADATA_KEY;
+use kctl_protocol::certificate::{DAY_MS, Subject};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::time::Timestamp;
 use kctl_raft::Consensus;
-use kctl_shared::audit::CLIENT_METADATA_KEY;
-use kctl_shared::certificate::{DAY_MS, Subject};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::time::Timestamp;
+use kctl_state::state::CONTROL_PLANE;
+use kctl_state::state::access::{Role, TokenPurpose, check_holder};
 
 use super::acceptor::ConnectionPeer;
 use super::caller::{Caller, Privilege, credentials_required, group_not_allowed, role_too_low};

@@ -9,15 +9,15 @@
 //! handler, [`caller`] and every check that uses it fail. Read the caller before that, and pass it
 //! on.
 
-use kctl_core::desired::node_spec;
-use kctl_core::state::access::{AccessChange, Role};
-use kctl_core::state::{ClusterState, Command, affects_only_group};
 use kctl_net::tls::VerifiedCertificate;
-use kctl_shared::certificate::Subject;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::{GroupName, NodeId};
+use kctl_protocol::certificate::Subject;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::{GroupName, NodeId};
+use kctl_state::desired::node_spec;
+use kctl_state::state::access::{AccessChange, Role};
+use kctl_state::state::{ClusterState, Command, affects_only_group};
 
 tokio::task_local! {
     static CALLER: Caller;

@@ -2,11 +2,11 @@
 //! ahead of time.
 #![deny(clippy::disallowed_methods)]
 
-use kctl_core::state::access::{Access, TokenPurpose, TokenRecord};
-use kctl_shared::certificate::{DAY_MS, Validity};
-use kctl_shared::codes::Code;
-use kctl_shared::proto::v1::{ClusterView, Condition, ExpiryView};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::certificate::{DAY_MS, Validity};
+use kctl_protocol::codes::Code;
+use kctl_protocol::proto::v1::{ClusterView, Condition, ExpiryView};
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::access::{Access, TokenPurpose, TokenRecord};
 use kctl_storage::holdings::HoldingsByMember;
 
 /// How long before the authority's expiry to warn. A company may take weeks to issue a new one.

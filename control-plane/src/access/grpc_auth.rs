@@ -14,9 +14,9 @@ use futures_util::{TryStreamExt as _, stream};
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, Limited, StreamBody};
 use hyper::body::Frame;
-use kctl_shared::codec::chunks_of;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codec::chunks_of;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -245,7 +245,7 @@ impl hyper::body::Body for RevocableBody {
 ///
 /// When a message begins, tonic reserves its whole size in addition to the bytes that have arrived.
 /// A message that arrives in one frame would thus take twice its size. See also
-/// [`kctl_shared::codec::ShrinkingDecoder`].
+/// [`kctl_protocol::codec::ShrinkingDecoder`].
 fn split_into_pieces(body: Body) -> Body {
     let split = |data| {
         stream::iter(

@@ -22,18 +22,18 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kctl_core::state::Command;
-use kctl_core::state::access::{AccessChange, SealedAuthority};
 use kctl_net::network::Network;
 use kctl_net::tls::{
     self, Authority, Keys, Material, fingerprint, join_token, read, write_private,
 };
+use kctl_protocol::certificate::Subject;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::time::Timestamp;
 use kctl_raft::Consensus;
-use kctl_shared::certificate::Subject;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::time::Timestamp;
+use kctl_state::state::Command;
+use kctl_state::state::access::{AccessChange, SealedAuthority};
 use kctl_storage::vault::Vault;
 use tokio_util::sync::CancellationToken;
 

@@ -5,10 +5,10 @@ use std::net::IpAddr;
 
 use kctl_net::endpoint::host_of;
 use kctl_net::tls::{Authority, CERTIFICATE_LIFETIME, MEMBER_DNS_NAME, Material, new_key};
+use kctl_protocol::certificate::Subject;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use kctl_raft::MemberAddress;
-use kctl_shared::certificate::Subject;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
 
 use crate::config::Config;
 

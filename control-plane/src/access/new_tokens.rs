@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use kctl_net::tls::Token;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use kctl_raft::Consensus;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
 
 /// Longer than an election, and shorter than clients wait for one member.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);

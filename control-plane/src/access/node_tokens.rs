@@ -1,11 +1,11 @@
 //! Join tokens that were made before the cluster, so that a Helm chart can give one to the members
 //! and to Kong's pods at once.
 
-use kctl_core::state::access::{AccessChange, TokenPurpose, TokenRecord};
 use kctl_net::tls::{Token, read};
-use kctl_shared::certificate::{DAY_MS, UNLIMITED_USES};
-use kctl_shared::fault::Fault;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::certificate::{DAY_MS, UNLIMITED_USES};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::access::{AccessChange, TokenPurpose, TokenRecord};
 
 use super::identity::MemberIdentity;
 

@@ -10,16 +10,16 @@
 mod encryption;
 mod tokens;
 
-use kctl_core::state::Command;
-use kctl_core::state::access::{AccessChange, Role, TokenPurpose, TokenRecord, not_secured};
 use kctl_net::tls::{Authority, CERTIFICATE_LIFETIME, Token};
-use kctl_shared::certificate::{DAY_MS, Holder, Subject};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::NodeId;
-use kctl_shared::proto::v1;
-use kctl_shared::proto::v1::auth_service_server::AuthService;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::certificate::{DAY_MS, Holder, Subject};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::proto::v1;
+use kctl_protocol::proto::v1::auth_service_server::AuthService;
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::Command;
+use kctl_state::state::access::{AccessChange, Role, TokenPurpose, TokenRecord, not_secured};
 use tonic::{Request, Response, Status};
 
 use super::{Api, request};

@@ -7,13 +7,13 @@
 //! requests. That takes real operations, although they install nothing.
 
 use kctl_admission::Decision;
-use kctl_core::state::Command;
-use kctl_core::state::batch::{MAX_BATCH, batch_id_reused, combine_rejections};
-use kctl_core::state::operation::Operation;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::operation_id::OperationId;
-use kctl_shared::proto::v1;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::proto::v1;
+use kctl_state::state::Command;
+use kctl_state::state::batch::{MAX_BATCH, batch_id_reused, combine_rejections};
+use kctl_state::state::operation::Operation;
 
 use super::plugin::{planned_response, started_response};
 use super::{Api, request};

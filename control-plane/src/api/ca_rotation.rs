@@ -8,17 +8,17 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use kctl_net::tls::{Authority, Keys, Material, fingerprint};
+use kctl_protocol::attention::join_names;
+use kctl_protocol::certificate::Subject;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::proto::v1::RotateAuthorityRequest;
+use kctl_protocol::runtime::{Poller, TimedOut};
+use kctl_protocol::time::Timestamp;
 use kctl_raft::PEER_TIMEOUTS;
-use kctl_shared::attention::join_names;
-use kctl_shared::certificate::Subject;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::name::NodeId;
-use kctl_shared::proto::v1::RotateAuthorityRequest;
-use kctl_shared::runtime::{Poller, TimedOut};
-use kctl_shared::time::Timestamp;
 
 use super::Api;
 use crate::access::CertificateNames;

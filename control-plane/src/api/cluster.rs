@@ -8,11 +8,11 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
-use kctl_shared::codec::chunks;
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::proto::v1;
-use kctl_shared::proto::v1::cluster_service_server::ClusterService;
+use kctl_protocol::codec::chunks;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::proto::v1;
+use kctl_protocol::proto::v1::cluster_service_server::ClusterService;
 use kctl_storage::backup::write;
 use tokio_stream::wrappers::WatchStream;
 use tonic::{Request, Response, Status};

@@ -10,15 +10,15 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
-use kctl_core::state::operation::{EntityWork, Operation};
-use kctl_shared::codec::chunks;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::operation_id::OperationId;
-use kctl_shared::proto::agent as pb;
-use kctl_shared::proto::agent::save_entities_message::Part;
-use kctl_shared::saved_entities::{check_size, decode, encode};
-use kctl_shared::spec::Grant;
+use kctl_protocol::codec::chunks;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::proto::agent as pb;
+use kctl_protocol::proto::agent::save_entities_message::Part;
+use kctl_protocol::saved_entities::{check_size, decode, encode};
+use kctl_protocol::spec::Grant;
+use kctl_state::state::operation::{EntityWork, Operation};
 use tonic::{Response, Status, Streaming};
 
 use super::Api;

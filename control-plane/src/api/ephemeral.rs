@@ -9,21 +9,21 @@
 //! group.
 
 use futures_util::StreamExt as _;
-use kctl_core::state::access::{check_agent, suggest_node_token};
-use kctl_core::state::churn::Departure;
-use kctl_core::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange, boot_spec};
-use kctl_core::state::{ClusterState, Command};
 use kctl_net::tls::Token;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::{GroupName, NodeId, PluginName};
+use kctl_protocol::nonce;
+use kctl_protocol::proto::agent as pb;
+use kctl_protocol::spec::{Failure, NodeSpec};
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::version::kong_numbers;
 use kctl_rollout::failed_starts::FailedStart;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::{GroupName, NodeId, PluginName};
-use kctl_shared::nonce;
-use kctl_shared::proto::agent as pb;
-use kctl_shared::spec::{Failure, NodeSpec};
-use kctl_shared::time::Timestamp;
-use kctl_shared::version::kong_numbers;
+use kctl_state::state::access::{check_agent, suggest_node_token};
+use kctl_state::state::churn::Departure;
+use kctl_state::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange, boot_spec};
+use kctl_state::state::{ClusterState, Command};
 
 use super::Api;
 use super::entities::Chunks;

@@ -1,13 +1,13 @@
 //! Packs a plugin's archive into a release, for API clients that cannot pack it as `kctl` does.
 
 use bytes::Bytes;
-use kctl_core::state::model::Release;
 use kctl_package::limits::MAX_COMPRESSED;
 use kctl_package::{ImportedPackage, LoadOptions};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{ImportRequest, UploadHeader};
-use kctl_shared::runtime::spawn_blocking;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::{ImportRequest, UploadHeader};
+use kctl_protocol::runtime::spawn_blocking;
+use kctl_state::state::model::Release;
 use tokio::sync::Semaphore;
 
 use super::request;

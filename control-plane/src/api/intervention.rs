@@ -4,14 +4,14 @@
 //! steps, and proposes the result. If the operation has moved in between, the state machine rejects
 //! it as `SUPERSEDED`, and the leader expands again.
 
-use kctl_core::state::operation::{Intervention, Operation, Phase, RequestKey};
-use kctl_core::state::{ClusterState, Command, batch};
+use kctl_protocol::codes::{Class, Code};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::proto::v1;
 use kctl_rollout::runbook;
-use kctl_shared::codes::{Class, Code};
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::operation_id::OperationId;
-use kctl_shared::proto::v1;
+use kctl_state::state::operation::{Intervention, Operation, Phase, RequestKey};
+use kctl_state::state::{ClusterState, Command, batch};
 use kctl_views::ViewSources;
 use tonic::{Response, Status};
 

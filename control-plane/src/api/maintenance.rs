@@ -5,19 +5,19 @@
 //! allowed.
 
 use kctl_admission::max_watch;
-use kctl_core::state::Command;
-use kctl_core::state::access::Role;
-use kctl_core::state::maintenance::{GroupChange, NodeChange, unknown_node};
-use kctl_core::state::rejections::unknown_group;
-use kctl_core::state::window::Window;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::node_state::HoldChange;
+use kctl_protocol::proto::v1::group_service_server::GroupService;
+use kctl_protocol::proto::{agent as pb, v1};
+use kctl_protocol::signature;
 use kctl_rollout::fleet::{RejectReason, find_reject_reason};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::NodeId;
-use kctl_shared::node_state::HoldChange;
-use kctl_shared::proto::v1::group_service_server::GroupService;
-use kctl_shared::proto::{agent as pb, v1};
-use kctl_shared::signature;
+use kctl_state::state::Command;
+use kctl_state::state::access::Role;
+use kctl_state::state::maintenance::{GroupChange, NodeChange, unknown_node};
+use kctl_state::state::rejections::unknown_group;
+use kctl_state::state::window::Window;
 use kctl_views::ViewSources;
 use tonic::{Request, Response, Status};
 

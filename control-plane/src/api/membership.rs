@@ -6,18 +6,18 @@
 
 use std::time::Duration;
 
-use kctl_core::state::members::MemberAddress;
-use kctl_core::state::{ClusterState, Command};
 use kctl_net::endpoint::is_encrypted;
-use kctl_raft::PEER_TIMEOUTS;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
-use kctl_shared::proto::v1::{
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::proto::v1::cluster_service_client::ClusterServiceClient;
+use kctl_protocol::proto::v1::{
     IdentifyRequest, IdentifyResponse, JoinRequest, MemberChange, MemberView, RemoveMemberRequest,
     TransferLeaderResponse,
 };
+use kctl_raft::PEER_TIMEOUTS;
+use kctl_state::state::members::MemberAddress;
+use kctl_state::state::{ClusterState, Command};
 use kctl_storage::holdings;
 
 use super::{Api, request};

@@ -3,12 +3,12 @@
 
 use kctl_admission::Decision;
 use kctl_admission::migrations::{self, Candidate, Checked, MigrationsByRelease};
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::proto::v1;
+use kctl_protocol::spec::migration::Migration;
 use kctl_rollout::migrations::has_migrations;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::proto::v1;
-use kctl_shared::spec::migration::Migration;
 use kctl_storage::artifacts::outline;
 
 use super::Api;

@@ -8,14 +8,14 @@
 
 mod collect;
 
-use kctl_core::state::maintenance::{NodeChange, unknown_node};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::node_state::HoldChange;
+use kctl_protocol::proto::v1;
+use kctl_protocol::proto::v1::node_service_server::NodeService;
 use kctl_rollout::fleet::{RejectReason, RejectedAgent};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::NodeId;
-use kctl_shared::node_state::HoldChange;
-use kctl_shared::proto::v1;
-use kctl_shared::proto::v1::node_service_server::NodeService;
+use kctl_state::state::maintenance::{NodeChange, unknown_node};
 use tonic::{Request, Response, Status};
 
 use super::maintenance::unknown_hold;

@@ -4,9 +4,9 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use futures_util::Stream;
-use kctl_shared::fault::Fault;
-use kctl_shared::operation_id::OperationId;
-use kctl_shared::proto::v1::{self, operation_service_server::OperationService};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::proto::v1::{self, operation_service_server::OperationService};
 use tonic::{Request, Response, Status};
 
 use super::Api;

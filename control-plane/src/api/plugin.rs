@@ -5,16 +5,16 @@
 
 use kctl_admission::change::advise_revert_of_commit;
 use kctl_admission::{Decision, declared, hybrid};
-use kctl_core::state::command::{Command, Event};
-use kctl_core::state::ensure_signed;
-use kctl_core::state::operation::Operation;
-use kctl_core::state::rejections::not_installed;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::operation_id::OperationId;
-use kctl_shared::proto::v1;
-use kctl_shared::proto::v1::plugin_service_server::PluginService;
-use kctl_shared::spec::Runtime;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::proto::v1;
+use kctl_protocol::proto::v1::plugin_service_server::PluginService;
+use kctl_protocol::spec::Runtime;
+use kctl_state::state::command::{Command, Event};
+use kctl_state::state::ensure_signed;
+use kctl_state::state::operation::Operation;
+use kctl_state::state::rejections::not_installed;
 use kctl_views::ViewSources;
 use tonic::{Request, Response, Status};
 

@@ -1,13 +1,13 @@
 //! Implements [`MemberReads`], through which the HTTP server reads this member's local state.
 
-use kctl_core::state::configs::is_suspended;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::{GroupName, NodeId, PluginName};
-use kctl_shared::proto::v1::{
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::{GroupName, NodeId, PluginName};
+use kctl_protocol::proto::v1::{
     AuditRequest, AuditResponse, ChangeView, OperationView, RevisionView,
 };
+use kctl_state::state::configs::is_suspended;
 use kctl_storage::artifacts::CachedArtifact;
 
 use super::Api;

@@ -8,15 +8,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kctl_admission::hybrid::ConfigOwner;
-use kctl_core::state::operation::Operation;
 use kctl_inventory::AgentRequest;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::method::Method;
-use kctl_shared::name::NodeId;
-use kctl_shared::proto::agent::control_message::Body as ToAgent;
-use kctl_shared::proto::{agent as pb, v1};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::method::Method;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::proto::agent::control_message::Body as ToAgent;
+use kctl_protocol::proto::{agent as pb, v1};
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::operation::Operation;
 use kctl_views::ViewSources;
 use tokio::sync::oneshot;
 

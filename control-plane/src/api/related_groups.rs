@@ -6,13 +6,13 @@
 use std::collections::BTreeSet;
 
 use kctl_admission::hybrid::{ConfigOwner, peer_groups_with_role};
-use kctl_core::state::model::{ClusterState, Node};
-use kctl_core::state::operation::{Operation, OperationKind};
-use kctl_shared::attention::join_names;
-use kctl_shared::name::NodeId;
-use kctl_shared::plural;
-use kctl_shared::spec::KongRole;
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_protocol::attention::join_names;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::plural;
+use kctl_protocol::spec::KongRole;
+use kctl_protocol::suggestion::SuggestedCommand;
+use kctl_state::state::model::{ClusterState, Node};
+use kctl_state::state::operation::{Operation, OperationKind};
 use kctl_views::ViewSources;
 
 use super::Api;

@@ -1,8 +1,8 @@
 //! Finds the tables that a plugin's migrations create in Kong's database. Neither Kong nor a
 //! removal drops them.
 
-use kctl_core::state::operation::{Operation, OperationKind};
-use kctl_shared::digest::Digest;
+use kctl_protocol::digest::Digest;
+use kctl_state::state::operation::{Operation, OperationKind};
 use kctl_storage::artifacts::outline;
 
 use super::Api;

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use kctl_admission::migrations::MigrationsByRelease;
 use kctl_admission::{Decision, Obstacle, request};
-use kctl_core::state::Command;
-use kctl_core::state::operation::{Intervention, RequestKey};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::operation_id::OperationId;
-use kctl_shared::proto::v1;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::proto::v1;
+use kctl_state::state::Command;
+use kctl_state::state::operation::{Intervention, RequestKey};
 
 use super::Api;
 use super::batch::add_warnings;

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::time::Timestamp;
 use kctl_storage::vault::Vault;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};

@@ -4,8 +4,8 @@ use axum::Json;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::IntoResponse as _;
 use axum::response::Response;
-use kctl_shared::codes::{Class, Code};
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::{Class, Code};
+use kctl_protocol::fault::Fault;
 
 pub(super) async fn no_such_path() -> Response {
     let fault =

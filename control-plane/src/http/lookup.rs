@@ -2,10 +2,10 @@
 
 use std::borrow::Cow;
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{NodeView, OperationView, StatusView};
-use kctl_shared::spelling::did_you_mean;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::{NodeView, OperationView, StatusView};
+use kctl_protocol::spelling::did_you_mean;
 
 use super::state::HttpState;
 

@@ -10,12 +10,12 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router, middleware};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::{
     AuditRequest, HistoryResponse, ListNodesResponse, ListOperationsResponse, ListPluginsResponse,
 };
-use kctl_shared::spelling::did_you_mean;
+use kctl_protocol::spelling::did_you_mean;
 use serde::Deserialize;
 
 use super::errors::{self, fault_response};

@@ -13,8 +13,8 @@ use axum::middleware::Next;
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use futures_util::StreamExt as _;
 use kctl_net::cookies;
-use kctl_shared::codes::{Class, Code};
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::{Class, Code};
+use kctl_protocol::fault::Fault;
 use serde::Deserialize;
 
 use super::assets::Assets;

@@ -7,9 +7,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use axum::extract::State;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::{
     AuditRequest, AuditResponse, ChangeView, OperationView, RevisionView, StatusView,
 };
 use kctl_storage::artifacts::CachedArtifact;

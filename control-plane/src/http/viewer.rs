@@ -5,12 +5,12 @@
 //! `Authorization` header, or else its session cookie.
 
 use axum::http::{HeaderMap, header};
-use kctl_core::state::access::Role;
-use kctl_shared::audit::CLIENT_METADATA_KEY;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_protocol::audit::CLIENT_METADATA_KEY;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::suggestion::SuggestedCommand;
+use kctl_state::state::access::Role;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
 use tonic::{Request, Status};

@@ -9,8 +9,8 @@
 
 use std::time::Duration;
 
-use kctl_core::state::members::MemberState;
 use kctl_raft::Consensus;
+use kctl_state::state::members::MemberState;
 use kctl_storage::artifacts::Artifacts;
 use kctl_storage::holdings::{Holdings, HoldingsByMember};
 use kctl_storage::vault::Vault;

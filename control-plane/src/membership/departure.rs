@@ -7,9 +7,9 @@
 
 use std::time::Duration;
 
-use kctl_core::state::members::MemberState;
+use kctl_protocol::fault::Fault;
 use kctl_raft::Consensus;
-use kctl_shared::fault::Fault;
+use kctl_state::state::members::MemberState;
 use kctl_storage::artifacts::Artifacts;
 
 /// Longer than an election takes. Asking is cheap.

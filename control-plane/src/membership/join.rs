@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use kctl_net::network::Dialer;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::JoinRequest;
+use kctl_protocol::proto::v1::cluster_service_client::ClusterServiceClient;
 use kctl_raft::{Consensus, PEER_TIMEOUTS};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::JoinRequest;
-use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Rejections that a retry cannot fix.

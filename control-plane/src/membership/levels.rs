@@ -8,11 +8,11 @@
 //! also the first byte of a snapshot, and a file in the data directory. Agents get specs cut to
 //! their own level.
 
-use kctl_core::state::Command;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
 use kctl_raft::Consensus;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
+use kctl_state::state::Command;
 use kctl_storage::artifacts::Artifacts;
 use kctl_storage::holdings::HoldingsByMember;
 

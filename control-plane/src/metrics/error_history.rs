@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use kctl_shared::time::Timestamp;
+use kctl_protocol::time::Timestamp;
 use parking_lot::Mutex;
 
 /// Errors within this many milliseconds are counted together.

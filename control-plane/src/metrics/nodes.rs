@@ -7,8 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::proto::v1::{NodeView, StatusView};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::proto::v1::{NodeView, StatusView};
+use kctl_protocol::time::Timestamp;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
@@ -219,7 +219,7 @@ fn replace_series(
 
 #[cfg(test)]
 mod tests {
-    use kctl_shared::proto::v1::{GroupView, PluginErrorView, PluginView};
+    use kctl_protocol::proto::v1::{GroupView, PluginErrorView, PluginView};
     use prometheus_client::encoding::EncodeMetric as _;
 
     use super::*;

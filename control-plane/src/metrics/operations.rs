@@ -3,8 +3,8 @@
 //! [`OperationCounters::count`] is called at each *milestone* of an operation: when a step is over,
 //! when a rollback begins, and when the operation ends.
 
-use kctl_core::state::operation::{Operation, OperationKind, Phase, Step, StepKind};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::operation::{Operation, OperationKind, Phase, Step, StepKind};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;

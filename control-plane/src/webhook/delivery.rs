@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use http::{HeaderMap, StatusCode};
 use kctl_net::http::{direct_client, failure_reason, public_client};
-use kctl_shared::fault::Fault;
+use kctl_protocol::fault::Fault;
 use reqwest::redirect::Policy;
 use reqwest::{Client, Url};
 

@@ -1,7 +1,7 @@
 //! The JSON that the webhook gets.
 
-use kctl_shared::proto::v1::OperationView;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::proto::v1::OperationView;
+use kctl_protocol::time::Timestamp;
 use serde::Serialize;
 
 /// Most entries of a list that can grow with the number of nodes.

@@ -8,8 +8,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kctl_shared::proto::v1::OperationView;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::proto::v1::OperationView;
+use kctl_protocol::time::Timestamp;
 
 use crate::stall;
 
@@ -66,7 +66,7 @@ impl Stalls {
 
 #[cfg(test)]
 mod tests {
-    use kctl_shared::proto::v1::{StepView, WaitingOn};
+    use kctl_protocol::proto::v1::{StepView, WaitingOn};
 
     use super::*;
 

@@ -22,11 +22,11 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use kctl_net::network::Dialer;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::plural;
 use kctl_raft::{Consensus, MemberInfo};
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::plural;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 

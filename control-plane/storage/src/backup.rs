@@ -21,9 +21,9 @@ pub mod read;
 pub mod restore;
 pub mod write;
 
-use kctl_shared::digest::Digest;
-use kctl_shared::operation_id::OperationId;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 /// Format version. Raise it on an incompatible change of the file or of the state in it.
@@ -85,7 +85,7 @@ pub struct Part {
 
 impl Manifest {
     /// Describes the state. The writer adds the parts as it writes them.
-    fn new(state: &kctl_core::state::ClusterState, index: u64, at: Timestamp) -> Self {
+    fn new(state: &kctl_state::state::ClusterState, index: u64, at: Timestamp) -> Self {
         let mut plugins = Vec::new();
         for (group_name, group) in &state.groups {
             for (name, plugin) in &group.plugins {

@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_net::network::Dialer;
+use kctl_protocol::certificate::CertificateReport;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::level::Level;
+use kctl_protocol::proto::v1::WhoAmIRequest;
+use kctl_protocol::proto::v1::auth_service_client::AuthServiceClient;
+use kctl_protocol::spec::DiskSpace;
 use kctl_raft::PEER_TIMEOUTS;
-use kctl_shared::certificate::CertificateReport;
-use kctl_shared::digest::Digest;
-use kctl_shared::level::Level;
-use kctl_shared::proto::v1::WhoAmIRequest;
-use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
-use kctl_shared::spec::DiskSpace;
 
 /// What a member has stored, by its last report to the leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -5,7 +5,7 @@
 //! - [`backup`]: the replicated state and all artifacts in one archive
 //! - [`holdings`]: each member's report of what it has stored
 //!
-//! May use: `kctl-shared`, `kctl-package`, `kctl-net`, `kctl-core`, `kctl-raft`.
+//! May use: `kctl-protocol`, `kctl-package`, `kctl-net`, `kctl-state`, `kctl-raft`.
 
 pub mod artifacts;
 pub mod backup;

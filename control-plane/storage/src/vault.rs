@@ -15,12 +15,12 @@
 pub mod keys;
 
 use bytes::Bytes;
-use kctl_core::state::sealing::Sealing;
-use kctl_core::state::{ClusterState, Command, SealingKey};
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
 use kctl_raft::Consensus;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
+use kctl_state::state::sealing::Sealing;
+use kctl_state::state::{ClusterState, Command, SealingKey};
 use tokio_util::sync::CancellationToken;
 
 use crate::artifacts::Artifacts;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kctl_shared::proto::v1::StatusView;
+use kctl_protocol::proto::v1::StatusView;
 
 use crate::fixture::{Server, node, view};
 

@@ -8,16 +8,16 @@ use kctl_control_plane::http;
 use kctl_control_plane::http::state::{
     ConfiguredPlugin, Gauges, HttpState, MemberReads, Readiness,
 };
-use kctl_shared::attention;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{
+use kctl_protocol::attention;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::{
     AuditRequest, AuditResponse, ChangeStepView, ChangeView, ClusterView, Condition, ErrorView,
     MemberView, NodePluginView, NodeStepView, NodeView, OperationView, PluginView,
     ReleaseChangeView, RevisionView, StatusView, StepView, WaitingOn,
 };
-use kctl_shared::time::Timestamp;
+use kctl_protocol::time::Timestamp;
 use kctl_storage::artifacts::CachedArtifact;
 use tokio::net::TcpListener;
 use tokio::sync::watch;

@@ -1,7 +1,7 @@
 //! What the pages say about changes and about the harm that they do. The fixture's member has one
 //! [`change`]. Buttons need credentials, so the tests with a browser press them.
 
-use kctl_shared::proto::v1::{AttentionView, GroupView, ReleaseNodes, StatusView, SuggestedUndo};
+use kctl_protocol::proto::v1::{AttentionView, GroupView, ReleaseNodes, StatusView, SuggestedUndo};
 
 use crate::fixture::{Server, change, client, node, view};
 

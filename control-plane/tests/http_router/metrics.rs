@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::proto::v1::StatusView;
+use kctl_protocol::proto::v1::StatusView;
 
 use crate::fixture::{Server, view};
 

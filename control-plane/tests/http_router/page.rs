@@ -3,8 +3,8 @@
 //! Most tests start from the fixture's [`view`]: kong-a1 is live, kong-b2 suspect and kong-c3 lost.
 //! Operation op-1 installs rate-guard 1.2.0, and its second wave (`steps[2]`) waits for kong-c3.
 
-use kctl_shared::attention;
-use kctl_shared::proto::v1::{
+use kctl_protocol::attention;
+use kctl_protocol::proto::v1::{
     Condition, HoldView, NodePluginView, NodeStepView, NodeView, PluginView, StatusView, WaitingOn,
 };
 

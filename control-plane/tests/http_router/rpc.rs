@@ -11,7 +11,7 @@ async fn the_openapi_document_lists_exactly_the_methods_and_get_routes() {
     let document = server.json("/api/v1/openapi.json").await;
     assert_eq!(document["openapi"], "3.1.0");
 
-    let methods = kctl_shared::proto::METHODS
+    let methods = kctl_protocol::proto::METHODS
         .iter()
         .filter_map(|method| method.strip_prefix("kctl.v1."));
     for method in methods.clone() {

@@ -1,6 +1,6 @@
 //! The view of the audit log, filtered by age, plugin and operation.
 
-use kctl_shared::proto::v1::{AuditRecord, AuditRequest, AuditResponse};
+use kctl_protocol::proto::v1::{AuditRecord, AuditRequest, AuditResponse};
 
 use crate::ViewSources;
 

@@ -8,14 +8,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_core::state::operation::{Operation, OperationKind, TrafficCheck};
+use kctl_protocol::attention::join_names;
+use kctl_protocol::blind_spots::{self, Unseen};
+use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::proto::v1;
+use kctl_protocol::spec::NodeStatus;
+use kctl_protocol::traffic::TrafficReport;
 use kctl_rollout::traffic::node_traffic::NodeTraffic;
-use kctl_shared::attention::join_names;
-use kctl_shared::blind_spots::{self, Unseen};
-use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::proto::v1;
-use kctl_shared::spec::NodeStatus;
-use kctl_shared::traffic::TrafficReport;
+use kctl_state::state::operation::{Operation, OperationKind, TrafficCheck};
 
 use crate::ViewSources;
 

@@ -3,20 +3,20 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use kctl_core::state::changes::effects::Effect;
-use kctl_core::state::changes::incomplete::is_incomplete;
-use kctl_core::state::changes::{self, Change, ChangeStep, progress};
-use kctl_core::state::model::Group;
-use kctl_core::state::operation::{Operation, OperationKind, Phase, StepKind};
+use kctl_protocol::attention::join_names;
+use kctl_protocol::change::{ChangeOutcome, ChangeStepKind, ChangeStepState};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::method::Method;
+use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::plural;
+use kctl_protocol::proto::v1;
 use kctl_rollout::undo::UndoPlanner;
-use kctl_shared::attention::join_names;
-use kctl_shared::change::{ChangeOutcome, ChangeStepKind, ChangeStepState};
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::method::Method;
-use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::plural;
-use kctl_shared::proto::v1;
+use kctl_state::state::changes::effects::Effect;
+use kctl_state::state::changes::incomplete::is_incomplete;
+use kctl_state::state::changes::{self, Change, ChangeStep, progress};
+use kctl_state::state::model::Group;
+use kctl_state::state::operation::{Operation, OperationKind, Phase, StepKind};
 
 use crate::ViewSources;
 

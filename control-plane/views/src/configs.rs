@@ -2,17 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_core::state::CONTROL_PLANE;
-use kctl_core::state::configs::ConfigRevision;
-use kctl_core::state::model::Group;
 use kctl_kong_config::compare::{Action, Change, Comparison, FieldChange};
 use kctl_kong_config::exchange::{ListedConfig, State};
 use kctl_kong_config::message::to_message;
 use kctl_kong_config::problem::EntryProblem;
+use kctl_protocol::configs::ConfigState;
+use kctl_protocol::name::GroupName;
+use kctl_protocol::proto::v1;
 use kctl_rollout::traffic::summary::OLDER_MEMBER;
-use kctl_shared::configs::ConfigState;
-use kctl_shared::name::GroupName;
-use kctl_shared::proto::v1;
+use kctl_state::state::CONTROL_PLANE;
+use kctl_state::state::configs::ConfigRevision;
+use kctl_state::state::model::Group;
 
 use crate::{ViewSources, error};
 

@@ -7,11 +7,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::attention::join_names;
-use kctl_shared::codes::Code;
-use kctl_shared::name::{GroupName, NodeId, is_bundled};
-use kctl_shared::proto::v1::Condition;
-use kctl_shared::spec::{Failure, KongFacts, KongRole, LostPlane};
+use kctl_protocol::attention::join_names;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::{GroupName, NodeId, is_bundled};
+use kctl_protocol::proto::v1::Condition;
+use kctl_protocol::spec::{Failure, KongFacts, KongRole, LostPlane};
 
 use crate::ViewSources;
 

@@ -1,12 +1,12 @@
 //! The view of the configurations that deny requests which used to succeed.
 
-use kctl_core::state::configs::denials::{self, OpenDenials};
+use kctl_protocol::attention::MAX_NAMED;
+use kctl_protocol::level::Level;
+use kctl_protocol::name::GroupName;
+use kctl_protocol::proto::v1;
 use kctl_rollout::traffic::later::routes::find_denials;
 use kctl_rollout::undo::UndoPlanner;
-use kctl_shared::attention::MAX_NAMED;
-use kctl_shared::level::Level;
-use kctl_shared::name::GroupName;
-use kctl_shared::proto::v1;
+use kctl_state::state::configs::denials::{self, OpenDenials};
 
 use crate::ViewSources;
 

@@ -9,15 +9,15 @@ mod incident;
 mod suspect;
 mod undo;
 
+use kctl_protocol::attention::UNDO_SEPARATOR;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::plural;
+use kctl_protocol::proto::v1;
+use kctl_protocol::spec::{Failure, NodeStatus, StepWord};
+use kctl_protocol::traffic::LuaError;
 use kctl_rollout::traffic::lua_errors::code_of;
 use kctl_rollout::traffic::{later, ongoing};
-use kctl_shared::attention::UNDO_SEPARATOR;
-use kctl_shared::codes::Code;
-use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::plural;
-use kctl_shared::proto::v1;
-use kctl_shared::spec::{Failure, NodeStatus, StepWord};
-use kctl_shared::traffic::LuaError;
 
 use self::fix::Fix;
 pub use self::fix::Fixes;

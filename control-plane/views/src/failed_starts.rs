@@ -1,8 +1,8 @@
 //! The view of a group's containers whose Kong did not start because of a plugin.
 
-use kctl_shared::digest::Digest;
-use kctl_shared::name::GroupName;
-use kctl_shared::proto::v1;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::name::GroupName;
+use kctl_protocol::proto::v1;
 
 use crate::ViewSources;
 

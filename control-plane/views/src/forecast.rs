@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use kctl_kong_config::exchange::{Answer, InheritedConfig};
-use kctl_shared::proto::v1;
+use kctl_protocol::proto::v1;
 use serde_json::Value;
 
 /// `entry_count` is the number of configurations in the request.

@@ -1,10 +1,10 @@
 //! The view of a plugin's history in a group: one revision for each successful operation.
 
-use kctl_core::state::ClusterState;
-use kctl_core::state::history::Revision;
-use kctl_shared::name::{GroupName, PluginName};
-use kctl_shared::proto::v1;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::name::{GroupName, PluginName};
+use kctl_protocol::proto::v1;
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::ClusterState;
+use kctl_state::state::history::Revision;
 
 use crate::ViewSources;
 

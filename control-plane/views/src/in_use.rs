@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::attention::join_names;
-use kctl_shared::codes::Code;
-use kctl_shared::proto::v1::Condition;
-use kctl_shared::spec::{Failure, KongState, NodeStatus, Stage};
+use kctl_protocol::attention::join_names;
+use kctl_protocol::codes::Code;
+use kctl_protocol::proto::v1::Condition;
+use kctl_protocol::spec::{Failure, KongState, NodeStatus, Stage};
 
 use crate::ViewSources;
 

@@ -1,9 +1,9 @@
 //! Parts of an operation's view: its policy, the interventions of people, and the nodes and
 //! configurations that it went on without.
 
-use kctl_core::state::operation::{Operation, Policy, StepKind};
-use kctl_shared::codes::Code;
-use kctl_shared::proto::v1;
+use kctl_protocol::codes::Code;
+use kctl_protocol::proto::v1;
+use kctl_state::state::operation::{Operation, Policy, StepKind};
 
 pub(super) fn policy_view(policy: &Policy) -> v1::RolloutView {
     let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);

@@ -4,7 +4,7 @@
 //! A view is a protobuf message of `kctl.v1`, which the API, the dashboard and the command line use
 //! directly. Most builders are methods of [`ViewSources`], in one file for each topic.
 //!
-//! May use: `kctl-shared`, `kctl-kong-config`, `kctl-core`, `kctl-rollout`.
+//! May use: `kctl-protocol`, `kctl-kong-config`, `kctl-state`, `kctl-rollout`.
 #![deny(clippy::disallowed_methods)]
 
 mod audit;
@@ -31,17 +31,17 @@ pub mod secret_fields;
 mod traffic;
 mod warnings;
 
-use kctl_core::state::changes::Change;
-use kctl_core::state::model::{ClusterState, Group};
 use kctl_kong_config::secret::Masker;
+use kctl_protocol::attention;
+use kctl_protocol::name::GroupName;
+use kctl_protocol::proto::v1;
+use kctl_protocol::spec::Failure;
+use kctl_protocol::time::Timestamp;
 use kctl_rollout::fleet::Fleet;
 use kctl_rollout::undo::UndoPlanner;
 use kctl_rollout::waiting::{WaitingOn, WaitingReport};
-use kctl_shared::attention;
-use kctl_shared::name::GroupName;
-use kctl_shared::proto::v1;
-use kctl_shared::spec::Failure;
-use kctl_shared::time::Timestamp;
+use kctl_state::state::changes::Change;
+use kctl_state::state::model::{ClusterState, Group};
 
 pub use errors::Fixes;
 

@@ -4,18 +4,18 @@
 //! A *condition* is a problem or note in a node's view. A person *holds* a node or group to keep
 //! kctl from changing it. A node is *leaving* while it is being decommissioned.
 
-use kctl_core::state::model::{ClusterState, Decommissioning, Group, Hold, Node};
-use kctl_core::state::{leftovers, window};
+use kctl_protocol::attention::join_names;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::node_state::NodeState;
+use kctl_protocol::plural;
+use kctl_protocol::proto::v1;
+use kctl_protocol::spec::{Failure, NodeStatus};
+use kctl_protocol::time::Timestamp;
 use kctl_rollout::fleet::{Fleet, Liveness, RejectReason, RejectedAgent};
 use kctl_rollout::{configs, limits};
-use kctl_shared::attention::join_names;
-use kctl_shared::codes::Code;
-use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::node_state::NodeState;
-use kctl_shared::plural;
-use kctl_shared::proto::v1;
-use kctl_shared::spec::{Failure, NodeStatus};
-use kctl_shared::time::Timestamp;
+use kctl_state::state::model::{ClusterState, Decommissioning, Group, Hold, Node};
+use kctl_state::state::{leftovers, window};
 
 use crate::ViewSources;
 

@@ -1,10 +1,10 @@
 //! Shows the migrations that stay in a database after their release was taken back.
 
-use kctl_core::state::migrations::{AppliedMigration, Progress};
-use kctl_core::state::model::Group;
-use kctl_core::state::operation::Operation;
-use kctl_shared::name::PluginName;
-use kctl_shared::proto::v1;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::proto::v1;
+use kctl_state::state::migrations::{AppliedMigration, Progress};
+use kctl_state::state::model::Group;
+use kctl_state::state::operation::Operation;
 
 pub(super) fn list_left(operation: &Operation) -> Vec<v1::MigrationView> {
     let left = operation.migrations.iter().flat_map(|plan| &plan.left);

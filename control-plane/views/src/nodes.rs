@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use kctl_core::desired::node_spec;
+use kctl_protocol::codes::Code;
+use kctl_protocol::level::Level;
+use kctl_protocol::name::{NodeId, PluginName};
+use kctl_protocol::node_state::NodeState;
+use kctl_protocol::proto::v1;
+use kctl_protocol::spec::{FoundPlugin, PluginStatus, StepWord};
 use kctl_rollout::clones;
 use kctl_rollout::fleet::{AgentReport, LOST_MS, Liveness, RejectedAgent};
-use kctl_shared::codes::Code;
-use kctl_shared::level::Level;
-use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::node_state::NodeState;
-use kctl_shared::proto::v1;
-use kctl_shared::spec::{FoundPlugin, PluginStatus, StepWord};
+use kctl_state::desired::node_spec;
 
 use crate::{Fixes, ViewSources, blind_spots, maintenance};
 

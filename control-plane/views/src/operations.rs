@@ -6,16 +6,16 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use kctl_core::state::intervene::{can_excuse, suggest_excuse};
-use kctl_core::state::operation::{NodeStep, Operation, Step, StepKind, StepPhase, Verdict};
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::operation::NodeResult;
+use kctl_protocol::proto::v1;
+use kctl_protocol::spec::{PluginStatus, StepWord};
+use kctl_protocol::time::Timestamp;
 use kctl_rollout::fleet::Liveness;
 use kctl_rollout::traffic::summary;
-use kctl_shared::codes::Code;
-use kctl_shared::name::NodeId;
-use kctl_shared::operation::NodeResult;
-use kctl_shared::proto::v1;
-use kctl_shared::spec::{PluginStatus, StepWord};
-use kctl_shared::time::Timestamp;
+use kctl_state::state::intervene::{can_excuse, suggest_excuse};
+use kctl_state::state::operation::{NodeStep, Operation, Step, StepKind, StepPhase, Verdict};
 
 use crate::{ViewSources, error, interventions, waiting_on};
 

@@ -1,13 +1,13 @@
 //! The view of a plugin in a group: its release, and how many of its nodes run it.
 
-use kctl_core::state::model::{Plugin, Release, RockOrigin};
-use kctl_core::state::operation::{Operation, OperationKind};
-use kctl_core::state::target::Target;
+use kctl_protocol::digest::{Digest, FileEntry};
+use kctl_protocol::name::{GroupName, NodeId, PluginName};
+use kctl_protocol::proto::v1;
+use kctl_protocol::spec::Stage;
 use kctl_rollout::traffic::ongoing::is_throwing;
-use kctl_shared::digest::{Digest, FileEntry};
-use kctl_shared::name::{GroupName, NodeId, PluginName};
-use kctl_shared::proto::v1;
-use kctl_shared::spec::Stage;
+use kctl_state::state::model::{Plugin, Release, RockOrigin};
+use kctl_state::state::operation::{Operation, OperationKind};
+use kctl_state::state::target::Target;
 
 use crate::ViewSources;
 

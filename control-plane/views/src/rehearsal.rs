@@ -1,8 +1,8 @@
 //! The view of an operation's rehearsal.
 
-use kctl_core::state::operation::{Operation, Rehearsal};
+use kctl_protocol::proto::v1;
 use kctl_rollout::rehearsal::{OLDER_MEMBER, began_before_members_could_rehearse};
-use kctl_shared::proto::v1;
+use kctl_state::state::operation::{Operation, Rehearsal};
 
 use crate::ViewSources;
 

@@ -1,10 +1,10 @@
 //! Reads the result of a rehearsal from an agent's answer, and words it for clients.
 
 use kctl_kong_config::exchange::{Answer, RehearsalRequest};
-use kctl_shared::codes::Code;
-use kctl_shared::name::NodeId;
-use kctl_shared::proto::v1;
-use kctl_shared::rehearsal::RehearsalReport;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::proto::v1;
+use kctl_protocol::rehearsal::RehearsalReport;
 
 #[derive(Clone, Debug)]
 pub struct RehearsalResult {
@@ -64,7 +64,7 @@ fn report_older_agent(
 
 #[cfg(test)]
 mod tests {
-    use kctl_shared::name::PluginName;
+    use kctl_protocol::name::PluginName;
 
     use super::*;
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use kctl_core::state::model::Release;
-use kctl_shared::name::PluginName;
-use kctl_shared::proto::v1;
-use kctl_shared::signature;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::proto::v1;
+use kctl_protocol::signature;
+use kctl_state::state::model::Release;
 
 use crate::ViewSources;
 

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use kctl_kong_config::secret::{self, MASK, Secrets, mask_field, split_path};
 use kctl_kong_config::variables::KEYS_SUFFIX;
-use kctl_shared::configs::SecretFields;
-use kctl_shared::proto::v1;
+use kctl_protocol::configs::SecretFields;
+use kctl_protocol::proto::v1;
 use serde_json::Value;
 
 use crate::ViewSources;

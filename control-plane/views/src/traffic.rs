@@ -9,15 +9,15 @@
 
 mod routes;
 
-use kctl_core::state::operation::{Operation, OperationKind, Phase};
+use kctl_protocol::proto::v1;
+use kctl_protocol::routes::{RouteCounts, Series};
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::timeline::{Counts, History};
 use kctl_rollout::route_watches::operation_key;
 use kctl_rollout::traffic::node_traffic::NodeTraffic;
 use kctl_rollout::traffic::release::ReleaseTraffic;
 use kctl_rollout::traffic::verdict::{self, change};
-use kctl_shared::proto::v1;
-use kctl_shared::routes::{RouteCounts, Series};
-use kctl_shared::time::Timestamp;
-use kctl_shared::timeline::{Counts, History};
+use kctl_state::state::operation::{Operation, OperationKind, Phase};
 
 use crate::ViewSources;
 

@@ -3,20 +3,20 @@
 
 use std::collections::BTreeSet;
 
-use kctl_core::state::changes::harm::{self, TakenBack};
-use kctl_core::state::configs::is_outdated;
-use kctl_core::state::intervene::suggest_excuse;
-use kctl_core::state::model::Release;
-use kctl_core::state::operation::{Operation, OperationKind};
+use kctl_protocol::attention::join_names;
+use kctl_protocol::digest::FileEntry;
+use kctl_protocol::level::Level;
+use kctl_protocol::name::{NodeId, PluginName};
+use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::spec::{DUMP_FILE, KongRole, KongState, Runtime};
+use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_rollout::clones;
 use kctl_rollout::fleet::Liveness;
-use kctl_shared::attention::join_names;
-use kctl_shared::digest::FileEntry;
-use kctl_shared::level::Level;
-use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::operation_id::OperationId;
-use kctl_shared::spec::{DUMP_FILE, KongRole, KongState, Runtime};
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_state::state::changes::harm::{self, TakenBack};
+use kctl_state::state::configs::is_outdated;
+use kctl_state::state::intervene::suggest_excuse;
+use kctl_state::state::model::Release;
+use kctl_state::state::operation::{Operation, OperationKind};
 
 use crate::ViewSources;
 

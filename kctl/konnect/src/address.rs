@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use reqwest::Url;
 
 #[derive(Clone, Debug)]

@@ -3,7 +3,7 @@
 //!
 //! All rules come from Kong's manuals, OpenAPI files and clients. Nothing was run with Konnect.
 //!
-//! May use: `kctl-shared`, `kctl-net`.
+//! May use: `kctl-protocol`, `kctl-net`.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 

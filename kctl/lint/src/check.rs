@@ -3,7 +3,7 @@
 
 use kctl_package::native::is_loader;
 use kctl_package::{KnownKong, LoadedPackage};
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 use super::child::{self, ChildOutput, Death};
 use super::go_plugin;
@@ -228,7 +228,7 @@ mod tests {
             ["handler.lua", "schema.lua", "util/init.lua"]
                 .map(|path| (path.to_owned(), b"return {}".to_vec())),
         );
-        let name = kctl_shared::name::PluginName::parse("x").unwrap();
+        let name = kctl_protocol::name::PluginName::parse("x").unwrap();
         let loaded = LoadedPackage::from(kctl_package::Package::new(name, files).unwrap());
         assert_eq!(
             user_path_of_module(&loaded, Some("kong.plugins.x.util")),

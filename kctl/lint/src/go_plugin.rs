@@ -3,7 +3,7 @@
 
 use kctl_package::go::Dump;
 use kctl_package::{LoadedPackage, Package};
-use kctl_shared::spec::DUMP_FILE;
+use kctl_protocol::spec::DUMP_FILE;
 use serde_json::Value;
 
 /// `None` for a plugin in Lua.

@@ -18,9 +18,9 @@ use std::fmt;
 use kctl_package::go::ServerOptions;
 use kctl_package::lua::{Token, stream_tokens};
 use kctl_package::{LoadedPackage, Package, packing_error, parse_plugin_name};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::{PluginName, is_bundled};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::{PluginName, is_bundled};
 
 use crate::inspect::Handler;
 use crate::{Inspection, inspect};

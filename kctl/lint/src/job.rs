@@ -3,7 +3,7 @@
 
 use kctl_package::lua::Require;
 use kctl_package::{KnownKong, RockspecGlobals};
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 use serde::{Deserialize, Serialize};
 
 use super::target::KongTarget;

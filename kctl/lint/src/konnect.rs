@@ -5,8 +5,8 @@
 
 use kctl_package::lua::Scan;
 use kctl_package::{LoadedPackage, Package};
-use kctl_shared::codes::Code;
-use kctl_shared::name::PluginName;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::PluginName;
 
 use super::inspect::inspect;
 use super::job::RawFinding;

@@ -10,7 +10,7 @@
 //!
 //! [`instance`] rewrites a plugin for `--as` and `--priority`, and loads the result in the same way.
 //!
-//! May use: `kctl-shared`, `kctl-package`, `kctl-sandbox`.
+//! May use: `kctl-protocol`, `kctl-package`, `kctl-stand-in`.
 
 mod check;
 mod child;

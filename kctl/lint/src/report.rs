@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_package::Clash;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::{plural, word_enum};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::{plural, word_enum};
 use serde::Serialize;
 
 use super::job::{FileHeader, RawFinding};

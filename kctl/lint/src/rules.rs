@@ -2,9 +2,9 @@
 //! `kctl explain`.
 
 use Severity::{Error, Note, Warning};
-use kctl_shared::codes::Code;
-use kctl_shared::spelling::did_you_mean;
-use kctl_shared::word_enum;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spelling::did_you_mean;
+use kctl_protocol::word_enum;
 use serde::Serialize;
 
 word_enum! {
@@ -168,7 +168,7 @@ mod tests {
                 rule.code
             );
         }
-        let explained = kctl_shared::codes::all().filter(|e| e.family == "lint");
+        let explained = kctl_protocol::codes::all().filter(|e| e.family == "lint");
         assert_eq!(
             explained.count(),
             RULES.len(),

@@ -10,7 +10,7 @@ mod versions;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_package::lua::{Require, Scan};
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 use super::dicts;
 use super::job::{PluginJob, RawFinding};

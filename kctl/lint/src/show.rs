@@ -1,6 +1,6 @@
 //! Formats reports for people and as SARIF 2.1.0.
 
-use kctl_shared::plural;
+use kctl_protocol::plural;
 use serde_json::{Value, json};
 
 use super::report::{Finding, LintReport, Verdict};

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_package::lua::{Access, Kind, Node, NodeId, Program, Syntax, add_file};
 use kctl_package::module_name;
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 use self::flow::{Flow, Value};
 use self::spelling::find_closest;

@@ -3,9 +3,9 @@
 //! A [`KnownKong`] has what kctl knows about a *line* of Kong: a major and a minor version.
 
 use kctl_package::KnownKong;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
 use serde::{Deserialize, Serialize};
 
 /// Each major version with its newest known minor version, which `3.x` or `3` stands for.

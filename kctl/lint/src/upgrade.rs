@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 
 use kctl_package::lua::Scan;
 use kctl_package::{LoadedPackage, Package, PackagedFile};
-use kctl_shared::codes::Code;
-use kctl_shared::digest::FileEntry;
-use kctl_shared::name::PluginName;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::FileEntry;
+use kctl_protocol::name::PluginName;
 
 use super::check::check_package;
 use super::report::{Finding, LintReport, Verdict};

@@ -18,10 +18,10 @@ use std::time::Duration;
 use kctl_package::{
     Evaluator, LoadOptions, LoadedPackage, Sources, is_rockspec, packing_error, read, sources_of,
 };
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::runtime::{BlockingPoller, TimedOut};
 use kctl_rocks::RockVersion;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::runtime::{BlockingPoller, TimedOut};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 /// A plugin with a C library of its own and its tests takes a minute.

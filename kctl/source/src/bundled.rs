@@ -1,9 +1,9 @@
 //! Explains that a name which kctl took for a rock is that of a plugin that comes with Kong.
 
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::is_bundled;
 use kctl_rocks::Requirement;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::is_bundled;
 
 use crate::FetchError;
 

@@ -20,11 +20,11 @@ mod solver;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_package::{KnownKong, OtherRelease, Package, RockContents, without_revision};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::PluginView;
 use kctl_rocks::{
     KongRocks, LockedRock, Provided, Provider, Requirement, RockVersion, Root, Solution, split_name,
 };
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::PluginView;
 
 use self::input::SolverInput;
 use crate::releases::ClusterReleases;

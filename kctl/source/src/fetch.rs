@@ -22,9 +22,9 @@ mod named_rocks;
 
 use std::path::PathBuf;
 
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
 use kctl_rocks::{Lock, Requirement};
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
 
 use crate::host::Host;
 use crate::origins::Origins;

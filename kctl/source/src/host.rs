@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use kctl_package::Evaluator;
-use kctl_shared::fault::Fault;
+use kctl_protocol::fault::Fault;
 
 /// The program that uses this crate.
 pub trait Host: std::fmt::Debug {

@@ -10,7 +10,7 @@
 //! The crate knows neither the command line nor the terminal, and runs no Lua: its caller is the
 //! [`Host`]. Each source is read once, however many steps look at it.
 //!
-//! May use: `kctl-shared`, `kctl-package`, `kctl-rocks`, `kctl-net`.
+//! May use: `kctl-protocol`, `kctl-package`, `kctl-rocks`, `kctl-net`.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 

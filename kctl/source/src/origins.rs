@@ -3,9 +3,9 @@
 //!
 //! That server is the rock's *origin*. Another server may have an unrelated rock of the same name.
 
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::{PluginView, RockOrigin};
 use kctl_rocks::Requirement;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{PluginView, RockOrigin};
 
 use crate::{PluginChoice, Servers};
 

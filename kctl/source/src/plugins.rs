@@ -10,8 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_package::{LoadedPackage, RockContents};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 
 use crate::{FetchedSources, PluginChoice, Source, rocks};
 

@@ -3,9 +3,9 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use kctl_rocks::{Requirement, RockVersion, is_full_name};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
 use reqwest::Url;
 
 use crate::download;

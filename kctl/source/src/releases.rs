@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 
 use kctl_package::{OtherRelease, RockContents};
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::PluginView;
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::PluginView;
+use kctl_protocol::suggestion::SuggestedCommand;
 
 #[derive(Debug)]
 pub(super) struct ClusterReleases {

@@ -6,10 +6,10 @@
 use std::path::PathBuf;
 
 use kctl_package::LoadOptions;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::nginx::NginxSetting;
-use kctl_shared::proto::v1::RockOrigin;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::nginx::NginxSetting;
+use kctl_protocol::proto::v1::RockOrigin;
 
 use crate::origins::Origins;
 use crate::{Destination, Reference};

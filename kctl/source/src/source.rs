@@ -16,10 +16,10 @@ use kctl_package::{
     LoadOptions, LoadedPackage, Sources, add_dependencies, go, native, parse_plugin_name, read,
     read_published,
 };
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
-use kctl_shared::proto::v1::RockOrigin;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::proto::v1::RockOrigin;
 
 use crate::host::Host;
 use crate::rocks::PublishedRock;

@@ -151,7 +151,7 @@ pub enum ContextCommand {
 
 fn parse_uses(text: &str) -> Result<u32, String> {
     match text {
-        "unlimited" => Ok(kctl_shared::certificate::UNLIMITED_USES),
+        "unlimited" => Ok(kctl_protocol::certificate::UNLIMITED_USES),
         number => number
             .parse()
             .map_err(|_| "give a number, or unlimited".to_owned()),

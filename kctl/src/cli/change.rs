@@ -5,9 +5,9 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 
 use crate::names::{NameKind, TakesName as _};
-use kctl_shared::suggestion::SuggestedCommand;
-use kctl_shared::time::millis;
-use kctl_shared::traffic::LONGEST_WATCH_MS;
+use kctl_protocol::suggestion::SuggestedCommand;
+use kctl_protocol::time::millis;
+use kctl_protocol::traffic::LONGEST_WATCH_MS;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum ProgressStyle {

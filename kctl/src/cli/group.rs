@@ -1,8 +1,8 @@
 //! The arguments and help texts of `kctl group …`.
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
-use kctl_shared::proto::v1::SecretFields;
-use kctl_shared::signature;
+use kctl_protocol::proto::v1::SecretFields;
+use kctl_protocol::signature;
 
 use super::change::{ImmediateArgs, parse_max_watch};
 use crate::names::{NameKind, TakesName as _};

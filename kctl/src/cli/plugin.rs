@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 use kctl_lint::{KongTarget, Policy, parse_policy};
-use kctl_shared::digest::Digest;
-use kctl_shared::nginx::NginxSetting;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::nginx::NginxSetting;
 
 use super::change::{FlowArgs, RolloutArgs, TargetArgs};
 use super::export::ExportArgs;

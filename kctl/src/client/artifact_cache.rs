@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kctl_shared::fault::Fault;
+use kctl_protocol::fault::Fault;
 use tokio::sync::Mutex;
 
 /// Beyond this, artifacts are not kept.

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use kctl_net::endpoint::is_encrypted;
-use kctl_shared::codes::{Code, Topic};
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::{Code, Topic};
+use kctl_protocol::fault::Fault;
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::service::interceptor::InterceptedService;

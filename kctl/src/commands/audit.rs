@@ -7,12 +7,12 @@ use std::fs::File;
 use std::io::{self, BufRead as _, BufReader};
 use std::path::Path;
 
-use kctl_shared::audit::{Record, verify};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::plural;
-use kctl_shared::proto::v1::{AuditRecord, AuditRequest};
-use kctl_shared::time::millis;
+use kctl_protocol::audit::{Record, verify};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::plural;
+use kctl_protocol::proto::v1::{AuditRecord, AuditRequest};
+use kctl_protocol::time::millis;
 use serde::Serialize;
 
 use crate::cli::{AuditArgs, AuditCommand};

@@ -8,9 +8,9 @@ pub mod token;
 use std::io::IsTerminal as _;
 
 use kctl_net::file;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{CallerView, LoginRequest, LogoutRequest, NewToken};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::{CallerView, LoginRequest, LogoutRequest, NewToken};
 
 use crate::cli::{AuthCommand, LoginArgs};
 use crate::client::{AuthApi, Client};

@@ -12,9 +12,9 @@ mod plan;
 mod releases;
 pub mod text;
 
-use kctl_shared::codes::{Class, Code};
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
+use kctl_protocol::codes::{Class, Code};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
 
 use crate::command_context::CommandContext;
 

@@ -7,7 +7,7 @@ mod init;
 mod members;
 pub mod status;
 
-use kctl_shared::certificate::JoinRole;
+use kctl_protocol::certificate::JoinRole;
 
 use super::auth::token;
 use crate::cli::{ClusterCommand, JoinTokenCommand};

@@ -11,9 +11,9 @@ use kctl_conf_editor::dialect::{Dialect, Grammar, YmlKey};
 use kctl_conf_editor::kong_conf::{ConfChange, ManagedLuaPath, WrongFileKind};
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_kong::conf::file::ConfFile;
-use kctl_shared::codes::{Code, Topic};
-use kctl_shared::fault::Fault;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::{Code, Topic};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::spec::Failure;
 use serde::Serialize;
 
 use crate::cli::{ConfCommand, ConfEditArgs, ConfFileArgs};

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use kctl_net::endpoint;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::spelling::did_you_mean;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::spelling::did_you_mean;
 use serde_json::json;
 use toml_edit::value;
 

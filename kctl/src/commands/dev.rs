@@ -1,6 +1,6 @@
 //! `kctl dev`: runs members, agents and Kongs on this machine, for trying kctl out.
 //!
-//! A supervisor from `kctl-sandbox` starts the processes of a [`Plan`]. In the foreground, it runs
+//! A supervisor from `kctl-stand-in` starts the processes of a [`Plan`]. In the foreground, it runs
 //! in this process, followed by a [`demo`]. With `--detach`, it runs as `kctl dev supervise` until
 //! `kctl dev down` stops it.
 
@@ -11,12 +11,12 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use kctl_sandbox::dev::postgres::Database;
-use kctl_sandbox::dev::{Plan, Request, health, ports, supervise};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::plural;
-use kctl_shared::runtime::Poller;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::plural;
+use kctl_protocol::runtime::Poller;
+use kctl_stand_in::dev::postgres::Database;
+use kctl_stand_in::dev::{Plan, Request, health, ports, supervise};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;

@@ -7,7 +7,7 @@ mod show;
 use std::io::{self, IsTerminal as _};
 
 use kctl_doctor::{Finding, Severity};
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 use crate::confirmation;
 use crate::fail::{CliError, Outcome};

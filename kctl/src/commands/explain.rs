@@ -1,7 +1,7 @@
 //! `kctl explain [CODE]`: says what a code means and what to do, or lists all codes.
 
-use kctl_shared::codes::{self, Code, Entry};
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::{self, Code, Entry};
+use kctl_protocol::fault::Fault;
 
 use crate::fail::Outcome;
 use crate::output::{Printer, Table, build_wide_table};

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use kctl_shared::level::Level;
-use kctl_shared::node_state::HoldChange;
-use kctl_shared::proto::v1::{GroupView, ListGroupsRequest, SetGroupRequest};
+use kctl_protocol::level::Level;
+use kctl_protocol::node_state::HoldChange;
+use kctl_protocol::proto::v1::{GroupView, ListGroupsRequest, SetGroupRequest};
 
 use crate::cli::{ConfigDenials, GroupArgs, GroupCommand, value_name};
 use crate::client::GroupApi;

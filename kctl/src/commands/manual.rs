@@ -8,7 +8,7 @@ mod options;
 use std::path::Path;
 
 use clap::CommandFactory as _;
-use kctl_shared::text::normalize_spaces;
+use kctl_protocol::text::normalize_spaces;
 
 use crate::cli::Cli;
 use crate::fail::Outcome;

@@ -11,8 +11,8 @@ mod reconcile;
 
 use std::time::Duration;
 
-use kctl_shared::certificate::JoinRole;
-use kctl_shared::proto::v1::NodesResponse;
+use kctl_protocol::certificate::JoinRole;
+use kctl_protocol::proto::v1::NodesResponse;
 
 use super::auth::token;
 use crate::cli::{JoinTokenCommand, NodeCommand};

@@ -8,8 +8,8 @@ mod lookup;
 
 use std::time::Duration;
 
-use kctl_shared::proto::v1::{GetOperationRequest, ListOperationsRequest, OperationView};
-use kctl_shared::suggestion::find_commands;
+use kctl_protocol::proto::v1::{GetOperationRequest, ListOperationsRequest, OperationView};
+use kctl_protocol::suggestion::find_commands;
 
 use super::change::follow::outcome::print_remainder;
 use super::change::follow::steps::fetch_change;

@@ -2,9 +2,9 @@
 
 mod text;
 
-use kctl_shared::attention;
-use kctl_shared::codes::Code;
-use kctl_shared::proto::v1::{StatusRequest, StatusView};
+use kctl_protocol::attention;
+use kctl_protocol::codes::Code;
+use kctl_protocol::proto::v1::{StatusRequest, StatusView};
 
 use crate::client::ClusterApi;
 use crate::command_context::CommandContext;

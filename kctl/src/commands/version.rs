@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kctl_shared::proto::v1::VersionRequest;
+use kctl_protocol::proto::v1::VersionRequest;
 use serde::Serialize;
 
 use crate::client::{Client, ClusterApi};

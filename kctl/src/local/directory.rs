@@ -22,9 +22,9 @@ use kctl_host::durable::{make_directories, sorted_entries};
 use kctl_host::guarded::{self, find_exposure};
 use kctl_kong::conf::file::ConfFile;
 use kctl_net::tls::write_private;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::runtime::BlockingPoller;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::runtime::BlockingPoller;
 
 use crate::cli::{Command, ConfigCommand, FlowArgs, PluginCommand};
 use crate::output::plain_note;

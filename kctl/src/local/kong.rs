@@ -9,8 +9,8 @@ use kctl_host::directory_lock::DirectoryLock;
 use kctl_kong::process::{self, ProcessTree};
 use kctl_node_agent::config::{Config, KongSection};
 use kctl_node_agent::ledger::Ledger;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use toml_edit::{DocumentMut, value};
 
 use super::Request;

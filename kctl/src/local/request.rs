@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 use crate::cli::Cli;
 use crate::command_effect::Effect;

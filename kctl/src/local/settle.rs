@@ -13,17 +13,17 @@
 use std::time::Duration;
 
 use kctl_kong_adapter::Kong;
-use kctl_shared::change::{ChangeStepKind, ChangeStepState};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::operation::{OperationKind, Phase};
-use kctl_shared::proto::v1::{
+use kctl_protocol::change::{ChangeStepKind, ChangeStepState};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::operation::{OperationKind, Phase};
+use kctl_protocol::proto::v1::{
     ChangeView, GetOperationRequest, NodePluginView, NodeView, StatusView, WaitingOn,
 };
-use kctl_shared::runtime::Poller;
-use kctl_shared::spec::{KongState, StepWord};
-use kctl_shared::time::Timestamp;
-use kctl_shared::word::{Tone, mark};
+use kctl_protocol::runtime::Poller;
+use kctl_protocol::spec::{KongState, StepWord};
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::word::{Tone, mark};
 use tokio::time::Instant;
 
 use super::request::Request;

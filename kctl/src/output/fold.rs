@@ -4,8 +4,8 @@
 //! or a line for kong.conf. A continuation is indented, so quoted text never looks like a result.
 
 use console::measure_text_width;
-use kctl_shared::rehearsal_text::PROMPT;
-use kctl_shared::suggestion::find_commands;
+use kctl_protocol::rehearsal_text::PROMPT;
+use kctl_protocol::suggestion::find_commands;
 
 /// Beyond that of the first row.
 const CONTINUATION_INDENT: usize = 2;

@@ -9,9 +9,9 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use kctl_shared::proto::v1::OperationView;
-use kctl_shared::suggestion::use_change_number;
-use kctl_shared::suggestion::{SuggestedCommand, find_commands};
+use kctl_protocol::proto::v1::OperationView;
+use kctl_protocol::suggestion::use_change_number;
+use kctl_protocol::suggestion::{SuggestedCommand, find_commands};
 
 use crate::command_effect::Effect;
 

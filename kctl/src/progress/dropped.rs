@@ -1,8 +1,8 @@
 //! Warns after an upgrade about configured values for which the new release's schema has no field.
 
-use kctl_shared::operation::OperationKind;
-use kctl_shared::plural;
-use kctl_shared::proto::v1::{ConfigHistoryRequest, DroppedValuesView, OperationView};
+use kctl_protocol::operation::OperationKind;
+use kctl_protocol::plural;
+use kctl_protocol::proto::v1::{ConfigHistoryRequest, DroppedValuesView, OperationView};
 
 use crate::client::{Client, ConfigApi};
 use crate::output::print_to_stderr;

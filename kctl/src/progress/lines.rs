@@ -7,15 +7,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kctl_core::state::operation::TRAFFIC_SEPARATOR;
-use kctl_shared::codes::Code;
-use kctl_shared::operation::{NodeResult, Phase, StepPhase};
-use kctl_shared::operation_log::step_title;
-use kctl_shared::plural;
-use kctl_shared::proto::v1::{OperationView, StepView, WaitingOn};
-use kctl_shared::rehearsal_text::list_upgrade_findings;
-use kctl_shared::report::change::describe_pause;
-use kctl_shared::report::{Line, Mark, merge_lines};
+use kctl_protocol::codes::Code;
+use kctl_protocol::operation::{NodeResult, Phase, StepPhase};
+use kctl_protocol::operation_log::step_title;
+use kctl_protocol::plural;
+use kctl_protocol::proto::v1::{OperationView, StepView, WaitingOn};
+use kctl_protocol::rehearsal_text::list_upgrade_findings;
+use kctl_protocol::report::change::describe_pause;
+use kctl_protocol::report::{Line, Mark, merge_lines};
+use kctl_state::state::operation::TRAFFIC_SEPARATOR;
 
 use super::waits::{WaitThrottle, has_all_steps};
 use super::{is_done, is_ordinary, render_traffic_table, show_news};

@@ -2,9 +2,9 @@
 
 use std::iter::once;
 
-use kctl_shared::evidence::{self, COLUMNS};
-use kctl_shared::proto::v1::OperationView;
-use kctl_shared::route_table::{self, RouteTable};
+use kctl_protocol::evidence::{self, COLUMNS};
+use kctl_protocol::proto::v1::OperationView;
+use kctl_protocol::route_table::{self, RouteTable};
 
 use crate::output::{prefix_lines, render_table};
 

@@ -6,14 +6,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::attention::join_names;
-use kctl_shared::codes::Code;
-use kctl_shared::evidence;
-use kctl_shared::operation::{NodeResult, Phase, StepKind};
-use kctl_shared::proto::v1::{NodeStepView, OperationView};
-use kctl_shared::rehearsal_text;
-use kctl_shared::report::{Line, Mark, Report};
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_protocol::attention::join_names;
+use kctl_protocol::codes::Code;
+use kctl_protocol::evidence;
+use kctl_protocol::operation::{NodeResult, Phase, StepKind};
+use kctl_protocol::proto::v1::{NodeStepView, OperationView};
+use kctl_protocol::rehearsal_text;
+use kctl_protocol::report::{Line, Mark, Report};
+use kctl_protocol::suggestion::SuggestedCommand;
 
 use super::{has_stopped, show_news};
 use crate::client::Client;

@@ -8,9 +8,9 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use kctl_shared::codes::Code;
-use kctl_shared::proto::v1::WaitingOn;
-use kctl_shared::report::Detail;
+use kctl_protocol::codes::Code;
+use kctl_protocol::proto::v1::WaitingOn;
+use kctl_protocol::report::Detail;
 
 use crate::cli::ProgressStyle;
 use crate::output::{detail, note, terminal};

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use kctl_net::endpoint::host_of;
 use kctl_net::tls::is_host;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use tokio::net::TcpStream;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);

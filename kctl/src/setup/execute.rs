@@ -7,8 +7,8 @@ use std::os::unix::fs::{PermissionsExt as _, fchown, lchown, symlink};
 use std::path::Path;
 use std::time::Duration;
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 
 use super::files::USER;
 use super::machine::{self, write_error};

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use kctl_doctor::discovery::Installation;
 use kctl_node_agent::config::default_state_dir;
 use kctl_node_agent::relocation;
-use kctl_shared::name::{GroupName, NodeId};
+use kctl_protocol::name::{GroupName, NodeId};
 use toml_edit::{Array, Value};
 
 use super::address::Host;

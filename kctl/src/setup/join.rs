@@ -4,9 +4,9 @@
 //! authority.
 
 use kctl_net::tls::{Material, Token, fingerprint};
-use kctl_shared::codes::{Code, Topic};
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::VersionRequest;
+use kctl_protocol::codes::{Code, Topic};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::VersionRequest;
 
 use crate::client::{Client, ClusterApi};
 use crate::context::Context;

@@ -9,9 +9,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use kctl_net::tls::JOIN_TOKEN_VAR;
-use kctl_shared::codes::{self, Code};
-use kctl_shared::fault::Fault;
-use kctl_shared::runtime::Poller;
+use kctl_protocol::codes::{self, Code};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::runtime::Poller;
 
 use super::files::Service;
 use super::machine::{self, write_error};

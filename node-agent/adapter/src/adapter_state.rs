@@ -19,11 +19,11 @@ mod file;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong::logs::error_log::{ErrorLog, LogMark};
 use kctl_kong::process::{self, ProcessId, ProcessTree};
-use kctl_shared::digest::Digest;
-use kctl_shared::name::PluginName;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::name::PluginName;
+use kctl_reconcile::wanted::WantedPlugins;
 use serde::{Deserialize, Serialize};
 
 pub use self::file::AdapterStateFile;
@@ -238,7 +238,7 @@ impl AdapterState {
 #[cfg(test)]
 mod tests {
     use kctl_kong::process::Worker;
-    use kctl_shared::spec::ReleaseRef;
+    use kctl_protocol::spec::ReleaseRef;
 
     use super::*;
 

@@ -4,8 +4,8 @@
 
 use kctl_kong::admin_api::AdminApi;
 use kctl_kong::conf::kong_env::KongEnv;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 
 use crate::Kong;
 

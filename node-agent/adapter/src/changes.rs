@@ -41,16 +41,16 @@ pub(crate) mod state;
 mod without_spec;
 
 use async_trait::async_trait;
-use kctl_agent_core::gateway::{
+use kctl_kong::logs::error_log::ErrorLog;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::rehearsal::RehearsalReport;
+use kctl_protocol::spec::{Failure, PreflightCheck};
+use kctl_reconcile::gateway::{
     ChangeRehearsal, Changes, ConfigChecks, EnactError, Entities, Intent, Preflight, Progress,
     Rehearsal, RehearsalReports,
 };
-use kctl_agent_core::wanted::{PreviewedPlugins, ProvenPlugins, WantedPlugins};
-use kctl_kong::logs::error_log::ErrorLog;
-use kctl_shared::codes::Code;
-use kctl_shared::name::PluginName;
-use kctl_shared::rehearsal::RehearsalReport;
-use kctl_shared::spec::{Failure, PreflightCheck};
+use kctl_reconcile::wanted::{PreviewedPlugins, ProvenPlugins, WantedPlugins};
 
 use crate::Kong;
 

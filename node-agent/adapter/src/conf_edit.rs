@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_conf_editor::kong_conf::ConfChange;
 use kctl_kong::conf::file::ConfFile;
-use kctl_shared::codes::Code;
-use kctl_shared::nginx::NginxSetting;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::nginx::NginxSetting;
+use kctl_protocol::spec::Failure;
+use kctl_reconcile::wanted::WantedPlugins;
 
 use crate::Kong;
 

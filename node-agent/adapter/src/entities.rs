@@ -24,15 +24,15 @@ pub(crate) mod state;
 mod stored;
 
 use async_trait::async_trait;
-use kctl_agent_core::gateway::{Entities, POSTED_CONFIG_NAME};
 use kctl_host::durable;
 use kctl_kong::admin_api::AdminApi;
 use kctl_kong::entities::declarative_plugins;
 use kctl_kong_config::fit::fit_entity;
 use kctl_kong_config::ordering::Dependent;
-use kctl_shared::codes::Code;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{ConfigHome, Entity, Failure, LatePlane};
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{ConfigHome, Entity, Failure, LatePlane};
+use kctl_reconcile::gateway::{Entities, POSTED_CONFIG_NAME};
 use serde_json::Value;
 
 use crate::Kong;

@@ -14,8 +14,8 @@ use kctl_kong::identity::Identity;
 use kctl_kong::installation::cli::Cli;
 use kctl_kong::installation::{self, locate};
 use kctl_kong::process::{self, ProcessTree};
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 
 use crate::Kong;
 

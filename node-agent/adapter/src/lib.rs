@@ -1,8 +1,8 @@
-//! Implements the agent's [`kctl_agent_core::gateway::Gateway`] for Kong. It uses only Kong's own
+//! Implements the agent's [`kctl_reconcile::gateway::Gateway`] for Kong. It uses only Kong's own
 //! interfaces, so it works the same with a real Kong and with our imitation for tests.
 //!
-//! May use: `kctl-shared`, `kctl-kong-config`, `kctl-package`, `kctl-net`, `kctl-conf-editor`,
-//! `kctl-log-format`, `kctl-rehearsal`, `kctl-host`, `kctl-agent-core`, `kctl-kong`.
+//! May use: `kctl-protocol`, `kctl-kong-config`, `kctl-package`, `kctl-net`, `kctl-conf-editor`,
+//! `kctl-log-format`, `kctl-rehearsal`, `kctl-host`, `kctl-reconcile`, `kctl-kong`.
 //!
 //! `changes`, `entities`, `runtime` and `traffic` each implement the traits of one job, and
 //! `installation` tells them how to run Kong. Each of the five keeps its locks in its own
@@ -36,8 +36,8 @@ use kctl_kong::conf::file;
 use kctl_kong::config::{Apply, KongConfig};
 use kctl_kong::process::{ProcessTree, supervised};
 use kctl_kong::scratch::{self, preflight};
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 use parking_lot::Mutex;
 
 use self::adapter_state::AdapterStateFile;

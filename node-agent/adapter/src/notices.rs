@@ -2,9 +2,9 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use kctl_agent_core::gateway::Intent;
-use kctl_shared::configs::DroppedValues;
-use kctl_shared::spec::Failure;
+use kctl_protocol::configs::DroppedValues;
+use kctl_protocol::spec::Failure;
+use kctl_reconcile::gateway::Intent;
 use parking_lot::Mutex;
 
 /// Findings of earlier changes and preflights, which later observations report to users.

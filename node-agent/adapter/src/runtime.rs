@@ -10,11 +10,11 @@ mod upgrade_watch;
 mod users_servers;
 
 use async_trait::async_trait;
-use kctl_agent_core::gateway::{KongObservation, Runtime};
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong::process::{ProcessTree, supervised};
-use kctl_shared::configs::SecretFields;
-use kctl_shared::spec::Failure;
+use kctl_protocol::configs::SecretFields;
+use kctl_protocol::spec::Failure;
+use kctl_reconcile::gateway::{KongObservation, Runtime};
+use kctl_reconcile::wanted::WantedPlugins;
 
 use crate::Kong;
 

@@ -6,15 +6,15 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use kctl_agent_core::gateway::UncaughtError;
-use kctl_agent_core::traffic::tally::pattern;
 use kctl_kong::environment::variable;
 use kctl_kong::logs::uncaught::RawError;
 use kctl_kong::secrets::{Reading, learn_variables};
 use kctl_kong_config::secret::KongText;
+use kctl_protocol::configs::SecretFields;
+use kctl_protocol::spec::Failure;
+use kctl_reconcile::gateway::UncaughtError;
+use kctl_reconcile::traffic::tally::pattern;
 use kctl_rehearsal::entities::Kind;
-use kctl_shared::configs::SecretFields;
-use kctl_shared::spec::Failure;
 use tokio::time::{Instant, timeout};
 
 use crate::Kong;

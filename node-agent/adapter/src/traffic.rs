@@ -38,15 +38,15 @@ mod upstreams;
 mod witness;
 
 use async_trait::async_trait;
-use kctl_agent_core::gateway::{Pace, RouteSets, ServerExit, Traffic, TrafficSample};
 use kctl_kong::admin_api::listen::{Listener, Server};
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::process::{self, ProcessTree};
-use kctl_shared::probe::Probe;
-use kctl_shared::routes::{RouteKey, RouteWatches};
-use kctl_shared::spec::Failure;
-use kctl_shared::time::Timestamp;
-use kctl_shared::traffic::BlindSpots;
+use kctl_protocol::probe::Probe;
+use kctl_protocol::routes::{RouteKey, RouteWatches};
+use kctl_protocol::spec::Failure;
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::traffic::BlindSpots;
+use kctl_reconcile::gateway::{Pace, RouteSets, ServerExit, Traffic, TrafficSample};
 use tokio::time::Instant;
 
 use self::listeners::has_proxy;

@@ -9,9 +9,9 @@ mod version;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kctl_shared::codes::Code;
-use kctl_shared::name::BUNDLED;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::BUNDLED;
+use kctl_protocol::spec::Failure;
 
 pub use version::KongVersion;
 

@@ -25,10 +25,10 @@ mod style;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::nginx::NginxSetting;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::nginx::NginxSetting;
+use kctl_protocol::spec::Failure;
 
 pub use ignored::IgnoredSetting;
 pub use kind::WrongFileKind;

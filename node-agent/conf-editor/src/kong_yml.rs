@@ -21,8 +21,8 @@ mod nginx;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 use serde_norway::{Mapping, Value};
 
 use super::kong_conf::{ConfChange, MARK, MAX_BYTES, ManagedLuaPath, too_large};

@@ -7,7 +7,7 @@
 //! | [`kong_conf`], [`kong_yml`] | Edit the text of one format |
 //! | [`node_conf`] | Picks the format that a node's Kong reads |
 //!
-//! May use: `kctl-shared`.
+//! May use: `kctl-protocol`.
 #![deny(clippy::disallowed_methods)]
 
 pub mod dialect;

@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use kctl_shared::nginx::NginxSetting;
-use kctl_shared::spec::Failure;
+use kctl_protocol::nginx::NginxSetting;
+use kctl_protocol::spec::Failure;
 
 use super::kong_conf::{ConfChange, KongConf, ManagedLuaPath};
 use super::kong_yml::KongYml;

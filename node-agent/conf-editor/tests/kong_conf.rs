@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use kctl_conf_editor::dialect::{Dialect, Grammar};
 use kctl_conf_editor::kong_conf::servers::ServerSettings;
 use kctl_conf_editor::kong_conf::{ConfChange, KongConf, ManagedLuaPath, Style};
-use kctl_shared::codes::Code;
-use kctl_shared::nginx::NginxSetting;
+use kctl_protocol::codes::Code;
+use kctl_protocol::nginx::NginxSetting;
 use proptest::prelude::*;
 
 fn managed_path() -> ManagedLuaPath {

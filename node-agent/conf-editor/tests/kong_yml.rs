@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use kctl_conf_editor::dialect::YmlKey;
 use kctl_conf_editor::kong_conf::{ConfChange, ManagedLuaPath};
 use kctl_conf_editor::kong_yml::KongYml;
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 use proptest::prelude::*;
 
 const CUSTOM: YmlKey = YmlKey::CustomPlugins;

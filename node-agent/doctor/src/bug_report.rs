@@ -10,9 +10,9 @@ mod local;
 use std::fmt;
 
 use kctl_conf_editor::dialect::KongVersion;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
-use kctl_shared::version::kong_numbers;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
+use kctl_protocol::version::kong_numbers;
 use serde::Serialize;
 
 pub use self::local::Abilities;

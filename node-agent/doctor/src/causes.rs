@@ -16,7 +16,7 @@ mod rules;
 
 use std::collections::BTreeSet;
 
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 use super::{Finding, Severity};
 use groups::{CONF_FILE, EXECUTABLE, PREFIX};

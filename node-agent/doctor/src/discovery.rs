@@ -20,8 +20,8 @@ use kctl_kong::installation::locate;
 use kctl_kong::process::unit::Unit;
 use kctl_kong::process::{self, ProcessTree, working_directory};
 use kctl_node_agent::config::KongSection;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use serde::Serialize;
 
 use crate::gather::{KongLocation, gather, normalize_switch};

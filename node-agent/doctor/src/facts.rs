@@ -9,15 +9,15 @@ mod advice;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use kctl_agent_core::gateway::{Crash, UncaughtError};
 use kctl_conf_editor::dialect::Dialect;
 use kctl_conf_editor::kong_conf::KongConf;
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_kong::admin_api::{Readiness, Root};
 use kctl_kong::logs::access_log::{ChosenLog, NoLog};
 use kctl_kong::process::plugin_servers::Outage;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
+use kctl_reconcile::gateway::{Crash, UncaughtError};
 
 use super::lines::Line;
 

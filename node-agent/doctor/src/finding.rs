@@ -3,8 +3,8 @@
 
 use std::path::PathBuf;
 
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 use serde::Serialize;
 
 /// How bad a finding is.

@@ -33,9 +33,9 @@ use kctl_kong::entities::stored;
 use kctl_kong::process::{self, ProcessTree, start_environment, working_directory};
 use kctl_kong::scratch::rehearsal::find_seal_failure;
 use kctl_kong::secrets::Reading;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{ConfigHome, Failure};
 use kctl_rehearsal::entities::Kind;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{ConfigHome, Failure};
 use tokio::time::timeout;
 
 use super::facts::{Api, Conf, Facts, PreparedConf, Processes, StalePidFile, State};

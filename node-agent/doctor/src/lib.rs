@@ -9,7 +9,7 @@
 //! `checks/` has one file for each family of checks. [`causes`] links consequences to their cause.
 //! [`discovery`] uses the same facts to find the Kong of a machine that is being set up.
 //!
-//! May use: `kctl-shared`, `kctl-package`, `kctl-conf-editor`, `kctl-host`, `kctl-agent-core`,
+//! May use: `kctl-protocol`, `kctl-package`, `kctl-conf-editor`, `kctl-host`, `kctl-reconcile`,
 //! `kctl-kong`, `kctl-kong-adapter`, `kctl-node-agent`, `kctl-rehearsal`.
 
 pub mod bug_report;

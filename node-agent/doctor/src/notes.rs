@@ -10,9 +10,9 @@ pub(crate) mod cure;
 
 use kctl_kong::environment::variable;
 use kctl_kong::logs::access_log::{ChosenLog, NoLog};
-use kctl_shared::blind_spots;
-use kctl_shared::codes::Code;
-use kctl_shared::traffic::BlindSpots;
+use kctl_protocol::blind_spots;
+use kctl_protocol::codes::Code;
+use kctl_protocol::traffic::BlindSpots;
 use serde::Serialize;
 
 use crate::facts::{AccessLog, ConfSource, Facts};

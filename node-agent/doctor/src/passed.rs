@@ -8,8 +8,8 @@
 
 use kctl_kong::admin_api::Readiness;
 use kctl_kong::phrases;
-use kctl_shared::codes::Code;
-use kctl_shared::plural;
+use kctl_protocol::codes::Code;
+use kctl_protocol::plural;
 
 use super::causes::{CONF_LINES, DATABASE};
 use super::facts::{Conf, ConfSource};

@@ -17,8 +17,6 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kctl_agent_core::gateway::{Changes as _, Preflight};
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_conf_editor::dialect::{PreflightSupport, ReloadMethod};
 use kctl_conf_editor::kong_conf::ManagedLuaPath;
 use kctl_conf_editor::node_conf::NodeConf;
@@ -32,9 +30,11 @@ use kctl_kong::installation::migrations::{Migrations, custom_plugins};
 use kctl_kong::logs::subject::find_plugin_name;
 use kctl_kong::process::ProcessTree;
 use kctl_kong_adapter::{Kong, Limits};
-use kctl_shared::codes::Code;
-use kctl_shared::runtime::Poller;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::runtime::Poller;
+use kctl_protocol::spec::Failure;
+use kctl_reconcile::gateway::{Changes as _, Preflight};
+use kctl_reconcile::wanted::WantedPlugins;
 
 use super::gather::{KongLocation, boot_scratch_kong, prepared_env, remove_plugin};
 use super::origin::keys_from_environment;

@@ -1,8 +1,8 @@
 //! Keeps slow system calls off the agent's event loop.
 
-use kctl_shared::codes::Code;
-use kctl_shared::runtime::spawn_blocking;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::runtime::spawn_blocking;
+use kctl_protocol::spec::Failure;
 
 /// Runs disk work in another thread, so that the agent's only thread is not blocked.
 pub async fn run_blocking<T: Send + 'static>(

@@ -14,9 +14,9 @@ use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::runtime::BlockingPoller;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::runtime::BlockingPoller;
 
 use crate::guarded::{Place, is_same_file};
 use crate::rights::Rights;

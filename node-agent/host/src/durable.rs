@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 
 pub use faults::fault_point;
 use kctl_net::disk::measure;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::{Failure, MIN_FREE_BYTES};
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::{Failure, MIN_FREE_BYTES};
 
 use crate::guarded;
 

@@ -1,7 +1,7 @@
 //! The files, rights and processes of the machine that an agent runs on. The agent is often root
 //! among the files of other users, and the machine may lose power at any moment.
 //!
-//! May use: `kctl-shared`, `kctl-net`.
+//! May use: `kctl-protocol`, `kctl-net`.
 //!
 //! | Module | Job |
 //! |---|---|

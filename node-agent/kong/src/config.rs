@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use kctl_agent_core::gateway::Preflight;
-use kctl_shared::name::PluginName;
+use kctl_protocol::name::PluginName;
+use kctl_reconcile::gateway::Preflight;
 
 use crate::admin_api::Credentials;
 use crate::environment::Variables;

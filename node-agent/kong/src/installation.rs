@@ -25,7 +25,7 @@ use std::time::SystemTime;
 
 use kctl_conf_editor::dialect::Dialect;
 use kctl_host::guarded;
-use kctl_shared::spec::{KongLibraries, KongRocks};
+use kctl_protocol::spec::{KongLibraries, KongRocks};
 use rustix::fs::Access;
 
 use crate::conf::kong_env::changed_at;

@@ -1,8 +1,8 @@
 //! A toolkit for one Kong node: its files, commands, processes, logs and APIs. It does not know the
 //! node's desired state, so the agent, the doctor and the command line can all use it.
 //!
-//! May use: `kctl-shared`, `kctl-kong-config`, `kctl-package`, `kctl-net`, `kctl-conf-editor`,
-//! `kctl-log-format`, `kctl-rehearsal`, `kctl-host`, `kctl-agent-core`.
+//! May use: `kctl-protocol`, `kctl-kong-config`, `kctl-package`, `kctl-net`, `kctl-conf-editor`,
+//! `kctl-log-format`, `kctl-rehearsal`, `kctl-host`, `kctl-reconcile`.
 //!
 //! | Module | Job |
 //! |---|---|

@@ -28,9 +28,9 @@ use std::{fs, io};
 use kctl_conf_editor::kong_conf::KongConf;
 use kctl_host::disk;
 use kctl_host::rights::Rights;
-use kctl_shared::codes::Code;
-use kctl_shared::runtime::Poller;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::runtime::Poller;
+use kctl_protocol::spec::Failure;
 use rustix::process::{Pid, Signal, kill_process_group};
 use sha2::{Digest as _, Sha256};
 

@@ -9,9 +9,9 @@ use std::ops::ControlFlow;
 use std::sync::LazyLock;
 
 use kctl_kong_config::secret::{KongText, MIN_DISTINCTIVE_BYTES, Masker, Secrets, signs};
+use kctl_protocol::configs::SecretFields;
+use kctl_protocol::spec::Failure;
 use kctl_rehearsal::entities::{Kind, Query, Source};
-use kctl_shared::configs::SecretFields;
-use kctl_shared::spec::Failure;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 

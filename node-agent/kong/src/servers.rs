@@ -42,9 +42,9 @@ use kctl_host::directory_lock::lock_with_timeout;
 use kctl_host::durable::read_json;
 use kctl_host::rights::Rights;
 use kctl_host::{disk, guarded};
-use kctl_shared::digest::Digest;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Architecture, DUMP_FILE, Failure};
+use kctl_protocol::digest::Digest;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{Architecture, DUMP_FILE, Failure};
 use serde::{Deserialize, Serialize};
 
 use crate::environment::Variables;

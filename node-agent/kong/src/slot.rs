@@ -19,10 +19,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use kctl_host::durable::read_json;
-use kctl_shared::digest::Digest;
-use kctl_shared::method::Method;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::Placement;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::method::Method;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::Placement;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -165,7 +165,7 @@ fn entry_names(dir: &Path) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kctl_shared::digest::Digest;
+    use kctl_protocol::digest::Digest;
 
     #[test]
     fn every_placement_has_its_own_slot_and_is_found_again() {

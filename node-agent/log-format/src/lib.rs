@@ -12,7 +12,7 @@
 //! | `variables` | Knows what nginx can write for each variable |
 //! | `values` | Parses these values |
 //!
-//! May use: `kctl-shared`.
+//! May use: `kctl-protocol`.
 #![deny(clippy::disallowed_methods)]
 
 mod format;

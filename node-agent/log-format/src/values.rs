@@ -1,6 +1,6 @@
 //! Parses the values in a line of the access log, without allocating.
 
-use kctl_shared::time::Timestamp;
+use kctl_protocol::time::Timestamp;
 
 /// The lengths of `$time_local` and `$time_iso8601`.
 pub(crate) const LOCAL_TIME_BYTES: usize = 26;

@@ -30,7 +30,7 @@ mod stable;
 use std::collections::BTreeSet;
 
 use kctl_kong_config::secret::signs::compile;
-use kctl_shared::name::PluginName;
+use kctl_protocol::name::PluginName;
 use serde_json::Value;
 
 pub use self::alignment::{ChangedValue, ChangedValues};

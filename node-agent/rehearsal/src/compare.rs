@@ -46,8 +46,8 @@ mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::name::PluginName;
-use kctl_shared::rehearsal::{IntendedEffects, RehearsalReport, RehearsalTask};
+use kctl_protocol::name::PluginName;
+use kctl_protocol::rehearsal::{IntendedEffects, RehearsalReport, RehearsalTask};
 
 pub use self::configs::{ChangeVerdict, compare_change, report_unrun_change};
 use self::findings::Findings;

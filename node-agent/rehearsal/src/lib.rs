@@ -16,7 +16,7 @@
 //! | [`route_table`] | Attributes real requests to routes, for the checks on traffic |
 //! | `matching` | The model of Kong's routers, for the planner and the route table |
 //!
-//! May use: `kctl-shared`, `kctl-kong-config`, `kctl-package`.
+//! May use: `kctl-protocol`, `kctl-kong-config`, `kctl-package`.
 #![deny(clippy::disallowed_methods)]
 
 pub mod behaviour;

@@ -9,9 +9,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use kctl_shared::name::PluginName;
-use kctl_shared::probe::Probe;
-use kctl_shared::rehearsal::Gap;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::probe::Probe;
+use kctl_protocol::rehearsal::Gap;
 use serde_json::Value;
 
 use crate::explore::Series;

@@ -32,9 +32,9 @@ mod variety;
 
 use std::collections::BTreeMap;
 
-use kctl_shared::name::PluginName;
-use kctl_shared::rehearsal::RehearsalTask;
-use kctl_shared::spec::Failure;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::rehearsal::RehearsalTask;
+use kctl_protocol::spec::Failure;
 
 use crate::entities::Source;
 use crate::matching::draft::Scheme;

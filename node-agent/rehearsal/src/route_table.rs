@@ -32,7 +32,7 @@ mod router;
 mod rule;
 mod selection;
 
-use kctl_shared::routes::RouteKey;
+use kctl_protocol::routes::RouteKey;
 
 use candidate::Candidate;
 use combinations::Combinations;

@@ -9,9 +9,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use kctl_agent_core::reconcile::DrainState;
-use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::spec::{Failure, Grant};
+use kctl_protocol::name::{NodeId, PluginName};
+use kctl_protocol::spec::{Failure, Grant};
+use kctl_reconcile::reconcile::DrainState;
 
 use super::Agent;
 use crate::hooks::{Hook, Hooks};

@@ -16,15 +16,15 @@
 
 use std::collections::BTreeMap;
 
-use kctl_agent_core::action::join_names;
-use kctl_agent_core::gateway::EnactError;
-use kctl_agent_core::ledger_state::LedgerState;
-use kctl_agent_core::reconcile::NodeObservation;
-use kctl_agent_core::wanted::WantedPlugins;
-use kctl_shared::codes::Code;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, Grant, NodeSpec, PluginSpec};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{Failure, Grant, NodeSpec, PluginSpec};
+use kctl_protocol::time::Timestamp;
+use kctl_reconcile::action::join_names;
+use kctl_reconcile::gateway::EnactError;
+use kctl_reconcile::ledger_state::LedgerState;
+use kctl_reconcile::reconcile::NodeObservation;
+use kctl_reconcile::wanted::WantedPlugins;
 
 use super::{Agent, is_transient};
 

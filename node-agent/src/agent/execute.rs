@@ -8,14 +8,14 @@
 
 use std::collections::BTreeMap;
 
-use kctl_agent_core::action::Action;
-use kctl_agent_core::reconcile::NodeObservation;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, Grant, NodeSpec, Placement, ReleaseRef, StepWord};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{Failure, Grant, NodeSpec, Placement, ReleaseRef, StepWord};
+use kctl_protocol::time::Timestamp;
+use kctl_reconcile::action::Action;
+use kctl_reconcile::reconcile::NodeObservation;
 
 use super::{Agent, IDLE_INTERVAL, is_transient, link_dirs_in_use};
 

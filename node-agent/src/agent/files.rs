@@ -9,11 +9,11 @@
 
 use std::path::PathBuf;
 
-use kctl_agent_core::gateway::EnactError;
-use kctl_agent_core::reconcile::NodeObservation;
-use kctl_agent_core::wanted::WantedPlugins;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::{Failure, NodeSpec};
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::{Failure, NodeSpec};
+use kctl_reconcile::gateway::EnactError;
+use kctl_reconcile::reconcile::NodeObservation;
+use kctl_reconcile::wanted::WantedPlugins;
 
 use super::{Agent, is_transient};
 use crate::packages::LinkTargets;

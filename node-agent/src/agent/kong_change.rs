@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kctl_agent_core::gateway::{EnactError, Intent};
-use kctl_agent_core::ledger_state::LedgerState;
-use kctl_agent_core::reconcile::{NodeObservation, purpose};
-use kctl_agent_core::wanted::WantedPlugins;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Grant, NodeSpec, StepWord};
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{Grant, NodeSpec, StepWord};
+use kctl_reconcile::gateway::{EnactError, Intent};
+use kctl_reconcile::ledger_state::LedgerState;
+use kctl_reconcile::reconcile::{NodeObservation, purpose};
+use kctl_reconcile::wanted::WantedPlugins;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 

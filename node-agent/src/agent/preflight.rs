@@ -13,16 +13,18 @@
 
 use std::collections::BTreeMap;
 
-use kctl_agent_core::action::join_names;
-use kctl_agent_core::attempts::Attempts;
-use kctl_agent_core::gateway::{ConfigCheck, ConfigChecks, Preflight};
-use kctl_agent_core::reconcile::rehearsals::{self, Rehearsals};
-use kctl_agent_core::reconcile::{NodeObservation, purpose};
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong::scratch::preflight;
-use kctl_shared::codes::Code;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, Grant, KongState, NodeSpec, Placement, PreflightCheck, Purpose};
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{
+    Failure, Grant, KongState, NodeSpec, Placement, PreflightCheck, Purpose,
+};
+use kctl_reconcile::action::join_names;
+use kctl_reconcile::attempts::Attempts;
+use kctl_reconcile::gateway::{ConfigCheck, ConfigChecks, Preflight};
+use kctl_reconcile::reconcile::rehearsals::{self, Rehearsals};
+use kctl_reconcile::reconcile::{NodeObservation, purpose};
+use kctl_reconcile::wanted::WantedPlugins;
 
 use super::{Agent, is_transient};
 use crate::packages::LinkTargets;

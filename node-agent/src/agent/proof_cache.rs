@@ -6,10 +6,10 @@
 //! The *proven* plugins are those that Kong was last seen to run. Their *link directory* has links
 //! to their files. The *prepared* configuration is the one that Kong's next reload loads.
 
-use kctl_agent_core::gateway::{KongObservation, Runtime};
-use kctl_agent_core::wanted::WantedPlugins;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
+use kctl_reconcile::gateway::{KongObservation, Runtime};
+use kctl_reconcile::wanted::WantedPlugins;
 
 #[derive(Default)]
 pub(super) struct ProofCache {

@@ -3,12 +3,12 @@
 
 use std::path::PathBuf;
 
-use kctl_agent_core::reconcile::NodeObservation;
-use kctl_agent_core::status;
 use kctl_net::disk;
-use kctl_shared::configs::ConfigReport;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{EntityReport, NodeSpec, NodeStatus, StepWord};
+use kctl_protocol::configs::ConfigReport;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{EntityReport, NodeSpec, NodeStatus, StepWord};
+use kctl_reconcile::reconcile::NodeObservation;
+use kctl_reconcile::status;
 use tokio::sync::watch;
 
 use crate::ledger::Ledger;

@@ -1,11 +1,11 @@
 //! Runs a preflight that includes rehearsals, and cancels it if a newer spec demands that.
 
-use kctl_agent_core::gateway::{ConfigChecks, Preflight, Rehearsal};
-use kctl_agent_core::reconcile::NodeObservation;
-use kctl_agent_core::reconcile::rehearsals::{Rehearsals, must_cancel};
-use kctl_agent_core::wanted::WantedPlugins;
-use kctl_shared::rehearsal_text::describe_failure;
-use kctl_shared::spec::{Failure, NodeSpec};
+use kctl_protocol::rehearsal_text::describe_failure;
+use kctl_protocol::spec::{Failure, NodeSpec};
+use kctl_reconcile::gateway::{ConfigChecks, Preflight, Rehearsal};
+use kctl_reconcile::reconcile::NodeObservation;
+use kctl_reconcile::reconcile::rehearsals::{Rehearsals, must_cancel};
+use kctl_reconcile::wanted::WantedPlugins;
 use tokio_util::sync::CancellationToken;
 
 use super::Agent;

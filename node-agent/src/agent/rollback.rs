@@ -1,8 +1,8 @@
 //! Continues a rollback that a failed change could not finish. The agent's main loop repeats this
 //! action until Kong runs the *proven* plugins again: those that it was last seen to run.
 
-use kctl_agent_core::reconcile::NodeObservation;
-use kctl_shared::spec::{Failure, NodeSpec, StepWord};
+use kctl_protocol::spec::{Failure, NodeSpec, StepWord};
+use kctl_reconcile::reconcile::NodeObservation;
 
 use super::{Agent, IDLE_INTERVAL};
 

@@ -9,11 +9,11 @@
 
 use std::path::Path;
 
-use kctl_agent_core::boot_plan;
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong_adapter::{Kong, Limits};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_reconcile::boot_plan;
+use kctl_reconcile::wanted::WantedPlugins;
 
 use super::{DECOMMISSIONED_MESSAGE, Obstacle, is_decommissioned, to_fault};
 use crate::config::Config;

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use kctl_net::daemon::Daemon;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 
 use super::{BootGateOptions, BootOutcome, NextStep, Obstacle, prepare_node};
 use crate::config::{Config, parse_duration};

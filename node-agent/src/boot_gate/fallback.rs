@@ -10,16 +10,16 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
-use kctl_agent_core::ledger_state::LedgerState;
 use kctl_net::blob::Blob;
 use kctl_package::limits::MAX_TOTAL_BYTES;
 use kctl_package::{Package, hash_tree};
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::export::{ExportedRelease, MANIFEST, Manifest};
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, ReleaseRef, Runtime, SignaturePolicy};
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::export::{ExportedRelease, MANIFEST, Manifest};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{Failure, ReleaseRef, Runtime, SignaturePolicy};
+use kctl_reconcile::ledger_state::LedgerState;
 
 use crate::artifact_source::ArtifactSource;
 use crate::packages::build_go_artifact;

@@ -7,12 +7,12 @@
 
 use std::time::Duration;
 
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_net::blob::Blob;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{ReleaseRef, SignaturePolicy};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{ReleaseRef, SignaturePolicy};
+use kctl_reconcile::wanted::WantedPlugins;
 use tokio::time::Instant;
 
 use super::BootGateOptions;

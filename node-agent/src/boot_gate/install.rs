@@ -8,15 +8,15 @@
 //! After an [`Obstacle::Plugin`], Kong must stay down. After any other obstacle, it may try to
 //! start.
 
-use kctl_agent_core::boot_plan;
-use kctl_agent_core::gateway::KongObservation;
-use kctl_agent_core::ledger_state::LedgerState;
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong_adapter::Kong;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{NodeSpec, SignaturePolicy};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{NodeSpec, SignaturePolicy};
+use kctl_reconcile::boot_plan;
+use kctl_reconcile::gateway::KongObservation;
+use kctl_reconcile::ledger_state::LedgerState;
+use kctl_reconcile::wanted::WantedPlugins;
 
 use super::fallback::Fallback;
 use super::files::Files;

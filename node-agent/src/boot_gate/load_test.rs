@@ -6,11 +6,11 @@
 
 use std::path::PathBuf;
 
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong::environment::Variables;
 use kctl_kong::process::start_environment;
 use kctl_kong_adapter::{Kong, LoadVerdict};
-use kctl_shared::spec::Failure;
+use kctl_protocol::spec::Failure;
+use kctl_reconcile::wanted::WantedPlugins;
 
 use super::{NextStep, Obstacle, to_fault};
 use crate::ledger::Ledger;

@@ -2,9 +2,9 @@
 //! node's plugins before Kong's start.
 
 use kctl_kong::identity::Identity;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::spec::Failure;
 
 /// Why the boot gate did not finish.
 #[derive(Clone, Debug)]

@@ -10,14 +10,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kctl_agent_core::gateway::Runtime as _;
 use kctl_host::directory_lock::DirectoryLock;
 use kctl_kong_adapter::{Kong, Limits};
 use kctl_net::network::{Dialer, Tcp};
 use kctl_net::tls::Material;
-use kctl_shared::codes::{Class, Code};
-use kctl_shared::fault::Fault;
-use kctl_shared::spec::NodeStatus;
+use kctl_protocol::codes::{Class, Code};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::spec::NodeStatus;
+use kctl_reconcile::gateway::Runtime as _;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

@@ -15,12 +15,12 @@ use kctl_net::blob::{Blob, Spool};
 use kctl_net::network::Dialer;
 use kctl_net::tls::{Material, Token};
 use kctl_package::limits::MAX_ARTIFACT;
-use kctl_shared::codes::{Class, Code};
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::agent as pb;
-use kctl_shared::runtime::{Poller, TimedOut};
-use kctl_shared::spec::NodeSpec;
+use kctl_protocol::codes::{Class, Code};
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::agent as pb;
+use kctl_protocol::runtime::{Poller, TimedOut};
+use kctl_protocol::spec::NodeSpec;
 use tokio::time::Instant;
 
 use crate::artifact_source::ArtifactSource;

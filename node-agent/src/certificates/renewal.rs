@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use kctl_net::network::Dialer;
 use kctl_net::tls::{Material, fingerprint, new_key};
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::RenewRequest;
-use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::RenewRequest;
+use kctl_protocol::proto::v1::auth_service_client::AuthServiceClient;
 use tokio::time::Instant;
 
 use super::{AfterRenewal, Certificates, Source, read_operator_files};

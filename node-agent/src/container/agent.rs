@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use kctl_kong::process::supervised::Stream;
 use kctl_net::tls::JOIN_TOKEN_VAR;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::runtime::Poller;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::runtime::Poller;
 use rustix::process::{Pid, Signal, WaitOptions};
 
 use super::directory::Directory;

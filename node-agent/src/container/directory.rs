@@ -16,8 +16,8 @@ use kctl_host::durable::make_directories;
 use kctl_kong::environment::Variables;
 use kctl_kong::process::supervised::Stream;
 use kctl_net::tls::write_private;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use rustix::fs::Access;
 
 use super::install;

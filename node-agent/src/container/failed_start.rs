@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_conf_editor::dialect::Dialect;
 use kctl_kong::environment::Environment;
 use kctl_kong::identity::Identity;
@@ -17,8 +16,9 @@ use kctl_kong::logs::kong_messages::{self, quote};
 use kctl_kong::logs::subject::find_plugin_name;
 use kctl_kong::phrases;
 use kctl_kong_config::secret::KongText;
-use kctl_shared::codes::Code;
-use kctl_shared::proto::agent as pb;
+use kctl_protocol::codes::Code;
+use kctl_protocol::proto::agent as pb;
+use kctl_reconcile::wanted::WantedPlugins;
 
 use crate::boot_gate::{BootOutcome, unregistered};
 use crate::config::Config;

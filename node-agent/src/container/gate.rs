@@ -4,7 +4,7 @@
 //! A start is *degraded* if the plugins come from the fallback directory instead of the control
 //! plane, or if `--best-effort` accepts that some may be missing.
 
-use kctl_shared::fault::Fault;
+use kctl_protocol::fault::Fault;
 use rustix::process::Signal;
 
 use super::signals::Signals;

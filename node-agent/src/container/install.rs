@@ -15,8 +15,8 @@ use clap::{Arg, Command, value_parser};
 use kctl_host::durable::make_directories;
 use kctl_kong::environment::Variables;
 use kctl_net::daemon::Daemon;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 
 use super::invocation::ENTRYPOINTS;
 

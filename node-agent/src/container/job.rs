@@ -10,12 +10,12 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong::logs::subject::find_plugin_name;
 use kctl_kong::process::supervised::Stream;
 use kctl_kong::process::{self, start_environment};
 use kctl_kong_adapter::{Kong, Limits, LoadVerdict};
-use kctl_shared::fault::Fault;
+use kctl_protocol::fault::Fault;
+use kctl_reconcile::wanted::WantedPlugins;
 use rustix::process::{Pid, Signal, WaitOptions};
 
 use super::directory::Directory;

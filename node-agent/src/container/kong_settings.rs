@@ -15,9 +15,9 @@ use std::path::{Path, PathBuf};
 use kctl_conf_editor::kong_conf::{KongConf, servers};
 use kctl_kong::environment::{self, Variables};
 use kctl_kong::installation::locate;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::nginx::NginxSetting;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::nginx::NginxSetting;
 
 use crate::boot_gate::to_fault;
 

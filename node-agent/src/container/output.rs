@@ -13,7 +13,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use kctl_kong::process::supervised::Stream;
-use kctl_shared::runtime::Poller;
+use kctl_protocol::runtime::Poller;
 use rustix::fs::Mode;
 
 /// The capacity of a pipe.

@@ -14,9 +14,9 @@ use kctl_kong::environment::Variables;
 use kctl_kong::installation::locate;
 use kctl_net::endpoint;
 use kctl_net::tls::{JOIN_TOKEN_VAR, Token};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::{GroupName, NodeId};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::{GroupName, NodeId};
 use toml::{Table, Value};
 
 use super::directory::Directory;

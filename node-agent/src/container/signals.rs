@@ -2,8 +2,8 @@
 //! with a handler.
 
 use futures_util::future::select_all;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind};
 

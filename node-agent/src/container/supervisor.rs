@@ -12,8 +12,8 @@ use kctl_host::guarded;
 use kctl_kong::process::supervised::Stream;
 use kctl_kong::process::{self, ProcessTree};
 use kctl_kong::scratch;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus};
 use tokio::task::JoinHandle;
 

@@ -20,15 +20,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kctl_agent_core::entity_task::{
+use kctl_kong::entities::ingress;
+use kctl_protocol::attention::join_names;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::spec::{Entity, EntityReport, EntityTask, Failure, NodeSpec};
+use kctl_reconcile::entity_task::{
     may_delete, missing_ids, record_attach_scan, record_scan, unrecorded_entities,
 };
-use kctl_agent_core::gateway::Entities;
-use kctl_kong::entities::ingress;
-use kctl_shared::attention::join_names;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::spec::{Entity, EntityReport, EntityTask, Failure, NodeSpec};
+use kctl_reconcile::gateway::Entities;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

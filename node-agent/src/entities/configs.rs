@@ -20,10 +20,10 @@ mod round;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kctl_agent_core::gateway::Configurations;
-use kctl_shared::codes::Code;
-use kctl_shared::configs::{ConfigReport, ConfigTask, is_declarative_file_error};
-use kctl_shared::spec::{Failure, NodeSpec};
+use kctl_protocol::codes::Code;
+use kctl_protocol::configs::{ConfigReport, ConfigTask, is_declarative_file_error};
+use kctl_protocol::spec::{Failure, NodeSpec};
+use kctl_reconcile::gateway::Configurations;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

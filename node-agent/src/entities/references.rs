@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kctl_agent_core::gateway::{Gateway, POSTED_CONFIG_NAME};
 use kctl_kong::entities::ingress;
 use kctl_kong_config::compare::TAG;
 use kctl_kong_config::ordering::Dependent;
-use kctl_shared::codes::Code;
-use kctl_shared::name::PluginName;
-use kctl_shared::proto::agent as pb;
-use kctl_shared::spec::{Entity, Failure};
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::proto::agent as pb;
+use kctl_protocol::spec::{Entity, Failure};
+use kctl_reconcile::gateway::{Gateway, POSTED_CONFIG_NAME};
 use tokio::sync::Semaphore;
 
 /// Time limit for listing the entities, including the wait for another request to end.

@@ -3,13 +3,13 @@
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use kctl_shared::codec::chunks;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::proto::agent::save_entities_message::Part;
-use kctl_shared::proto::agent::{EntityWork, SaveEntitiesHeader, SaveEntitiesMessage};
-use kctl_shared::saved_entities::{check_size, decode, encode};
-use kctl_shared::spec::{Entity, EntityTask, Failure};
+use kctl_protocol::codec::chunks;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::proto::agent::save_entities_message::Part;
+use kctl_protocol::proto::agent::{EntityWork, SaveEntitiesHeader, SaveEntitiesMessage};
+use kctl_protocol::saved_entities::{check_size, decode, encode};
+use kctl_protocol::spec::{Entity, EntityTask, Failure};
 
 use crate::leader;
 use crate::leader::LeaderClient;

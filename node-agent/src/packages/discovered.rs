@@ -11,16 +11,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hasher as _};
 use std::path::{Path, PathBuf};
 
-use kctl_agent_core::gateway::KongObservation;
-use kctl_agent_core::ledger_state::LedgerState;
 use kctl_host::disk::io_failure;
 use kctl_host::guarded;
 use kctl_net::blob::Blob;
 use kctl_package::{Package, go, hash_tree};
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, FoundPlugin, Placement, ReleaseRef};
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{Failure, FoundPlugin, Placement, ReleaseRef};
+use kctl_reconcile::gateway::KongObservation;
+use kctl_reconcile::ledger_state::LedgerState;
 
 use super::integrity::hash_metadata;
 use super::{Packages, path_method};

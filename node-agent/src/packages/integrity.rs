@@ -12,8 +12,8 @@ use std::path::Path;
 
 use kctl_host::durable::sorted_entries;
 use kctl_kong::servers::Server;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::Placement;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::Placement;
 
 use super::Packages;
 

@@ -21,14 +21,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_host::disk::{io_failure, sync_dirs, write_new};
 use kctl_host::durable;
 use kctl_kong::installation::resolve::extras_list_path;
 use kctl_package::hash_tree;
-use kctl_shared::codes::Code;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, Placement};
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{Failure, Placement};
+use kctl_reconcile::wanted::WantedPlugins;
 
 use super::Packages;
 

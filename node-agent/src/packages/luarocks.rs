@@ -21,9 +21,9 @@ use kctl_host::guarded;
 use kctl_host::process_group::DEFAULT_PATH;
 use kctl_kong::installation::locate;
 use kctl_package::{Package, rock};
-use kctl_shared::codes::Code;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::Failure;
 
 use super::work_dir::WorkDir;
 use crate::config::Config;

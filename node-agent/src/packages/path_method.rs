@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use kctl_package::{Package, hash_release, hash_tree};
-use kctl_shared::attention::join_names;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::FileEntry;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::Failure;
+use kctl_protocol::attention::join_names;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::FileEntry;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::Failure;
 
 use super::stage::extra_paths;
 

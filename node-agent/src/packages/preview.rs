@@ -8,14 +8,14 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
 
-use kctl_agent_core::wanted::{PreviewedPlugins, ProvenPlugins, WantedPlugins};
 use kctl_host::disk::io_failure;
 use kctl_host::durable;
 use kctl_kong::installation::resolve::find_handler;
 use kctl_net::blob::Blob;
-use kctl_shared::method::Method;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, Placement, ReleaseRef};
+use kctl_protocol::method::Method;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{Failure, Placement, ReleaseRef};
+use kctl_reconcile::wanted::{PreviewedPlugins, ProvenPlugins, WantedPlugins};
 use tempfile::TempDir;
 
 use super::link_dir::{build_stubs, list_plugin_files};

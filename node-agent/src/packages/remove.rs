@@ -12,10 +12,10 @@ use std::{fs, io};
 use kctl_host::disk::io_failure;
 use kctl_host::durable;
 use kctl_package::hash_release;
-use kctl_shared::codes::Code;
-use kctl_shared::method::Method;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, Placement};
+use kctl_protocol::codes::Code;
+use kctl_protocol::method::Method;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{Failure, Placement};
 
 use super::{Packages, luarocks};
 

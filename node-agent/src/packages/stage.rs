@@ -22,7 +22,6 @@ use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_host::blocking::run_blocking;
 use kctl_host::disk::{io_failure, sync_all, sync_dirs, write_all_new};
 use kctl_host::durable;
@@ -30,12 +29,13 @@ use kctl_host::guarded::{self, Place};
 use kctl_kong::slot::Note;
 use kctl_net::blob::Blob;
 use kctl_package::{Package, hash_release, native};
-use kctl_shared::codes::Code;
-use kctl_shared::digest::FileEntry;
-use kctl_shared::fault::Fault;
-use kctl_shared::method::Method;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Architecture, Failure, ReleaseRef, Runtime};
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::FileEntry;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::method::Method;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{Architecture, Failure, ReleaseRef, Runtime};
+use kctl_reconcile::wanted::WantedPlugins;
 
 use super::tree::RockTree;
 use super::{Packages, path_method};

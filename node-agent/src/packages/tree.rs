@@ -27,10 +27,10 @@ use kctl_host::disk::{self, io_failure};
 use kctl_host::durable;
 use kctl_kong::slot::TREE_LUA_DIR;
 use kctl_package::{Package, hash_release};
-use kctl_shared::codes::Code;
-use kctl_shared::digest::{Digest, FileEntry};
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::{Digest, FileEntry};
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::Failure;
 use serde::{Deserialize, Serialize};
 
 use super::luarocks::{Luarocks, Rock, installed_rocks, is_cleanly_installed};

@@ -18,7 +18,7 @@ use kctl_host::rights::Rights;
 use kctl_kong::identity::Identity;
 use kctl_kong::process::ProcessTree;
 use kctl_kong::slot::{TREE_LUA_DIR, TREE_RECORDS_DIR};
-use kctl_shared::spec::Failure;
+use kctl_protocol::spec::Failure;
 use tempfile::TempDir;
 
 use super::Packages;

@@ -7,10 +7,10 @@ use async_trait::async_trait;
 use kctl_net::blob::{Blob, Spool};
 use kctl_net::network::Dialer;
 use kctl_package::limits::MAX_ARTIFACT;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::DownloadRequest;
-use kctl_shared::proto::v1::artifact_service_client::ArtifactServiceClient;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::DownloadRequest;
+use kctl_protocol::proto::v1::artifact_service_client::ArtifactServiceClient;
 use tokio::sync::watch;
 
 use crate::artifact_source::ArtifactSource;

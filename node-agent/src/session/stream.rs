@@ -8,12 +8,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kctl_shared::certificate::CertificateReport;
-use kctl_shared::proto::agent::control_message::Body as ControlBody;
-use kctl_shared::proto::agent::{self as pb, agent_message::Body as AgentBody};
-use kctl_shared::routes::RouteWatches;
-use kctl_shared::spec::{KongLibraries, NodeSpec, NodeStatus};
-use kctl_shared::word::{Tone, mark};
+use kctl_protocol::certificate::CertificateReport;
+use kctl_protocol::proto::agent::control_message::Body as ControlBody;
+use kctl_protocol::proto::agent::{self as pb, agent_message::Body as AgentBody};
+use kctl_protocol::routes::RouteWatches;
+use kctl_protocol::spec::{KongLibraries, NodeSpec, NodeStatus};
+use kctl_protocol::word::{Tone, mark};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;

@@ -8,11 +8,11 @@ use kctl_host::blocking::run_blocking;
 use kctl_net::blob::Blob;
 use kctl_net::network::Dialer;
 use kctl_package::{Package, upload};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::agent as pb;
-use kctl_shared::proto::v1::artifact_service_client::ArtifactServiceClient;
-use kctl_shared::spec::FoundPlugin;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::agent as pb;
+use kctl_protocol::proto::v1::artifact_service_client::ArtifactServiceClient;
+use kctl_protocol::spec::FoundPlugin;
 use tokio_stream::StreamExt as _;
 use tonic::transport::Channel;
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use kctl_net::network::{Dialer, Tcp, dialer};
 use kctl_net::tls::{Authority, Bearer, Keys, Material, Token, fingerprint, new_key};
-use kctl_shared::certificate::Subject;
-use kctl_shared::fault::Fault;
+use kctl_protocol::certificate::Subject;
+use kctl_protocol::fault::Fault;
 
 use super::plan::write_secret;
 

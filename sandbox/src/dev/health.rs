@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use kctl_net::network::{Dialer, MAX_MESSAGE, Timeouts};
 use kctl_net::tls::Bearer;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::node_state::NodeState;
-use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
-use kctl_shared::proto::v1::{StatusRequest, StatusView};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::node_state::NodeState;
+use kctl_protocol::proto::v1::cluster_service_client::ClusterServiceClient;
+use kctl_protocol::proto::v1::{StatusRequest, StatusView};
 use serde_json::Value;
 use tokio::time::Instant;
 use tonic::Response;

@@ -1,7 +1,7 @@
 //! Creates a separate database for a real Kong, in a Postgres server on this machine.
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use serde::{Deserialize, Serialize};
 use tokio_postgres::{Config, NoTls, config::Host};
 

@@ -4,9 +4,9 @@
 //! An *alias* is an old name of a field that Kong still accepts. A *mask* (`****`) stands for a
 //! secret value that stays as Kong has it.
 
-use kctl_shared::attention::join_names;
-use kctl_shared::codes::Code;
-use kctl_shared::spelling::find_similar;
+use kctl_protocol::attention::join_names;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spelling::find_similar;
 use serde_json::{Map, Value};
 
 use crate::canonical::{canonical_field, is_unset};

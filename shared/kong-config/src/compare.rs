@@ -21,7 +21,7 @@ mod resolve;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use kctl_shared::change::Action;
+pub use kctl_protocol::change::Action;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

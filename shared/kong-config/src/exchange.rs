@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
 
-use kctl_shared::rehearsal::RehearsalReport;
+use kctl_protocol::rehearsal::RehearsalReport;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 

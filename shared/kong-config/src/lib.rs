@@ -34,7 +34,7 @@
 //! | `unknown_fields` | Which fields of an entity does kctl only pass on? |
 //! | `export` | How would a user describe what Kong has? |
 //!
-//! May use: `kctl-shared`.
+//! May use: `kctl-protocol`.
 
 #![deny(clippy::disallowed_methods)]
 

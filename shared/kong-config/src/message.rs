@@ -3,9 +3,9 @@
 //! In the message, an empty string means an absent value, and `config` and `ordering` are JSON
 //! text.
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{Assignment, ConfigPatch, ConfigScope, PluginConfig};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::{Assignment, ConfigPatch, ConfigScope, PluginConfig};
 use serde_json::{Map, Value};
 
 use crate::patch::Patch;

@@ -1,6 +1,6 @@
 //! A request to change single values of one configuration, as `kctl config set` makes it.
 
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 

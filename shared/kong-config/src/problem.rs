@@ -1,6 +1,6 @@
 //! What can be wrong with a wanted configuration.
 
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 use serde::{Deserialize, Serialize};
 
 /// A reason why Kong or kctl would reject a wanted entry.

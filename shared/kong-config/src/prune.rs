@@ -1,6 +1,6 @@
 //! Limits a prune to some plugins, by replacing it with a list of deletions.
 
-use kctl_shared::proto::v1::ConfigChange;
+use kctl_protocol::proto::v1::ConfigChange;
 
 use crate::compare::Action;
 

@@ -7,7 +7,7 @@ mod older_releases;
 
 use std::collections::{BTreeSet, HashMap};
 
-use kctl_shared::proto::v1::ConfigChange;
+use kctl_protocol::proto::v1::ConfigChange;
 
 use crate::compare::Action;
 use crate::edit::{ConfigEdit, Conflict, EditKind};

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use kctl_shared::proto::v1::{ConfigChange, ConfigFieldChange, UnplannedField};
+use kctl_protocol::proto::v1::{ConfigChange, ConfigFieldChange, UnplannedField};
 
 use crate::compare::Action;
 

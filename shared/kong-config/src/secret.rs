@@ -14,7 +14,7 @@ pub mod signs;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use kctl_shared::proto::v1::ConfigFieldChange;
+use kctl_protocol::proto::v1::ConfigFieldChange;
 use serde_json::{Map, Value};
 
 pub use self::finder::{Finder, MIN_DISTINCTIVE_BYTES};

@@ -4,7 +4,7 @@
 //! readers. It names outermost fields: deeper parts of a path can be keys of a map, which are values.
 //! If such a key comes from a variable, the field is recorded as `config.FIELD{}`.
 
-use kctl_shared::configs::SecretFields;
+use kctl_protocol::configs::SecretFields;
 use serde_json::Value;
 
 use crate::Entry;

@@ -7,10 +7,10 @@ mod drift;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::codes::Code;
-use kctl_shared::configs::Drift;
-use kctl_shared::mutant::Mutant;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::configs::Drift;
+use kctl_protocol::mutant::Mutant;
+use kctl_protocol::spec::Failure;
 
 use crate::compare::{Action, Change};
 use crate::declarative::Edit;

@@ -11,10 +11,10 @@ use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes};
 use futures_util::stream::{self, BoxStream, StreamExt as _};
-use kctl_shared::codec::chunks;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::runtime::spawn_blocking;
+use kctl_protocol::codec::chunks;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::runtime::spawn_blocking;
 
 /// A larger blob is in a file.
 const MAX_IN_MEMORY: u64 = 1 << 20;

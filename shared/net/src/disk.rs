@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use kctl_shared::runtime::is_simulated;
-use kctl_shared::spec::DiskSpace;
+use kctl_protocol::runtime::is_simulated;
+use kctl_protocol::spec::DiskSpace;
 
 /// Returns `None` if the space is unknown.
 pub fn measure(directory: &Path) -> Option<DiskSpace> {

@@ -6,8 +6,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 
 const HTTPS: &str = "https://";
 

@@ -12,7 +12,7 @@
 //! - [`blob`]: artifacts in transit, in memory or in a file.
 //! - [`daemon`]: command line, log and signals of a member or an agent.
 //!
-//! May use: `kctl-shared`.
+//! May use: `kctl-protocol`.
 
 pub mod blob;
 pub mod connection;

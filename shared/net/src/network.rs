@@ -14,8 +14,8 @@ use std::{fmt, io};
 
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::time::timeout;
 use tonic::codegen::Service;

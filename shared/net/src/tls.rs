@@ -20,10 +20,10 @@ use std::fmt;
 use std::io::{self, Write as _};
 use std::path::Path;
 
-use kctl_shared::certificate::Holder;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
+use kctl_protocol::certificate::Holder;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};

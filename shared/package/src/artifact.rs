@@ -8,9 +8,9 @@
 
 use std::io::{self, Read, Write};
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
 
 use super::error::{
     OTHER_BYTES, file_too_large, no_plugin_error, not_canonical, packing_error, parse_plugin_name,
@@ -220,7 +220,7 @@ fn split_artifact(tree: Tree) -> Result<ArtifactFiles, Fault> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kctl_shared::digest::Digest;
+    use kctl_protocol::digest::Digest;
 
     fn package() -> Package {
         let files = vec![

@@ -1,9 +1,9 @@
 //! Makes a [`Package`] of files: checks, sorts and hashes them, and finds its version.
 
-use kctl_shared::digest::{Digest, FileEntry};
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::Runtime;
+use kctl_protocol::digest::{Digest, FileEntry};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::Runtime;
 
 use crate::package::{Package, PackagedFile};
 use crate::{check, go, naming};

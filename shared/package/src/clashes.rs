@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use kctl_shared::proto::v1::PluginView;
+use kctl_protocol::proto::v1::PluginView;
 
 use super::package::{Package, PackagedFile};
 
@@ -105,7 +105,7 @@ pub fn find_clashes(package: &Package, others: &[OtherRelease]) -> Vec<Clash> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kctl_shared::name::PluginName;
+    use kctl_protocol::name::PluginName;
 
     fn package(name: &str, extras: &[(&str, &str)]) -> Package {
         let handler = vec![("handler.lua".to_owned(), b"return {}".to_vec())];

@@ -5,7 +5,7 @@
 use std::fs;
 use std::path::Path;
 
-use kctl_shared::fault::Fault;
+use kctl_protocol::fault::Fault;
 
 use crate::error::file_too_large;
 use crate::layout::{ChosenPlugin, ExtraModule};

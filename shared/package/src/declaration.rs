@@ -11,9 +11,9 @@
 
 use std::collections::BTreeMap;
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::nginx::{MAX_SETTINGS, NginxSetting, find_contradiction};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::nginx::{MAX_SETTINGS, NginxSetting, find_contradiction};
 use serde::Deserialize;
 
 use super::package::Package;
@@ -129,7 +129,7 @@ fn invalid(why: &str) -> Fault {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kctl_shared::name::PluginName;
+    use kctl_protocol::name::PluginName;
 
     fn package(declaration: Option<&str>) -> Package {
         let mut files = vec![(

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 
 use crate::common_folders;
 use crate::error::quote_name;

@@ -13,8 +13,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 
 use super::error::{packing_error, quote_name, read_error};
 use super::limits::{MAX_ENTRIES, MAX_FILE_BYTES};

@@ -2,9 +2,9 @@
 
 use std::io;
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
 
 /// A reason for [`not_canonical`].
 pub(super) const OTHER_BYTES: &str = "its bytes are not the ones that kctl writes for these files";

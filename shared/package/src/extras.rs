@@ -3,9 +3,9 @@
 
 mod shadow;
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::{PluginName, is_bundled};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::{PluginName, is_bundled};
 
 use super::error::{packing_error, quote_name};
 use super::{check, path};

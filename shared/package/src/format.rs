@@ -1,6 +1,6 @@
 //! Tells from its first bytes which system an executable or a library is built for.
 
-use kctl_shared::spec::Architecture;
+use kctl_protocol::spec::Architecture;
 
 /// As many bytes as [`Format::of`] looks at.
 pub const HEAD_LEN: usize = 20;

@@ -27,11 +27,11 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 
 use ::tar::Header;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::{Digest, FileEntry};
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Architecture, DUMP_FILE, SERVER_FILE};
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::{Digest, FileEntry};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{Architecture, DUMP_FILE, SERVER_FILE};
 use sha2::{Digest as _, Sha256};
 
 use super::archive::fill;

@@ -4,8 +4,8 @@ use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use kctl_shared::digest::{Digest, FileEntry};
-use kctl_shared::name::PluginName;
+use kctl_protocol::digest::{Digest, FileEntry};
+use kctl_protocol::name::PluginName;
 use sha2::{Digest as _, Sha256};
 
 use super::links::{Ancestors, Target};

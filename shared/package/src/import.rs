@@ -7,7 +7,7 @@
 use std::cell::OnceCell;
 use std::io::Cursor;
 
-use kctl_shared::fault::Fault;
+use kctl_protocol::fault::Fault;
 
 use super::archive;
 use super::layout::Outcome;

@@ -8,8 +8,8 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, LazyLock};
 
-use kctl_shared::spec::KongLibraries;
-use kctl_shared::version::kong_major_minor;
+use kctl_protocol::spec::KongLibraries;
+use kctl_protocol::version::kong_major_minor;
 use serde::{Deserialize, Serialize};
 
 /// A major and a minor number.

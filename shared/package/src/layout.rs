@@ -25,8 +25,8 @@ mod search;
 
 use std::collections::BTreeSet;
 
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
 
 use super::error::{native_library_error, no_plugin_error};
 use super::rockspec::{Evaluator, Rockspec, RockspecFile};

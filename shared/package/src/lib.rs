@@ -16,7 +16,7 @@
 //! runs rockspecs, and Kong and the linter judge the code. Only [`go`] writes to disk and starts a
 //! process.
 //!
-//! May use: `kctl-shared`.
+//! May use: `kctl-protocol`.
 
 mod archive;
 mod artifact;

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::digest::Digest;
-use kctl_shared::spec::migration::Migration;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::spec::migration::Migration;
 
 use crate::Package;
 use crate::lua::{Token, stream_tokens};

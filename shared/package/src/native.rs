@@ -6,8 +6,8 @@
 //! C module `a/b.so` gets a *loader* `a/b.lua`. That works wherever the release's Lua is found, and
 //! follows it through upgrades and rollbacks.
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use memchr::memmem;
 
 use crate::format::Format;

@@ -1,8 +1,8 @@
 //! The user's choices for packing a plugin.
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
 
 use crate::KnownKong;
 use crate::error::{packing_error, parse_plugin_name};

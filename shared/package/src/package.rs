@@ -1,9 +1,9 @@
 //! A release in memory: a plugin's files, and the modules that are installed with it.
 
-use kctl_shared::digest::{Digest, FileEntry};
-use kctl_shared::name::PluginName;
-use kctl_shared::proto::v1::RockOrigin;
-use kctl_shared::spec::{Architecture, Runtime};
+use kctl_protocol::digest::{Digest, FileEntry};
+use kctl_protocol::name::PluginName;
+use kctl_protocol::proto::v1::RockOrigin;
+use kctl_protocol::spec::{Architecture, Runtime};
 
 use crate::hash;
 use crate::path::{full_path, is_native_library};

@@ -1,9 +1,9 @@
 //! Normalizes or rejects the paths in archives, and tells from a path what kind of file it is.
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{DUMP_FILE, SERVER_FILE};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{DUMP_FILE, SERVER_FILE};
 
 use super::error::{packing_error, quote_name};
 use super::limits::MAX_PATH;

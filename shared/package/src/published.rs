@@ -14,8 +14,8 @@ use std::fs::{self, File};
 use std::io::Cursor;
 use std::path::Path;
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 
 use super::check::check_copies;
 use super::error::{file_too_large, native_library_error, quote_name, read_error};

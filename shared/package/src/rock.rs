@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Cursor, Write as _};
 
 use ::zip::write::SimpleFileOptions;
-use kctl_shared::name::PluginName;
+use kctl_protocol::name::PluginName;
 use md5::{Digest as _, Md5};
 
 use super::package::Package;

@@ -13,8 +13,8 @@ mod info;
 mod modules;
 mod value;
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 
 use super::error::{packing_error, quote_name};
 use super::path;

@@ -8,7 +8,7 @@ use std::fs::{self, File};
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-use kctl_shared::fault::Fault;
+use kctl_protocol::fault::Fault;
 
 use super::error::{file_too_large, read_error};
 use super::layout::MAX_ROCKSPECS;

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use kctl_shared::fault::Fault;
+use kctl_protocol::fault::Fault;
 
 #[derive(Debug)]
 pub(super) struct SkippedEntry {

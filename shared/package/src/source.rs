@@ -14,8 +14,8 @@ use std::fs::{self, File};
 use std::io::Cursor;
 use std::path::Path;
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 
 use super::error::{packing_error, read_error};
 use super::layout::{self, ChosenPlugin, Outcome, Query, SourceKind};

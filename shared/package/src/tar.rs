@@ -6,9 +6,9 @@
 use std::io::Read;
 
 use ::tar::{EntryType, Header};
-use kctl_shared::fault::Fault;
+use kctl_protocol::fault::Fault;
 
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 use super::archive::{SET_ID_BITS, fill};
 use super::error::{corrupt, packing_error, quote_name, read_error, too_large, truncated};

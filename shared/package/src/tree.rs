@@ -12,8 +12,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 
 use super::error::{packing_error, quote_name, read_error};
 use super::format::Format;

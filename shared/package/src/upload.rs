@@ -1,14 +1,14 @@
 //! The messages that upload an artifact to the control plane.
 
 use bytes::Bytes;
-use kctl_shared::codec::chunks;
-use kctl_shared::proto::v1::upload_message::Part;
-use kctl_shared::proto::v1::{UploadHeader, UploadMessage};
+use kctl_protocol::codec::chunks;
+use kctl_protocol::proto::v1::upload_message::Part;
+use kctl_protocol::proto::v1::{UploadHeader, UploadMessage};
 
 use crate::package::Package;
 
 /// The messages for a package whose artifact is `bytes`: the header, then the bytes in pieces.
-/// `signature`: see [`kctl_shared::signature`]; empty for an unsigned plugin.
+/// `signature`: see [`kctl_protocol::signature`]; empty for an unsigned plugin.
 pub fn messages(
     package: &Package,
     bytes: &Bytes,

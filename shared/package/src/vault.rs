@@ -1,8 +1,8 @@
 //! Recognizes custom vaults. They have a schema like plugins, but Kong loads them through its
 //! setting `vaults`, which kctl does not manage.
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 
 use crate::error::quote_name;
 use crate::lua::{Token, stream_tokens};

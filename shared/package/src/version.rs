@@ -1,7 +1,7 @@
 //! The syntax of a release's version, and the version in the name of a rock.
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 
 /// Bytes of a version.
 pub const MAX_VERSION: usize = 64;

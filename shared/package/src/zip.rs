@@ -14,8 +14,8 @@ use std::io::{self, Read, Seek, SeekFrom};
 
 use flate2::Crc;
 use flate2::bufread::DeflateDecoder;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 
 use self::list::{EntryList, read_entry_list};
 use super::archive::{SET_ID_BITS, fill};

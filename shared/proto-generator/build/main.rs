@@ -69,7 +69,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Makes clients and servers call tonic through the module `unary` of `kctl-shared`.
+/// Makes clients and servers call tonic through the module `unary` of `kctl-protocol`.
 fn share_unary_code(source: &str) -> String {
     // The code of each RPC creates its codec first, and then calls tonic.
     let default_codec = format!("{CODEC}::default()");
@@ -77,7 +77,7 @@ fn share_unary_code(source: &str) -> String {
     let mut rewritten = pieces.next().unwrap_or_default().to_owned();
     for rpc in pieces {
         if rpc.contains(".unary(") {
-            rewritten += "crate::protocol::unary::UnaryCodec";
+            rewritten += "crate::wire::unary::UnaryCodec";
         } else {
             rewritten += &default_codec;
         }
@@ -86,9 +86,9 @@ fn share_unary_code(source: &str) -> String {
     rewritten
         .replace(
             "self.inner.unary(",
-            "crate::protocol::unary::call(&mut self.inner, ",
+            "crate::wire::unary::call(&mut self.inner, ",
         )
-        .replace("grpc.unary(", "crate::protocol::unary::serve(&mut grpc, ")
+        .replace("grpc.unary(", "crate::wire::unary::serve(&mut grpc, ")
 }
 
 /// Adds serde to the public messages, because they are the JSON output too: snake_case names,

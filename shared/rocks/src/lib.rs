@@ -3,7 +3,7 @@
 //!
 //! The crate is pure. `kctl-source` talks to the servers.
 //!
-//! May use: `kctl-shared`, `kctl-package`.
+//! May use: `kctl-protocol`, `kctl-package`.
 
 #![deny(clippy::disallowed_methods)]
 

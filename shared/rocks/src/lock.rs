@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use kctl_shared::digest::Digest;
+use kctl_protocol::digest::Digest;
 use serde::{Deserialize, Serialize};
 
 use crate::{RockFile, RockVersion, full_name, is_name};

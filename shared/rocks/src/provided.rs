@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use kctl_shared::version::{kong_major_minor, kong_numbers};
+use kctl_protocol::version::{kong_major_minor, kong_numbers};
 
 use crate::{Requirement, RockVersion, split_name};
 

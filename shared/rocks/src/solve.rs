@@ -20,7 +20,7 @@ mod explain;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use kctl_shared::fault::Fault;
+use kctl_protocol::fault::Fault;
 use pubgrub::{
     Dependencies, DependencyProvider, PackageResolutionStatistics, PubGrubError, Ranges,
 };

@@ -1,5 +1,5 @@
 //! Versions of rocks, with the order that LuaRocks gives them. Releases of plugins have another:
-//! [`kctl_shared::version`].
+//! [`kctl_protocol::version`].
 //!
 //! Like LuaRocks, this turns each part of a version into a float, and compares the floats. Words
 //! get weights: `1.0rc2` has a negative third part, so it comes before `1.0`.

@@ -5,9 +5,9 @@
 //! [`parts`] has the benchmarks, and [`harness`] the code that they share. They measure the shipped
 //! executable, or say where they cannot. docs/maintainers/benchmarks.md explains the figures.
 //!
-//! May use: `kctl-control-plane`, `kctl-views`, `kctl-admission`, `kctl-raft`, `kctl-core`,
+//! May use: `kctl-control-plane`, `kctl-views`, `kctl-admission`, `kctl-raft`, `kctl-state`,
 //! `kctl-rollout`, `kctl-inside-tests`, `kctl-net`, `kctl-node-agent`, `kctl-package`,
-//! `kctl-shared`, `kctl-tests`.
+//! `kctl-protocol`, `kctl-tests`.
 
 #![allow(
     clippy::unwrap_used,

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::hint::black_box;
 use std::sync::LazyLock;
 
+use kctl_protocol::rehearsal::IntendedEffects;
 use kctl_rehearsal::behaviour::format::{Behaviour, Kong};
 use kctl_rehearsal::behaviour::{Recording, Secrets, compare, restore_plan};
 use kctl_rehearsal::outputs::Outputs;
 use kctl_rehearsal::plan::{Plan, Route};
 use kctl_rehearsal::run::{Answer, Exchange, Lines, Message, Run};
-use kctl_shared::rehearsal::IntendedEffects;
 use serde_json::json;
 
 static GATEWAY: LazyLock<Plan> = LazyLock::new(|| {

@@ -9,7 +9,7 @@ use kctl_conf_editor::dialect::{Dialect, Grammar};
 use kctl_conf_editor::kong_conf::servers::ServerSettings;
 use kctl_conf_editor::kong_conf::{ConfChange, KongConf, ManagedLuaPath, WrongFileKind};
 use kctl_conf_editor::node_conf::NodeConf;
-use kctl_shared::nginx::NginxSetting;
+use kctl_protocol::nginx::NginxSetting;
 
 const PLUGIN: &str = "guard";
 

@@ -1,7 +1,7 @@
 //! The targets of `tests/scripts/fuzz`. Each passes any bytes to a family of parsers, and panics if
 //! the result breaks a law. An error from a parser is a correct result.
 //!
-//! May use: `kctl-shared`, `kctl-package`, `kctl-lint`, `kctl-kong-config`, `kctl-conf-editor`,
+//! May use: `kctl-protocol`, `kctl-package`, `kctl-lint`, `kctl-kong-config`, `kctl-conf-editor`,
 //! `kctl-log-format`, `kctl-rehearsal`, `kctl-kong`.
 
 // A panic is how a target reports a finding.

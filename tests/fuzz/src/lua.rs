@@ -5,7 +5,7 @@ use std::hint::black_box;
 use kctl_lint::instance::{self, Changes};
 use kctl_package::lua::{Scan, stream_tokens, visit_strings};
 use kctl_package::{LoadOptions, Package, import, rock};
-use kctl_shared::name::PluginName;
+use kctl_protocol::name::PluginName;
 
 const EMPTY_MODULE: &[u8] = b"return {}";
 

@@ -1,6 +1,6 @@
 //! Checks whether histories of concurrent clients are linearizable: whether there is one order of
 //! their calls, each between its begin and its end, in which
-//! [`apply`](kctl_core::state::apply) alone gives the same results.
+//! [`apply`](kctl_state::state::apply) alone gives the same results.
 
 mod call;
 mod check;

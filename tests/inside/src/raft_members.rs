@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_net::network::{Tcp, dialer};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use kctl_raft::{Consensus, ConsensusConfig, MemberAddress, Sled};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
 use kctl_tests::wait::until_async;
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;

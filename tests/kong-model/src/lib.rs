@@ -8,15 +8,15 @@
 //! An argument `in_use` lists the plugins that have configurations in Kong. Kong rejects a list
 //! without them.
 //!
-//! May use: `kctl-shared`, `kctl-agent-core`.
+//! May use: `kctl-protocol`, `kctl-reconcile`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use kctl_agent_core::gateway::KongObservation;
-use kctl_agent_core::wanted::WantedPlugins;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{KongFacts, KongState, ReleaseRef};
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{KongFacts, KongState, ReleaseRef};
+use kctl_reconcile::gateway::KongObservation;
+use kctl_reconcile::wanted::WantedPlugins;
 
 /// A plugin that is listed by hand on every node and not managed by kctl.
 pub const UNMANAGED_PLUGIN: &str = "byhand";

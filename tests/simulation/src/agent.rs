@@ -20,15 +20,15 @@ mod monitor;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 
-use kctl_agent_core::action::Action;
-use kctl_agent_core::ledger_state::LedgerState;
-use kctl_agent_core::reconcile::{AgentPolicy, DrainState, NodeObservation, reconcile};
-use kctl_agent_core::status;
-use kctl_agent_core::wanted::WantedPlugins;
-use kctl_shared::codes::Code;
-use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::spec::{Failure, Grant, NodeSpec, NodeStatus, Placement};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::{NodeId, PluginName};
+use kctl_protocol::spec::{Failure, Grant, NodeSpec, NodeStatus, Placement};
+use kctl_protocol::time::Timestamp;
+use kctl_reconcile::action::Action;
+use kctl_reconcile::ledger_state::LedgerState;
+use kctl_reconcile::reconcile::{AgentPolicy, DrainState, NodeObservation, reconcile};
+use kctl_reconcile::status;
+use kctl_reconcile::wanted::WantedPlugins;
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
 

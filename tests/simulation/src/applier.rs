@@ -7,13 +7,13 @@
 
 use std::collections::BTreeMap;
 
-use kctl_agent_core::entity_task::{
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::spec::{Entity, EntityReport, EntityTask, Failure, NodeSpec};
+use kctl_protocol::time::Timestamp;
+use kctl_reconcile::entity_task::{
     may_delete, missing_ids, record_attach_scan, record_scan, unrecorded_entities,
 };
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::spec::{Entity, EntityReport, EntityTask, Failure, NodeSpec};
-use kctl_shared::time::Timestamp;
 
 use super::agent::{AgentEvent, Environment, Process};
 use super::machine::Machine;

@@ -8,8 +8,8 @@
 //! Adding or reordering a random draw changes every schedule, including those of the recorded
 //! seeds.
 
-use kctl_core::state::operation::{Operation, OperationKind};
-use kctl_shared::name::NodeId;
+use kctl_protocol::name::NodeId;
+use kctl_state::state::operation::{Operation, OperationKind};
 use rand::RngExt as _;
 
 use super::agent::plugins_in_use;

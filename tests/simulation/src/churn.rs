@@ -16,13 +16,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_core::state::Command;
-use kctl_core::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange};
-use kctl_core::state::operation::{Operation, Phase, StepKind, Verdict};
+use kctl_protocol::name::NodeId;
+use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::time::Timestamp;
 use kctl_rollout::lease::LEASE_MS;
-use kctl_shared::name::NodeId;
-use kctl_shared::operation_id::OperationId;
-use kctl_shared::time::Timestamp;
+use kctl_state::state::Command;
+use kctl_state::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange};
+use kctl_state::state::operation::{Operation, Phase, StepKind, Verdict};
 
 use super::applier::LEASE_MARGIN_MS;
 use super::invariants::{CheckResult, Snapshot, require};

@@ -3,11 +3,11 @@
 //! Clients use three routes. The tested plugin and the tested configuration are on the first two.
 //! An agent reads the log in *samples*, and gives them to the product's recorder.
 
-use kctl_agent_core::gateway::{Answers, Crash, LogHistory, TrafficSample, UncaughtError};
-use kctl_shared::name::PluginName;
-use kctl_shared::routes::{RouteCounts, RouteKey, RouteLabel, RouteSet};
-use kctl_shared::time::Timestamp;
-use kctl_shared::timeline::Counts;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::routes::{RouteCounts, RouteKey, RouteLabel, RouteSet};
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::timeline::Counts;
+use kctl_reconcile::gateway::{Answers, Crash, LogHistory, TrafficSample, UncaughtError};
 
 use super::machine::Workers;
 use super::requests::{digest, plugin};

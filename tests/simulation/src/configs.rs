@@ -29,9 +29,9 @@ mod users;
 
 use std::collections::BTreeMap;
 
-use kctl_core::state::configs::{Configs, suspended_plugins};
 use kctl_kong_config::exchange::ConfigSet;
-use kctl_shared::digest::Digest;
+use kctl_protocol::digest::Digest;
+use kctl_state::state::configs::{Configs, suspended_plugins};
 
 use super::control::group;
 use super::world::World;

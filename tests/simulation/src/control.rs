@@ -11,16 +11,16 @@
 
 use std::collections::BTreeMap;
 
-use kctl_core::desired::node_spec;
-use kctl_core::state::ephemeral::EphemeralAgent;
-use kctl_core::state::operation::Verdict;
-use kctl_core::state::{ClusterState, Command, LogStamp, apply, plan_registration};
 use kctl_inventory::{Inventory, SessionHandle};
+use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::spec::{NodeSpec, NodeStatus};
+use kctl_protocol::time::Timestamp;
 use kctl_rollout::ephemeral::{Arrival, Newcomer, decide_arrival};
 use kctl_rollout::fleet::{RejectReason, RejectedAgent, find_reject_reason};
-use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::spec::{NodeSpec, NodeStatus};
-use kctl_shared::time::Timestamp;
+use kctl_state::desired::node_spec;
+use kctl_state::state::ephemeral::EphemeralAgent;
+use kctl_state::state::operation::Verdict;
+use kctl_state::state::{ClusterState, Command, LogStamp, apply, plan_registration};
 use kctl_views::ViewSources;
 
 use super::invariants::Violation;

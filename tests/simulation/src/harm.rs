@@ -9,12 +9,12 @@
 //!   The exception is a Kong that stops between its reload and the proof, which fails the proof.
 //! - A node that is only cut off serves a harmful release for at most [`MAX_UNATTENDED_MS`].
 
-use kctl_core::state::operation::{Operation, PauseCause, Phase, StepKind, StepPhase};
-use kctl_shared::codes::Code;
-use kctl_shared::name::NodeId;
-use kctl_shared::operation_id::OperationId;
-use kctl_shared::proto::v1;
-use kctl_shared::spec::NodeStatus;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::proto::v1;
+use kctl_protocol::spec::NodeStatus;
+use kctl_state::state::operation::{Operation, PauseCause, Phase, StepKind, StepPhase};
 use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 

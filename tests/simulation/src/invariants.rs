@@ -19,7 +19,7 @@
 //! held, leave or return, and `churn.rs` those of ephemeral nodes.
 //!
 //! Not checked here: I4 is about consensus (`control-plane/raft/tests/raft_cluster.rs`), I13 is in
-//! `control-plane/core/tests/core`, I5 is about migrations, and I11 about edits of kong.conf
+//! `control-plane/state/tests/decisions`, I5 is about migrations, and I11 about edits of kong.conf
 //! (`node-agent/conf-editor/tests/kong_conf.rs`, `crash_points.rs` in `tests/inside`). I3 and
 //! I12 are about hashes and incomplete files; here files are always complete or absent, and Kong
 //! rejects a list with missing files.
@@ -28,14 +28,14 @@ mod agent_events;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_core::state::ephemeral::EphemeralChange;
-use kctl_core::state::maintenance::NodeChange;
-use kctl_core::state::operation::{
+use kctl_protocol::name::{NodeId, PluginName};
+use kctl_protocol::operation_id::OperationId;
+use kctl_state::state::ephemeral::EphemeralChange;
+use kctl_state::state::maintenance::NodeChange;
+use kctl_state::state::operation::{
     Operation, OperationKind, Phase, Step, StepKind, StepPhase, Verdict,
 };
-use kctl_core::state::{ClusterState, Command, invariants};
-use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::operation_id::OperationId;
+use kctl_state::state::{ClusterState, Command, invariants};
 
 use super::agent::Fence;
 use super::churn::ChurnChecker;

@@ -7,13 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use kctl_agent_core::gateway::KongObservation;
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong_model::{KongModel, UNMANAGED_PLUGIN, WorkerSet};
-use kctl_shared::digest::Digest;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{KongFacts, Placement, ReleaseRef};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{KongFacts, Placement, ReleaseRef};
+use kctl_protocol::time::Timestamp;
+use kctl_reconcile::gateway::KongObservation;
+use kctl_reconcile::wanted::WantedPlugins;
 
 use super::clients::Clients;
 

@@ -10,8 +10,8 @@
 //! `KCTL_SIM_SEED=N` runs only that seed and prints its last events. `KCTL_SIM_SCHEDULES=N` sets
 //! the number of seeds, and `KCTL_SIM_FROM=N` the first one.
 //!
-//! May use: `kctl-shared`, `kctl-core`, `kctl-rollout`, `kctl-views`, `kctl-admission`,
-//! `kctl-inventory`, `kctl-agent-core`, `kctl-kong-config`, `kctl-kong-model`.
+//! May use: `kctl-protocol`, `kctl-state`, `kctl-rollout`, `kctl-views`, `kctl-admission`,
+//! `kctl-inventory`, `kctl-reconcile`, `kctl-kong-config`, `kctl-kong-model`.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
@@ -44,8 +44,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
-use kctl_core::state::operation::{Operation, OperationKind, Phase};
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
+use kctl_state::state::operation::{Operation, OperationKind, Phase};
 use rand::RngExt as _;
 
 use invariants::Violation;

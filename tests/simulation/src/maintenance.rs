@@ -14,12 +14,12 @@
 //! `member` is the index of the control plane member that gets a request. Labels such as "node
 //! held" name an event in the statistics of a run.
 
-use kctl_core::desired::node_spec;
-use kctl_core::state::Command;
-use kctl_core::state::maintenance::{GroupChange, NodeChange};
-use kctl_shared::codes::Code;
-use kctl_shared::mutant::Mutant;
-use kctl_shared::name::NodeId;
+use kctl_protocol::codes::Code;
+use kctl_protocol::mutant::Mutant;
+use kctl_protocol::name::NodeId;
+use kctl_state::desired::node_spec;
+use kctl_state::state::Command;
+use kctl_state::state::maintenance::{GroupChange, NodeChange};
 use rand::RngExt as _;
 
 use super::agent::{Agent, Process, plugins_in_use};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use kctl_shared::mutant::Mutant;
+use kctl_protocol::mutant::Mutant;
 
 use super::invariants::Violation;
 use super::world::Tracing;

@@ -11,13 +11,13 @@
 
 use std::collections::VecDeque;
 
-use kctl_core::state::Command;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::spec::{NodeSpec, NodeStatus};
+use kctl_protocol::time::Timestamp;
 use kctl_rollout::ephemeral::Arrival;
 use kctl_rollout::fleet::RejectReason;
 use kctl_rollout::lease::LEASE_MS;
-use kctl_shared::name::NodeId;
-use kctl_shared::spec::{NodeSpec, NodeStatus};
-use kctl_shared::time::Timestamp;
+use kctl_state::state::Command;
 
 use super::agent::{Fence, fence_of};
 use super::control::{AgentIdentity, StatusReport};

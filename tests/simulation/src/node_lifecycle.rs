@@ -13,12 +13,12 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use kctl_core::state::ephemeral::EphemeralChange;
-use kctl_core::state::maintenance::NodeChange;
-use kctl_core::state::{ClusterState, Command};
+use kctl_protocol::name::NodeId;
+use kctl_protocol::operation_id::OperationId;
 use kctl_rollout::NOTHING_LEFT;
-use kctl_shared::name::NodeId;
-use kctl_shared::operation_id::OperationId;
+use kctl_state::state::ephemeral::EphemeralChange;
+use kctl_state::state::maintenance::NodeChange;
+use kctl_state::state::{ClusterState, Command};
 
 use super::agent::AgentEvent;
 use super::control::group;

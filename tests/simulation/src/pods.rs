@@ -13,16 +13,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_agent_core::ledger_state::LedgerState;
-use kctl_core::desired::node_spec;
-use kctl_core::state::churn::Departure;
-use kctl_core::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange, boot_spec};
-use kctl_core::state::maintenance::known_since;
-use kctl_core::state::{ClusterState, Command, LogStamp, apply};
-use kctl_shared::name::NodeId;
-use kctl_shared::nonce;
-use kctl_shared::spec::NodeSpec;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::nonce;
+use kctl_protocol::spec::NodeSpec;
+use kctl_protocol::time::Timestamp;
+use kctl_reconcile::ledger_state::LedgerState;
+use kctl_state::desired::node_spec;
+use kctl_state::state::churn::Departure;
+use kctl_state::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange, boot_spec};
+use kctl_state::state::maintenance::known_since;
+use kctl_state::state::{ClusterState, Command, LogStamp, apply};
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom as _;

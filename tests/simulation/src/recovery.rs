@@ -9,10 +9,10 @@
 
 use std::collections::BTreeSet;
 
-use kctl_core::desired::node_spec;
-use kctl_core::state::maintenance::GroupChange;
-use kctl_core::state::operation::{Operation, Phase};
-use kctl_shared::name::{NodeId, PluginName};
+use kctl_protocol::name::{NodeId, PluginName};
+use kctl_state::desired::node_spec;
+use kctl_state::state::maintenance::GroupChange;
+use kctl_state::state::operation::{Operation, Phase};
 use rand::RngExt as _;
 
 use super::agent::plugins_in_use;

@@ -3,15 +3,15 @@
 //! rejected or would change nothing.
 
 use kctl_admission::{Decision, Obstacle, hybrid};
-use kctl_core::state::model::Release;
-use kctl_core::state::operation::{Intervention, Operation, OperationKind, RequestKey};
-use kctl_core::state::{ClusterState, Command};
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::proto::v1;
 use kctl_rollout::runbook;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
-use kctl_shared::operation_id::OperationId;
-use kctl_shared::proto::v1;
+use kctl_state::state::model::Release;
+use kctl_state::state::operation::{Intervention, Operation, OperationKind, RequestKey};
+use kctl_state::state::{ClusterState, Command};
 use kctl_views::ViewSources;
 
 pub const PLUGINS: [&str; 2] = ["alpha", "beta"];

@@ -4,13 +4,13 @@
 //! stop it (I22). The rollback must not wait for old workers (I24). These numbers name invariants
 //! in ARCHITECTURE.md. An operation is *watched* if the leader judges it by the nodes' traffic.
 
-use kctl_agent_core::reconcile::AgentPolicy;
-use kctl_core::state::operation::{Phase, StepKind};
 use kctl_kong_model::OldWorkers;
+use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::proto::v1;
+use kctl_protocol::spec::Purpose;
+use kctl_reconcile::reconcile::AgentPolicy;
 use kctl_rollout::route_watches;
-use kctl_shared::operation_id::OperationId;
-use kctl_shared::proto::v1;
-use kctl_shared::spec::Purpose;
+use kctl_state::state::operation::{Phase, StepKind};
 
 use super::agent::Monitor;
 use super::clients::{Clients, GOOD_VERSION, HARMFUL_VERSION, Server, TESTED_PLUGIN};

@@ -5,12 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use kctl_core::state::Command;
+use kctl_protocol::name::{NodeId, PluginName};
+use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::proto::v1;
+use kctl_protocol::spec::Purpose;
 use kctl_rollout::fleet::Fleet;
-use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::operation_id::OperationId;
-use kctl_shared::proto::v1;
-use kctl_shared::spec::Purpose;
+use kctl_state::state::Command;
 use kctl_views::ViewSources;
 use rand::RngExt as _;
 

@@ -8,13 +8,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use kctl_agent_core::boot_plan::{plan, record_arranged};
-use kctl_agent_core::ledger_state::LedgerState;
-use kctl_core::desired::node_spec;
-use kctl_core::state::{ClusterState, Command, LogStamp, apply};
-use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::spec::{Grant, NodeSpec, Placement, ReleaseRef};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::name::{NodeId, PluginName};
+use kctl_protocol::spec::{Grant, NodeSpec, Placement, ReleaseRef};
+use kctl_protocol::time::Timestamp;
+use kctl_reconcile::boot_plan::{plan, record_arranged};
+use kctl_reconcile::ledger_state::LedgerState;
+use kctl_state::desired::node_spec;
+use kctl_state::state::{ClusterState, Command, LogStamp, apply};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 

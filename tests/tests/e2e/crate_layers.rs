@@ -193,10 +193,10 @@ fn the_tests_of_one_crate_need_the_same_libraries_as_all_tests() {
 fn the_state_machine_depends_on_no_heavy_library() {
     let workspace = Workspace::read();
     for name in [
-        "kctl-shared",
-        "kctl-core",
+        "kctl-protocol",
+        "kctl-state",
         "kctl-rollout",
-        "kctl-agent-core",
+        "kctl-reconcile",
     ] {
         let used = workspace.find(name).used_crates();
         for library in ["rustls", "reqwest", "clap", "zip", "tar"] {

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use kctl_protocol::fault::Fault;
 use kctl_raft::{Disk, DiskWrite, Disks, Record};
-use kctl_shared::fault::Fault;
 
 /// All disks of one member, by directory.
 #[derive(Debug)]

@@ -22,8 +22,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_model::{UNMANAGED_PLUGIN, WorkerSet};
 use kctl_node_agent::ledger::Ledger;
-use kctl_shared::digest::Digest;
-use kctl_shared::name::PluginName;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::name::PluginName;
 
 use crate::node::Node;
 use crate::world::{PluginRequest, World};

@@ -13,23 +13,23 @@ use std::ops::Range;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kctl_agent_core::config_task::FileProgress;
-use kctl_agent_core::gateway::{
-    ChangeRehearsal, Changes, ConfigChecks, Configurations, EnactError, Entities, Intent,
-    KongObservation, Pace, Preflight, Progress, Rehearsal, RehearsalReports, RouteSets, Runtime,
-    Traffic, TrafficSample,
-};
-use kctl_agent_core::wanted::{PreviewedPlugins, ProvenPlugins, WantedPlugins};
 use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
 use kctl_kong_config::secret::KongText;
 use kctl_kong_model::Conf;
-use kctl_shared::codes::Code;
-use kctl_shared::name::PluginName;
-use kctl_shared::probe::Probe;
-use kctl_shared::rehearsal::RehearsalReport;
-use kctl_shared::routes::RouteWatches;
-use kctl_shared::spec::{Entity, Failure, LatePlane, PreflightCheck, StepWord};
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::probe::Probe;
+use kctl_protocol::rehearsal::RehearsalReport;
+use kctl_protocol::routes::RouteWatches;
+use kctl_protocol::spec::{Entity, Failure, LatePlane, PreflightCheck, StepWord};
+use kctl_reconcile::config_task::FileProgress;
+use kctl_reconcile::gateway::{
+    ChangeRehearsal, Changes, ConfigChecks, Configurations, EnactError, Entities, Intent,
+    KongObservation, Pace, Preflight, Progress, Rehearsal, RehearsalReports, RouteSets, Runtime,
+    Traffic, TrafficSample,
+};
+use kctl_reconcile::wanted::{PreviewedPlugins, ProvenPlugins, WantedPlugins};
 use rand::RngExt as _;
 
 use crate::node::Node;
@@ -176,7 +176,7 @@ impl Runtime for Kong {
         self.with_node(|node| node.observe(&in_use))
     }
 
-    fn mark_secret(&self, _: &kctl_shared::configs::SecretFields) {}
+    fn mark_secret(&self, _: &kctl_protocol::configs::SecretFields) {}
 
     fn old_workers(&self) -> u32 {
         self.with_node(|node| u32::try_from(node.kong.old_workers.len()).unwrap_or(u32::MAX))
@@ -456,7 +456,7 @@ impl Configurations for Kong {
 
     fn schema_of(
         &self,
-        _: &kctl_shared::digest::Digest,
+        _: &kctl_protocol::digest::Digest,
     ) -> Option<kctl_kong_config::schema::Schema> {
         None
     }

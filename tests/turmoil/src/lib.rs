@@ -1,7 +1,7 @@
 //! The real members and agents in a simulated network. One seed gives one run, on one thread.
 //!
-//! May use: `kctl-agent-core`, `kctl-control-plane`, `kctl-kong-config`, `kctl-kong-model`,
-//! `kctl-net`, `kctl-node-agent`, `kctl-package`, `kctl-raft`, `kctl-shared`.
+//! May use: `kctl-reconcile`, `kctl-control-plane`, `kctl-kong-config`, `kctl-kong-model`,
+//! `kctl-net`, `kctl-node-agent`, `kctl-package`, `kctl-raft`, `kctl-protocol`.
 //!
 //! [`run`] starts three members and three agents on turmoil's hosts. While [`people`] install and
 //! remove plugins, [`chaos`] cuts links, delays messages, crashes hosts and stops Kongs. The
@@ -9,7 +9,7 @@
 //! it after each step.
 //!
 //! The product's ports connect it to simulated parts: [`network`], [`disks`], [`kong`], the clock
-//! (`kctl_shared::runtime`) and randomness ([`entropy`]). The agents' files and the artifacts are
+//! (`kctl_protocol::runtime`) and randomness ([`entropy`]). The agents' files and the artifacts are
 //! real files.
 
 pub mod chaos;

@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use kctl_agent_core::gateway::KongObservation;
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong_model::KongModel;
-use kctl_shared::digest::Digest;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::KongFacts;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::KongFacts;
+use kctl_reconcile::gateway::KongObservation;
+use kctl_reconcile::wanted::WantedPlugins;
 
 /// Time until every worker knows that an entity was deleted.
 const PROPAGATION_MS: u64 = 200;

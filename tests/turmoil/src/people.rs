@@ -15,11 +15,13 @@ use std::time::Duration;
 
 use kctl_net::network::{Dialer, dialer};
 use kctl_package::Package;
-use kctl_shared::name::PluginName;
-use kctl_shared::proto::v1::node_service_client::NodeServiceClient;
-use kctl_shared::proto::v1::operation_service_client::OperationServiceClient;
-use kctl_shared::proto::v1::{GetOperationRequest, ListNodesRequest, OperationView, RolloutPolicy};
-use kctl_shared::spec::Entity;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::proto::v1::node_service_client::NodeServiceClient;
+use kctl_protocol::proto::v1::operation_service_client::OperationServiceClient;
+use kctl_protocol::proto::v1::{
+    GetOperationRequest, ListNodesRequest, OperationView, RolloutPolicy,
+};
+use kctl_protocol::spec::Entity;
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
 

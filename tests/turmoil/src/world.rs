@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use kctl_shared::digest::Digest;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::Entity;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::Entity;
+use kctl_protocol::time::Timestamp;
 use rand::rngs::SmallRng;
 
 use crate::node::Node;

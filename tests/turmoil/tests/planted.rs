@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kctl_shared::mutant::Mutant;
+use kctl_protocol::mutant::Mutant;
 use kctl_turmoil::run::Outcome;
 
 /// Each bug must be caught within so many seeds; most need only a few.

@@ -1,10 +1,10 @@
 //! Keeps an undo from deleting another tool's configurations unless a person has agreed.
 
 use kctl_kong_config::exchange::ConfigSet;
-use kctl_shared::change::ChangeStepKind;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1;
+use kctl_protocol::change::ChangeStepKind;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1;
 use kctl_views::ViewSources;
 
 use super::ChangePlan;

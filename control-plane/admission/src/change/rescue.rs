@@ -5,11 +5,11 @@
 
 use std::collections::BTreeSet;
 
-use kctl_core::state::changes::effects::{Effect, Part};
-use kctl_core::state::configs::ConfigRevision;
+use kctl_protocol::name::{GroupName, NodeId, PluginName};
 use kctl_rollout::traffic::node_traffic::NodeTraffic;
 use kctl_rollout::traffic::{self, ongoing};
-use kctl_shared::name::{GroupName, NodeId, PluginName};
+use kctl_state::state::changes::effects::{Effect, Part};
+use kctl_state::state::configs::ConfigRevision;
 use kctl_views::ViewSources;
 
 /// Whether clients are harmed in a way that may come from the effect.

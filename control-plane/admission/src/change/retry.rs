@@ -1,10 +1,10 @@
 //! Decides whether an `apply` may use the request id of an earlier `apply`.
 
-use kctl_core::state::changes::Change;
-use kctl_core::state::operation::RequestKey;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::GroupName;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::GroupName;
+use kctl_state::state::changes::Change;
+use kctl_state::state::operation::RequestKey;
 use kctl_views::ViewSources;
 
 /// Rejects the id of a change with another intent. Also rejects the retry of an undone change,

@@ -14,20 +14,20 @@ mod releases;
 
 use std::collections::BTreeSet;
 
-use kctl_core::state::changes::effects::{Effect, Part};
-use kctl_core::state::changes::{self, Change, ChangeStep};
-use kctl_core::state::configs::ConfigRevision;
-use kctl_core::state::model::Group;
-use kctl_core::state::operation::{Operation, RequestKey};
-use kctl_core::state::rejections::unknown_group;
+use kctl_protocol::change::{ChangeKind, ChangeStepKind};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::name::GroupName;
+use kctl_protocol::proto::v1;
+use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_rollout::undo::{Obstacle, UndoPlanner, Verdict};
-use kctl_shared::change::{ChangeKind, ChangeStepKind};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::name::GroupName;
-use kctl_shared::proto::v1;
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_state::state::changes::effects::{Effect, Part};
+use kctl_state::state::changes::{self, Change, ChangeStep};
+use kctl_state::state::configs::ConfigRevision;
+use kctl_state::state::model::Group;
+use kctl_state::state::operation::{Operation, RequestKey};
+use kctl_state::state::rejections::unknown_group;
 use kctl_views::ViewSources;
 
 use super::rescue::list_suspects;

@@ -1,9 +1,9 @@
 //! Words the error and the warnings about a release that lacks or changes an applied migration.
 //! `title` is the release's plugin and version.
 
-use kctl_core::state::migrations::{AppliedMigration, MigrationPlan, Progress};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_state::state::migrations::{AppliedMigration, MigrationPlan, Progress};
 
 pub(super) fn ensure_no_teardown_is_lacking(
     title: &str,
@@ -87,9 +87,9 @@ fn describe_changed(title: &str, applied: &AppliedMigration) -> String {
 
 #[cfg(test)]
 mod tests {
-    use kctl_shared::digest::Digest;
-    use kctl_shared::operation_id::OperationId;
-    use kctl_shared::spec::migration::Migration;
+    use kctl_protocol::digest::Digest;
+    use kctl_protocol::operation_id::OperationId;
+    use kctl_protocol::spec::migration::Migration;
 
     use super::*;
 

@@ -5,12 +5,12 @@
 //!
 //! An undo returns to a *revision*, a numbered entry in the plugin's history (`request.to`).
 
-use kctl_core::state::model::ClusterState;
-use kctl_core::state::operation::{Operation, OperationKind, Phase};
-use kctl_shared::fault::Fault;
-use kctl_shared::name::{GroupName, NodeId, PluginName};
-use kctl_shared::operation_id::OperationId;
-use kctl_shared::proto::v1;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::{GroupName, NodeId, PluginName};
+use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::proto::v1;
+use kctl_state::state::model::ClusterState;
+use kctl_state::state::operation::{Operation, OperationKind, Phase};
 use kctl_views::ViewSources;
 
 use super::{UNSPECIFIED, undo};

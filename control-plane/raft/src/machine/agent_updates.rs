@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use kctl_core::state::{ClusterState, Command};
+use kctl_state::state::{ClusterState, Command};
 
 use crate::types::StoredMembership;
 

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_core::state::Command;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::Command;
 use openraft::{EntryPayload, Membership};
 use serde::de::DeserializeOwned;
 

@@ -6,10 +6,10 @@
 //! A member that lost its store has forgotten its votes, so it must not return under its old id.
 //! Members remember each other's stores, and reject a known id that comes with a new store.
 
-use kctl_core::state::members::MemberState;
-use kctl_core::state::restore_from_backup;
+use kctl_protocol::codes::Code;
 use kctl_raft::seed;
-use kctl_shared::codes::Code;
+use kctl_state::state::members::MemberState;
+use kctl_state::state::restore_from_backup;
 
 use super::*;
 
@@ -365,7 +365,7 @@ async fn a_restored_cluster_continues_after_its_index_and_ignores_other_epochs()
     let restored_epoch = 9;
     let captured = cluster.running[&cluster.leader().await].consensus.capture();
     let mut state = captured.state.clone();
-    let at = kctl_core::state::LogStamp {
+    let at = kctl_state::state::LogStamp {
         index: captured.index + 1_000,
         offset: 0,
         proposed_at: state.clock,

@@ -5,10 +5,10 @@
 
 use std::net::SocketAddr;
 
-use kctl_core::state::ClusterState;
-use kctl_core::state::model::RequestRecord;
 use kctl_net::connection::Io;
 use kctl_net::network::{IoFuture, Listener};
+use kctl_state::state::ClusterState;
+use kctl_state::state::model::RequestRecord;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tonic::transport::Uri;

@@ -4,11 +4,11 @@
 //! work on the plugin is blocked or unfinished. The node's *answer* is the status of the plugin
 //! that its agent reports for this step.
 
-use kctl_core::state::operation::{OperationKind, StepKind};
-use kctl_shared::codes::Code;
-use kctl_shared::name::NodeId;
-use kctl_shared::spec::{Failure, KongState, NodeStatus, PluginStatus};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::spec::{Failure, KongState, NodeStatus, PluginStatus};
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::operation::{OperationKind, StepKind};
 
 use crate::fleet::{GRACE_MS, Liveness};
 use crate::node_lookup::JoinedNode;

@@ -6,13 +6,13 @@
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
-use kctl_core::state::fence;
-use kctl_core::state::operation::{Step, StepKind};
-use kctl_shared::codes::Code;
-use kctl_shared::mutant::Mutant;
-use kctl_shared::name::NodeId;
-use kctl_shared::plural;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::codes::Code;
+use kctl_protocol::mutant::Mutant;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::plural;
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::fence;
+use kctl_state::state::operation::{Step, StepKind};
 
 use crate::detach;
 use crate::fleet::Liveness;

@@ -3,12 +3,12 @@
 //! One node, the *applier*, writes the revision to Kong's database. In a group with declarative
 //! files (`in_files`), every node is a *writer*. Afterwards the leader *watches* the traffic.
 
-use kctl_core::state::configs::Configs;
-use kctl_core::state::model::ClusterState;
-use kctl_shared::codes::Code;
-use kctl_shared::configs::ConfigReport;
-use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::codes::Code;
+use kctl_protocol::configs::ConfigReport;
+use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::configs::Configs;
+use kctl_state::state::model::ClusterState;
 
 use super::{report_of, writers};
 use crate::data_planes::{self, WaitUntil};

@@ -8,11 +8,11 @@
 
 use std::collections::BTreeSet;
 
-use kctl_core::state::command::Command;
-use kctl_core::state::operation::{EntityWork, StepKind};
-use kctl_shared::codes::Code;
-use kctl_shared::name::NodeId;
-use kctl_shared::spec::Stage;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::spec::Stage;
+use kctl_state::state::command::Command;
+use kctl_state::state::operation::{EntityWork, StepKind};
 
 use crate::applier::{self, Choice, CurrentApplier};
 use crate::fleet::Liveness;

@@ -12,13 +12,13 @@
 
 use std::collections::BTreeMap;
 
-use kctl_core::state::command::Command;
-use kctl_core::state::operation::Operation;
-use kctl_shared::codes::Code;
-use kctl_shared::name::NodeId;
-use kctl_shared::plural;
-use kctl_shared::spec::{EntityReport, Failure};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::plural;
+use kctl_protocol::spec::{EntityReport, Failure};
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::command::Command;
+use kctl_state::state::operation::Operation;
 
 use super::{
     applier_report, find_operation_ahead, has_only_data_planes, wait_for_plane,

@@ -6,14 +6,14 @@
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
-use kctl_core::state::ClusterState;
-use kctl_core::state::command::Command;
-use kctl_core::state::maintenance::{NodeChange, has_outdated_state, known_since};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::mutant::Mutant;
-use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::mutant::Mutant;
+use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::ClusterState;
+use kctl_state::state::command::Command;
+use kctl_state::state::maintenance::{NodeChange, has_outdated_state, known_since};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RejectedAgent {

@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
 
-use kctl_shared::certificate::CertificateReport;
-use kctl_shared::level::Level;
-use kctl_shared::name::PluginName;
-use kctl_shared::operation_id::OperationId;
-use kctl_shared::spec::{KongLibraries, NodeStatus, PluginStatus};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::certificate::CertificateReport;
+use kctl_protocol::level::Level;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::spec::{KongLibraries, NodeStatus, PluginStatus};
+use kctl_protocol::time::Timestamp;
 
 /// An agent's latest status, and what the leader has noted about the agent over time.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -4,13 +4,13 @@
 //! A command that changes several plugins starts a *batch* of operations, which are each other's
 //! *siblings*. They should all rehearse on one node.
 
-use kctl_core::state::model::ClusterState;
-use kctl_core::state::operation::{Accepted, Operation, Rehearsal};
-use kctl_shared::digest::Digest;
-use kctl_shared::level::Level;
-use kctl_shared::name::{GroupName, NodeId, PluginName};
-use kctl_shared::spec::{KongFacts, KongRole, NodeStatus};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::level::Level;
+use kctl_protocol::name::{GroupName, NodeId, PluginName};
+use kctl_protocol::spec::{KongFacts, KongRole, NodeStatus};
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::model::ClusterState;
+use kctl_state::state::operation::{Accepted, Operation, Rehearsal};
 
 use crate::fleet::Fleet;
 

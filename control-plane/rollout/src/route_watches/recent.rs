@@ -8,14 +8,14 @@
 
 use std::collections::BTreeSet;
 
-use kctl_core::state::changes::effects::Part;
-use kctl_core::state::changes::progress;
-use kctl_core::state::model::{ClusterState, Group};
-use kctl_core::state::operation::{OperationKind, Phase, TrafficCheck};
-use kctl_shared::level::Level;
-use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::routes::MAX_OVERTIME_MS;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::level::Level;
+use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::routes::MAX_OVERTIME_MS;
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::changes::effects::Part;
+use kctl_state::state::changes::progress;
+use kctl_state::state::model::{ClusterState, Group};
+use kctl_state::state::operation::{OperationKind, Phase, TrafficCheck};
 
 use super::{Subject, WatchedChange, find_applier_or_substitute, may_be_in_cluster, part_key};
 use crate::fleet::Fleet;

@@ -4,12 +4,12 @@
 //! source, and learns their statuses (the *answers*) from another, so the two numbers may differ. A
 //! *watch* is the time for which the leader observes traffic before it accepts a change.
 
-use kctl_core::state::model::ClusterState;
-use kctl_shared::mutant::Mutant;
-use kctl_shared::routes::{RouteKey, RouteTraffic};
-use kctl_shared::time::Timestamp;
-use kctl_shared::timeline::MemoryGrowth;
-use kctl_shared::traffic::WATCH_MS;
+use kctl_protocol::mutant::Mutant;
+use kctl_protocol::routes::{RouteKey, RouteTraffic};
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::timeline::MemoryGrowth;
+use kctl_protocol::traffic::WATCH_MS;
+use kctl_state::state::model::ClusterState;
 
 use super::node_traffic::NodeTraffic;
 use super::verdict::finding::{Finding, Harm};

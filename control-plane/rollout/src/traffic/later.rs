@@ -10,16 +10,16 @@
 mod causes;
 pub mod routes;
 
-use kctl_core::state::configs::ConfigRevision;
-use kctl_core::state::model::{ClusterState, Group};
-use kctl_core::state::operation::{Accepted, Phase};
-use kctl_shared::codes::Code;
-use kctl_shared::evidence::format_latency;
-use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::plural;
-use kctl_shared::spec::Failure;
-use kctl_shared::time::Timestamp;
-use kctl_shared::timeline::{Counts, History, MemoryGrowth};
+use kctl_protocol::codes::Code;
+use kctl_protocol::evidence::format_latency;
+use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::plural;
+use kctl_protocol::spec::Failure;
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::timeline::{Counts, History, MemoryGrowth};
+use kctl_state::state::configs::ConfigRevision;
+use kctl_state::state::model::{ClusterState, Group};
+use kctl_state::state::operation::{Accepted, Phase};
 
 use super::node_traffic::NodeTraffic;
 use super::ongoing::{find_served_at, list_configuring_groups};

@@ -2,12 +2,12 @@
 //!
 //! Agents report the exits of a plugin server in Go in the same form ([`LuaError::is_exit`]).
 
-use kctl_core::state::model::ClusterState;
-use kctl_core::state::operation::OperationKind;
-use kctl_shared::codes::Code;
-use kctl_shared::name::{GroupName, PluginName};
-use kctl_shared::spec::NodeStatus;
-use kctl_shared::traffic::LuaError;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::{GroupName, PluginName};
+use kctl_protocol::spec::NodeStatus;
+use kctl_protocol::traffic::LuaError;
+use kctl_state::state::model::ClusterState;
+use kctl_state::state::operation::OperationKind;
 
 use crate::round::PlanningRound;
 

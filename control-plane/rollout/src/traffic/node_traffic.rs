@@ -16,13 +16,13 @@ mod side_effects;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use kctl_core::state::model::ClusterState;
-use kctl_shared::mutant::Mutant;
-use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::routes::WatchedRoutes;
-use kctl_shared::time::Timestamp;
-use kctl_shared::timeline::{Counts, History};
-use kctl_shared::traffic::TrafficReport;
+use kctl_protocol::mutant::Mutant;
+use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::routes::WatchedRoutes;
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::timeline::{Counts, History};
+use kctl_protocol::traffic::TrafficReport;
+use kctl_state::state::model::ClusterState;
 
 use super::judged_node::JudgedNode;
 use super::reverts;

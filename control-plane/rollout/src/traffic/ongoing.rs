@@ -3,12 +3,12 @@
 //! An agent reports a *series* of errors for a minute after the last one. The leader ends the series
 //! sooner if a change explains the silence.
 
-use kctl_core::state::configs::{ConfigRevision, Configs};
-use kctl_core::state::model::{ClusterState, Group};
-use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::spec::{NodeStatus, ReleaseRef};
-use kctl_shared::time::Timestamp;
-use kctl_shared::traffic::LuaError;
+use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::spec::{NodeStatus, ReleaseRef};
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::traffic::LuaError;
+use kctl_state::state::configs::{ConfigRevision, Configs};
+use kctl_state::state::model::{ClusterState, Group};
 
 use super::lua_errors::plugin_errors;
 use super::node_traffic::{NodeTraffic, hybrid_cluster};

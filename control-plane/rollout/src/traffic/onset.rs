@@ -3,8 +3,8 @@
 //! The answer is the end of the first harmed slice, so it is never earlier than the cause. Old
 //! slices are long, which makes it late by up to a third of its age.
 
-use kctl_shared::time::Timestamp;
-use kctl_shared::timeline::{Counts, History};
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::timeline::{Counts, History};
 
 use super::verdict::finding::Harm;
 use super::verdict::latency_ms;

@@ -10,13 +10,13 @@
 
 use std::collections::BTreeMap;
 
-use kctl_core::state::model::ClusterState;
-use kctl_core::state::operation::{Accepted, NodeStep, Operation, Step, StepKind};
-use kctl_shared::mutant::Mutant;
-use kctl_shared::name::NodeId;
-use kctl_shared::spec::Failure;
-use kctl_shared::time::Timestamp;
-use kctl_shared::traffic::WATCH_MS;
+use kctl_protocol::mutant::Mutant;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::spec::Failure;
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::traffic::WATCH_MS;
+use kctl_state::state::model::ClusterState;
+use kctl_state::state::operation::{Accepted, NodeStep, Operation, Step, StepKind};
 
 use super::judged_node::JudgedNode;
 use super::node_traffic::{NodeChange, NodeTraffic};

@@ -10,14 +10,14 @@
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
-use kctl_core::state::batch;
-use kctl_core::state::command::Command;
-use kctl_core::state::operation::{Operation, OperationKind, Phase, Step, StepKind, TrafficCheck};
-use kctl_shared::attention::join_names;
-use kctl_shared::mutant::Mutant;
-use kctl_shared::spec::Failure;
-use kctl_shared::time::Timestamp;
-use kctl_shared::traffic::{WATCH_MS, WATCH_REQUESTS};
+use kctl_protocol::attention::join_names;
+use kctl_protocol::mutant::Mutant;
+use kctl_protocol::spec::Failure;
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::traffic::{WATCH_MS, WATCH_REQUESTS};
+use kctl_state::state::batch;
+use kctl_state::state::command::Command;
+use kctl_state::state::operation::{Operation, OperationKind, Phase, Step, StepKind, TrafficCheck};
 
 use super::judged_node::{JudgedNode, find_need_on_routes};
 use super::node_traffic::{NodeChange, NodeTraffic};

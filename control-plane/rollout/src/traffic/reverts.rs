@@ -3,11 +3,11 @@
 
 use std::ops::Range;
 
-use kctl_core::state::configs::Configs;
-use kctl_core::state::model::ClusterState;
-use kctl_core::state::operation::{Operation, OperationKind, Phase, StepKind};
-use kctl_shared::name::NodeId;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::configs::Configs;
+use kctl_state::state::model::ClusterState;
+use kctl_state::state::operation::{Operation, OperationKind, Phase, StepKind};
 
 /// Lists the operations of the node's group that have not succeeded.
 pub(super) fn list_operations<'a>(

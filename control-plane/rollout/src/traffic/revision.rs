@@ -18,14 +18,14 @@ mod denials;
 mod unseen;
 mod waits;
 
-use kctl_core::state::changes::progress::is_watched_by_next_step;
-use kctl_core::state::configs::{ConfigRevision, Denials, RevisionWatch, WatchOutcome};
-use kctl_core::state::model::ClusterState;
-use kctl_core::state::operation::TrafficCheck;
-use kctl_shared::codes::Code;
-use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::spec::Failure;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::spec::Failure;
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::changes::progress::is_watched_by_next_step;
+use kctl_state::state::configs::{ConfigRevision, Denials, RevisionWatch, WatchOutcome};
+use kctl_state::state::model::ClusterState;
+use kctl_state::state::operation::TrafficCheck;
 
 use super::judged_node::JudgedNode;
 use super::node_traffic::{NodeChange, NodeTraffic};

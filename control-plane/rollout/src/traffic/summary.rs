@@ -15,16 +15,16 @@ mod protocols;
 mod routes;
 mod watches;
 
-use kctl_core::state::model::ClusterState;
-use kctl_core::state::operation::{Operation, OperationKind, Step, StepKind};
-use kctl_shared::attention::join_names;
-use kctl_shared::codes::Code;
-use kctl_shared::evidence::format_latency;
-use kctl_shared::level::Level;
-use kctl_shared::name::GroupName;
-use kctl_shared::plural::count;
-use kctl_shared::timeline::Counts;
-use kctl_shared::traffic_notes::TrafficNotes;
+use kctl_protocol::attention::join_names;
+use kctl_protocol::codes::Code;
+use kctl_protocol::evidence::format_latency;
+use kctl_protocol::level::Level;
+use kctl_protocol::name::GroupName;
+use kctl_protocol::plural::count;
+use kctl_protocol::timeline::Counts;
+use kctl_protocol::traffic_notes::TrafficNotes;
+use kctl_state::state::model::ClusterState;
+use kctl_state::state::operation::{Operation, OperationKind, Step, StepKind};
 
 use super::judged_node::JudgedNode;
 use super::node_traffic::NodeTraffic;

@@ -7,10 +7,10 @@
 
 use std::collections::BTreeMap;
 
-use kctl_shared::mutant::Mutant;
-use kctl_shared::statistics::{Share, Significance};
-use kctl_shared::time::Timestamp;
-use kctl_shared::timeline::Counts;
+use kctl_protocol::mutant::Mutant;
+use kctl_protocol::statistics::{Share, Significance};
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::timeline::Counts;
 
 use super::node_traffic::{NodeChange, NodeTraffic};
 use super::verdict::change::{BASELINE_MS, MIN_BASELINE_ANSWERS};

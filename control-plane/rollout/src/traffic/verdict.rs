@@ -23,7 +23,7 @@
 //! A rise of a share or of latency is [`Certainty::Clear`] only if it is large, beyond chance,
 //! absent on the peers, and lasting. So a cold cache or a single hiccup fails no node.
 //!
-//! The thresholds trade false alarms against missed harm. `tests/core/verdict.rs` measures both in
+//! The thresholds trade false alarms against missed harm. `tests/decisions/verdict.rs` measures both in
 //! seeded rollouts, and `docs/maintainers/verdicts.md` quotes its results: check them when you change a
 //! threshold.
 
@@ -34,8 +34,8 @@ pub mod routes;
 pub(super) mod shares;
 mod time;
 
-use kctl_shared::time::Timestamp;
-use kctl_shared::timeline::History;
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::timeline::History;
 
 use change::{Change, measure_baseline, measure_just_before};
 use finding::Finding;

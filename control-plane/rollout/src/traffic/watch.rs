@@ -5,7 +5,7 @@
 //! to harm requests, that is extended to [`WATCH_MS`]. [`RouteWatch`] has the rules for the routes
 //! of the change, on all nodes together.
 //!
-//! The rules take plain values, so that the seeded rollouts of `tests/core/verdict.rs` can run
+//! The rules take plain values, so that the seeded rollouts of `tests/decisions/verdict.rs` can run
 //! them.
 
 mod forecast;
@@ -13,7 +13,7 @@ mod need;
 mod routes;
 mod sample;
 
-use kctl_shared::traffic::{WATCH_MS, WATCH_REQUESTS};
+use kctl_protocol::traffic::{WATCH_MS, WATCH_REQUESTS};
 
 pub(super) use forecast::predict_requests;
 pub use need::Need;

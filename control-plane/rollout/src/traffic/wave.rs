@@ -22,14 +22,14 @@ mod judged;
 mod plugin_use;
 mod unseen;
 
-use kctl_core::state::batch;
-use kctl_core::state::operation::{
+use kctl_protocol::mutant::Mutant;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::traffic::{WATCH_MS, Watch};
+use kctl_state::state::batch;
+use kctl_state::state::operation::{
     NodeStep, Operation, Phase, Step, StepKind, StepPhase, TrafficCheck,
 };
-use kctl_shared::mutant::Mutant;
-use kctl_shared::name::NodeId;
-use kctl_shared::time::Timestamp;
-use kctl_shared::traffic::{WATCH_MS, Watch};
 
 use super::judged_node::{JudgedNode, find_need_on_routes};
 use super::node_traffic::NodeTraffic;

@@ -2,16 +2,16 @@
 
 use std::cmp::Ordering;
 
-use kctl_core::state::changes::Change;
-use kctl_core::state::changes::effects::{Effect, Part, history_of};
-use kctl_core::state::changes::harm::find_rescue;
-use kctl_core::state::ensure_not_pinned;
-use kctl_core::state::history::Revision;
-use kctl_core::state::migrations::{AppliedMigration, Progress};
-use kctl_core::state::model::Plugin;
-use kctl_core::state::operation::{Operation, OperationKind};
-use kctl_shared::name::PluginName;
-use kctl_shared::version;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::version;
+use kctl_state::state::changes::Change;
+use kctl_state::state::changes::effects::{Effect, Part, history_of};
+use kctl_state::state::changes::harm::find_rescue;
+use kctl_state::state::ensure_not_pinned;
+use kctl_state::state::history::Revision;
+use kctl_state::state::migrations::{AppliedMigration, Progress};
+use kctl_state::state::model::Plugin;
+use kctl_state::state::operation::{Operation, OperationKind};
 
 use super::{Obstacle, UndoPlanner, Verdict};
 use crate::migrations::is_teardown_waiting;

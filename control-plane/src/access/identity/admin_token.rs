@@ -5,14 +5,14 @@
 //! commits that together with its certificate authority and its first token. A cluster that was
 //! created without encryption requires credentials only later, when all machines speak TLS.
 
-use kctl_core::state::access::{AccessChange, Role, TokenPurpose, TokenRecord};
 use kctl_net::tls::{Token, fingerprint, read, write_private};
-use kctl_shared::certificate::DAY_MS;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::certificate::DAY_MS;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::access::{AccessChange, Role, TokenPurpose, TokenRecord};
 
 use super::{MemberIdentity, NEW_AUTHORITY_FILE, load_or_create_authority};
 

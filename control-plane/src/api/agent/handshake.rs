@@ -11,19 +11,19 @@
 //! The *epoch* tells a restored cluster from the original, and the *generation* numbers a node's
 //! desired states. An *ephemeral* node joins and leaves without a person's approval.
 
-use kctl_core::state::access::check_agent;
-use kctl_core::state::ephemeral::AgentStart;
-use kctl_core::state::{Command, plan_registration};
 use kctl_inventory::{AgentRequest, SessionHandle};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::proto::agent as pb;
+use kctl_protocol::spec::NodeStatus;
+use kctl_protocol::time::Timestamp;
 use kctl_rollout::ephemeral::{Arrival, Newcomer, decide_arrival};
 use kctl_rollout::fleet::{AgentBuild, RejectReason, RejectedAgent};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::proto::agent as pb;
-use kctl_shared::spec::NodeStatus;
-use kctl_shared::time::Timestamp;
+use kctl_state::state::access::check_agent;
+use kctl_state::state::ephemeral::AgentStart;
+use kctl_state::state::{Command, plan_registration};
 use tokio::sync::mpsc;
 
 use super::AgentStream;

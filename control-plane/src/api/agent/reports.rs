@@ -3,13 +3,13 @@
 //! Reports go into the *inventory*, the leader's in-memory table of nodes. The more agents are
 //! connected, the less often the leader asks each for a heartbeat.
 
+use kctl_protocol::certificate::CertificateReport;
+use kctl_protocol::proto::agent as pb;
+use kctl_protocol::proto::agent::agent_message::Body as FromAgent;
+use kctl_protocol::proto::agent::control_message::Body as ToAgent;
+use kctl_protocol::spec::NodeStatus;
+use kctl_protocol::time::Timestamp;
 use kctl_rollout::migrations::{has_unfinished_migrations, may_finish};
-use kctl_shared::certificate::CertificateReport;
-use kctl_shared::proto::agent as pb;
-use kctl_shared::proto::agent::agent_message::Body as FromAgent;
-use kctl_shared::proto::agent::control_message::Body as ToAgent;
-use kctl_shared::spec::NodeStatus;
-use kctl_shared::time::Timestamp;
 
 use super::handshake::ConnectedAgent;
 use super::{AgentStream, SessionEnded};
@@ -108,7 +108,7 @@ impl AgentStream {
             inventory.report_certificate(&agent.handle, report);
         }
         if let Some(pb::KongRocks { versions, modules }) = heartbeat.kong_rocks {
-            let shipped = kctl_shared::spec::KongLibraries {
+            let shipped = kctl_protocol::spec::KongLibraries {
                 rocks: versions.into_iter().collect(),
                 modules: modules.into_iter().collect(),
             };

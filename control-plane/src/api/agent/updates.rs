@@ -6,17 +6,17 @@
 
 use std::sync::Arc;
 
-use kctl_core::desired::node_spec;
+use kctl_protocol::codes::Code;
+use kctl_protocol::level::Level;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::nonce;
+use kctl_protocol::proto::agent as pb;
+use kctl_protocol::proto::agent::control_message::Body as ToAgent;
+use kctl_protocol::routes::RouteWatches;
+use kctl_protocol::spec::NodeSpec;
+use kctl_protocol::time::Timestamp;
 use kctl_rollout::route_watches::{self, WatchVersion, WatchedChange, recent};
-use kctl_shared::codes::Code;
-use kctl_shared::level::Level;
-use kctl_shared::name::NodeId;
-use kctl_shared::nonce;
-use kctl_shared::proto::agent as pb;
-use kctl_shared::proto::agent::control_message::Body as ToAgent;
-use kctl_shared::routes::RouteWatches;
-use kctl_shared::spec::NodeSpec;
-use kctl_shared::time::Timestamp;
+use kctl_state::desired::node_spec;
 
 use super::handshake::ConnectedAgent;
 use super::{AgentStream, SessionEnded};

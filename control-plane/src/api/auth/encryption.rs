@@ -3,12 +3,12 @@
 //! The first request creates the certificate authority. Members and agents then get certificates.
 //! Once all have one, a later request makes credentials required.
 
-use kctl_core::state::access::{AccessChange, Role, TokenPurpose, TokenRecord};
 use kctl_net::tls::{Authority, Token, fingerprint};
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::proto::v1;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::proto::v1;
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::access::{AccessChange, Role, TokenPurpose, TokenRecord};
 
 use super::LOGIN_TTL_MS;
 use crate::api::Api;

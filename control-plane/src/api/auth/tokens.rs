@@ -3,16 +3,16 @@
 //! A token for [`TokenPurpose::Requests`] authenticates a person or a script. The other two kinds
 //! are *join tokens*, which a new machine *redeems* for its first certificate.
 
-use kctl_core::state::access::{AccessChange, TokenPurpose, TokenRecord};
 use kctl_net::tls::Token;
-use kctl_shared::certificate::{DAY_MS, Holder, JoinRole, Subject, UNLIMITED_USES};
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::GroupName;
-use kctl_shared::nonce;
-use kctl_shared::proto::v1;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::certificate::{DAY_MS, Holder, JoinRole, Subject, UNLIMITED_USES};
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::GroupName;
+use kctl_protocol::nonce;
+use kctl_protocol::proto::v1;
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::access::{AccessChange, TokenPurpose, TokenRecord};
 
 use crate::api::request;
 

@@ -10,15 +10,15 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use kctl_core::state::ClusterState;
-use kctl_core::state::changes::Change;
-use kctl_core::state::changes::progress::{self, Due};
-use kctl_core::state::command::Command;
+use kctl_protocol::codes::{Class, Code};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::GroupName;
+use kctl_protocol::runtime::Poller;
 use kctl_rollout::fleet::Liveness;
-use kctl_shared::codes::{Class, Code};
-use kctl_shared::fault::Fault;
-use kctl_shared::name::GroupName;
-use kctl_shared::runtime::Poller;
+use kctl_state::state::ClusterState;
+use kctl_state::state::changes::Change;
+use kctl_state::state::changes::progress::{self, Due};
+use kctl_state::state::command::Command;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

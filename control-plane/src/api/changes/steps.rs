@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 
 use kctl_admission::change::{ChangePlan, step_id};
 use kctl_admission::request::derive_request_id;
-use kctl_core::state::ClusterState;
-use kctl_core::state::changes::{Change, ChangeStep, progress};
-use kctl_core::state::operation::RequestKey;
-use kctl_shared::change::ChangeStepKind;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::GroupName;
-use kctl_shared::proto::v1;
+use kctl_protocol::change::ChangeStepKind;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::GroupName;
+use kctl_protocol::proto::v1;
+use kctl_state::state::ClusterState;
+use kctl_state::state::changes::{Change, ChangeStep, progress};
+use kctl_state::state::operation::RequestKey;
 use prost::Message as _;
 
 use crate::api::Api;

@@ -7,17 +7,17 @@
 //! A *grant* is the position of the log entry that allowed a node to apply a set.
 
 use bytes::Bytes;
-use kctl_core::state::ClusterState;
 use kctl_kong_config::exchange::{Answer, Json as _};
 use kctl_net::network::MAX_MESSAGE;
-use kctl_shared::codec::chunks;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::proto::agent as pb;
-use kctl_shared::proto::agent::config_answer_message::Part;
-use kctl_shared::spec::Grant;
+use kctl_protocol::codec::chunks;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::proto::agent as pb;
+use kctl_protocol::proto::agent::config_answer_message::Part;
+use kctl_protocol::spec::Grant;
+use kctl_state::state::ClusterState;
 use tonic::{Response, Status, Streaming};
 
 use super::sealing_context;

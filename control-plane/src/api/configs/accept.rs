@@ -1,9 +1,9 @@
 //! Accepts the denials that are a problem in a group.
 
-use kctl_core::state::command::Command;
-use kctl_core::state::rejections::unknown_group;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1;
+use kctl_state::state::command::Command;
+use kctl_state::state::rejections::unknown_group;
 
 use super::parse_allowed_group;
 use crate::api::{Api, request};

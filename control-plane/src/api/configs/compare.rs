@@ -12,10 +12,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kctl_core::state::ClusterState;
-use kctl_core::state::changes::harm::TakenBack;
-use kctl_core::state::configs::{ConfigRevision, is_outdated, is_suspended};
-use kctl_core::state::operation::TrafficCheck;
 use kctl_kong_config::Entry;
 use kctl_kong_config::compare::{Change, Comparison};
 use kctl_kong_config::edit::Conflict;
@@ -23,12 +19,16 @@ use kctl_kong_config::exchange::{
     self, Answer, Assumptions, ConfigSet, Listing, Question, RehearsalRequest,
 };
 use kctl_kong_config::revert;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::name::GroupName;
-use kctl_shared::proto::v1;
-use kctl_shared::runtime::Poller;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::name::GroupName;
+use kctl_protocol::proto::v1;
+use kctl_protocol::runtime::Poller;
+use kctl_state::state::ClusterState;
+use kctl_state::state::changes::harm::TakenBack;
+use kctl_state::state::configs::{ConfigRevision, is_outdated, is_suspended};
+use kctl_state::state::operation::TrafficCheck;
 use kctl_views::configs::{change_view, problem_view};
 use kctl_views::rehearsal_result::RehearsalResult;
 use sha2::{Digest as _, Sha256};

@@ -6,20 +6,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_admission::revision::{NAMED_EDITS, record_edits};
-use kctl_core::state::configs::{Configs, Edits, is_outdated};
-use kctl_core::state::operation::{Operation, OperationKind, decode_place};
 use kctl_kong_config::Scope;
 use kctl_kong_config::compare::Action;
 use kctl_kong_config::edit::{ConfigEdit, Conflict};
 use kctl_kong_config::exchange::ConfigSet;
 use kctl_kong_config::secret::mask_field_by_signs;
 use kctl_kong_config::{revert, variables};
-use kctl_shared::codes::Code;
-use kctl_shared::configs::SecretFields;
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::name::GroupName;
-use kctl_shared::proto::v1;
+use kctl_protocol::codes::Code;
+use kctl_protocol::configs::SecretFields;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::name::GroupName;
+use kctl_protocol::proto::v1;
+use kctl_state::state::configs::{Configs, Edits, is_outdated};
+use kctl_state::state::operation::{Operation, OperationKind, decode_place};
 use kctl_views::configs::{change_view, field_view};
 use kctl_views::secret_fields::mask_fields;
 use prost::Message as _;

@@ -9,10 +9,10 @@
 //! apply to it.
 
 use kctl_admission::assumptions::parse_assumptions;
-use kctl_core::state::operation::TrafficCheck;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::GroupName;
-use kctl_shared::proto::v1;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::GroupName;
+use kctl_protocol::proto::v1;
+use kctl_state::state::operation::TrafficCheck;
 use kctl_views::forecast::list_inherited;
 
 use super::{parse_allowed_group, parse_change};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kctl_kong_config::exchange::{ConfigSet, Json as _};
 use kctl_kong_config::secret::Secrets;
-use kctl_shared::level::Level;
+use kctl_protocol::level::Level;
 use serde_json::json;
 
 use crate::api::Api;

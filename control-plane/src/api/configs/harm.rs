@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use kctl_core::state::changes::harm::{self, TakenBack};
 use kctl_kong_config::edit::{ConfigEdit, Conflict};
 use kctl_kong_config::revert::{derive_edits, list_repeated};
-use kctl_shared::attention::join_names;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::GroupName;
+use kctl_protocol::attention::join_names;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::GroupName;
+use kctl_state::state::changes::harm::{self, TakenBack};
 use kctl_views::configs::change_view;
 
 use super::compare::ComparedRequest;

@@ -8,13 +8,13 @@ mod recent;
 
 use kctl_admission::assumptions::parse_assumptions;
 use kctl_admission::change_rehearsal::admit_rehearsal;
-use kctl_core::state::operation::TrafficCheck;
 use kctl_kong_config::exchange::{Assumptions, RehearsalRequest};
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::name::GroupName;
-use kctl_shared::proto::v1;
-use kctl_shared::rehearsal::IntendedEffects;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::name::GroupName;
+use kctl_protocol::proto::v1;
+use kctl_protocol::rehearsal::IntendedEffects;
+use kctl_state::state::operation::TrafficCheck;
 
 pub use self::recent::RecentRehearsals;
 use self::recent::{Conditions, Occasion};

@@ -8,15 +8,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kctl_core::state::command::Command;
-use kctl_core::state::configs::WatchOutcome;
-use kctl_core::state::operation::TrafficCheck;
-use kctl_core::state::{CONTROL_PLANE, ClusterState};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::GroupName;
-use kctl_shared::proto::v1;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::GroupName;
+use kctl_protocol::proto::v1;
+use kctl_protocol::spec::Failure;
+use kctl_state::state::command::Command;
+use kctl_state::state::configs::WatchOutcome;
+use kctl_state::state::operation::TrafficCheck;
+use kctl_state::state::{CONTROL_PLANE, ClusterState};
 use tokio::time::Instant;
 
 use super::apply::{ConfigUpdate, NO_REVISION};

@@ -5,16 +5,16 @@
 
 use std::time::Duration;
 
-use kctl_core::state::maintenance::unknown_node;
 use kctl_inventory::AgentRequest;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::method::Method;
-use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::proto::v1;
-use kctl_shared::spec::FoundPlugin;
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::method::Method;
+use kctl_protocol::name::{NodeId, PluginName};
+use kctl_protocol::proto::v1;
+use kctl_protocol::spec::FoundPlugin;
+use kctl_protocol::suggestion::SuggestedCommand;
+use kctl_state::state::maintenance::unknown_node;
 
 use crate::api::{Api, request};
 

@@ -11,11 +11,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use kctl_shared::node_state::NodeState;
-use kctl_shared::proto::v1::{ClusterView, StatusView};
-use kctl_shared::reach::is_departing;
-use kctl_shared::spec::Stage;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::node_state::NodeState;
+use kctl_protocol::proto::v1::{ClusterView, StatusView};
+use kctl_protocol::reach::is_departing;
+use kctl_protocol::spec::Stage;
+use kctl_protocol::time::Timestamp;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 

@@ -1,6 +1,6 @@
 //! Takes the descriptions of the OpenAPI document from the comments of the protobuf files.
 
-use kctl_shared::text::normalize_spaces;
+use kctl_protocol::text::normalize_spaces;
 use prost_reflect::FileDescriptor;
 use serde_json::Value;
 

@@ -15,11 +15,11 @@ use askama::Template;
 use axum::Form;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Redirect, Response};
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::operation_log;
-use kctl_shared::proto::v1::{OperationView, StepView};
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::operation_log;
+use kctl_protocol::proto::v1::{OperationView, StepView};
 use serde::Deserialize;
 
 use super::PageRequest;
@@ -222,5 +222,5 @@ fn request_id() -> String {
 fn nodes_of(step: &StepView) -> String {
     let mut nodes: Vec<&str> = step.nodes.iter().map(|node| node.node.as_str()).collect();
     alphanumeric_sort::sort_str_slice(&mut nodes);
-    kctl_shared::attention::join_names(&nodes)
+    kctl_protocol::attention::join_names(&nodes)
 }

@@ -1,7 +1,7 @@
 //! Renders a message or hint so that each shell command in it gets a button that copies it.
 
 use askama::Template;
-use kctl_shared::suggestion::{SuggestedCommand, find_commands};
+use kctl_protocol::suggestion::{SuggestedCommand, find_commands};
 
 #[derive(Debug, Template)]
 #[template(path = "advice.html")]

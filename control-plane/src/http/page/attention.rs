@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 
 use alphanumeric_sort::compare_str;
 use askama::Template;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{AttentionView, StatusView};
-use kctl_shared::report::Line;
-use kctl_shared::report::status::{Cause, list_causes};
-use kctl_shared::suggestion;
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::{AttentionView, StatusView};
+use kctl_protocol::report::Line;
+use kctl_protocol::report::status::{Cause, list_causes};
+use kctl_protocol::suggestion;
+use kctl_protocol::suggestion::SuggestedCommand;
 
 use super::advice::Advice;
 use super::badge::StateBadge;

@@ -1,12 +1,12 @@
 //! `/audit`: who changed what, newest first.
 
 use askama::Template;
-use kctl_core::state::CONTROL_PLANE;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::operation::OperationKind;
-use kctl_shared::plural;
-use kctl_shared::proto::v1::{AuditRecord, AuditRequest, OperationView};
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::operation::OperationKind;
+use kctl_protocol::plural;
+use kctl_protocol::proto::v1::{AuditRecord, AuditRequest, OperationView};
+use kctl_state::state::CONTROL_PLANE;
 
 use super::advice::Advice;
 use super::catalogue::short_digest;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use askama::Template;
-use kctl_shared::report::Mark;
-pub(super) use kctl_shared::word::Tone;
+use kctl_protocol::report::Mark;
+pub(super) use kctl_protocol::word::Tone;
 
 #[derive(Clone, Copy, Debug, Template)]
 #[template(path = "badge.html")]
@@ -16,7 +16,7 @@ pub(super) struct StateBadge<'a> {
 
 impl<'a> StateBadge<'a> {
     pub fn new(text: &'a str) -> Self {
-        let (tone, symbol) = kctl_shared::word::mark(text);
+        let (tone, symbol) = kctl_protocol::word::mark(text);
         Self { tone, symbol, text }
     }
 

@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 
 use askama::Template;
-use kctl_shared::attention::{self, UnmanagedPlugin};
-use kctl_shared::fault::Fault;
-use kctl_shared::plural;
-use kctl_shared::proto::v1::StatusView;
-use kctl_shared::reach::Reach;
+use kctl_protocol::attention::{self, UnmanagedPlugin};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::plural;
+use kctl_protocol::proto::v1::StatusView;
+use kctl_protocol::reach::Reach;
 
 use super::advice::Advice;
 use super::badge::{StateBadge, Tone};

@@ -5,16 +5,16 @@
 
 use askama::Template;
 use kctl_admission::request::parse_group;
-use kctl_core::state::changes;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::GroupName;
-use kctl_shared::proto::v1::{ChangeDetails, ChangeView, GetChangeRequest};
-use kctl_shared::proto::v1::{ConfigHistoryRequest, ConfigHistoryResponse, ConfigRevisionView};
-use kctl_shared::rehearsal_text::list_upgrade_findings;
-use kctl_shared::report::change::{Achievement, is_blamed};
-use kctl_shared::report::{Detail, Report, merge_lines};
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::GroupName;
+use kctl_protocol::proto::v1::{ChangeDetails, ChangeView, GetChangeRequest};
+use kctl_protocol::proto::v1::{ConfigHistoryRequest, ConfigHistoryResponse, ConfigRevisionView};
+use kctl_protocol::rehearsal_text::list_upgrade_findings;
+use kctl_protocol::report::change::{Achievement, is_blamed};
+use kctl_protocol::report::{Detail, Report, merge_lines};
+use kctl_protocol::suggestion::SuggestedCommand;
+use kctl_state::state::changes;
 
 use super::PageRequest;
 use super::advice::Advice;

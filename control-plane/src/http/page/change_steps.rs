@@ -1,10 +1,10 @@
 //! The steps of a change with their releases and values, for its page.
 
 use askama::Template;
-use kctl_shared::change::ChangeStepState;
-use kctl_shared::plural;
-use kctl_shared::proto::v1::{ChangeStepDetails, ChangeStepView, ChangeView, ConfigChange};
-use kctl_shared::report::change::mark_step;
+use kctl_protocol::change::ChangeStepState;
+use kctl_protocol::plural;
+use kctl_protocol::proto::v1::{ChangeStepDetails, ChangeStepView, ChangeView, ConfigChange};
+use kctl_protocol::report::change::mark_step;
 
 use super::advice::Advice;
 use super::badge::StateBadge;

@@ -7,9 +7,9 @@
 use std::ops::Range;
 
 use askama::Template;
-use kctl_shared::operation::OperationKind;
-use kctl_shared::proto::v1::OperationView;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::operation::OperationKind;
+use kctl_protocol::proto::v1::OperationView;
+use kctl_protocol::time::Timestamp;
 
 use super::badge::StateBadge;
 use super::code::CodeLink;

@@ -2,9 +2,9 @@
 
 use askama::Template;
 use axum::response::Response;
-use kctl_shared::codes::{self, Code, Entry};
-use kctl_shared::fault::Fault;
-use kctl_shared::spelling::did_you_mean;
+use kctl_protocol::codes::{self, Code, Entry};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::spelling::did_you_mean;
 
 use super::advice::Advice;
 use super::frame::{Content, static_page};

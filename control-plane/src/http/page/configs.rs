@@ -6,15 +6,15 @@
 
 use askama::Template;
 use kctl_kong_config::message::parse_entry;
-use kctl_shared::codes::{Code, Topic};
-use kctl_shared::configs::{ConfigState, is_declarative_file_error};
-use kctl_shared::fault::Fault;
-use kctl_shared::plural;
-use kctl_shared::proto::v1::{
+use kctl_protocol::codes::{Code, Topic};
+use kctl_protocol::configs::{ConfigState, is_declarative_file_error};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::plural;
+use kctl_protocol::proto::v1::{
     ChangeView, ConfigHistoryRequest, ConfigHistoryResponse, ConfigView, GroupView,
     ListConfigsRequest, ListConfigsResponse, PluginConfig,
 };
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_protocol::suggestion::SuggestedCommand;
 
 use super::PageRequest;
 use super::advice::Advice;

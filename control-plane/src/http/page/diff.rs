@@ -4,12 +4,12 @@ use askama::Template;
 use axum::response::Response;
 use kctl_package::Package;
 use kctl_package::diff::{self, FileChange};
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::plural;
-use kctl_shared::proto::v1::{ReleaseView, ReleasesRequest};
-use kctl_shared::runtime::spawn_blocking;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::plural;
+use kctl_protocol::proto::v1::{ReleaseView, ReleasesRequest};
+use kctl_protocol::runtime::spawn_blocking;
 use kctl_storage::artifacts::outline;
 
 use super::advice::Advice;

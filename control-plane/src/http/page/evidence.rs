@@ -5,10 +5,10 @@
 //! compare. A second table has the plugin's routes.
 
 use askama::Template;
-use kctl_shared::evidence::{self, COLUMNS, TrafficRow};
-use kctl_shared::proto::v1::OperationView;
-use kctl_shared::proto::v1::{TrafficNotesView, TrafficStep};
-use kctl_shared::route_table::{self, RouteTable};
+use kctl_protocol::evidence::{self, COLUMNS, TrafficRow};
+use kctl_protocol::proto::v1::OperationView;
+use kctl_protocol::proto::v1::{TrafficNotesView, TrafficStep};
+use kctl_protocol::route_table::{self, RouteTable};
 
 use super::moment::format_duration;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use askama::Template;
 use axum::http::StatusCode;
 use axum::response::{Html, IntoResponse as _, Response};
-use kctl_shared::fault::Fault;
+use kctl_protocol::fault::Fault;
 
 use super::advice::Advice;
 use super::code::CodeLink;

@@ -1,8 +1,8 @@
 //! `/groups`: the nodes that share a Kong configuration store, and the rules for their changes.
 
 use askama::Template;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::GroupView;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::GroupView;
 
 use super::PageRequest;
 use super::badge::StateBadge;

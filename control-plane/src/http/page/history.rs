@@ -4,9 +4,9 @@
 use std::cmp::Reverse;
 
 use askama::Template;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::ChangeView;
-use kctl_shared::report::change::{name_outcome, summarize};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::ChangeView;
+use kctl_protocol::report::change::{name_outcome, summarize};
 
 use super::PageRequest;
 use super::badge::StateBadge;

@@ -5,11 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use askama::Template;
-use kctl_shared::attention::would_restart;
-use kctl_shared::plural;
-use kctl_shared::proto::v1::{NodePluginView, NodeView, StatusView};
-use kctl_shared::reach::{Reach, state_on};
-use kctl_shared::spec::KongState;
+use kctl_protocol::attention::would_restart;
+use kctl_protocol::plural;
+use kctl_protocol::proto::v1::{NodePluginView, NodeView, StatusView};
+use kctl_protocol::reach::{Reach, state_on};
+use kctl_protocol::spec::KongState;
 
 use super::attention::problem_badge;
 use super::badge::{self, StateBadge, Tone, urgency};

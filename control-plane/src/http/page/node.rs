@@ -4,15 +4,15 @@
 use std::cmp::Reverse;
 
 use askama::Template;
-use kctl_core::state::CONTROL_PLANE;
-use kctl_core::state::model::DETAILED_OPERATIONS;
-use kctl_shared::fault::Fault;
-use kctl_shared::operation::{NodeResult, StepPhase};
-use kctl_shared::operation_log::step_title;
-use kctl_shared::proto::v1::{
+use kctl_protocol::fault::Fault;
+use kctl_protocol::operation::{NodeResult, StepPhase};
+use kctl_protocol::operation_log::step_title;
+use kctl_protocol::proto::v1::{
     AuditRequest, GetNodeRequest, NodeStepView, NodeView, OperationView, StepView,
 };
-use kctl_shared::reach::state_on;
+use kctl_protocol::reach::state_on;
+use kctl_state::state::CONTROL_PLANE;
+use kctl_state::state::model::DETAILED_OPERATIONS;
 use prost_types::Timestamp;
 
 use super::PageRequest;

@@ -7,9 +7,9 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use alphanumeric_sort::compare_str;
 use askama::Template;
-use kctl_shared::fault::Fault;
-use kctl_shared::node_state::NodeState;
-use kctl_shared::proto::v1::{NodeView, StatusView};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::node_state::NodeState;
+use kctl_protocol::proto::v1::{NodeView, StatusView};
 
 use super::attention::severity_badge;
 use super::badge::{self, StateBadge, Tone, urgency};

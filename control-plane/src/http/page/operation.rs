@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 
 use alphanumeric_sort::compare_str;
 use askama::Template;
-use kctl_shared::codes::Code;
-use kctl_shared::evidence::describe_rollback;
-use kctl_shared::operation::{NodeResult, StepKind, StepPhase};
-use kctl_shared::proto::v1::{OperationView, PluginView, StepView, WaitingOn};
-use kctl_shared::suggestion::SuggestedCommand;
-use kctl_shared::{operation_log, plural};
+use kctl_protocol::codes::Code;
+use kctl_protocol::evidence::describe_rollback;
+use kctl_protocol::operation::{NodeResult, StepKind, StepPhase};
+use kctl_protocol::proto::v1::{OperationView, PluginView, StepView, WaitingOn};
+use kctl_protocol::suggestion::SuggestedCommand;
+use kctl_protocol::{operation_log, plural};
 
 use super::PageRequest;
 use super::advice::Advice;

@@ -1,8 +1,8 @@
 //! `/operations`: running and ended operations.
 
 use askama::Template;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{OperationView, PluginView};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::{OperationView, PluginView};
 
 use super::code::CodeLink;
 use super::frame::{Content, clip};

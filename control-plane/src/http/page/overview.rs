@@ -2,8 +2,8 @@
 //! by plugin. At rest, it fits one screen.
 
 use askama::Template;
-use kctl_shared::fault::Fault;
-use kctl_shared::report::status::{keep_foremost, list_causes};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::report::status::{keep_foremost, list_causes};
 
 use super::PageRequest;
 use super::attention::Attention;

@@ -8,15 +8,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use askama::Template;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::operation::OperationKind;
-use kctl_shared::proto::v1::{
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::operation::OperationKind;
+use kctl_protocol::proto::v1::{
     ChangeView, OperationView, PluginView, ReleaseView, ReleasesRequest, ReleasesResponse,
     RevisionView,
 };
-use kctl_shared::reach::{Reach, state_on};
-use kctl_shared::spelling::did_you_mean;
+use kctl_protocol::reach::{Reach, state_on};
+use kctl_protocol::spelling::did_you_mean;
 
 use super::PageRequest;
 use super::attention::{Attention, find_group, is_about_plugin};

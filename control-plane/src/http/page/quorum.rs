@@ -2,10 +2,10 @@
 //! `/members`, and a part of the overview.
 
 use askama::Template;
-use kctl_shared::fault::Fault;
-use kctl_shared::member_state::{MemberRole, MemberState};
-use kctl_shared::plural;
-use kctl_shared::proto::v1::{ClusterView, MemberView};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::member_state::{MemberRole, MemberState};
+use kctl_protocol::plural;
+use kctl_protocol::proto::v1::{ClusterView, MemberView};
 
 use super::PageRequest;
 use super::badge::{StateBadge, Tone};

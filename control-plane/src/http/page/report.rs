@@ -1,8 +1,8 @@
 //! Renders a [`Report`]. The terminal prints the same lines.
 
 use askama::Template;
-use kctl_shared::rehearsal_text::PROMPT;
-use kctl_shared::report::Report;
+use kctl_protocol::rehearsal_text::PROMPT;
+use kctl_protocol::report::Report;
 
 use super::advice::Advice;
 use super::code::CodeLink;

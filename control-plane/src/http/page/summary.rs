@@ -6,21 +6,21 @@
 
 use std::collections::BTreeSet;
 
-use kctl_shared::attention::would_restart;
-use kctl_shared::codes::Code;
-use kctl_shared::member_state::MemberState;
-use kctl_shared::node_state::NodeState;
-use kctl_shared::operation::Phase;
-use kctl_shared::plural;
-use kctl_shared::proto::v1::{AttentionView, OperationView, StatusView};
-use kctl_shared::reach::Reach;
-use kctl_shared::report::Line;
-use kctl_shared::report::status::list_causes;
+use kctl_protocol::attention::would_restart;
+use kctl_protocol::codes::Code;
+use kctl_protocol::member_state::MemberState;
+use kctl_protocol::node_state::NodeState;
+use kctl_protocol::operation::Phase;
+use kctl_protocol::plural;
+use kctl_protocol::proto::v1::{AttentionView, OperationView, StatusView};
+use kctl_protocol::reach::Reach;
+use kctl_protocol::report::Line;
+use kctl_protocol::report::status::list_causes;
 
 use super::attention::severity_badge;
 use super::badge::{self, Tone};
 use super::frame::clip;
-use kctl_shared::suggestion::before_commands;
+use kctl_protocol::suggestion::before_commands;
 
 #[derive(Debug)]
 pub(super) struct Summary {

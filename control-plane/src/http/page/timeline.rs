@@ -9,14 +9,14 @@ use std::ops::Range;
 
 use alphanumeric_sort::compare_str;
 use askama::Template;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::operation::{NodeResult, OperationKind, Phase, StepKind, StepPhase};
-use kctl_shared::operation_log::{self, Line};
-use kctl_shared::proto::v1::{NodeStepView, OperationView, StepView};
-use kctl_shared::report::{Detail, Mark, Report};
-use kctl_shared::time::Timestamp;
-use kctl_shared::{plural, rehearsal_text};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::operation::{NodeResult, OperationKind, Phase, StepKind, StepPhase};
+use kctl_protocol::operation_log::{self, Line};
+use kctl_protocol::proto::v1::{NodeStepView, OperationView, StepView};
+use kctl_protocol::report::{Detail, Mark, Report};
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::{plural, rehearsal_text};
 
 use super::advice::Advice;
 use super::badge::{self, StateBadge, Tone, urgency};

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use kctl_shared::time::rfc3339;
+use kctl_protocol::time::rfc3339;
 use prost_reflect::{DynamicMessage, FieldDescriptor, ReflectMessage as _, Value};
 use serde::ser::{SerializeMap as _, Serializer};
 use serde::{Serialize, ser};

@@ -3,7 +3,7 @@
 
 use std::sync::LazyLock;
 
-use kctl_shared::proto::DESCRIPTORS;
+use kctl_protocol::proto::DESCRIPTORS;
 use prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor, MethodDescriptor};
 
 use crate::access::table::{self, AccessRule};

@@ -4,7 +4,7 @@ use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use kctl_shared::fault::Fault;
+use kctl_protocol::fault::Fault;
 use prost_reflect::DynamicMessage;
 use serde::Serialize;
 use tonic::{Status, Streaming};

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use kctl_core::state::ClusterState;
-use kctl_core::state::model::Release;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::Condition;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::Condition;
+use kctl_protocol::spec::Failure;
+use kctl_state::state::ClusterState;
+use kctl_state::state::model::Release;
 
 use crate::holdings::HoldingsByMember;
 

@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use kctl_net::blob::Blob;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 
 /// Most transfers at once. More would not be faster, and each needs a few buffers.
@@ -84,7 +84,7 @@ impl ReadCache {
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    use kctl_shared::codes::Code;
+    use kctl_protocol::codes::Code;
 
     use super::*;
 

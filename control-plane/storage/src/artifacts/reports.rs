@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use kctl_net::tls::Keys;
+use kctl_protocol::certificate::CertificateReport;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::level::Level;
+use kctl_protocol::proto::raft::{HoldingsRequest, HoldingsResponse};
+use kctl_protocol::spec::DiskSpace;
 use kctl_raft::MemberInfo;
-use kctl_shared::certificate::CertificateReport;
-use kctl_shared::digest::Digest;
-use kctl_shared::level::Level;
-use kctl_shared::proto::raft::{HoldingsRequest, HoldingsResponse};
-use kctl_shared::spec::DiskSpace;
 
 use super::{ASK_TIMEOUT, Artifacts, peer};
 use crate::holdings::{self, Holdings, HoldingsByMember};

@@ -6,9 +6,9 @@
 
 use chacha20poly1305::aead::{Aead as _, Payload};
 use chacha20poly1305::{KeyInit as _, XChaCha20Poly1305, XNonce};
-use kctl_core::state::SealingKey;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_state::state::SealingKey;
 use sha2::{Digest as _, Sha256};
 
 /// No archive starts with these bytes.

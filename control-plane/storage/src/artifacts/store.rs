@@ -18,12 +18,12 @@ use bytes::Bytes;
 use kctl_net::blob::{Blob, Spool};
 use kctl_package::Package;
 use kctl_package::limits::MAX_ARTIFACT;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::runtime::spawn_blocking;
+use kctl_protocol::saved_entities::MAX_ENCODED_BYTES;
 use kctl_raft::Consensus;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::runtime::spawn_blocking;
-use kctl_shared::saved_entities::MAX_ENCODED_BYTES;
 use tokio::sync::OwnedMutexGuard;
 
 use super::{Artifacts, sealed};

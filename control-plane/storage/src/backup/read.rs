@@ -10,12 +10,12 @@ use std::fs::File;
 use std::io::{BufReader, Read};
 use std::path::Path;
 
-use kctl_core::state::ClusterState;
 use kctl_net::blob::Blob;
 use kctl_package::limits::MAX_ARTIFACT;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_state::state::ClusterState;
 
 use super::{
     ARTIFACTS_PREFIX, CHECKSUM_ENTRY, FORMAT, FormatMarker, MANIFEST_ENTRY, MARKER_ENTRY, Manifest,

@@ -13,15 +13,15 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use kctl_core::state::members::MemberAddress;
-use kctl_core::state::{ClusterState, LogStamp, restore_from_backup};
 use kctl_net::blob::Blob;
 use kctl_net::file::directory;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::time::Timestamp;
 use kctl_raft::seed;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::operation_id::OperationId;
-use kctl_shared::time::Timestamp;
+use kctl_state::state::members::MemberAddress;
+use kctl_state::state::{ClusterState, LogStamp, restore_from_backup};
 use serde::Serialize;
 
 use super::read::read;

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use futures_util::{FutureExt as _, TryStreamExt as _};
-use kctl_core::state::ClusterState;
-use kctl_core::state::members::MemberAddress;
-use kctl_core::state::model::Release;
 use kctl_package::Package;
+use kctl_protocol::codes::Code;
 use kctl_raft::StateAtIndex;
-use kctl_shared::codes::Code;
+use kctl_state::state::ClusterState;
+use kctl_state::state::members::MemberAddress;
+use kctl_state::state::model::Release;
 
 use super::read::inspect;
 use super::restore::{RestoreOptions, restore};

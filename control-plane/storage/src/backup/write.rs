@@ -4,11 +4,11 @@
 use bytes::Bytes;
 use futures_util::Stream;
 use kctl_net::blob::Blob;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::time::Timestamp;
 use kctl_raft::StateAtIndex;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::time::Timestamp;
 use sha2::{Digest as _, Sha256};
 use tar::Header;
 

@@ -5,13 +5,13 @@
 //! once that key comes first in the file of every member.
 #![deny(clippy::disallowed_methods)]
 
-use kctl_core::state::ClusterState;
-use kctl_core::state::members::MemberState;
-use kctl_shared::attention::join_names;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::proto::v1::Condition;
+use kctl_protocol::attention::join_names;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::proto::v1::Condition;
+use kctl_state::state::ClusterState;
+use kctl_state::state::members::MemberState;
 
 use crate::artifacts::sealed::{id_of, missing_key_error, sealed_with};
 use crate::holdings::HoldingsByMember;

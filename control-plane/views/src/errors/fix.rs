@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_core::state::changes;
-use kctl_core::state::changes::effects::Part;
-use kctl_core::state::operation::{Operation, OperationKind, Phase};
+use kctl_protocol::name::{GroupName, NodeId, PluginName};
+use kctl_protocol::proto::v1;
+use kctl_protocol::spec::{Failure, Purpose};
+use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_rollout::traffic::later::{AFTER_CHANGE_MS, routes};
 use kctl_rollout::traffic::ongoing::list_configuring_groups;
-use kctl_shared::name::{GroupName, NodeId, PluginName};
-use kctl_shared::proto::v1;
-use kctl_shared::spec::{Failure, Purpose};
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_state::state::changes;
+use kctl_state::state::changes::effects::Part;
+use kctl_state::state::operation::{Operation, OperationKind, Phase};
 
 use super::incident::{Incident, Problem};
 use super::suspect::{self, GroupChanges, Suspect};

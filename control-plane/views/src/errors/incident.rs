@@ -2,16 +2,16 @@
 
 use std::collections::BTreeSet;
 
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::timeline::Counts;
 use kctl_rollout::route_watches::part_key;
 use kctl_rollout::traffic::later;
 use kctl_rollout::traffic::later::routes::RouteHarm;
 use kctl_rollout::traffic::node_traffic::NodeTraffic;
 use kctl_rollout::traffic::ongoing::{self, Series};
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::time::Timestamp;
-use kctl_shared::timeline::Counts;
 
 use crate::ViewSources;
 

@@ -10,17 +10,17 @@
 use std::cmp::Reverse;
 use std::ops::Deref;
 
-use kctl_core::state::changes::effects::{Effect, Part};
-use kctl_core::state::changes::{Change, progress};
-use kctl_core::state::configs::{ConfigRevision, is_outdated, is_suspended};
-use kctl_core::state::operation::Phase;
+use kctl_protocol::name::GroupName;
+use kctl_protocol::routes::RouteScope;
+use kctl_protocol::time::Timestamp;
 use kctl_rollout::route_watches::part_key;
 use kctl_rollout::traffic::later::AFTER_CHANGE_MS;
 use kctl_rollout::traffic::ongoing::find_served_at;
 use kctl_rollout::undo::UndoPlanner;
-use kctl_shared::name::GroupName;
-use kctl_shared::routes::RouteScope;
-use kctl_shared::time::Timestamp;
+use kctl_state::state::changes::effects::{Effect, Part};
+use kctl_state::state::changes::{Change, progress};
+use kctl_state::state::configs::{ConfigRevision, is_outdated, is_suspended};
+use kctl_state::state::operation::Phase;
 
 use super::incident::{Incident, RouteClue};
 

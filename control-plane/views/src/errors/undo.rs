@@ -5,15 +5,15 @@
 
 use std::collections::BTreeSet;
 
-use kctl_core::state::changes::Change;
-use kctl_core::state::changes::effects::{Effect, Part, has_ended_harm, history_of};
-use kctl_core::state::configs::ConfigRevision;
-use kctl_core::state::history::find_undo_target;
-use kctl_core::state::target::Target;
-use kctl_shared::level::Level;
-use kctl_shared::name::PluginName;
-use kctl_shared::proto::v1;
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_protocol::level::Level;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::proto::v1;
+use kctl_protocol::suggestion::SuggestedCommand;
+use kctl_state::state::changes::Change;
+use kctl_state::state::changes::effects::{Effect, Part, has_ended_harm, history_of};
+use kctl_state::state::configs::ConfigRevision;
+use kctl_state::state::history::find_undo_target;
+use kctl_state::state::target::Target;
 
 use super::fix::Fix;
 use super::incident::Incident;

@@ -7,9 +7,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use kctl_shared::proto::v1;
-use kctl_shared::routes::{RouteCounts, RouteKey, RouteLabel, WatchedRoutes};
-use kctl_shared::statistics::{Share, Significance};
+use kctl_protocol::proto::v1;
+use kctl_protocol::routes::{RouteCounts, RouteKey, RouteLabel, WatchedRoutes};
+use kctl_protocol::statistics::{Share, Significance};
 
 use super::Sample;
 

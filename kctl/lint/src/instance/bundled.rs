@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 
 use kctl_package::lua::Scan;
 use kctl_package::{LoadedPackage, Package, module_name};
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
 
 use super::{SINGLETONS, ensure_no_singleton, find_module, rebuild, unsupported};
 

@@ -20,8 +20,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_package::lua::Kind;
 use kctl_package::{LoadedPackage, Package};
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
 
 use super::chunk::{Chunk, Place};
 use super::expression::{Piece, split_known_prefix};

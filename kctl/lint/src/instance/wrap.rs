@@ -15,7 +15,7 @@
 //! Do not change the texts below. They are part of the digests of releases, and kctl recognises
 //! the wrappers of installed instances by them.
 
-use kctl_shared::name::PluginName;
+use kctl_protocol::name::PluginName;
 
 use super::Changes;
 

@@ -2,7 +2,7 @@
 //! assignments.
 
 use kctl_package::{Key, RockspecGlobals, Value};
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 use mlua::{Lua, StdLib, Table, Value as LuaValue};
 
 use super::vm;

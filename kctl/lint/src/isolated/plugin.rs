@@ -2,7 +2,7 @@
 //!
 //! `lua/judge.lua` checks the plugin's and Kong's modules strictly (`KnownKong` lists Kong's), and
 //! replaces all other modules with stubs. The simulation shares Lua code with the *stand-in*,
-//! kctl's imitation of Kong for tests. So a change of `kctl_sandbox::kong::prelude` can change lint
+//! kctl's imitation of Kong for tests. So a change of `kctl_stand_in::kong::prelude` can change lint
 //! results.
 //!
 //! The Lua scripts get one table, `host`, through which they read the job and send their results.
@@ -16,8 +16,8 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use kctl_shared::codes::Code;
-use kctl_shared::text::abbreviate;
+use kctl_protocol::codes::Code;
+use kctl_protocol::text::abbreviate;
 use mlua::{Function, Lua, StdLib, Table, Value as LuaValue};
 
 use self::host::{create_host, create_sender, load_builtin};

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use kctl_package::lua::{Require, Scan};
 use kctl_package::{KnownKong, module_name};
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 use super::{Sources, plugin_of};
 use crate::job::RawFinding;

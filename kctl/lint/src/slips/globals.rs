@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kctl_package::lua::{Access, Kind, Node, NodeId, Program};
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 use super::Facts;
 use super::flow::{Flow, Value};

@@ -4,7 +4,7 @@
 //! and in `function Handler:access(self, conf)` it is nil.
 
 use kctl_package::lua::{Access, Kind, NodeId, Program};
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 use super::Facts;
 use super::flow::{CONFIG, ELEMENT, Flow, Value};

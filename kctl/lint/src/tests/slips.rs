@@ -1,6 +1,6 @@
 //! Misspelt names and undefined globals.
 
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 use super::*;
 

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use kctl_package::{LoadedPackage, rock};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use kctl_rocks::{Provider, Requirement, RockVersion, Root};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
 
 use crate::rocks;
 use crate::{FetchedSources, Source};

@@ -5,11 +5,11 @@
 //! plugins, and the `provided` rocks are those that need not be packed, such as Kong's own.
 
 use kctl_package::RockContents;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use kctl_rocks::{
     Knowledge, Need, NoSolution, Provided, Requirement, RockVersion, Root, Solution, Step, solve,
 };
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
 
 use super::without_namespace;
 use crate::FetchedSources;

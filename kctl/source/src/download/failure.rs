@@ -1,7 +1,7 @@
 //! Classifies why a rocks server gave no file. The kind decides whether kctl may try the next
 //! server.
 
-use kctl_shared::fault::Fault;
+use kctl_protocol::fault::Fault;
 
 /// Why a server gave no file.
 #[derive(Clone, Debug)]

@@ -1,7 +1,7 @@
 //! Chooses the proxies for a download from the environment, by curl's rules.
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use reqwest::{NoProxy, Proxy, Url};
 
 const SCHEMES: [&str; 6] = ["http", "https", "socks4", "socks4a", "socks5", "socks5h"];

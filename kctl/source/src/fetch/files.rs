@@ -13,10 +13,10 @@ use std::path::{Path, PathBuf};
 
 use kctl_package::limits::MAX_ARTIFACT;
 use kctl_package::{LoadOptions, RockspecInfo, sources_of};
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
 use kctl_rocks::{LockedDownload, Requirement, RockFile, bundle};
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
 use reqwest::Url;
 
 use super::locks::{ensure_download_matches_lock, parse_lock};

@@ -5,10 +5,10 @@
 
 use std::path::Path;
 
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
 use kctl_rocks::Lock;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
 
 use super::FetchedSources;
 use crate::rocks::{self, LockFile, Server};

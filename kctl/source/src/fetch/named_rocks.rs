@@ -8,10 +8,10 @@
 
 use std::path::Path;
 
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
 use kctl_rocks::{Requirement, RockVersion};
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
 
 use super::{FetchError, FetchedSources, NamedLibrary, RockRole};
 use crate::rocks::{PUBLIC_SERVER, WantedBy};

@@ -14,10 +14,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use kctl_package::{Evaluator, RockContents, RockspecInfo, is_rockspec};
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
 use kctl_rocks::{LockedRock, Requirement, RockFile, RockVersion};
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
 use tempfile::TempDir;
 
 use self::locked::{ensure_source_matches_lock, find_locked_digest, find_locked_version};

@@ -4,7 +4,7 @@
 //! skips only what looks like a dead mirror: a server without credentials that is down, or that
 //! lacks a file which it lists. It never falls back to luarocks.org.
 
-use kctl_shared::fault::Fault;
+use kctl_protocol::fault::Fault;
 
 use super::server::Server;
 use crate::download::{Downloader, Failure, FailureKind};

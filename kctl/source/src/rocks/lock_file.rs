@@ -1,9 +1,9 @@
 //! A lock that a command has read, from `--lock` or from a bundle, and the errors for downloads
 //! that do not match it.
 
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use kctl_rocks::{Lock, LockedRock, Requirement};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
 
 #[derive(Debug)]
 pub struct LockFile {

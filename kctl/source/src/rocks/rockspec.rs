@@ -7,10 +7,10 @@ use std::path::PathBuf;
 
 use kctl_package::limits::MAX_INNER;
 use kctl_package::{RockSource, check_archive, rock};
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
 use kctl_rocks::LockedSource;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
 use reqwest::Url;
 
 use super::git::Repository;

@@ -9,9 +9,9 @@
 
 use std::path::{Path, PathBuf};
 
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use kctl_rocks::{MAX_MANIFEST, Manifest};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
 use reqwest::header::HeaderMap;
 use reqwest::{StatusCode, Url};
 

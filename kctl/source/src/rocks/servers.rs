@@ -15,10 +15,10 @@ mod route;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::RockOrigin;
 use kctl_rocks::{Requirement, RockFile, full_name};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::RockOrigin;
 
 use super::index::Index;
 use super::server::Server;

@@ -1,11 +1,11 @@
 //! `kctl auth token create | list | revoke`, and the creation of join tokens for machines.
 
-use kctl_shared::certificate::JoinRole;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{
+use kctl_protocol::certificate::JoinRole;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::{
     CreateTokenRequest, ListTokensRequest, NewToken, RevokeTokenRequest, TokenView,
 };
-use kctl_shared::time::millis;
+use kctl_protocol::time::millis;
 
 use crate::cli::{JoinTokenArgs, TokenCommand};
 use crate::client::{AuthApi, Client};
@@ -73,7 +73,7 @@ fn table(tokens: &[TokenView]) -> Table {
     let row = |token: &TokenView| {
         let used = match token.uses {
             NOT_FOR_JOINING => "-".into(),
-            kctl_shared::certificate::UNLIMITED_USES => token.used.to_string(),
+            kctl_protocol::certificate::UNLIMITED_USES => token.used.to_string(),
             uses => format!("{} of {uses}", token.used),
         };
         let group = if token.group.is_empty() {

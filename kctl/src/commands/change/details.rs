@@ -1,9 +1,9 @@
 //! Shows one change: its steps with their files and values, what is missing, and the way back.
 
-use kctl_shared::proto::v1::AttentionView;
-use kctl_shared::proto::v1::{ChangeDetails, ChangeStepView, ChangeView, ConfigChange};
-use kctl_shared::report::change::mark_step;
-use kctl_shared::report::plan::describe_config;
+use kctl_protocol::proto::v1::AttentionView;
+use kctl_protocol::proto::v1::{ChangeDetails, ChangeStepView, ChangeView, ConfigChange};
+use kctl_protocol::report::change::mark_step;
+use kctl_protocol::report::plan::describe_config;
 use serde::Serialize;
 
 use super::releases::ReleaseDifferences;

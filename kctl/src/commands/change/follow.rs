@@ -7,8 +7,8 @@ pub mod interrupt;
 pub mod outcome;
 pub mod steps;
 
-use kctl_shared::proto::v1::{ChangeView, OperationAccepted, OperationView};
-use kctl_shared::report::change::Achievement;
+use kctl_protocol::proto::v1::{ChangeView, OperationAccepted, OperationView};
+use kctl_protocol::report::change::Achievement;
 
 use crate::cli::FlowArgs;
 use crate::command_context::CommandContext;

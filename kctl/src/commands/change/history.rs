@@ -1,11 +1,11 @@
 //! `kctl history`: lists the changes of a group, or shows one of them.
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::AttentionView;
-use kctl_shared::proto::v1::{ChangeView, GetChangeRequest, ListChangesRequest};
-use kctl_shared::report::change::summarize;
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::AttentionView;
+use kctl_protocol::proto::v1::{ChangeView, GetChangeRequest, ListChangesRequest};
+use kctl_protocol::report::change::summarize;
+use kctl_protocol::suggestion::SuggestedCommand;
 
 use super::masking::{mask_change, mask_details};
 use super::text::{build_rows, describe_outcome};

@@ -1,7 +1,7 @@
 //! Masks the values of the reader's `DECK_` variables in changes. The leader has masked the secret
 //! fields, and the fields that had values from a writer's variables.
 
-use kctl_shared::proto::v1::{ChangeDetails, ChangeView};
+use kctl_protocol::proto::v1::{ChangeDetails, ChangeView};
 
 use crate::commands::config::environment::EnvValues;
 

@@ -1,8 +1,8 @@
 //! The plan of an undo, for people and as JSON.
 
-use kctl_shared::proto::v1::{ChangeDetails, ChangeStepDetails, ChangeView, OperationView};
-use kctl_shared::report::plan::{describe_step, title_undo};
-use kctl_shared::report::{Line, Mark, Report};
+use kctl_protocol::proto::v1::{ChangeDetails, ChangeStepDetails, ChangeView, OperationView};
+use kctl_protocol::report::plan::{describe_step, title_undo};
+use kctl_protocol::report::{Line, Mark, Report};
 use serde_json::{Value, json};
 
 use super::masking::mask_details;

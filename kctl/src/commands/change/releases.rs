@@ -3,8 +3,8 @@
 
 use kctl_package::Package;
 use kctl_package::diff::{self, Change, FileChange};
-use kctl_shared::codes::Code;
-use kctl_shared::proto::v1::ReleaseChangeView;
+use kctl_protocol::codes::Code;
+use kctl_protocol::proto::v1::ReleaseChangeView;
 use serde::Serialize;
 
 use crate::client::Client;

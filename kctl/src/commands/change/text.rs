@@ -1,8 +1,8 @@
 //! Words the parts of a change that several commands show.
 
-use kctl_shared::proto::v1::AttentionView;
-use kctl_shared::proto::v1::ChangeView;
-use kctl_shared::report::change::name_outcome;
+use kctl_protocol::proto::v1::AttentionView;
+use kctl_protocol::proto::v1::ChangeView;
+use kctl_protocol::report::change::name_outcome;
 
 use crate::output::{Table, format_time, replace_controls};
 

@@ -3,10 +3,10 @@
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
-use kctl_shared::codes::Code;
-use kctl_shared::level::Level;
-use kctl_shared::proto::v1::{ChangeDetails, UndoChangeRequest};
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_protocol::codes::Code;
+use kctl_protocol::level::Level;
+use kctl_protocol::proto::v1::{ChangeDetails, UndoChangeRequest};
+use kctl_protocol::suggestion::SuggestedCommand;
 
 use super::explain_old_members;
 use super::follow::{Followed, ensure_succeeded, follow};

@@ -7,10 +7,10 @@ use std::path::Path;
 
 use kctl_control_plane::config::Config;
 use kctl_net::file;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::plural;
-use kctl_shared::proto::v1::BackupRequest;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::plural;
+use kctl_protocol::proto::v1::BackupRequest;
 use kctl_storage::backup::restore::{self, RestoreOptions};
 use kctl_storage::backup::{Manifest, read};
 use serde::Serialize;

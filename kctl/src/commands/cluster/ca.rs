@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use kctl_net::tls::Authority;
-use kctl_shared::level::Level;
-use kctl_shared::proto::v1::RotateAuthorityRequest;
+use kctl_protocol::level::Level;
+use kctl_protocol::proto::v1::RotateAuthorityRequest;
 
 use crate::cli::{CaCommand, RotateArgs};
 use crate::client::AuthApi;

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use kctl_shared::proto::v1::EncryptRequest;
-use kctl_shared::runtime::{Poller, TimedOut};
+use kctl_protocol::proto::v1::EncryptRequest;
+use kctl_protocol::runtime::{Poller, TimedOut};
 use serde_json::json;
 
 use crate::client::AuthApi;

@@ -21,11 +21,11 @@ use kctl_control_plane::config::Config;
 use kctl_net::endpoint::host_of;
 use kctl_net::network::Tcp;
 use kctl_net::tls::{self, Material};
-use kctl_shared::certificate::Subject;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::member_state::MemberRole;
-use kctl_shared::proto::v1::{ClusterView, IdentifyRequest, MemberView};
+use kctl_protocol::certificate::Subject;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::member_state::MemberRole;
+use kctl_protocol::proto::v1::{ClusterView, IdentifyRequest, MemberView};
 use serde::Serialize;
 
 use crate::cli::MemberInitArgs;

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use kctl_shared::member_state::MemberRole;
-use kctl_shared::plural;
-use kctl_shared::proto::v1::{
+use kctl_protocol::member_state::MemberRole;
+use kctl_protocol::plural;
+use kctl_protocol::proto::v1::{
     JoinRequest, MemberChange, MemberView, RemoveMemberRequest, TransferLeaderRequest,
 };
-use kctl_shared::runtime::{Poller, TimedOut};
+use kctl_protocol::runtime::{Poller, TimedOut};
 
 use super::status;
 use crate::cli::MemberArgs;

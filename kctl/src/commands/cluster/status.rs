@@ -1,6 +1,6 @@
 //! `kctl cluster status`: shows the members of the control plane.
 
-use kctl_shared::proto::v1::ClusterView;
+use kctl_protocol::proto::v1::ClusterView;
 
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
@@ -15,7 +15,7 @@ pub(crate) async fn run(ctx: &CommandContext) -> Outcome {
 }
 
 pub fn member_table(view: &ClusterView) -> Table {
-    let row = |member: &kctl_shared::proto::v1::MemberView| {
+    let row = |member: &kctl_protocol::proto::v1::MemberView| {
         let artifacts = match member.artifacts_missing {
             None => "-".into(),
             Some(0) => "all".into(),

@@ -8,8 +8,8 @@ use std::path::Path;
 
 use kctl_conf_editor::kong_conf::{KongConf, intended_names, names_without_custom_plugins};
 use kctl_conf_editor::node_conf::NodeConf;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 
 use super::conf_error;
 use crate::cli::ConfFileArgs;

@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use kctl_conf_editor::dialect::{Dialect, KongVersion};
 use kctl_conf_editor::kong_conf::intended_names;
 use kctl_conf_editor::node_conf::NodeConf;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::{BUNDLED, PluginName, is_bundled_in};
-use kctl_shared::spelling::did_you_mean;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::{BUNDLED, PluginName, is_bundled_in};
+use kctl_protocol::spelling::did_you_mean;
 
 use super::format_file_options;
 use crate::cli::{ConfEditArgs, ConfFileArgs};

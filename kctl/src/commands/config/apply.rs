@@ -17,10 +17,10 @@ mod with_install;
 use std::collections::BTreeMap;
 
 use kctl_kong_config::review::covers;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::RolloutPolicy;
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::RolloutPolicy;
+use kctl_protocol::suggestion::SuggestedCommand;
 
 use super::change::{confirm, ensure_can_ask};
 use super::files::Files;

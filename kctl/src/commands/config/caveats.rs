@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use kctl_conf_editor::dialect::KongVersion;
 use kctl_kong_config::ordering;
-use kctl_shared::attention::join_names;
-use kctl_shared::proto::v1::{ConfigView, PluginConfig};
+use kctl_protocol::attention::join_names;
+use kctl_protocol::proto::v1::{ConfigView, PluginConfig};
 
 use crate::command_context::CommandContext;
 use crate::commands::plugin::change::group_name;

@@ -1,10 +1,10 @@
 //! The steps that every change of plugin configurations takes: compare, rehearse, confirm, apply,
 //! follow.
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::proto::v1::{
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::proto::v1::{
     ApplyConfigsRequest, ConfigComparison, ConfigsAccepted, ConfigsRequest,
 };
 

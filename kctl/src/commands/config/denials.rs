@@ -1,9 +1,9 @@
 //! Shows that a change denies requests which used to succeed, and accepts that with
 //! `kctl config accept`.
 
-use kctl_shared::codes::Code;
-use kctl_shared::proto::v1::{AcceptConfigsRequest, DenialsView};
-use kctl_shared::report::{Line, Mark, Report};
+use kctl_protocol::codes::Code;
+use kctl_protocol::proto::v1::{AcceptConfigsRequest, DenialsView};
+use kctl_protocol::report::{Line, Mark, Report};
 
 use crate::cli::ConfigAcceptArgs;
 use crate::client::ConfigApi;

@@ -1,7 +1,7 @@
 //! `kctl diff`: shows what `kctl apply` would change, and can save that as a plan.
 
-use kctl_core::state::batch::MAX_BATCH;
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
+use kctl_state::state::batch::MAX_BATCH;
 
 use super::files::Files;
 use super::plan::releases::Timing;

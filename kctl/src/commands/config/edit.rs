@@ -4,16 +4,16 @@
 
 use kctl_kong_config::message::{parse_entry, parse_patch, to_message};
 use kctl_kong_config::patch::{NotARecord, parse_value};
-use kctl_shared::attention::join_names;
-use kctl_shared::codes::Code;
-use kctl_shared::configs::ConfigState;
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::proto::v1::{
+use kctl_protocol::attention::join_names;
+use kctl_protocol::codes::Code;
+use kctl_protocol::configs::ConfigState;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::proto::v1::{
     ApplyConfigsRequest, Assignment, ConfigPatch, ConfigScope, ConfigView, ConfigsRequest,
     ListConfigsRequest, PluginConfig,
 };
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_protocol::suggestion::SuggestedCommand;
 
 use super::change::confirm_and_apply;
 use super::show::{

@@ -7,7 +7,7 @@
 use kctl_kong_config::declarative;
 use kctl_kong_config::secret::{Finder, MASK, mask, mask_field_by_signs, mask_ranges};
 use kctl_kong_config::variables::{MIN_DISTINCTIVE_LENGTH, occurs_in};
-use kctl_shared::proto::v1::{ConfigChange, ConfigComparison, ConfigsRequest, RehearsalView};
+use kctl_protocol::proto::v1::{ConfigChange, ConfigComparison, ConfigsRequest, RehearsalView};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -186,7 +186,7 @@ fn escape_for_json(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use kctl_shared::proto::v1::PluginConfig;
+    use kctl_protocol::proto::v1::PluginConfig;
     use serde_json::json;
 
     use super::*;

@@ -10,8 +10,8 @@ use kctl_kong_config::deck::{
 };
 use kctl_kong_config::message::to_message;
 use kctl_kong_config::scope::DeclaredObject;
-use kctl_shared::codes::Code;
-use kctl_shared::proto::v1::ConfigsRequest;
+use kctl_protocol::codes::Code;
+use kctl_protocol::proto::v1::ConfigsRequest;
 
 use super::environment::EnvValues;
 use super::problem::{ProblemOutput, UNCHANGED};

@@ -10,11 +10,11 @@ pub(super) mod result;
 
 use std::time::Duration;
 
-use kctl_shared::attention::join_names;
-use kctl_shared::proto::v1::{ConfigHistoryRequest, ConfigRevisionView, ErrorView};
-use kctl_shared::report::change::Achievement;
-use kctl_shared::report::{Line, Mark, Report};
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_protocol::attention::join_names;
+use kctl_protocol::proto::v1::{ConfigHistoryRequest, ConfigRevisionView, ErrorView};
+use kctl_protocol::report::change::Achievement;
+use kctl_protocol::report::{Line, Mark, Report};
+use kctl_protocol::suggestion::SuggestedCommand;
 use tokio::time::Instant;
 
 use super::denials;

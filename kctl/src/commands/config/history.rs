@@ -1,7 +1,7 @@
 //! `kctl config history`: lists the revisions of a group's plugin configurations.
 
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{ConfigHistoryRequest, ConfigHistoryResponse, ConfigRevisionView};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::{ConfigHistoryRequest, ConfigHistoryResponse, ConfigRevisionView};
 
 use super::environment::EnvValues;
 use crate::client::ConfigApi;

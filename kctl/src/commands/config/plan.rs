@@ -16,9 +16,9 @@ mod values;
 use std::collections::BTreeSet;
 
 use kctl_kong_config::prune::list_deleted_ids;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{ConfigChange, ConfigComparison, ForecastRequest, InheritedConfig};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::{ConfigChange, ConfigComparison, ForecastRequest, InheritedConfig};
 
 use super::change::compare;
 use super::files::Files;

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use kctl_package::diff::Change;
-use kctl_shared::version;
+use kctl_protocol::version;
 use serde::Serialize;
 
 use crate::commands::plugin::diff::FieldChange;

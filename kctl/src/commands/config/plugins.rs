@@ -19,9 +19,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::deck::PluginRequirement;
 use kctl_package::Package;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::PluginView;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::PluginView;
 use kctl_source::find_installed;
 
 use super::files::Files;

@@ -1,8 +1,8 @@
 //! The problems that stop a change of plugin configurations, as the output shows them.
 
 use kctl_kong_config::deck::{DeckProblem, FilePosition};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use serde::Serialize;
 
 pub(super) const NEW_PLAN: &str = "make a new plan: kctl diff -f FILE --plan-out PLAN";

@@ -3,13 +3,13 @@
 //! One node sends the same requests through today's gateway and the changed one, in temporary
 //! Kongs. A rehearsal that cannot run never fails a command: its report gives the reason.
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::proto::v1::{
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::proto::v1::{
     ComingRelease, ConfigComparison, ForecastRequest, RehearsalView, RehearseConfigsRequest,
 };
-use kctl_shared::rehearsal::RehearsalReport;
+use kctl_protocol::rehearsal::RehearsalReport;
 
 use crate::cli::{AcceptArg, value_name};
 use crate::client::ConfigApi;

@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 use kctl_kong_config::deck::FilePosition;
 use kctl_kong_config::message::parse_entry;
 use kctl_kong_config::secret::mask_by_signs;
-use kctl_shared::codes::Code;
-use kctl_shared::proto::v1::{
+use kctl_protocol::codes::Code;
+use kctl_protocol::proto::v1::{
     ConfigChange, ConfigComparison, ConfigProblem, ConfigRevisionView, RehearsalView,
 };
 use serde::Serialize;

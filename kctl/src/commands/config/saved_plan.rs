@@ -9,9 +9,9 @@ use std::path::Path;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use kctl_package::Package;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{ConfigChange, ConfigsRequest, RockOrigin};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::{ConfigChange, ConfigsRequest, RockOrigin};
 use serde::{Deserialize, Serialize};
 
 use super::environment::EnvValues;

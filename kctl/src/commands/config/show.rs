@@ -7,14 +7,14 @@ use std::collections::BTreeSet;
 
 use kctl_kong_config::deck;
 use kctl_kong_config::message::parse_entry;
-use kctl_shared::codes::Code;
-use kctl_shared::configs::ConfigState;
-use kctl_shared::fault::Fault;
-use kctl_shared::plural;
-use kctl_shared::proto::v1::{
+use kctl_protocol::codes::Code;
+use kctl_protocol::configs::ConfigState;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::plural;
+use kctl_protocol::proto::v1::{
     ConfigScope, ConfigView, ConfigsRequest, ListConfigsRequest, PluginConfig,
 };
-use kctl_shared::spelling::did_you_mean;
+use kctl_protocol::spelling::did_you_mean;
 use serde_json::Value;
 
 use super::caveats::{warn_of_ordering, warn_of_unknown_fields};

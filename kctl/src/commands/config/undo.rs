@@ -1,7 +1,7 @@
 //! `kctl config undo`: restores an earlier revision of a group's plugin configurations.
 
-use kctl_shared::level::Level;
-use kctl_shared::proto::v1::UndoConfigsRequest;
+use kctl_protocol::level::Level;
+use kctl_protocol::proto::v1::UndoConfigsRequest;
 
 use super::follow::{NO_NEW_REVISION, wait_and_print};
 use super::report::DiffOutput;

@@ -10,10 +10,10 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode
 use axum::response::Response;
 use hyper_util::rt::TokioIo;
 use kctl_net::connection::Io;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::member_state::MemberState;
-use kctl_shared::proto::v1::MemberView;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::member_state::MemberState;
+use kctl_protocol::proto::v1::MemberView;
 use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
 

@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 
 use axum::http::HeaderMap;
 use kctl_net::cookies;
-use kctl_shared::digest::Digest;
+use kctl_protocol::digest::Digest;
 
 use super::peer::Peer;
 

@@ -7,7 +7,7 @@ mod gateway;
 mod sample;
 mod transcript;
 
-use kctl_sandbox::dev::{Plan, health};
+use kctl_stand_in::dev::{Plan, health};
 
 use super::{START_TIMEOUT, print_hints, print_size};
 use crate::fail::{CliError, Outcome};

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 
 use kctl_doctor::bug_report::BugReport;
 use kctl_doctor::{Finding, Note};
-use kctl_shared::attention::{self, AttentionItem};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::plural;
-use kctl_shared::proto::v1::{NodeView, StatusView};
+use kctl_protocol::attention::{self, AttentionItem};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::plural;
+use kctl_protocol::proto::v1::{NodeView, StatusView};
 use serde::Serialize;
 
 use super::{fail_on_findings, overall_status, read_kernel_release, show};

@@ -13,7 +13,7 @@ use kctl_doctor::gather::{KongLocation, gather, try_abilities};
 use kctl_doctor::repair::repair;
 use kctl_doctor::{Facts, Finding, Note, Repair, diagnose, list_notes, list_passed_checks};
 use kctl_kong::admin_api::Credentials;
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 use serde::Serialize;
 
 use super::{confirm_repairs, fail_on_findings, overall_status, read_kernel_release, show};

@@ -1,7 +1,7 @@
 //! Formats the findings of `kctl doctor` as text: each with its code, its details and its fix.
 
 use kctl_doctor::{Finding, Note, Repair, Severity};
-use kctl_shared::attention::join_names;
+use kctl_protocol::attention::join_names;
 
 use crate::output::prefix_lines;
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use kctl_doctor::{Facts, Finding};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::plural;
-use kctl_shared::proto::v1::StatusView;
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::plural;
+use kctl_protocol::proto::v1::StatusView;
+use kctl_protocol::suggestion::SuggestedCommand;
 
 use super::release::schema_text;
 use super::settings;

@@ -4,9 +4,9 @@ use std::pin::Pin;
 
 use kctl_konnect::order::{SchemaState, Step};
 use kctl_package::Package;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::PluginView;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::PluginView;
 
 use super::plan::{Goal, KonnectPlan, PluginSteps, describe_misfits};
 use super::release::{find_misfits, schema_text};

@@ -1,7 +1,7 @@
 //! Turns installs, removals and `apply` into goals for Konnect.
 
-use kctl_shared::operation::OperationKind;
-use kctl_shared::proto::v1::{OperationAccepted, OperationView, RemoveRequest};
+use kctl_protocol::operation::OperationKind;
+use kctl_protocol::proto::v1::{OperationAccepted, OperationView, RemoveRequest};
 
 use super::execute::Work;
 use super::plan::{Checks, Goal, Goals, KonnectPlan};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use kctl_konnect::order::{self, FieldChange, Fit, SchemaState, Step};
 use kctl_package::Package;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use serde_json::json;
 
 use super::release::{Misfit, compare_fields, find_misfits, schema_text};

@@ -3,8 +3,8 @@
 use std::sync::OnceLock;
 
 use kctl_konnect::{Address, ControlPlane, Transport};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 
 use crate::cli::ProgressStyle;
 use crate::commands::plugin::change::group_name;

@@ -5,15 +5,15 @@
 
 use std::collections::BTreeMap;
 
-use kctl_shared::change::{ChangeKind, ChangeOutcome, ChangeStepKind};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::operation::OperationKind;
-use kctl_shared::proto::v1::{
+use kctl_protocol::change::{ChangeKind, ChangeOutcome, ChangeStepKind};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::operation::OperationKind;
+use kctl_protocol::proto::v1::{
     ChangeDetails, ChangeView, ListChangesRequest, OperationAccepted, UndoChangeRequest,
 };
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_protocol::suggestion::SuggestedCommand;
 
 use super::execute::Work;
 use super::hooks::list_installed;

@@ -1,7 +1,7 @@
 //! Generates `docs/reference/errors.md`: every stable code, with the texts of `kctl explain`.
 
-use kctl_shared::codes::{self, Entry};
-use kctl_shared::plural;
+use kctl_protocol::codes::{self, Entry};
+use kctl_protocol::plural;
 
 use super::{anchor, escape_cell};
 

@@ -1,10 +1,10 @@
 //! `kctl node adopt`: takes over plugins that were installed by hand, without changing them.
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
-use kctl_shared::plural;
-use kctl_shared::proto::v1::{
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::plural;
+use kctl_protocol::proto::v1::{
     CollectRequest, CollectResponse, InstallRequest, NodeView, OperationAccepted, Target,
 };
 

@@ -1,9 +1,9 @@
 //! `kctl node approve`: accepts nodes that the cluster rejects, for example after it was restored
 //! from a backup.
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::ApproveRequest;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::ApproveRequest;
 
 use crate::cli::ApproveArgs;
 use crate::client::NodeApi;

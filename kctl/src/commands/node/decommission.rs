@@ -3,12 +3,12 @@
 //! By default, the agent first removes kctl's plugins, and the command waits for that.
 //! `--keep-plugins` leaves them, `--attest` forgets the node at once, and `--cancel` keeps it.
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::node_state::NodeState;
-use kctl_shared::proto::v1::{DecommissionRequest, NodeView};
-use kctl_shared::runtime::{Poller, TimedOut};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::node_state::NodeState;
+use kctl_protocol::proto::v1::{DecommissionRequest, NodeView};
+use kctl_protocol::runtime::{Poller, TimedOut};
 
 use super::{POLL_INTERVAL, print_result};
 use crate::cli::DecommissionArgs;

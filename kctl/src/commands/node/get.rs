@@ -1,7 +1,7 @@
 //! `kctl node get`: shows one node with its plugins and conditions.
 
-use kctl_shared::proto::v1::{FoundPluginView, NodeView};
-use kctl_shared::reach::state_on;
+use kctl_protocol::proto::v1::{FoundPluginView, NodeView};
+use kctl_protocol::reach::state_on;
 
 use super::list::node_table;
 use crate::command_context::CommandContext;

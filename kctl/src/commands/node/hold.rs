@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::node_state::HoldChange;
-use kctl_shared::proto::v1::{HoldNodesRequest, NodesResponse};
-use kctl_shared::runtime::{Poller, TimedOut};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::node_state::HoldChange;
+use kctl_protocol::proto::v1::{HoldNodesRequest, NodesResponse};
+use kctl_protocol::runtime::{Poller, TimedOut};
 
 use super::{POLL_INTERVAL, print_result};
 use crate::cli::NodesArgs;

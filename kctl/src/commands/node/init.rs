@@ -19,9 +19,9 @@ use kctl_net::tls::Material;
 use kctl_node_agent::certificates::Certificates;
 use kctl_node_agent::config::Config;
 use kctl_node_agent::ledger::Ledger;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::{GroupName, NodeId};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::{GroupName, NodeId};
 use serde::Serialize;
 
 use crate::cli::NodeInitArgs;

@@ -1,8 +1,8 @@
 //! `kctl node list`: shows every node with its Kong and its plugins.
 
-use kctl_shared::attention::would_restart;
-use kctl_shared::proto::v1::NodeView;
-use kctl_shared::reach::state_on;
+use kctl_protocol::attention::would_restart;
+use kctl_protocol::proto::v1::NodeView;
+use kctl_protocol::reach::state_on;
 
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;

@@ -1,6 +1,6 @@
 //! `kctl node reconcile`: asks agents to retry what failed on their nodes.
 
-use kctl_shared::proto::v1::ReconcileRequest;
+use kctl_protocol::proto::v1::ReconcileRequest;
 
 use super::print_result;
 use crate::cli::NodesArgs;

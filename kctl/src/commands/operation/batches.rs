@@ -1,8 +1,8 @@
 //! Finds and prints the operations that an id stands for: one operation, or all of a
 //! batch. A batch is the set of operations of one command with several plugins.
 
-use kctl_shared::codes::Code;
-use kctl_shared::proto::v1::{ListOperationsRequest, OperationView};
+use kctl_protocol::codes::Code;
+use kctl_protocol::proto::v1::{ListOperationsRequest, OperationView};
 use serde_json::json;
 
 use super::{describe, fetch_operation, fetch_operations};

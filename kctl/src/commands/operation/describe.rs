@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use kctl_shared::attention::join_names;
-use kctl_shared::evidence::{describe_migrations_left, describe_rollback};
-use kctl_shared::operation::NodeResult;
-use kctl_shared::proto::v1::{OperationView, StepView, WaitingOn};
-use kctl_shared::rehearsal_text;
-use kctl_shared::report::{Detail, Mark};
+use kctl_protocol::attention::join_names;
+use kctl_protocol::evidence::{describe_migrations_left, describe_rollback};
+use kctl_protocol::operation::NodeResult;
+use kctl_protocol::proto::v1::{OperationView, StepView, WaitingOn};
+use kctl_protocol::rehearsal_text;
+use kctl_protocol::report::{Detail, Mark};
 
 use crate::output::{
     Printer, build_table, count_states, format_time, prefix_lines, render_table, sort_naturally,

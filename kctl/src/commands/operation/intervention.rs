@@ -2,9 +2,9 @@
 //! leader, then follows the operation or prints the next command. The id may also name a batch, the
 //! operations that one command started together.
 
-use kctl_shared::evidence::describe_rollback;
-use kctl_shared::operation::{NodeResult, Phase, StepKind};
-use kctl_shared::proto::v1::{ExcuseRequest, OperationView, RetryRequest, StepInRequest};
+use kctl_protocol::evidence::describe_rollback;
+use kctl_protocol::operation::{NodeResult, Phase, StepKind};
+use kctl_protocol::proto::v1::{ExcuseRequest, OperationView, RetryRequest, StepInRequest};
 
 use super::{batches, describe};
 use crate::cli::{FollowArgs, InterventionArgs};

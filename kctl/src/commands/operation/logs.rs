@@ -1,6 +1,6 @@
 //! `kctl operation logs`: lists the events of an operation in chronological order.
 
-use kctl_shared::operation_log::{self, Line};
+use kctl_protocol::operation_log::{self, Line};
 
 use super::batches;
 use crate::command_context::CommandContext;

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{ListOperationsRequest, OperationView};
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::{ListOperationsRequest, OperationView};
+use kctl_protocol::suggestion::SuggestedCommand;
 
 use super::fetch_operations;
 use crate::cli::OperationName;

@@ -3,9 +3,9 @@
 //! A command that names several plugins starts one operation for each. These operations form a
 //! batch: they start together and are shown together.
 
-use kctl_shared::attention::join_names;
-use kctl_shared::preview;
-use kctl_shared::proto::v1::{BatchAccepted, OperationAccepted};
+use kctl_protocol::attention::join_names;
+use kctl_protocol::preview;
+use kctl_protocol::proto::v1::{BatchAccepted, OperationAccepted};
 use serde_json::{Value, json};
 
 use super::{change, summary};

@@ -4,10 +4,10 @@
 use std::path::{Path, PathBuf};
 
 use kctl_package::LoadOptions;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
 use kctl_rocks::{LockedRock, bundle};
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
 use kctl_source::{FetchedSources, Reference, Request, Source};
 use serde::Serialize;
 

@@ -1,8 +1,8 @@
 //! Names the right command for a plugin that comes with Kong, which kctl only configures.
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
 
 use crate::cli::PluginCommand;
 

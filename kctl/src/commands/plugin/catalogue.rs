@@ -3,10 +3,10 @@
 //! The catalogue is the control plane's list of all uploaded releases, installed or not.
 
 use kctl_package::{Package, check_version, without_revision};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::proto::v1::{PluginView, ReleaseView, ReleasesRequest};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::proto::v1::{PluginView, ReleaseView, ReleasesRequest};
 
 use crate::cli::ClusterReleaseArgs;
 use crate::client::PluginApi;

@@ -3,16 +3,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::attention::join_names;
-use kctl_shared::codes::Code;
-use kctl_shared::evidence;
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::operation::{Phase, StepKind};
-use kctl_shared::proto::v1::{
+use kctl_protocol::attention::join_names;
+use kctl_protocol::codes::Code;
+use kctl_protocol::evidence;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::operation::{Phase, StepKind};
+use kctl_protocol::proto::v1::{
     InstallRequest, OperationAccepted, OperationView, Probe, RolloutPolicy, Target,
 };
-use kctl_shared::time::millis;
+use kctl_protocol::time::millis;
 
 use super::summary::{Wording, describe_operations, indent_note};
 use crate::cli::{AcceptArg, FlowArgs, RolloutArgs, TargetArgs, WatchLimitArgs, value_name};

@@ -6,8 +6,8 @@ use kctl_lint::instance::Changes;
 use kctl_lint::{Fields, inspect};
 use kctl_package::diff::{self, FileChange};
 use kctl_package::{LoadedPackage, Package};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use serde::Serialize;
 
 use super::change::group_name;

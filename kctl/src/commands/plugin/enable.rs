@@ -5,11 +5,11 @@
 
 use std::collections::BTreeSet;
 
-use kctl_shared::attention::join_names;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::operation::OperationKind;
-use kctl_shared::proto::v1::{InstallRequest, OperationView, PluginView, StepInRequest, Target};
+use kctl_protocol::attention::join_names;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::operation::OperationKind;
+use kctl_protocol::proto::v1::{InstallRequest, OperationView, PluginView, StepInRequest, Target};
 
 use super::change::{build_install_request, choose_request_id, finish, follow_rollback};
 use super::summary::Wording;

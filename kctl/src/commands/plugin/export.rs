@@ -17,10 +17,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use kctl_package::{KnownKong, LoadedPackage, Package, go};
-use kctl_shared::attention::join_names;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{NodeView, PluginView};
+use kctl_protocol::attention::join_names;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::{NodeView, PluginView};
 use kctl_source::{Destination, Options, PUBLIC_SERVER};
 
 use super::change::group_name;

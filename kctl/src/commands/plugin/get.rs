@@ -1,7 +1,7 @@
 //! `kctl plugin get`: shows one installed plugin with its origin, files and nginx settings.
 
-use kctl_shared::plural;
-use kctl_shared::proto::v1::{PluginView, RockOrigin};
+use kctl_protocol::plural;
+use kctl_protocol::proto::v1::{PluginView, RockOrigin};
 
 use super::list::{nodes_for_table, plugin_table};
 use crate::command_context::CommandContext;

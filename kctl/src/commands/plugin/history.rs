@@ -1,6 +1,6 @@
 //! `kctl plugin history`: lists the revisions of a plugin in a group.
 
-use kctl_shared::proto::v1::{HistoryRequest, RevisionView};
+use kctl_protocol::proto::v1::{HistoryRequest, RevisionView};
 
 use crate::cli::GroupPluginArgs;
 use crate::client::PluginApi;

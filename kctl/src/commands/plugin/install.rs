@@ -22,13 +22,13 @@ mod resolve;
 use bytes::Bytes;
 use kctl_package::Package;
 use kctl_package::upload::messages;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::FileEntry;
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::plural;
-use kctl_shared::proto::v1::upload_message::Part;
-use kctl_shared::proto::v1::{
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::FileEntry;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::plural;
+use kctl_protocol::proto::v1::upload_message::Part;
+use kctl_protocol::proto::v1::{
     BatchAccepted, DeclaredFiles, DeclaredMigration, DeclaredMigrations, FileView,
     InstallBatchRequest, InstallRequest, OperationAccepted, UploadMessage,
 };

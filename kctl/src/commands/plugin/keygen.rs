@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use kctl_shared::fault::Fault;
-use kctl_shared::signature;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::signature;
 use minisign::KeyPair;
 use serde::Serialize;
 

@@ -8,9 +8,9 @@ use kctl_lint::{KongTarget, LintReport, Policy};
 use kctl_package::{
     LoadOptions, LoadedPackage, OtherRelease, Package, find_clashes, parse_plugin_name,
 };
-use kctl_shared::codes::{Code, Topic};
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
+use kctl_protocol::codes::{Code, Topic};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
 use kctl_source::Source;
 
 use super::source::pack;

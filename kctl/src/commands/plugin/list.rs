@@ -1,8 +1,8 @@
 //! `kctl plugin list`: shows the installed plugins of all groups.
 
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{NodeView, PluginView};
-use kctl_shared::reach::Reach;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::{NodeView, PluginView};
+use kctl_protocol::reach::Reach;
 
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;

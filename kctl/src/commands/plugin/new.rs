@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 use kctl_lint::KongTarget;
 use kctl_package::{Package, rock};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
 use serde::Serialize;
 
 use crate::cli::NewArgs;

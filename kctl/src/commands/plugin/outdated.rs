@@ -5,11 +5,11 @@
 
 use std::cmp::Ordering;
 
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::plural;
+use kctl_protocol::proto::v1::{PluginView, RockOrigin};
 use kctl_rocks::{Requirement, RockVersion};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::plural;
-use kctl_shared::proto::v1::{PluginView, RockOrigin};
 use kctl_source::{Offer, Servers};
 use serde::Serialize;
 

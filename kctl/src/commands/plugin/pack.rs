@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use kctl_package::{Package, go, rock};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::plural;
-use kctl_shared::spec::Runtime;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::plural;
+use kctl_protocol::spec::Runtime;
 use kctl_source::Source;
 use serde::Serialize;
 

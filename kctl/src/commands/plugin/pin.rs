@@ -1,6 +1,6 @@
 //! `kctl plugin pin | unpin`: fixes the version of a plugin in a group, or frees it again.
 
-use kctl_shared::proto::v1::PinRequest;
+use kctl_protocol::proto::v1::PinRequest;
 
 use crate::cli::PinArgs;
 use crate::client::PluginApi;

@@ -5,12 +5,12 @@
 //! plugin as the source group has it.
 
 use kctl_package::{Package, find_shadowed_kong};
-use kctl_shared::attention::join_names;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::operation::Phase;
-use kctl_shared::plural;
-use kctl_shared::proto::v1::{InstallRequest, ListOperationsRequest, OperationView, PluginView};
+use kctl_protocol::attention::join_names;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::operation::Phase;
+use kctl_protocol::plural;
+use kctl_protocol::proto::v1::{InstallRequest, ListOperationsRequest, OperationView, PluginView};
 
 use super::change::{build_policy, group_name, parse_target};
 use super::install::check::{Candidate, check_for_group, print_contents};

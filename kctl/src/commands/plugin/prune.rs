@@ -5,11 +5,11 @@
 
 use std::collections::BTreeSet;
 
-use kctl_shared::codes::Code;
-use kctl_shared::level::Level;
-use kctl_shared::plural;
-use kctl_shared::proto::v1::{PruneRequest, PruneResponse, ReleaseView};
-use kctl_shared::size::format_size;
+use kctl_protocol::codes::Code;
+use kctl_protocol::level::Level;
+use kctl_protocol::plural;
+use kctl_protocol::proto::v1::{PruneRequest, PruneResponse, ReleaseView};
+use kctl_protocol::size::format_size;
 
 use super::catalogue::split_reference;
 use super::change::choose_request_id;

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use kctl_lint::SandboxEvaluator;
 use kctl_package::go::Dump;
 use kctl_package::{LoadOptions, Package, load};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::signature::check_subject;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::signature::check_subject;
 use serde::Serialize;
 
 use super::{catalogue, pack, release, sign};

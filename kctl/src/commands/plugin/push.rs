@@ -7,10 +7,10 @@ use std::path::Path;
 
 use kctl_lint::SandboxEvaluator;
 use kctl_package::is_rockspec;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
 use kctl_rocks::{MANIFESTS, Manifest, RockFile};
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
 use kctl_source::{Server, describe};
 use serde::Serialize;
 

@@ -1,10 +1,10 @@
 //! Reads releases back from the cluster.
 
 use kctl_package::{KnownKong, Package, module_name};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{DownloadRequest, PluginView};
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::{DownloadRequest, PluginView};
+use kctl_protocol::suggestion::SuggestedCommand;
 
 use crate::client::{Api as _, ArtifactApi, Client};
 

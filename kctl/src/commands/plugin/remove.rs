@@ -6,14 +6,14 @@
 
 mod rehearsal;
 
-use kctl_shared::level::Level;
-use kctl_shared::operation::StepKind;
-use kctl_shared::preview;
-use kctl_shared::proto::v1::{
+use kctl_protocol::level::Level;
+use kctl_protocol::operation::StepKind;
+use kctl_protocol::preview;
+use kctl_protocol::proto::v1::{
     BatchAccepted, OperationAccepted, RemoveBatchRequest, RemovePreview, RemoveRequest,
 };
-use kctl_shared::report::Detail;
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_protocol::report::Detail;
+use kctl_protocol::suggestion::SuggestedCommand;
 
 use super::batch;
 use super::change::{build_policy, choose_request_id, finish, parse_target, plan_to_json};

@@ -13,7 +13,7 @@ use std::path::Path;
 
 use kctl_lint::{KongTarget, LintReport, SandboxEvaluator, format_location, instance};
 use kctl_package::{Evaluator, KnownKong, LoadOptions, LoadedPackage};
-use kctl_shared::fault::Fault;
+use kctl_protocol::fault::Fault;
 use kctl_source::{
     Config, FetchedSources, Host, Options, PluginChoice, Reference, Request, Source,
 };

@@ -1,11 +1,11 @@
 //! Builds the report with which a command ends once its operations are done.
 
-use kctl_shared::operation::{OperationKind, Phase};
-use kctl_shared::plural;
-use kctl_shared::proto::v1::{OperationAccepted, OperationView};
-use kctl_shared::report::change::{Achievement, describe_pause};
-use kctl_shared::report::{Line, Mark};
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_protocol::operation::{OperationKind, Phase};
+use kctl_protocol::plural;
+use kctl_protocol::proto::v1::{OperationAccepted, OperationView};
+use kctl_protocol::report::change::{Achievement, describe_pause};
+use kctl_protocol::report::{Line, Mark};
+use kctl_protocol::suggestion::SuggestedCommand;
 
 use crate::command_context::CommandContext;
 use crate::commands::change::follow::steps::fetch_change;

@@ -39,9 +39,9 @@ mod verdict;
 mod watch;
 
 use kctl_kong::scratch::rehearsal::{Rehearser, Side, StartError};
+use kctl_protocol::digest::Digest;
 use kctl_rehearsal::plan::Plan;
 use kctl_rehearsal::run::Run;
-use kctl_shared::digest::Digest;
 
 use super::machine_kong::{create_work_dir, unless_interrupted};
 use super::source::NewLock;

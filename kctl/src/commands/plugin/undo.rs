@@ -1,12 +1,12 @@
 //! `kctl plugin undo`: returns plugins to an earlier revision.
 
-use kctl_shared::evidence::describe_migrations_left;
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::proto::v1::{
+use kctl_protocol::evidence::describe_migrations_left;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::proto::v1::{
     ChangeStepRequest, OperationAccepted, OperationView, StartChangeRequest, UndoRequest,
 };
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_protocol::suggestion::SuggestedCommand;
 
 use super::change::{build_policy, choose_request_id, finish, follow_rollback, parse_target};
 use super::summary::Wording;

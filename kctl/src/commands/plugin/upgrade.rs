@@ -10,11 +10,11 @@ use std::path::Path;
 
 use kctl_lint::instance::Changes;
 use kctl_package::Package;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::{PluginView, RockOrigin};
+use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_rocks::{Requirement, RockVersion};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{PluginView, RockOrigin};
-use kctl_shared::suggestion::SuggestedCommand;
 use kctl_source::{Offer, Options, PluginChoice, Reference, Request, Servers, find_installed};
 
 use super::change::group_name;

@@ -5,20 +5,20 @@
 
 use std::collections::BTreeMap;
 
-use kctl_shared::attention::join_first;
-use kctl_shared::attention::{self, UnmanagedPlugin, join_names};
-use kctl_shared::change::ChangeStepState;
-use kctl_shared::codes::Code;
-use kctl_shared::node_state::NodeState;
-use kctl_shared::plural;
-use kctl_shared::proto::v1::{AttentionView, ChangeView, NodeView, StatusView};
-use kctl_shared::reach::Reach;
-use kctl_shared::report::change::describe_pause;
-use kctl_shared::report::status::{Cause, count_healthy, keep_foremost, list_causes};
-use kctl_shared::report::{Mark, Report};
-use kctl_shared::spec::KongState;
-use kctl_shared::suggestion::before_commands;
-use kctl_shared::suggestion::{SuggestedCommand, find_commands};
+use kctl_protocol::attention::join_first;
+use kctl_protocol::attention::{self, UnmanagedPlugin, join_names};
+use kctl_protocol::change::ChangeStepState;
+use kctl_protocol::codes::Code;
+use kctl_protocol::node_state::NodeState;
+use kctl_protocol::plural;
+use kctl_protocol::proto::v1::{AttentionView, ChangeView, NodeView, StatusView};
+use kctl_protocol::reach::Reach;
+use kctl_protocol::report::change::describe_pause;
+use kctl_protocol::report::status::{Cause, count_healthy, keep_foremost, list_causes};
+use kctl_protocol::report::{Mark, Report};
+use kctl_protocol::spec::KongState;
+use kctl_protocol::suggestion::before_commands;
+use kctl_protocol::suggestion::{SuggestedCommand, find_commands};
 
 use crate::commands::cluster::status::member_table;
 use crate::commands::node::list::node_table;
@@ -296,7 +296,7 @@ fn describe_versions_and_nodes(plugin: &UnmanagedPlugin<'_>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use kctl_shared::proto::v1::{
+    use kctl_protocol::proto::v1::{
         Condition, NodePluginView, NodeStepView, OperationView, PluginView, StepView, WaitingOn,
     };
 

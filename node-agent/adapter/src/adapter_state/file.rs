@@ -10,13 +10,13 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_host::durable::{Replacement, replace, replace_all};
 use kctl_host::{disk, guarded};
 use kctl_kong::logs::error_log::LogMark;
 use kctl_kong::process::{self, ProcessTree};
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
+use kctl_reconcile::wanted::WantedPlugins;
 use parking_lot::Mutex;
 
 use super::{AdapterState, Load, PendingEdit, Proof};

@@ -6,15 +6,15 @@
 use std::path::Path;
 use std::time::Duration;
 
-use kctl_agent_core::gateway::Preflight;
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_conf_editor::dialect::PreflightSupport;
 use kctl_kong::conf::file::ConfFile;
 use kctl_kong::environment::Environment;
 use kctl_kong::installation::cli::Cli;
 use kctl_kong::scratch::preflight::is_inconclusive;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
+use kctl_reconcile::gateway::Preflight;
+use kctl_reconcile::wanted::WantedPlugins;
 
 use crate::Kong;
 

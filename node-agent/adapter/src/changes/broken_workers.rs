@@ -10,8 +10,8 @@
 use std::time::Duration;
 
 use kctl_kong::conf::kong_env::KongEnv;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 
 use crate::Kong;
 

@@ -7,11 +7,11 @@
 
 use std::time::Duration;
 
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong::admin_api::AdminApi;
-use kctl_shared::codes::Code;
-use kctl_shared::runtime::Poller;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::runtime::Poller;
+use kctl_protocol::spec::Failure;
+use kctl_reconcile::wanted::WantedPlugins;
 use tokio::time::Instant;
 
 use super::reload::ReloadFailure;

@@ -10,18 +10,18 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kctl_agent_core::gateway::Intent;
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_host::durable::read_json;
 use kctl_kong::entities::config_cache;
 use kctl_kong::scratch::preflight::HiddenFields;
 use kctl_kong_config::fit::{Loss, find_losses, loses_fields};
 use kctl_kong_config::schema::Schema;
 use kctl_net::tls::write_private;
-use kctl_shared::configs::DroppedValues;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, Purpose};
-use kctl_shared::text::abbreviate;
+use kctl_protocol::configs::DroppedValues;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{Failure, Purpose};
+use kctl_protocol::text::abbreviate;
+use kctl_reconcile::gateway::Intent;
+use kctl_reconcile::wanted::WantedPlugins;
 use serde_json::Value;
 
 use crate::Kong;

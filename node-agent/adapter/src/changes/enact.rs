@@ -20,11 +20,11 @@
 mod plan;
 mod rollback;
 
-use kctl_agent_core::gateway::EnactError::{self, Refused, Waiting};
-use kctl_agent_core::gateway::Progress;
-use kctl_agent_core::wanted::WantedPlugins;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::{Failure, Purpose, StepWord};
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::{Failure, Purpose, StepWord};
+use kctl_reconcile::gateway::EnactError::{self, Refused, Waiting};
+use kctl_reconcile::gateway::Progress;
+use kctl_reconcile::wanted::WantedPlugins;
 
 use self::plan::ChangePlan;
 use super::reload::ReloadFailure;

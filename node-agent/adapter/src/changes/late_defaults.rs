@@ -7,19 +7,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_agent_core::gateway::ConfigChecks;
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::entities::config_cache;
 use kctl_kong::scratch::preflight::HiddenFields;
 use kctl_kong_config::fit::carry_over;
 use kctl_kong_config::late_defaults;
 use kctl_kong_config::schema::Schema;
+use kctl_protocol::attention::join_names;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{Failure, KongRole};
+use kctl_reconcile::gateway::ConfigChecks;
+use kctl_reconcile::wanted::WantedPlugins;
 use kctl_rehearsal::planner::id_of_copy;
-use kctl_shared::attention::join_names;
-use kctl_shared::codes::Code;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, KongRole};
 use serde_json::{Map, Value};
 
 use crate::Kong;

@@ -10,15 +10,15 @@
 use std::path::Path;
 use std::time::Duration;
 
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_kong::environment::{Environment, variable};
 use kctl_kong::installation::cli::Cli;
 use kctl_kong::installation::migrations::Migrations;
 use kctl_kong::installation::resolve::{self, resolve};
-use kctl_shared::codes::Code;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{ConfigHome, Failure};
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{ConfigHome, Failure};
+use kctl_reconcile::wanted::WantedPlugins;
 use tokio::time::Instant;
 
 use crate::Kong;

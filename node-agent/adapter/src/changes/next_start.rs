@@ -4,16 +4,16 @@
 //! starts with the whole list of plugins. If another plugin may be why that fails, it starts with
 //! only the changed one.
 
-use kctl_agent_core::gateway::Preflight;
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_conf_editor::dialect::PreflightSupport;
 use kctl_kong::environment::Environment;
 use kctl_kong::phrases;
 use kctl_kong::process::start_environment;
 use kctl_kong::scratch::preflight::{PreflightRunner, is_inconclusive};
-use kctl_shared::codes::Code;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, PreflightCheck};
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{Failure, PreflightCheck};
+use kctl_reconcile::gateway::Preflight;
+use kctl_reconcile::wanted::WantedPlugins;
 
 use crate::Kong;
 

@@ -22,16 +22,16 @@ mod current_state;
 
 use std::time::Duration;
 
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong::admin_api::AdminApi;
 use kctl_kong::conf::kong_env::{self, KongEnv};
 use kctl_kong::installation::resolve::{self, WorkerUser};
 use kctl_kong::phrases;
 use kctl_kong::process::{self, ProcessId, ProcessTree};
-use kctl_shared::codes::Code;
-use kctl_shared::name::PluginName;
-use kctl_shared::plural;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::plural;
+use kctl_protocol::spec::Failure;
+use kctl_reconcile::wanted::WantedPlugins;
 
 pub(super) use self::after_reload::ReloadBaseline;
 use crate::Kong;

@@ -14,15 +14,15 @@ mod proxy;
 mod setup;
 mod sides;
 
-use kctl_agent_core::gateway::{ConfigChecks, Preflight, Rehearsal, RehearsalReports};
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong::scratch::rehearsal::Setup;
 use kctl_kong::scratch::share;
+use kctl_protocol::rehearsal::RehearsalReport;
+use kctl_protocol::spec::{Failure, PreflightCheck};
+use kctl_reconcile::gateway::{ConfigChecks, Preflight, Rehearsal, RehearsalReports};
+use kctl_reconcile::wanted::WantedPlugins;
 use kctl_rehearsal::compare::compare;
 use kctl_rehearsal::plan::Plan;
 use kctl_rehearsal::planner::{Tasks, rewrite_configs};
-use kctl_shared::rehearsal::RehearsalReport;
-use kctl_shared::spec::{Failure, PreflightCheck};
 use serde_json::Value;
 use tokio::sync::Notify;
 

@@ -9,8 +9,6 @@
 //! Kong before the signal, and the *proof* is the check afterwards that new workers run the wanted
 //! plugins. Plugin servers are the processes that run plugins written in Go.
 
-use kctl_agent_core::gateway::Progress;
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::environment::Environment;
 use kctl_kong::installation::cli::{Cli, CommandOutput};
@@ -19,9 +17,11 @@ use kctl_kong::logs::kong_messages;
 use kctl_kong::phrases;
 use kctl_kong::process::{self, ProcessTree};
 use kctl_kong::servers::Server;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::spec::{ConfigHome, Failure, Purpose, StepWord};
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::spec::{ConfigHome, Failure, Purpose, StepWord};
+use kctl_reconcile::gateway::Progress;
+use kctl_reconcile::wanted::WantedPlugins;
 
 use self::ReloadFailure::{NotSent, Sent};
 use super::conf_files::fault_point;

@@ -14,7 +14,6 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_conf_editor::dialect::ReloadMethod;
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_host::guarded;
@@ -25,7 +24,8 @@ use kctl_kong::environment::Environment;
 use kctl_kong::installation::cli::{Cli, Template};
 use kctl_kong::process::{ProcessId, ProcessTree, start_command, supervised};
 use kctl_kong::scratch::Scratch;
-use kctl_shared::spec::Failure;
+use kctl_protocol::spec::Failure;
+use kctl_reconcile::wanted::WantedPlugins;
 
 use crate::Kong;
 

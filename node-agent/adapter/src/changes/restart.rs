@@ -8,8 +8,8 @@ use kctl_kong::environment::Environment;
 use kctl_kong::installation::cli::Cli;
 use kctl_kong::logs::kong_messages;
 use kctl_kong::process::{ProcessTree, start_environment};
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 
 use crate::Kong;
 

@@ -9,8 +9,6 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use kctl_agent_core::gateway::ConfigCheck;
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_conf_editor::kong_conf::ConfChange;
 use kctl_host::durable;
 use kctl_kong::entities::declarative_file::DeclarativeFile;
@@ -21,9 +19,11 @@ use kctl_kong::scratch::preflight::ExistingConfigs;
 use kctl_kong_config::declarative::{WHOLE_CONFIG_KEY, refit};
 use kctl_kong_config::fit::{find_losses, fit_entity};
 use kctl_kong_config::schema::Schema;
-use kctl_shared::codes::Code;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::Failure;
+use kctl_reconcile::gateway::ConfigCheck;
+use kctl_reconcile::wanted::WantedPlugins;
 use serde_json::{Map, Value};
 
 use crate::Kong;

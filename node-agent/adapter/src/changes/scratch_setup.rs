@@ -17,14 +17,14 @@
 mod partials;
 mod test_run;
 
-use kctl_agent_core::gateway::{ConfigChecks, Preflight};
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::entities::config_cache;
 use kctl_kong::scratch::preflight::{ExistingConfigs, HiddenFields, is_about_configs};
-use kctl_shared::codes::Code;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, PreflightCheck};
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{Failure, PreflightCheck};
+use kctl_reconcile::gateway::{ConfigChecks, Preflight};
+use kctl_reconcile::wanted::WantedPlugins;
 
 use crate::Kong;
 

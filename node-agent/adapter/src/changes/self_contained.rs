@@ -7,13 +7,13 @@
 
 use std::path::Path;
 
-use kctl_agent_core::gateway::Preflight;
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_host::guarded;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::installation::resolve::extras_list_path;
 use kctl_package::hash_tree;
-use kctl_shared::name::PluginName;
+use kctl_protocol::name::PluginName;
+use kctl_reconcile::gateway::Preflight;
+use kctl_reconcile::wanted::WantedPlugins;
 
 use crate::Kong;
 

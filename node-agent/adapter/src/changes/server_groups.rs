@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use kctl_kong::process::ProcessId;
 use kctl_kong::servers::Server;
-use kctl_shared::spec::Failure;
+use kctl_protocol::spec::Failure;
 
 /// What the agent remembers about its moves.
 #[derive(Debug, Default)]

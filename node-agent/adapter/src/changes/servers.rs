@@ -18,16 +18,16 @@ mod renew;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_conf_editor::kong_conf::servers::{self as settings, NAMES, ServerSettings};
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_host::blocking::run_blocking;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::process::ProcessTree;
 use kctl_kong::servers::{Clients, Server};
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::spec::{Failure, KongRole};
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::spec::{Failure, KongRole};
+use kctl_reconcile::wanted::WantedPlugins;
 
 use crate::Kong;
 

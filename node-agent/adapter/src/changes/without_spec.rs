@@ -8,14 +8,14 @@
 
 use std::path::{Path, PathBuf};
 
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_host::durable::ensure_room;
 use kctl_kong::admin_api;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::environment::Environment;
 use kctl_kong::process::ProcessTree;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::{Failure, Purpose};
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::{Failure, Purpose};
+use kctl_reconcile::wanted::WantedPlugins;
 
 use super::reload::ReloadFailure;
 use crate::Kong;
@@ -25,7 +25,7 @@ impl Kong {
     /// Loads the current kong.conf: prepare, reload, prove.
     ///
     /// # Errors
-    /// As [`kctl_agent_core::gateway::Changes::enact`]. After an error, the prefix stays
+    /// As [`kctl_reconcile::gateway::Changes::enact`]. After an error, the prefix stays
     /// prepared from the file, regardless of the running configuration.
     pub async fn reload_current_conf(&self, environment: &Environment) -> Result<(), Failure> {
         let _change_guard = self.changes.lock().await;

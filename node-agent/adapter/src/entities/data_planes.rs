@@ -6,10 +6,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kctl_agent_core::gateway::KongObservation;
 use kctl_kong::admin_api::DataPlane;
 use kctl_kong::entities::plane_baselines::PlaneBaselines;
-use kctl_shared::spec::{Failure, KongRole, LostPlane};
+use kctl_protocol::spec::{Failure, KongRole, LostPlane};
+use kctl_reconcile::gateway::KongObservation;
 
 use crate::Kong;
 

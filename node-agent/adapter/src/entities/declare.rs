@@ -17,8 +17,6 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::PathBuf;
 
 use async_trait::async_trait;
-use kctl_agent_core::config_task::FileProgress;
-use kctl_agent_core::gateway::Configurations;
 use kctl_host::durable;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::entities::declarative_file::DeclarativeFile;
@@ -27,9 +25,11 @@ use kctl_kong_config::declarative::{DeclarativeError, Edit};
 use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
 use kctl_kong_config::schema::Schema;
 use kctl_kong_config::secret::{KongText, Secrets};
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::spec::{ConfigHome, Failure};
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::spec::{ConfigHome, Failure};
+use kctl_reconcile::config_task::FileProgress;
+use kctl_reconcile::gateway::Configurations;
 
 use super::file_drift;
 use super::listings::time_to_load;

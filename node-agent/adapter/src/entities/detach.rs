@@ -10,17 +10,17 @@
 
 use std::time::{Duration, SystemTime};
 
-use kctl_agent_core::gateway::{Entities as _, POSTED_CONFIG_NAME};
 use kctl_host::guarded::Place;
 use kctl_kong::admin_api::DataPlane;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::entities::declarative_plugins::{DeclarativePlugins, read_text};
 use kctl_kong::entities::ingress;
-use kctl_shared::attention::MAX_NAMED;
-use kctl_shared::codes::Code;
-use kctl_shared::name::PluginName;
-use kctl_shared::plural;
-use kctl_shared::spec::{Entity, Failure, LatePlane};
+use kctl_protocol::attention::MAX_NAMED;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::plural;
+use kctl_protocol::spec::{Entity, Failure, LatePlane};
+use kctl_reconcile::gateway::{Entities as _, POSTED_CONFIG_NAME};
 use serde_json::Value;
 
 use crate::Kong;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kctl_shared::name::PluginName;
+use kctl_protocol::name::PluginName;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

@@ -5,15 +5,15 @@
 
 use std::collections::BTreeSet;
 
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong::admin_api::AdminApi;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::entities::declarative_plugins::invalid;
 use kctl_kong_config::declarative::{self, Difference, DifferenceKind, Edit, Entities};
-use kctl_shared::attention::MAX_NAMED;
-use kctl_shared::codes::Code;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::Failure;
+use kctl_protocol::attention::MAX_NAMED;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::Failure;
+use kctl_reconcile::wanted::WantedPlugins;
 use md5::{Digest as _, Md5};
 
 use super::listings::time_to_load;

@@ -16,8 +16,8 @@ use kctl_kong::admin_api::{AdminApi, Root};
 use kctl_kong::process::ProcessTree;
 use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
-use kctl_shared::codes::Code;
-use kctl_shared::spec::{ConfigHome, Failure};
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::{ConfigHome, Failure};
 use tokio::time::Instant;
 
 use super::file_drift::hash_like_kong;

@@ -15,14 +15,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kctl_agent_core::gateway::POSTED_CONFIG_NAME;
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong::admin_api::listen::{Listener, Server};
 use kctl_kong::admin_api::{AdminApi, Readiness};
 use kctl_kong::conf::kong_env::KongEnv;
-use kctl_shared::attention::join_names;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::{ConfigHome, Failure, PostedConfig};
+use kctl_protocol::attention::join_names;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::{ConfigHome, Failure, PostedConfig};
+use kctl_reconcile::gateway::POSTED_CONFIG_NAME;
+use kctl_reconcile::wanted::WantedPlugins;
 use tokio::time::Instant;
 
 use super::state::Scan;

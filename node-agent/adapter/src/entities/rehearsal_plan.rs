@@ -1,15 +1,15 @@
 //! Gives the planner of a rehearsal the node's entities, wherever the node keeps them.
 
 use async_trait::async_trait;
-use kctl_agent_core::gateway::ChangeRehearsal;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong_config::canonical::add_defaults;
 use kctl_kong_config::compare::Change;
 use kctl_kong_config::exchange::KongSnapshot;
+use kctl_protocol::spec::Failure;
+use kctl_reconcile::gateway::ChangeRehearsal;
 use kctl_rehearsal::entities::{Kind, Query, Source, Store, Visitor};
 use kctl_rehearsal::plan::Plan;
 use kctl_rehearsal::planner::{self, GatewayChange, Tasks};
-use kctl_shared::spec::Failure;
 use serde_json::Value;
 
 use crate::Kong;

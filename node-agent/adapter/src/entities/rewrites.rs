@@ -8,17 +8,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_host::durable;
 use kctl_kong::admin_api::AdminApi;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::entities::declarative_plugins::invalid;
 use kctl_kong_config::declarative::{self, Entities, Rewrite, find_rewrites, revert_rewrites};
-use kctl_shared::attention::join_names;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::Failure;
+use kctl_protocol::attention::join_names;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::Failure;
+use kctl_reconcile::wanted::WantedPlugins;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

@@ -12,7 +12,7 @@ use kctl_kong::entities::config_cache::ConfigCache;
 use kctl_kong::process::ProcessId;
 use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
-use kctl_shared::spec::Failure;
+use kctl_protocol::spec::Failure;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 

@@ -5,9 +5,9 @@ use kctl_host::blocking::run_blocking;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::entities::{config_cache, declarative_plugins};
 use kctl_kong_config::declarative;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::{ConfigHome, Failure};
 use kctl_rehearsal::entities::{Kind, Store};
-use kctl_shared::codes::Code;
-use kctl_shared::spec::{ConfigHome, Failure};
 
 use crate::Kong;
 

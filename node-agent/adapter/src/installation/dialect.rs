@@ -21,8 +21,8 @@ use kctl_kong::environment::Environment;
 use kctl_kong::installation::Installation;
 use kctl_kong::installation::distribution::Distribution;
 use kctl_kong::process::ProcessTree;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::{Failure, KongLibraries};
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::{Failure, KongLibraries};
 
 use super::version_answer::{Stamp, Stamped, VersionAnswer};
 use crate::Kong;

@@ -11,7 +11,7 @@ use kctl_kong::config::KongConfig;
 use kctl_kong::identity::{Identity, IdentityCache};
 use kctl_kong::process::ProcessTree;
 use kctl_kong::process::working_directory::WorkingDirCache;
-use kctl_shared::spec::Failure;
+use kctl_protocol::spec::Failure;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::version_answer::{Stamped, VersionAnswer};

@@ -8,7 +8,7 @@ use kctl_conf_editor::dialect::Dialect;
 use kctl_kong::installation::Installation;
 use kctl_kong::installation::distribution::Distribution;
 use kctl_kong::process::ProcessId;
-use kctl_shared::spec::KongLibraries;
+use kctl_protocol::spec::KongLibraries;
 
 /// Identifies the files and the master that an answer is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

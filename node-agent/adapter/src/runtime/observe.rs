@@ -20,15 +20,15 @@ mod warnings;
 
 use std::collections::BTreeSet;
 
-use kctl_agent_core::gateway::KongObservation;
 use kctl_conf_editor::dialect::KongVersion;
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_kong::admin_api::listen::{Listener, Server};
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::process::{ProcessTree, plugin_servers, private_memory, supervised};
 use kctl_kong::scratch::memory;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::{Architecture, Failure, KongRole, KongState, PostedConfig};
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::{Architecture, Failure, KongRole, KongState, PostedConfig};
+use kctl_reconcile::gateway::KongObservation;
 
 use self::warnings::list_limitations;
 use crate::Kong;

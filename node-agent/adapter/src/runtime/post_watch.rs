@@ -6,8 +6,8 @@ use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::logs::log_file;
 use kctl_kong::logs::posts::{PostLog, PostOutcome};
 use kctl_kong::process::ProcessTree;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 
 #[derive(Debug, Default)]
 pub(super) struct PostWatch {

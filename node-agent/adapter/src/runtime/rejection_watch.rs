@@ -16,8 +16,8 @@ use kctl_kong::logs::rejections::{Rejection, RejectionLog};
 use kctl_kong::logs::{kong_messages, log_file};
 use kctl_kong::process::connections::{self, Connection};
 use kctl_kong::process::{self, ProcessTree};
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 
 use crate::traffic::log_files::name_error_logs;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::process::{ProcessTree, plugin_servers};
-use kctl_shared::spec::Failure;
+use kctl_protocol::spec::Failure;
 use tokio::time::Instant;
 
 use crate::Kong;

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kctl_kong::admin_api::{LastOutage, Readiness};
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, FoundServer};
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{Failure, FoundServer};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 

@@ -10,15 +10,15 @@
 
 use std::time::Duration;
 
-use kctl_agent_core::gateway::{KongObservation, Preflight};
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_conf_editor::dialect::{KongVersion, PreflightSupport};
 use kctl_kong::installation::{self, resolve};
 use kctl_kong::process::{self, ProcessId, ProcessTree, start_environment};
 use kctl_kong::scratch::preflight::PreflightRunner;
-use kctl_shared::codes::Code;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::Failure;
+use kctl_reconcile::gateway::{KongObservation, Preflight};
+use kctl_reconcile::wanted::WantedPlugins;
 use tokio::time::Instant;
 
 use super::upgrade_watch::{SeenProcess, Upgrade};

@@ -8,8 +8,8 @@ use std::fmt;
 use kctl_conf_editor::dialect::KongVersion;
 use kctl_kong::process::{ProcessId, ProcessTree};
 use kctl_kong::scratch::preflight::is_inconclusive;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 
 /// A Kong on the disk that may not be the running one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,11 +1,11 @@
 //! Requests `/status` and `/metrics` from Kong when they are due. `gauges.rs` decides that, and
 //! keeps the results.
 
-use kctl_agent_core::gateway::Pace;
 use kctl_kong::admin_api::AdminApi;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_log_format::Period;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::time::Timestamp;
+use kctl_reconcile::gateway::Pace;
 use tokio::time::Instant;
 
 use super::listeners::has_proxy;

@@ -1,9 +1,9 @@
 //! Responses on their way from a source, the access log or the metrics, into a sample.
 
-use kctl_agent_core::gateway::Answers;
 use kctl_log_format::Period;
-use kctl_shared::routes::{RouteCounts, RouteKey};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::routes::{RouteCounts, RouteKey};
+use kctl_protocol::time::Timestamp;
+use kctl_reconcile::gateway::Answers;
 
 /// Responses of one route and one period.
 #[derive(Clone, Copy, Debug, Default)]

@@ -12,11 +12,11 @@ mod client_requests;
 
 use std::time::Duration;
 
-use kctl_agent_core::gateway::{Pace, TrafficSample};
 use kctl_kong::admin_api::{ResponseCounters, ServerGauges};
 use kctl_kong::process::ProcessId;
 use kctl_log_format::Period;
-use kctl_shared::timeline::Counts;
+use kctl_protocol::timeline::Counts;
+use kctl_reconcile::gateway::{Pace, TrafficSample};
 use tokio::time::Instant;
 
 use self::client_requests::{IdleLevel, RequestTotal};

@@ -14,8 +14,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::routes::RouteKey;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::routes::RouteKey;
+use kctl_protocol::time::Timestamp;
 
 use super::batch::Batch;
 use super::metrics::SYNC_MS;

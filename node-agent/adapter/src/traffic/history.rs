@@ -7,15 +7,15 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use kctl_agent_core::gateway::{LogHistory, TrafficSample};
 use kctl_conf_editor::dialect::KongVersion;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::logs::entry;
 use kctl_kong::logs::log_file::LogFile;
 use kctl_kong::logs::uncaught::{self, Module, RawError};
 use kctl_kong::process::{self, ProcessTree};
-use kctl_shared::time::Timestamp;
-use kctl_shared::timeline::Counts;
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::timeline::Counts;
+use kctl_reconcile::gateway::{LogHistory, TrafficSample};
 
 use super::listeners::has_proxy;
 use super::log_files::read_chunks;
@@ -161,7 +161,7 @@ fn written_at(log: &LogFile) -> Timestamp {
         .and_then(|metadata| metadata.modified())
         .ok()
         .and_then(|at| at.elapsed().ok());
-    Timestamp::now().minus_ms(age.map_or(0, kctl_shared::time::millis))
+    Timestamp::now().minus_ms(age.map_or(0, kctl_protocol::time::millis))
 }
 
 fn sum_by_second(lines: &Lines) -> Vec<(Timestamp, Counts)> {

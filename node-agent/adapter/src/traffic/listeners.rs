@@ -2,7 +2,7 @@
 
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_log_format::Response;
-use kctl_shared::spec::KongRole;
+use kctl_protocol::spec::KongRole;
 
 /// Whether this Kong serves clients, over HTTP or as a stream proxy.
 pub(super) fn has_proxy(prepared: &KongEnv) -> bool {

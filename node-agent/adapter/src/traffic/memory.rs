@@ -4,10 +4,10 @@
 //! Listing them is costly, so it happens only at a new peak, halfway to a reported leak.
 
 use futures_util::FutureExt as _;
-use kctl_agent_core::gateway::TrafficSample;
 use kctl_kong::conf::kong_env::KongEnv;
-use kctl_shared::spec::ConfigHome;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::spec::ConfigHome;
+use kctl_protocol::time::Timestamp;
+use kctl_reconcile::gateway::TrafficSample;
 use tokio::task::JoinHandle;
 
 use crate::Kong;

@@ -2,8 +2,8 @@
 
 use kctl_kong::admin_api::listen::{Endpoint, Listener, Server};
 use kctl_net::http;
-use kctl_shared::probe::Probe;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::probe::Probe;
+use kctl_protocol::time::Timestamp;
 use reqwest::Method;
 
 use crate::Kong;

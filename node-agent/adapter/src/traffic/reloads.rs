@@ -9,10 +9,10 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use kctl_agent_core::gateway::TrafficSample;
 use kctl_kong::logs::access_log::Buffering;
 use kctl_log_format::Period;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::time::Timestamp;
+use kctl_reconcile::gateway::TrafficSample;
 
 /// How many changes of the workers are remembered. One reload may take two of them: the new workers
 /// start, and then the old ones stop serving.

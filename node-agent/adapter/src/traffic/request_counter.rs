@@ -5,8 +5,8 @@
 //! lines show whether the proxy has traffic at all.
 #![deny(clippy::disallowed_methods)]
 
-use kctl_shared::time::Timestamp;
-use kctl_shared::traffic::WATCH_MS;
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::traffic::WATCH_MS;
 
 /// The lines of counted requests are overdue this long after the log's `flush=`.
 const GRACE_MS: u64 = 2_000;

@@ -14,8 +14,8 @@ use kctl_kong::logs::access_log::{API_SERVERS, ChosenLog, NoLog, read_response};
 use kctl_kong::logs::error_log::GATEWAY_ERRORS;
 use kctl_kong::logs::log_file::LogFile;
 use kctl_log_format::{Period, Response, TimeParser};
-use kctl_shared::routes::{RouteCounts, RouteKey};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::routes::{RouteCounts, RouteKey};
+use kctl_protocol::time::Timestamp;
 use memchr::memmem::Finder;
 use rustc_hash::FxHashMap;
 

@@ -14,10 +14,10 @@ mod schedule;
 use std::cell::Cell;
 use std::collections::BTreeSet;
 
-use kctl_agent_core::gateway::RouteSets;
 use kctl_kong::entities::config_cache;
+use kctl_protocol::routes::{RouteKey, RouteSelector, RouteWatches};
+use kctl_reconcile::gateway::RouteSets;
 use kctl_rehearsal::route_table::{LoggedRequest, Miss, PluginScopes, RouteTable, Selection};
-use kctl_shared::routes::{RouteKey, RouteSelector, RouteWatches};
 use schedule::{Need, Outcome, Schedule};
 
 /// Kong's answer to a request that matches no route.

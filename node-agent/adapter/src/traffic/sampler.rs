@@ -10,7 +10,6 @@ mod lua_files;
 
 use std::path::Path;
 
-use kctl_agent_core::gateway::TrafficSample;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::logs::access_log::{self, NoLog};
 use kctl_kong::logs::log_file::{self, FileId, LogFile};
@@ -19,9 +18,10 @@ use kctl_kong::logs::{entry, error_log};
 use kctl_kong::process::{self, ProcessId, plugin_servers};
 use kctl_kong::servers::Server;
 use kctl_log_format::{Fields, Response, split_request_line};
+use kctl_protocol::routes::RouteKey;
+use kctl_protocol::time::Timestamp;
+use kctl_reconcile::gateway::TrafficSample;
 use kctl_rehearsal::route_table::{LoggedRequest, MethodSource};
-use kctl_shared::routes::RouteKey;
-use kctl_shared::time::Timestamp;
 use tokio::time::Instant;
 
 pub(crate) use self::lua_files::list_modules;

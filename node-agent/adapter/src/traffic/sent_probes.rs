@@ -5,7 +5,7 @@
 #![deny(clippy::disallowed_methods)]
 
 use kctl_log_format::{Period, Response};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::time::Timestamp;
 
 /// A probe without a line is forgotten after its timeout and the longest usual `flush=`.
 const KEPT_MS: u64 = 20_000;

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use kctl_kong::logs::access_log::ChosenLog;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::time::Timestamp;
 
 use super::metrics::MIN_RATE;
 

@@ -20,10 +20,10 @@ mod blind_spots;
 mod connections;
 mod merge;
 
-use kctl_agent_core::gateway::TrafficSample;
 use kctl_kong::logs::access_log::{Buffering, ChosenLog, NoLog};
-use kctl_shared::routes::RouteKey;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::routes::RouteKey;
+use kctl_protocol::time::Timestamp;
+use kctl_reconcile::gateway::TrafficSample;
 
 use super::gauges::{Demand, Scraping};
 use super::handover::{Groups, Handover};

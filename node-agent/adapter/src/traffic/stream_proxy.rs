@@ -5,9 +5,9 @@
 
 use kctl_kong::logs::access_log::{Buffering, ChosenLog, NoLog};
 use kctl_kong::logs::log_file::LogFile;
-use kctl_shared::routes::{ROUTE_WATCH_MS, RouteKey};
-use kctl_shared::time::Timestamp;
-use kctl_shared::traffic::BlindSpots;
+use kctl_protocol::routes::{ROUTE_WATCH_MS, RouteKey};
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::traffic::BlindSpots;
 
 use super::listeners::StreamListeners;
 use super::log_files::Sharing;

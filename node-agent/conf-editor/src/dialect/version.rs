@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
-use kctl_shared::version::kong_numbers;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
+use kctl_protocol::version::kong_numbers;
 
 /// Newest major version whose files and answers are known.
 const NEWEST_MAJOR: u16 = 3;

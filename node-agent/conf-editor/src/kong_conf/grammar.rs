@@ -21,8 +21,8 @@ mod value;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 
 pub(super) use documentation::after_comment;
 pub(super) use line::{Line, lines};

@@ -3,8 +3,8 @@
 
 use std::path::Path;
 
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 
 /// Text without a byte order mark is UTF-16 if more than one in this many bytes is a zero…
 const BYTES_PER_ZERO: usize = 8;

@@ -4,8 +4,8 @@
 //! and a list that goes on in the next line without a `\` loses that line. The error for such a
 //! list shows the corrected line.
 
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 
 use super::names::{find_wrong_name, intended_names, is_quote};
 use super::style::PLUGINS;

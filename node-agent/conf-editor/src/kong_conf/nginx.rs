@@ -11,9 +11,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::codes::Code;
-use kctl_shared::nginx::{NginxSetting, find_contradiction, split_settings};
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::nginx::{NginxSetting, find_contradiction, split_settings};
+use kctl_protocol::spec::Failure;
 
 use super::grammar::{self, Entry};
 use super::{KongConf, has_vault_reference, unmanaged};

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use kctl_shared::spec::Failure;
+use kctl_protocol::spec::Failure;
 
 use super::directive::{edit_list, names_in};
 use super::style::Lists;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use kctl_shared::nginx::{NginxSetting, find_contradiction, split_settings};
+use kctl_protocol::nginx::{NginxSetting, find_contradiction, split_settings};
 
 use super::style::{CUSTOM, PLUGINS};
 use super::{KongConf, intended_names, nginx};

@@ -9,7 +9,7 @@ mod scan;
 
 use std::ops::Range;
 
-use kctl_shared::spec::Failure;
+use kctl_protocol::spec::Failure;
 
 pub use scan::check;
 

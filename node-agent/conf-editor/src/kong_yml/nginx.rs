@@ -6,8 +6,8 @@
 use std::ops::Range;
 use std::path::Path;
 
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 
 use super::ManagedLuaPath;
 

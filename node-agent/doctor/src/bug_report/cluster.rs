@@ -1,7 +1,7 @@
 //! The report on a cluster, from its status. It tries nothing on the nodes.
 
-use kctl_shared::attention::find_blind_spots;
-use kctl_shared::proto::v1::{NodeView, StatusView};
+use kctl_protocol::attention::find_blind_spots;
+use kctl_protocol::proto::v1::{NodeView, StatusView};
 
 use super::{BugReport, Cause, Check, NodeReport, Version, list_findings, require};
 use crate::Finding;
@@ -43,7 +43,7 @@ fn describe_node(node: &NodeView, findings: &[Finding]) -> NodeReport {
 
 #[cfg(test)]
 mod tests {
-    use kctl_shared::codes::Code;
+    use kctl_protocol::codes::Code;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! The report on the Kong of this machine.
 
 use kctl_kong::logs::access_log::{ChosenLog, NoLog};
-use kctl_shared::spec::{ConfigHome, Failure};
+use kctl_protocol::spec::{ConfigHome, Failure};
 
 use super::{BugReport, Cause, Check, NodeReport, Verdict, list_findings, require};
 use crate::{Facts, Finding};

@@ -1,6 +1,6 @@
 //! Names the groups of the doctor's codes that are treated alike as causes or as effects.
 
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 /// Kong's executable is unusable.
 pub const EXECUTABLE: &[Code] = &[

@@ -5,7 +5,7 @@
 //! `kctl doctor --fix` does.
 
 use kctl_kong::phrases;
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 use super::groups::{
     CONF_LINES, DAMAGED_FILES, GENERAL_SYMPTOMS, LOAD_ERRORS, MISSING_FILES, PLUGIN_NOT_FOUND,

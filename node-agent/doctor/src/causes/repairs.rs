@@ -3,7 +3,7 @@
 //! In a finding, `follows` is the code of its cause, `can_fix` says that it has a repair, and
 //! `asks` that the user must agree to it.
 
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 use super::groups::{CONF_FILE, DATABASE, EXECUTABLE, LOAD_ERRORS, PREFIX};
 use crate::{Finding, Repair, Severity};

@@ -1,6 +1,6 @@
 //! Says which of the doctor's findings explain which others, where their codes alone decide that.
 
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 use super::groups::{
     CONF_FILE, CONF_LINES, DAMAGED_FILES, DATABASE, EXECUTABLE, GENERAL_SYMPTOMS, LOAD_ERRORS,

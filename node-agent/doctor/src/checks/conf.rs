@@ -9,8 +9,8 @@ mod ignored_lines;
 use std::collections::BTreeSet;
 
 use kctl_conf_editor::kong_conf::KongConf;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 use strsim::damerau_levenshtein as distance;
 
 use crate::facts::Conf;

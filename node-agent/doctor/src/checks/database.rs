@@ -1,6 +1,6 @@
 //! Reports a database that Kong cannot reach, or whose migrations are not complete.
 
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 use crate::{Facts, Finding, Repair};
 

@@ -12,7 +12,7 @@ mod leaked_lua_path;
 use std::collections::BTreeSet;
 
 use kctl_kong::phrases;
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 use crate::facts::PreparedConf;
 use crate::origin::{Difference, Origin, difference, origin};

@@ -13,8 +13,8 @@ mod in_use;
 use std::collections::BTreeSet;
 
 use kctl_kong::phrases;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 
 use super::misplaced;
 use crate::facts::{Conf, LoadFailure, PluginFiles};

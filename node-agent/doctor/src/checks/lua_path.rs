@@ -1,8 +1,8 @@
 //! Checks `lua_package_path` for malformed entries, and for relative ones, which depend on where
 //! Kong is started.
 
-use kctl_shared::codes::Code;
-use kctl_shared::plural;
+use kctl_protocol::codes::Code;
+use kctl_protocol::plural;
 
 use crate::origin::{is_lua_path_from_environment, lua_path};
 use crate::{Facts, Finding, Repair};

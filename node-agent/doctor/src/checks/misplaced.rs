@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 use super::lua_path;
 use crate::facts::PluginFiles;

@@ -1,8 +1,8 @@
 //! Checks Kong's processes: a master that is down or suspended, a stale pid file, and workers that
 //! outlive their master or a reload.
 
-use kctl_shared::codes::Code;
-use kctl_shared::plural;
+use kctl_protocol::codes::Code;
+use kctl_protocol::plural;
 
 use crate::facts::{Processes, StalePidFile, State};
 use crate::{Facts, Finding, Repair};

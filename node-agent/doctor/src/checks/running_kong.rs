@@ -5,14 +5,14 @@
 //! `kctl doctor --fix` does. `then_load` appends the advice to load kong.conf, and `root` is the
 //! Admin API's answer to `GET /`.
 
-use kctl_agent_core::gateway::UncaughtError;
 use kctl_kong::admin_api::Readiness;
 use kctl_kong::logs::kong_messages;
 use kctl_kong::logs::subject::find_plugin_name;
 use kctl_kong::phrases;
-use kctl_shared::codes::Code;
-use kctl_shared::plural;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::plural;
+use kctl_protocol::spec::Failure;
+use kctl_reconcile::gateway::UncaughtError;
 
 use crate::facts::RecentLuaErrors;
 use crate::{Facts, Finding, Repair};

@@ -1,7 +1,7 @@
 //! Checks plugin servers: programs that run plugins written in other languages than Lua.
 
 use kctl_kong::process::plugin_servers::Outage;
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 use crate::facts::BrokenPluginServer;
 use crate::{Facts, Finding};

@@ -1,7 +1,7 @@
 //! Checks what Kong needs before any plugin matters: its executable, disk space, and its prefix.
 
 use kctl_conf_editor::dialect::ReloadMethod;
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 use crate::{Facts, Finding, Repair};
 

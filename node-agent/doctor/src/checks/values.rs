@@ -5,7 +5,7 @@ use kctl_conf_editor::dialect::Grammar;
 use kctl_conf_editor::kong_conf::Comments;
 use kctl_kong::environment::variable;
 use kctl_kong::phrases;
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 use crate::lines::{Line, is_secret};
 use crate::{Facts, Finding, Repair};

@@ -11,13 +11,13 @@ use kctl_kong::scratch::memory;
 use kctl_kong::scratch::preflight::SCRATCH_KONG_MEMORY;
 use kctl_kong::scratch::rehearsal::{Confinement, Rehearser, Setup, StartError};
 use kctl_kong::servers::dump::has_shell;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::rehearsal::RehearsalTask;
+use kctl_protocol::spec::{ConfigHome, Failure};
 use kctl_rehearsal::entities::{Kind, Query, Source as _, Store};
 use kctl_rehearsal::plan::Plan;
 use kctl_rehearsal::planner::{self, Tasks};
-use kctl_shared::codes::Code;
-use kctl_shared::name::PluginName;
-use kctl_shared::rehearsal::RehearsalTask;
-use kctl_shared::spec::{ConfigHome, Failure};
 use serde_json::{Value, json};
 
 use super::trials::{Trials, build_launcher, scratch_tag};

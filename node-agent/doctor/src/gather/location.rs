@@ -21,8 +21,8 @@ use kctl_kong::installation::locate;
 use kctl_kong::process::{ProcessTree, start_command, start_environment};
 use kctl_node_agent::config::default_state_dir;
 use kctl_node_agent::container::{self, EDITED};
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 
 use super::HTTP_TIMEOUT;
 use crate::facts::ConfSource;

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use kctl_agent_core::gateway::Crash;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::logs::error_log;
 use kctl_kong::logs::uncaught::{self, Module};
 use kctl_kong::process::ProcessTree;
+use kctl_reconcile::gateway::Crash;
 
 use crate::facts::RecentLuaErrors;
 use crate::log;

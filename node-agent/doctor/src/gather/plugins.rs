@@ -16,8 +16,8 @@ use kctl_kong::installation::resolve::{self, WorkerUser};
 use kctl_kong::process::ProcessTree;
 use kctl_kong::slot::read_extras;
 use kctl_package::hash_release;
-use kctl_shared::digest::Digest;
-use kctl_shared::name::PluginName;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::name::PluginName;
 
 use super::misplaced;
 use crate::facts::{Facts, PluginFiles};

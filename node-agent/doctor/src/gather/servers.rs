@@ -14,7 +14,7 @@ use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::environment::variable;
 use kctl_kong::process::ProcessTree;
 use kctl_kong::process::plugin_servers::{self, DEFAULT_PROGRAM_DIR, PluginServer};
-use kctl_shared::runtime::{Poller, TimedOut};
+use kctl_protocol::runtime::{Poller, TimedOut};
 
 use crate::facts::{BrokenPluginServer, Facts, PluginServers};
 

@@ -30,8 +30,8 @@ use kctl_kong::phrases;
 use kctl_kong::scratch::Scratch;
 use kctl_kong::scratch::launcher::Launcher;
 use kctl_kong::scratch::preflight::{self, Checked, PreflightRunner, Rigor};
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 
 use super::KongLocation;
 use crate::facts::{Facts, RenderedKeys};

@@ -4,8 +4,8 @@ use kctl_conf_editor::dialect::Dialect;
 use kctl_kong::environment::Environment;
 use kctl_kong::installation::cli::Cli;
 use kctl_kong::installation::distribution::Distribution;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 
 use super::KongLocation;
 

@@ -8,8 +8,8 @@ use std::path::Path;
 use kctl_host::guarded::{self, Place};
 use kctl_host::rights::Rights;
 use kctl_kong::conf::rendered;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 use rustix::process::{Pid, Signal};
 
 use crate::Repair;

@@ -4,7 +4,7 @@
 
 use kctl_conf_editor::kong_conf::ConfChange;
 use kctl_conf_editor::node_conf::NodeConf;
-use kctl_shared::spec::Failure;
+use kctl_protocol::spec::Failure;
 
 use super::Repairer;
 use crate::{Facts, LineEdit, Repair, checks, lines};

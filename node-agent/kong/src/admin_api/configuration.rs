@@ -12,7 +12,7 @@ use kctl_kong_config::exchange::{KongSnapshot, RequiredData, row_digest};
 use kctl_kong_config::schema::Schema;
 use kctl_kong_config::scope::{Object, Objects, ScopeKind};
 use kctl_kong_config::secret::KongText;
-use kctl_shared::spec::Failure;
+use kctl_protocol::spec::Failure;
 use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;

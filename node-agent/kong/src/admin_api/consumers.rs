@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use kctl_kong_config::scope::{CUSTOM_ID, Object, by_custom_id};
-use kctl_shared::spec::Failure;
+use kctl_protocol::spec::Failure;
 use serde::Deserialize as _;
 use serde_json::Value;
 

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 
 use kctl_host::guarded;
 use kctl_net::file;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 use reqwest::header::HeaderValue;
 use reqwest::{Method, StatusCode};
 

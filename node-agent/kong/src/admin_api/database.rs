@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::{ConfigHome, Failure};
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::{ConfigHome, Failure};
 use parking_lot::Mutex;
 use reqwest::{Method, StatusCode};
 use serde_json::Value;

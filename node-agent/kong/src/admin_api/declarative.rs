@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_kong_config::declarative::{self, Entities, Entity, Schemas};
 use kctl_kong_config::schema::Schema;
 use kctl_kong_config::secret::KongText;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 

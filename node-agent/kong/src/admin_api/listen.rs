@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kctl_net::http;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
-use kctl_shared::word_enum;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
+use kctl_protocol::word_enum;
 use reqwest::redirect::Policy;
 use reqwest::{Client, Url};
 

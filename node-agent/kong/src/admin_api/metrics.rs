@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kctl_shared::spec::Failure;
+use kctl_protocol::spec::Failure;
 use reqwest::{Method, StatusCode};
 use serde::Deserialize;
 

@@ -1,7 +1,7 @@
 //! Counts the new entities of the kinds that each of Kong's workers keeps in its own memory.
 
-use kctl_shared::spec::Failure;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::spec::Failure;
+use kctl_protocol::time::Timestamp;
 
 use super::{AdminApi, workspace_path};
 

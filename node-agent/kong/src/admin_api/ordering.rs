@@ -1,7 +1,7 @@
 //! Finds the configurations whose `ordering` names a plugin.
 
 use kctl_kong_config::ordering::{Dependent, depends_on};
-use kctl_shared::spec::Failure;
+use kctl_protocol::spec::Failure;
 
 use super::{AdminApi, workspace_path};
 

@@ -1,7 +1,7 @@
 //! One page of a collection. Its rows stay text until they are read: as a tree, a page takes
 //! several megabytes.
 
-use kctl_shared::spec::Failure;
+use kctl_protocol::spec::Failure;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};

@@ -1,8 +1,8 @@
 //! Lets the planner of a rehearsal read the entities of one workspace.
 
 use async_trait::async_trait;
+use kctl_protocol::spec::Failure;
 use kctl_rehearsal::entities::{Kind, Query, Source, Visitor};
-use kctl_shared::spec::Failure;
 use serde_json::Value;
 
 use super::{AdminApi, IfMissing, PAGE_SIZE, percent_encode, workspace_path};

@@ -16,8 +16,8 @@ use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use kctl_conf_editor::node_conf::NodeConf;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 use parking_lot::Mutex;
 
 use super::kong_env::{KongEnv, is_managed_key};

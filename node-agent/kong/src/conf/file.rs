@@ -17,8 +17,8 @@ use kctl_conf_editor::dialect::Grammar;
 use kctl_conf_editor::kong_conf::{MAX_BYTES, WrongFileKind, too_large};
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_host::guarded::Place;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 use rustix::process::{getegid, geteuid};
 
 use crate::identity::{Identity, Source};

@@ -20,8 +20,8 @@ use kctl_conf_editor::kong_conf::{Comments, DEFAULT_LUA_PATH, Style, servers};
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_host::guarded;
 use kctl_host::rights::Rights;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::{ConfigHome, Failure, KongRole};
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::{ConfigHome, Failure, KongRole};
 use sha2::{Digest as _, Sha256};
 
 use super::file::ConfFile;

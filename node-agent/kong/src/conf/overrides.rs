@@ -7,11 +7,11 @@
 
 use std::collections::BTreeSet;
 
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_conf_editor::kong_conf::{KongConf, ManagedLuaPath, servers};
-use kctl_shared::codes::Code;
-use kctl_shared::nginx::NginxSetting;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::nginx::NginxSetting;
+use kctl_protocol::spec::Failure;
+use kctl_reconcile::wanted::WantedPlugins;
 
 use super::file::ConfFile;
 use super::kong_env::KongEnv;

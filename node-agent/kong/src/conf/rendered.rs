@@ -10,8 +10,8 @@ use std::fs;
 use std::path::Path;
 
 use kctl_host::guarded;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 
 use super::nginx_conf::{self, Directive};
 

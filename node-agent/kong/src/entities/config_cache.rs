@@ -16,7 +16,7 @@ use std::time::SystemTime;
 
 use kctl_kong_config::scope::ScopeKind;
 use kctl_kong_config::unknown_fields::is_unknown;
-use kctl_shared::spec::{Entity, KongRole};
+use kctl_protocol::spec::{Entity, KongRole};
 use parking_lot::Mutex;
 use serde_json::Value;
 

@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use kctl_host::durable;
 use kctl_host::guarded::Place;
 use kctl_host::rights::Rights;
-use kctl_shared::spec::Failure;
+use kctl_protocol::spec::Failure;
 use rustix::fs::{Access, access};
 
 use super::declarative_plugins::{invalid, text_of, unreadable};

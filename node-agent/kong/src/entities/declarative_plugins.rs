@@ -11,8 +11,8 @@ use kctl_host::regular_file;
 use kctl_host::rights::Rights;
 use kctl_kong_config::declarative::{self, Entities};
 use kctl_kong_config::ordering::{Dependent, depends_on};
-use kctl_shared::codes::Code;
-use kctl_shared::spec::{Entity, Failure};
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::{Entity, Failure};
 
 use crate::admin_api::format_scope;
 

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use kctl_shared::spec::Entity;
+use kctl_protocol::spec::Entity;
 use serde_json::Value;
 
 /// The controller's default tag for its entities in a database.

@@ -6,8 +6,8 @@
 use std::path::Path;
 
 use kctl_kong_config::declarative;
+use kctl_protocol::spec::ConfigHome;
 use kctl_rehearsal::entities::{Kind, Query, read_all};
-use kctl_shared::spec::ConfigHome;
 use serde_json::Value;
 
 use super::config_cache;

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use kctl_shared::spec::LatePlane;
+use kctl_protocol::spec::LatePlane;
 use serde::{Deserialize, Serialize};
 
 use crate::admin_api::DataPlane;

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_host::durable::read_json;
 use kctl_kong_config::schema::Schema;
 use kctl_net::tls::write_private;
-use kctl_shared::digest::Digest;
+use kctl_protocol::digest::Digest;
+use kctl_reconcile::wanted::WantedPlugins;
 
 use crate::admin_api::AdminApi;
 

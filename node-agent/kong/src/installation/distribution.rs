@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_conf_editor::dialect::{Dialect, PreflightSupport};
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 
 use super::cli::{Cli, CommandOutput};
 use crate::environment::Environment;

@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use kctl_conf_editor::dialect::Dialect;
 use kctl_conf_editor::node_conf::NodeConf;
-use kctl_shared::codes::Code;
-use kctl_shared::runtime::{Poller, TimedOut};
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::runtime::{Poller, TimedOut};
+use kctl_protocol::spec::Failure;
 
 use super::cli::{Cli, CommandOutput};
 use crate::environment::Environment;

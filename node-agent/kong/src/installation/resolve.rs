@@ -13,10 +13,10 @@ use kctl_conf_editor::dialect::Grammar;
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_host::guarded;
 use kctl_package::hash_release;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, ReleaseRef};
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{Failure, ReleaseRef};
 
 use crate::environment::Environment;
 

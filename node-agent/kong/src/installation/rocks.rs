@@ -10,7 +10,7 @@ use std::collections::btree_map::Entry;
 
 use kctl_conf_editor::dialect::{Dialect, KongVersion};
 use kctl_package::lua::visit_strings;
-use kctl_shared::spec::KongRocks;
+use kctl_protocol::spec::KongRocks;
 
 use super::modules::{plugin_of, without_init};
 

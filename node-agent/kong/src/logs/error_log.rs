@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kctl_agent_core::gateway::Crash;
 use kctl_kong_config::secret::KongText;
+use kctl_reconcile::gateway::Crash;
 
 use super::entry::{self, Entry, Level};
 use super::kong_messages;

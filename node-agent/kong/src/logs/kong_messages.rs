@@ -1,7 +1,7 @@
 //! Extracts the actual message from Kong's error output, and maps it to an error code.
 
 use kctl_kong_config::secret::KongText;
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 use crate::{phrases, secrets};
 

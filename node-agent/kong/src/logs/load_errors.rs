@@ -3,8 +3,8 @@
 //! The preflight uses this for a scratch Kong, and the proof of a reload for the running Kong.
 
 use kctl_kong_config::secret::KongText;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 
 use super::error_log::LoggedError;
 use super::kong_messages::{load_failure_code, quote};

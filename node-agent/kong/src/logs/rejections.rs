@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use jiff::civil::DateTime;
 use kctl_kong_config::secret::KongText;
-use kctl_shared::name::PluginName;
+use kctl_protocol::name::PluginName;
 
 use super::entry::{self, Entry};
 use super::kong_messages;

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use kctl_agent_core::gateway::{self, Crash};
 use kctl_conf_editor::dialect::KongVersion;
 use kctl_log_format::{Format, TimeParser};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::time::Timestamp;
+use kctl_reconcile::gateway::{self, Crash};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use proptest::prelude::*;
 use proptest::sample::select;

@@ -16,10 +16,10 @@
 
 mod caught;
 
-use kctl_agent_core::gateway::UncaughtError;
 use kctl_conf_editor::dialect::KongVersion;
 use kctl_kong_config::secret::KongText;
-use kctl_shared::traffic::SCRUBBED;
+use kctl_protocol::traffic::SCRUBBED;
+use kctl_reconcile::gateway::UncaughtError;
 
 use super::entry::{Entry, Level, LuaMessage, first_line};
 use crate::secrets::{self, Reading, to_line};

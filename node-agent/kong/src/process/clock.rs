@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use kctl_shared::time::Timestamp;
+use kctl_protocol::time::Timestamp;
 
 pub fn ticks_per_second() -> u64 {
     procfs::ticks_per_second().max(1)

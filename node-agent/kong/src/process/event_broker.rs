@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kctl_shared::runtime::Poller;
+use kctl_protocol::runtime::Poller;
 use procfs::net::{UnixNetEntry, UnixState};
 use procfs::process::{FDTarget, Process};
 

@@ -7,10 +7,10 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_conf_editor::kong_conf::servers;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
+use kctl_reconcile::wanted::WantedPlugins;
 
 use super::unit::Unit;
 use super::{ProcessTree, supervised};
@@ -195,9 +195,9 @@ fn check_lists_all_plugins(value: &str, wanted: &WantedPlugins) -> Result<(), Fa
 
 #[cfg(test)]
 mod tests {
-    use kctl_shared::digest::Digest;
-    use kctl_shared::name::PluginName;
-    use kctl_shared::spec::ReleaseRef;
+    use kctl_protocol::digest::Digest;
+    use kctl_protocol::name::PluginName;
+    use kctl_protocol::spec::ReleaseRef;
 
     use super::*;
 

@@ -15,8 +15,8 @@ use std::sync::Arc;
 use kctl_conf_editor::dialect::ReloadMethod;
 use kctl_host::rights::Rights;
 use kctl_host::seal::Seal;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 
 use super::launcher::Launcher;
 use super::listeners::Entrance;

@@ -1,6 +1,6 @@
 //! The addresses on which a scratch Kong may listen.
 
-use kctl_shared::spec::Failure;
+use kctl_protocol::spec::Failure;
 
 use super::free_ports;
 use crate::admin_api::secret::Secret;

@@ -21,11 +21,11 @@ mod parse;
 
 use std::path::Path;
 
-use kctl_agent_core::gateway::Preflight;
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_conf_editor::dialect::PreflightSupport;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::{Failure, PreflightCheck};
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::{Failure, PreflightCheck};
+use kctl_reconcile::gateway::Preflight;
+use kctl_reconcile::wanted::WantedPlugins;
 
 pub use self::existing_configs::{ExistingConfigs, HiddenFields};
 use super::launcher::Launcher;

@@ -28,13 +28,13 @@ use std::mem;
 use std::path::PathBuf;
 
 use kctl_host::seal::Seal;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::rehearsal::{RehearsalReport, RehearsalTask};
+use kctl_protocol::spec::Failure;
 use kctl_rehearsal::compare::{ROUNDS, Verdict, compare};
 use kctl_rehearsal::plan::Plan;
 use kctl_rehearsal::run::{Need, Run};
-use kctl_shared::codes::Code;
-use kctl_shared::name::PluginName;
-use kctl_shared::rehearsal::{RehearsalReport, RehearsalTask};
-use kctl_shared::spec::Failure;
 use serde_json::Value;
 
 use self::exploration::Exploration;

@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 
 use kctl_conf_editor::dialect::{Dialect, PreflightSupport};
 use kctl_conf_editor::node_conf::NodeConf;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 
 use self::variables::{collect_variables, list_dropped_variables, uses_agents_environment};
 use super::isolation;

@@ -4,8 +4,8 @@
 //! Kubernetes kills a whole container that exceeds its memory. So each process of a scratch Kong
 //! gets a limit, at which its own allocations fail.
 
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::process::Command;
 

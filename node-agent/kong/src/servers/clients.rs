@@ -9,7 +9,7 @@ use std::io::Write as _;
 
 use kctl_host::disk;
 use kctl_host::durable::read_json;
-use kctl_shared::spec::Failure;
+use kctl_protocol::spec::Failure;
 use serde::{Deserialize, Serialize};
 
 use super::{Server, replace};

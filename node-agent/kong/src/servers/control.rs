@@ -15,9 +15,9 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use kctl_host::guarded;
-use kctl_shared::codes::Code;
-use kctl_shared::runtime::{BlockingPoller, TimedOut};
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::runtime::{BlockingPoller, TimedOut};
+use kctl_protocol::spec::Failure;
 use procfs::process::{Process, all_processes};
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};

@@ -30,7 +30,7 @@ use std::time::{Duration, Instant};
 use kctl_host::directory_lock::lock_with_timeout;
 use kctl_host::process_group::DEFAULT_PATH;
 use kctl_package::go::{ServerOptions, working_dir};
-use kctl_shared::spec::DUMP_FILE;
+use kctl_protocol::spec::DUMP_FILE;
 use rustix::fs::Mode;
 use rustix::process::{Gid, Pid, Signal, Uid, geteuid, kill_process_group};
 use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};

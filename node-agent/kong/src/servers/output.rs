@@ -9,7 +9,7 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use kctl_shared::time::Timestamp;
+use kctl_protocol::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::Server;

@@ -10,8 +10,8 @@ use std::path::Path;
 
 use kctl_host::disk;
 use kctl_host::durable::{make_directories, sync_directory};
-use kctl_shared::codes::Code;
-use kctl_shared::spec::{Architecture, DUMP_FILE, Failure};
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::{Architecture, DUMP_FILE, Failure};
 
 use super::{HOMES_DIR, RECORD_FILE, Record, Server, User, VARIABLES_FILE, replace};
 use crate::environment::Variables;

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use kctl_host::guarded;
 use kctl_package::go::{Dump, ServerOptions};
-use kctl_shared::codes::Code;
-use kctl_shared::spec::{Architecture, DUMP_FILE, Failure};
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::{Architecture, DUMP_FILE, Failure};
 
 use super::{START_TIMEOUT, Server, User};
 use crate::secrets;

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::name::is_bundled;
+use kctl_protocol::name::is_bundled;
 use serde::Serialize;
 
 use super::details::{self, CLIENT_BODY};

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::name::PluginName;
-use kctl_shared::rehearsal::{
+use kctl_protocol::name::PluginName;
+use kctl_protocol::rehearsal::{
     Difference, DifferenceKind, IntendedEffects, RehearsalReport, RehearsalTask, Severity,
 };
 use serde::Serialize;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use kctl_shared::name::PluginName;
+use kctl_protocol::name::PluginName;
 use serde::{Deserialize, Serialize};
 
 use crate::run::Phase;

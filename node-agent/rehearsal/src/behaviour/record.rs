@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::name::PluginName;
+use kctl_protocol::name::PluginName;
 
 use super::format::{Arguments, Behaviour, Effect, Group, VERSION};
 use super::noise::Noise;

@@ -1,6 +1,6 @@
 //! Converts the requests of a plan to those of a file, and back.
 
-use kctl_shared::probe::Probe;
+use kctl_protocol::probe::Probe;
 
 use super::format::{
     Behaviour, Effect, Group, Meaning, SavedReply, SavedRequest, SavedSeries, ServiceReply,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::rehearsal::Difference;
+use kctl_protocol::rehearsal::Difference;
 
 use super::findings::{Cause, Finding, Quote};
 use super::parts::Part;

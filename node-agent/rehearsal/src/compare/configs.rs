@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use kctl_shared::name::is_bundled;
-use kctl_shared::rehearsal::{DifferenceKind, IntendedEffects, RehearsalReport, Severity};
+use kctl_protocol::name::is_bundled;
+use kctl_protocol::rehearsal::{DifferenceKind, IntendedEffects, RehearsalReport, Severity};
 
 use super::findings::{Cause, Change, Finding, Findings, Quote};
 use super::noise::Noise;

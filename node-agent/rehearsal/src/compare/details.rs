@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use kctl_shared::rehearsal::DifferenceKind;
+use kctl_protocol::rehearsal::DifferenceKind;
 
 use super::findings::Change;
 use super::outcome::Outcome;

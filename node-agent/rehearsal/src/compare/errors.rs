@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
-use kctl_shared::name::is_bundled;
+use kctl_protocol::name::is_bundled;
 use regex::Regex;
 
 use super::upgrade::Case;

@@ -2,7 +2,7 @@
 //!
 //! Only the calls up to the *deciding* one count: the call that threw, or answered the client.
 
-use kctl_shared::name::is_bundled;
+use kctl_protocol::name::is_bundled;
 
 use super::assumptions::{Assumption, Assumptions, is_resource};
 use super::upgrade::Case;

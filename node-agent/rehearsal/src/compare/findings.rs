@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::secret::KongText;
-use kctl_shared::rehearsal::{DifferenceKind, Gap, Severity};
+use kctl_protocol::rehearsal::{DifferenceKind, Gap, Severity};
 
 use super::assumptions::Assumptions;
 use super::outcome::{End, Outcome};

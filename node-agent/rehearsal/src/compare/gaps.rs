@@ -1,7 +1,7 @@
 //! Decides whether a request of the planner has tested the plugin. If not, the report gets a *gap*:
 //! a line that says "not rehearsed, because …".
 
-use kctl_shared::rehearsal::Gap;
+use kctl_protocol::rehearsal::Gap;
 
 use super::assumptions::Assumption;
 use super::evidence::{self, Effect};

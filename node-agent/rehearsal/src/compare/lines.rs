@@ -6,7 +6,7 @@ pub(super) mod tokens;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::rehearsal::{ChangedLines, LineRange};
+use kctl_protocol::rehearsal::{ChangedLines, LineRange};
 use similar::{Algorithm, DiffTag, capture_diff_slices};
 
 use self::outline::Outline;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kctl_shared::rehearsal::DifferenceKind;
+use kctl_protocol::rehearsal::DifferenceKind;
 
 use super::findings::{Change, Findings};
 use super::upgrade::Upgrade;

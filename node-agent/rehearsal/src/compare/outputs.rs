@@ -1,8 +1,8 @@
 //! Compares the *outputs* of both releases: what they send to services, write to shared
 //! dictionaries and log, and how long they wait. No such difference stops a change.
 
-use kctl_shared::plural;
-use kctl_shared::rehearsal::DifferenceKind;
+use kctl_protocol::plural;
+use kctl_protocol::rehearsal::DifferenceKind;
 
 use super::details::{self, Edit};
 use super::findings::{Cause, Change, Quote};

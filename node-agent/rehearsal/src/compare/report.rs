@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::name::PluginName;
-use kctl_shared::rehearsal::{Difference, Gap, RehearsalReport};
+use kctl_protocol::name::PluginName;
+use kctl_protocol::rehearsal::{Difference, Gap, RehearsalReport};
 
 use super::causes::{self, Group};
 use super::findings::Findings;

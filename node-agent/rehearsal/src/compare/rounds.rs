@@ -4,7 +4,7 @@
 //! 2. Otherwise its *details* are compared: headers, bodies and the upstream's address. So are the
 //!    *outputs* of the plugin.
 
-use kctl_shared::rehearsal::{DifferenceKind, Severity};
+use kctl_protocol::rehearsal::{DifferenceKind, Severity};
 
 use super::assumptions::{Assumption, Assumptions};
 use super::evidence::{self, Effect};

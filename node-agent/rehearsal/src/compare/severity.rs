@@ -1,6 +1,6 @@
 //! The rule that says which differences stop an upgrade.
 
-use kctl_shared::rehearsal::{DifferenceKind, Severity};
+use kctl_protocol::rehearsal::{DifferenceKind, Severity};
 
 use super::assumptions::{Assumption, Assumptions};
 use super::outcome::{End, Outcome};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kctl_shared::rehearsal::{Difference, DifferenceKind, IntendedEffects};
+use kctl_protocol::rehearsal::{Difference, DifferenceKind, IntendedEffects};
 
 use super::evidence::Effect;
 use super::findings::{Change, Findings};

@@ -8,9 +8,9 @@ mod harm;
 mod reports;
 mod single_run;
 
-use kctl_shared::name::PluginName;
-use kctl_shared::probe::Probe;
-use kctl_shared::rehearsal::{RehearsalReport, RehearsalTask, Severity};
+use kctl_protocol::name::PluginName;
+use kctl_protocol::probe::Probe;
+use kctl_protocol::rehearsal::{RehearsalReport, RehearsalTask, Severity};
 use serde_json::json;
 
 use crate::explore::Variant;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kctl_shared::rehearsal::IntendedEffects;
+use kctl_protocol::rehearsal::IntendedEffects;
 
 use super::evidence::Effect;
 use super::noise::Noise;

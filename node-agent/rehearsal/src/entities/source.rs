@@ -4,7 +4,7 @@
 use std::ops::ControlFlow;
 
 use async_trait::async_trait;
-use kctl_shared::spec::Failure;
+use kctl_protocol::spec::Failure;
 use serde_json::Value;
 
 /// The kinds of entities that a rehearsal can need.

@@ -8,7 +8,7 @@ use kctl_kong_config::PackedJson;
 use kctl_kong_config::compare::named_id;
 use kctl_kong_config::declarative::{Entities, Entity};
 use kctl_kong_config::scope::ScopeKind;
-use kctl_shared::spec::Failure;
+use kctl_protocol::spec::Failure;
 use serde_json::{Value, json};
 
 use super::row;

@@ -1,6 +1,6 @@
 //! Applies the edits of a variant to what the client sends.
 
-use kctl_shared::probe::Probe;
+use kctl_protocol::probe::Probe;
 
 use super::fields::{
     edit_arguments, edit_cookies, edit_json, escape, find_header, list_values, set_header,

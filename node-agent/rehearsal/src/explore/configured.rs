@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use kctl_shared::name::PluginName;
+use kctl_protocol::name::PluginName;
 use serde_json::{Value, json};
 
 use super::constants::extend_distinct;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
-use kctl_shared::name::{PluginName, is_bundled};
+use kctl_protocol::name::{PluginName, is_bundled};
 
 use super::base::Base;
 use super::constants::Constants;

@@ -2,7 +2,7 @@
 //! plain draft and sets fields until a route matches. It also reads the user's own requests, the
 //! *probes*, as drafts to find their routes.
 
-use kctl_shared::probe::Probe;
+use kctl_protocol::probe::Probe;
 use percent_encoding::percent_decode_str;
 
 use super::url::{normalize, split_port};

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::Failure;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::Failure;
 
 use super::catalog::Config;
 use super::gaps::{Gaps, Reason};

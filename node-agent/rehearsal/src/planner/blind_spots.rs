@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kctl_shared::rehearsal::Gap;
+use kctl_protocol::rehearsal::Gap;
 
 use super::catalog::{Catalog, Config};
 use super::samples::Choice;

@@ -14,9 +14,9 @@ use std::sync::Arc;
 use kctl_kong_config::effective::{self, effective};
 use kctl_kong_config::secret::is_vault_reference;
 use kctl_kong_config::{Scope, unknown_fields};
-use kctl_shared::codes::Code;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::Failure;
 use serde_json::{Value, json};
 
 pub use self::change::GatewayChange;

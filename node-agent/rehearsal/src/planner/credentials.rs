@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD};
-use kctl_shared::probe::Probe;
+use kctl_protocol::probe::Probe;
 use serde_json::Value;
 
 use super::gaps::Reason;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::Scope;
 use kctl_kong_config::compare::named_id;
-use kctl_shared::spec::Failure;
+use kctl_protocol::spec::Failure;
 use serde_json::{Value, json};
 
 use super::catalog::{Catalog, Config, Side};

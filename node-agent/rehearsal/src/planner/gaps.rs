@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use kctl_kong_config::Scope;
-use kctl_shared::name::PluginName;
-use kctl_shared::rehearsal::Gap;
-use kctl_shared::spec::Failure;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::rehearsal::Gap;
+use kctl_protocol::spec::Failure;
 
 use super::affected::MAX_ROUTES;
 use super::catalog::Config;

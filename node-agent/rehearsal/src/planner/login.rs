@@ -19,7 +19,7 @@ mod signed_tokens;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::name::PluginName;
+use kctl_protocol::name::PluginName;
 use serde_json::Value;
 
 use self::account::Account;

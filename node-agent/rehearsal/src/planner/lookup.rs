@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use futures_util::lock::Mutex;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use kctl_shared::spec::Failure;
+use kctl_protocol::spec::Failure;
 use serde_json::Value;
 
 use super::catalog::Catalog;

@@ -4,9 +4,9 @@
 
 use std::ops::ControlFlow;
 
-use kctl_shared::name::PluginName;
-use kctl_shared::probe::Probe;
-use kctl_shared::spec::Failure;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::probe::Probe;
+use kctl_protocol::spec::Failure;
 
 use super::credentials;
 use super::document::Contents;

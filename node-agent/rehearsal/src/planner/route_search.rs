@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use kctl_kong_config::Scope;
-use kctl_shared::spec::Failure;
+use kctl_protocol::spec::Failure;
 
 use super::catalog::{Catalog, Config, Role};
 use super::gaps::Reason;

@@ -10,8 +10,8 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use kctl_kong_config::Scope;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::Failure;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::Failure;
 
 use super::catalog::{Catalog, Config};
 use super::gaps::{Gaps, Reason};

@@ -4,7 +4,7 @@ mod login;
 mod pin;
 
 use futures_util::FutureExt as _;
-use kctl_shared::probe::Probe;
+use kctl_protocol::probe::Probe;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 

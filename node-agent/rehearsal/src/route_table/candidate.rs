@@ -1,6 +1,6 @@
 //! Decides between routes that may match the same logged request.
 
-use kctl_shared::routes::RouteKey;
+use kctl_protocol::routes::RouteKey;
 
 use super::rank::Rank;
 use super::router::Router;

@@ -1,7 +1,7 @@
 //! Remembers the *combinations*: sets of routes that could each have won the same logged request.
 //! Too many are possible to list them beforehand, so requests discover them.
 
-use kctl_shared::routes::RouteKey;
+use kctl_protocol::routes::RouteKey;
 use rustc_hash::FxHashSet;
 
 use super::keys::combine;

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use kctl_kong_config::unknown_fields::has_condition;
-use kctl_shared::routes::{RouteScope, RouteSelector, RouteWatches};
-use kctl_shared::spec::Failure;
+use kctl_protocol::routes::{RouteScope, RouteSelector, RouteWatches};
+use kctl_protocol::spec::Failure;
 use serde_json::Value;
 
 use super::inventory::{Entry, Identity};

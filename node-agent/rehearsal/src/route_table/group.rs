@@ -4,7 +4,7 @@
 //! The routes of a group that the log cannot tell apart are a *cohort*: those of one host, or all
 //! of them if the log has no host.
 
-use kctl_shared::routes::RouteKey;
+use kctl_protocol::routes::RouteKey;
 use rustc_hash::FxHashMap;
 
 use super::candidate::{Candidate, Cohort};

@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::routes::RouteKey;
+use kctl_protocol::routes::RouteKey;
 use serde_json::json;
 
 use super::candidate::Cohort;

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use kctl_shared::routes::{RouteKey, RouteProtocol};
-use kctl_shared::spec::Failure;
+use kctl_protocol::routes::{RouteKey, RouteProtocol};
+use kctl_protocol::spec::Failure;
 use serde_json::{Value, json};
 
 use super::keys::{combine, hash};

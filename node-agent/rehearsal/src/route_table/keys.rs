@@ -1,7 +1,7 @@
 //! The hashes from which the keys of routes derive. The leader adds up the counts of all nodes by
 //! key, so neither these functions nor their inputs may change between versions.
 
-use kctl_shared::digest::Digest;
+use kctl_protocol::digest::Digest;
 
 use crate::matching::condition::Test;
 

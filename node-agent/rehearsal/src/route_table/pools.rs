@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::routes::{Pool, RouteKey, RouteProtocol, RouteSet};
+use kctl_protocol::routes::{Pool, RouteKey, RouteProtocol, RouteSet};
 
 use super::effects::{Attachment, Effect, Effects};
 use super::inventory::Entry;

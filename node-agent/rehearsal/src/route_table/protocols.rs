@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::routes::{RouteKey, RouteProtocol};
+use kctl_protocol::routes::{RouteKey, RouteProtocol};
 use serde_json::Value;
 
 use super::RouteTable;

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use kctl_shared::spec::Failure;
+use kctl_protocol::spec::Failure;
 use serde_json::{Value, json};
 
 use super::inventory::{ParsedRoute, RankedRule};

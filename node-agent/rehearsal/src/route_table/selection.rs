@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kctl_shared::routes::{RouteKey, RouteLabel, RouteSelector, RouteSet};
+use kctl_protocol::routes::{RouteKey, RouteLabel, RouteSelector, RouteSet};
 
 use super::RouteTable;
 use super::effects::{Effect, Effects, PluginScopes};

@@ -1,7 +1,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::FutureExt as _;
-use kctl_shared::routes::{RouteLabel, RouteScope, RouteSelector, RouteWatches};
+use kctl_protocol::routes::{RouteLabel, RouteScope, RouteSelector, RouteWatches};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use futures_util::FutureExt as _;
+use kctl_protocol::routes::RouteKey;
 use kctl_rehearsal::entities::Store;
 use kctl_rehearsal::route_table::{Inventory, LoggedRequest, MethodSource, RouteTable, Router};
-use kctl_shared::routes::RouteKey;
 use serde_json::{Value, json};
 
 #[derive(Default)]

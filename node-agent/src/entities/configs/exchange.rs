@@ -6,13 +6,15 @@
 
 use async_trait::async_trait;
 use kctl_kong_config::exchange::{Answer, ConfigSet, Json, Question};
-use kctl_shared::codec::chunks;
-use kctl_shared::codes::Code;
-use kctl_shared::configs::ConfigTask;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::agent::config_answer_message::Part;
-use kctl_shared::proto::agent::{ConfigAnswerHeader, ConfigAnswerMessage, ConfigWork, EntityChunk};
-use kctl_shared::spec::Failure;
+use kctl_protocol::codec::chunks;
+use kctl_protocol::codes::Code;
+use kctl_protocol::configs::ConfigTask;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::agent::config_answer_message::Part;
+use kctl_protocol::proto::agent::{
+    ConfigAnswerHeader, ConfigAnswerMessage, ConfigWork, EntityChunk,
+};
+use kctl_protocol::spec::Failure;
 use tonic::Streaming;
 
 use crate::leader;

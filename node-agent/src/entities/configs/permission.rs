@@ -1,7 +1,7 @@
 //! Until when a round may write.
 
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

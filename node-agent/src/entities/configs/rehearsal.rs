@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kctl_agent_core::gateway::{ChangeRehearsal, Changes};
-use kctl_agent_core::wanted::ProvenPlugins;
 use kctl_kong_config::exchange::{ComingRelease, RehearsalRequest};
-use kctl_shared::rehearsal::RehearsalReport;
-use kctl_shared::spec::Failure;
+use kctl_protocol::rehearsal::RehearsalReport;
+use kctl_protocol::spec::Failure;
+use kctl_reconcile::gateway::{ChangeRehearsal, Changes};
+use kctl_reconcile::wanted::ProvenPlugins;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;

@@ -15,14 +15,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kctl_agent_core::config_task::{FinishedTask, remaining_task};
-use kctl_agent_core::gateway::Configurations;
 use kctl_kong_config::exchange::ConfigSet;
 use kctl_kong_config::order::order;
 use kctl_kong_config::writes::Writes;
-use kctl_shared::codes::Code;
-use kctl_shared::configs::{ConfigReport, ConfigTask};
-use kctl_shared::spec::{Failure, LatePlane, NodeSpec};
+use kctl_protocol::codes::Code;
+use kctl_protocol::configs::{ConfigReport, ConfigTask};
+use kctl_protocol::spec::{Failure, LatePlane, NodeSpec};
+use kctl_reconcile::config_task::{FinishedTask, remaining_task};
+use kctl_reconcile::gateway::Configurations;
 use tokio::time::Instant;
 
 use super::exchange::Exchange;

@@ -10,13 +10,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use kctl_agent_core::reconcile::Conflicts;
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_host::guarded;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, Placement};
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{Failure, Placement};
+use kctl_reconcile::reconcile::Conflicts;
+use kctl_reconcile::wanted::WantedPlugins;
 
 use super::LinkTargets;
 use crate::packages::Packages;

@@ -10,8 +10,8 @@ use kctl_host::disk::{io_failure, write_new};
 use kctl_host::guarded;
 use kctl_host::process_group::ProcessGroup;
 use kctl_kong::installation::locate;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 use tokio::process::Command;
 
 use crate::packages::work_dir::WorkDir;

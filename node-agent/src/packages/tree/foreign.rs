@@ -7,8 +7,8 @@
 use kctl_host::guarded;
 use kctl_kong::slot::TREE_LUA_DIR;
 use kctl_package::Package;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 
 use super::{Claim, RockTree};
 use crate::packages::luarocks::{Rock, installed_rocks};

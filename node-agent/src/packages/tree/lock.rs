@@ -11,9 +11,9 @@ use kctl_host::directory_lock::LockFile;
 use kctl_host::durable;
 use kctl_host::guarded::{self, Place};
 use kctl_kong::slot::{TREE_LUA_DIR, TREE_RECORDS_DIR};
-use kctl_shared::codes::Code;
-use kctl_shared::runtime::{Poller, TimedOut};
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::runtime::{Poller, TimedOut};
+use kctl_protocol::spec::Failure;
 
 use super::RockTree;
 use crate::packages::work_dir::WorkDir;

@@ -14,8 +14,8 @@ use kctl_host::disk::io_failure;
 use kctl_host::guarded;
 use kctl_kong::slot::TREE_LUA_DIR;
 use kctl_package::{Package, hash_tree};
-use kctl_shared::digest::{Digest, FileEntry};
-use kctl_shared::spec::Failure;
+use kctl_protocol::digest::{Digest, FileEntry};
+use kctl_protocol::spec::Failure;
 
 use super::{Claim, RockTree};
 use crate::packages::luarocks::{Rock, has_stale_manifest};

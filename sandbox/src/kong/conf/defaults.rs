@@ -1,7 +1,7 @@
 //! The settings of Kong 3.9 with their types and defaults, and the paths it derives from the
 //! prefix.
 
-use kctl_shared::name::is_bundled_in;
+use kctl_protocol::name::is_bundled_in;
 
 use crate::kong::version::{self, Version};
 

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 use serde_json::{Map, Value};
 
 use super::diff::{FieldChange, diff};

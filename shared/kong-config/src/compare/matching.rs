@@ -14,7 +14,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 use super::live::{Entities, Row};
 use super::resolve::{ResolvedEntry, resolve};

@@ -5,7 +5,7 @@
 //! An *entry* is a plugin configuration that the user wants. Those four references are the *parts*
 //! of its *scope*, and `objects` has the services, routes and consumers that exist in Kong.
 
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 use uuid::Uuid;
 
 use super::Input;

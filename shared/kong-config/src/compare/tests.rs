@@ -1,7 +1,7 @@
 //! Compares entries with the fake Kong, whose services, routes and consumers are `a`, `b` and `c`.
 //! The id of `a` is `a-id`. `testdata/schemas.json` has the plugins, such as the invented `shapes`.
 
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 use serde_json::{Value, json};
 
 use super::*;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 use serde::Serialize;
 
 /// The file cannot be read as a whole: encoding, YAML syntax, size, or it is no decK file.

@@ -25,7 +25,7 @@ mod wanted;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 use super::pending::LiveConfigs;
 use super::{Answer, ConfigSet, Forecast, KongSnapshot, Question, misspelt, set};

@@ -1,8 +1,8 @@
 //! Adds suggestions to the problems of a request that names an unknown plugin, service, route,
 //! consumer or consumer group.
 
-use kctl_shared::codes::Code;
-use kctl_shared::spelling::did_you_mean;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spelling::did_you_mean;
 
 use super::KongSnapshot;
 use crate::entry::Entry;

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kctl_shared::name::PluginName;
-use kctl_shared::rehearsal::IntendedEffects;
-use kctl_shared::spec::{ReleaseRef, SignaturePolicy};
+use kctl_protocol::name::PluginName;
+use kctl_protocol::rehearsal::IntendedEffects;
+use kctl_protocol::spec::{ReleaseRef, SignaturePolicy};
 use serde::{Deserialize, Serialize};
 
 /// What changes besides the question's configurations.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kctl_shared::proto::v1::{ConfigChange, ConfigFieldChange};
+use kctl_protocol::proto::v1::{ConfigChange, ConfigFieldChange};
 use serde_json::Value;
 
 use crate::Entry;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use kctl_shared::attention::join_first;
-use kctl_shared::codes::Code;
-use kctl_shared::configs::Drift;
-use kctl_shared::plural;
+use kctl_protocol::attention::join_first;
+use kctl_protocol::codes::Code;
+use kctl_protocol::configs::Drift;
+use kctl_protocol::plural;
 
 use crate::compare::{Action, Change};
 use crate::exchange::pending::LiveConfigs;

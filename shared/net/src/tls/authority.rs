@@ -19,9 +19,9 @@ mod restrictions;
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
-use kctl_shared::certificate::{Holder, Subject};
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
+use kctl_protocol::certificate::{Holder, Subject};
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
     DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,

@@ -6,11 +6,11 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use kctl_shared::certificate::Subject;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
-use kctl_shared::proto::v1::{Certificate, CertifyRequest};
+use kctl_protocol::certificate::Subject;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::auth_service_client::AuthServiceClient;
+use kctl_protocol::proto::v1::{Certificate, CertifyRequest};
 
 use super::{Keys, Material, Token, new_key};
 use crate::network::{Dialer, Network, Timeouts, dialer};

@@ -12,10 +12,10 @@ mod loaded;
 use std::io;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use kctl_shared::certificate::{CertificateReport, Holder, Validity};
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::certificate::{CertificateReport, Holder, Validity};
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::time::Timestamp;
 use rustls::pki_types::ServerName;
 
 use super::refusal::{explain_client_alert, explain_rejection, with_explanation};

@@ -6,8 +6,8 @@ use std::io;
 use std::net::IpAddr;
 use std::path::Path;
 
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
 use serde::{Deserialize, Serialize};
 use x509_parser::extensions::GeneralName;
 

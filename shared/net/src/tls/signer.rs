@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use kctl_shared::fault::Fault;
+use kctl_protocol::fault::Fault;
 use rcgen::{
     CertificateParams, Issuer, KeyIdMethod, PublicKeyData, SignatureAlgorithm, SigningKey,
 };

@@ -1,7 +1,7 @@
 //! Reads the validity period of a certificate, or of the authorities in its chain.
 
-use kctl_shared::certificate::Validity;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::certificate::Validity;
+use kctl_protocol::time::Timestamp;
 use rustls::pki_types::CertificateDer;
 use x509_parser::certificate::X509Certificate;
 

@@ -4,8 +4,8 @@
 //! `kongs` are the Kongs that will load the plugin. An empty list means that they are unknown. A
 //! module then counts as Kong's only if both versions of [`IN_USE`] have it.
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 
 use crate::KnownKong;
 use crate::error::quote_name;

@@ -16,8 +16,8 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use kctl_shared::runtime::BlockingPoller;
-use kctl_shared::spec::DUMP_FILE;
+use kctl_protocol::runtime::BlockingPoller;
+use kctl_protocol::spec::DUMP_FILE;
 use rustix::process::{Pid, Signal, geteuid, kill_process_group};
 use serde_json::Value;
 

@@ -13,10 +13,10 @@ mod run;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Architecture, DUMP_FILE, SERVER_FILE};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{Architecture, DUMP_FILE, SERVER_FILE};
 
 use super::data::{DataFiles, data_path};
 use super::file_name::stem;

@@ -13,9 +13,9 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::spec::{DUMP_FILE, SERVER_FILE};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::spec::{DUMP_FILE, SERVER_FILE};
 use serde::Deserialize;
 
 use super::Dump;

@@ -13,9 +13,9 @@ mod listed;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
 
 use super::search::{Search, depth, have_same_files, is_at_or_above, parent};
 use super::{bare, own_rockspec};

@@ -1,6 +1,6 @@
 //! Checks that a plugin needs none of the entries that reading its directory has skipped.
 
-use kctl_shared::fault::Fault;
+use kctl_protocol::fault::Fault;
 
 use super::candidates::{Candidate, Layout};
 use super::search::{is_at_or_above, join, parent};

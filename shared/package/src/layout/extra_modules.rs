@@ -8,8 +8,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
 
 use super::search::{Search, join};
 use crate::lua::Scan;

@@ -7,8 +7,8 @@
 
 use std::collections::BTreeMap;
 
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
 
 use super::candidates::{Candidate, Layout};
 use super::nearby::find_nearby_files;

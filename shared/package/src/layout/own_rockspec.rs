@@ -4,8 +4,8 @@
 //! `base_dir` is the directory that contains the plugin's `kong/plugins`, or else the plugin's own
 //! folder. A rockspec has a `refusal` if its build or its hooks would run commands.
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 
 use super::RockspecVersion;
 use super::search::{self, is_at_or_above, parent};

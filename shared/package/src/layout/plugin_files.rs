@@ -9,7 +9,7 @@
 //! A [`Listing`] pairs two paths of each file: `installed_path` is its place below
 //! `kong/plugins/NAME`, e.g. `handler.lua`; `tree_path` is where it is now, e.g. `src/handler.lua`.
 
-use kctl_shared::fault::Fault;
+use kctl_protocol::fault::Fault;
 
 use super::candidates::{Candidate, Layout};
 use super::own_rockspec::{find_rockspec, missing_module_error};

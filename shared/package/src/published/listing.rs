@@ -3,8 +3,8 @@
 //! The [`Tree`] has these sources in memory. A [`Listing`] pairs each file's installed path, such
 //! as `resty/jwt.lua`, with its path in the tree, such as `lib/resty/jwt.lua`.
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 
 use crate::error::{packing_error, quote_name};
 use crate::layout::{Search, SourceKind, check_listed_files};

@@ -1,7 +1,7 @@
 //! Checks that a rockspec has the fields that LuaRocks accepts in its format.
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 
 use self::Shape::{Bool, Fields, Open, Table, Text, Texts};
 use super::value::{Key, RockspecGlobals, Value};

@@ -11,8 +11,8 @@
 
 use std::collections::BTreeMap;
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 
 use super::value::{Key, RockspecGlobals, Value};
 use crate::error::{packing_error, quote_name};

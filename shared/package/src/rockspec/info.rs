@@ -1,8 +1,8 @@
 //! What a rockspec says about its rock: enough to resolve its dependencies and to fetch its
 //! sources.
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 
 use super::{Evaluator, Rockspec, RockspecGlobals, Value, for_linux};
 use crate::error::{packing_error, quote_name};

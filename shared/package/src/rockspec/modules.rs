@@ -4,8 +4,8 @@
 //! An entry is usually `["a.b"] = "src/b.lua"`, but may also lack the name, or have several files.
 //! Installed files that get no module name are collected in `unnamed_files`.
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 
 use super::value::{Key, RockspecGlobals, Value};
 use super::{COPIED_LUA_DIR, Rockspec, for_linux};

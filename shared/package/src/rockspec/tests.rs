@@ -1,6 +1,6 @@
 //! Checks rockspecs that are given as already evaluated globals, so no Lua runs here.
 
-use kctl_shared::fault::Fault;
+use kctl_protocol::fault::Fault;
 
 use super::*;
 

@@ -5,9 +5,9 @@
 
 use std::cmp::Ordering;
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::version::compare;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::version::compare;
 
 use super::{LoadedPackage, MAX_LEFT_OUT, Sources, VersionHints};
 use crate::error::{packing_error, quote_names};

@@ -9,8 +9,8 @@
 
 use std::io::{Read, Seek, SeekFrom};
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 
 use super::{Entry, ZIP64_MARKER, read_exactly, to_fault, u16_at, u32_at};
 use crate::error::{corrupt, packing_error, truncated};

@@ -10,8 +10,8 @@ use flate2::write::GzEncoder;
 use kctl_package::{
     Evaluator, Key, LoadOptions, Package, RockspecGlobals, Value, load, packing_error, read,
 };
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 
 pub const HANDLER: &str =
     "local H = { PRIORITY = 1000, VERSION = \"1.2.0\" }\nfunction H:access(conf) end\nreturn H\n";

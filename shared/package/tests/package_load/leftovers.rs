@@ -6,7 +6,7 @@ use std::os::unix::net::UnixListener;
 use std::path::Path;
 
 use kctl_package::{LoadOptions, Package, load};
-use kctl_shared::fault::Fault;
+use kctl_protocol::fault::Fault;
 use tempfile::TempDir;
 
 use crate::fixtures::{Lua, assert_refused, write_tree};

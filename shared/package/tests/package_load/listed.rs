@@ -7,8 +7,8 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use kctl_package::{LoadOptions, Package, load};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 
 use crate::fixtures::{Lua, plugins_in, write_tree};
 

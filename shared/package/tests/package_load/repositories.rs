@@ -1,7 +1,7 @@
 //! Common layouts of repositories, and the plugin and files that each gives.
 
 use kctl_package::{LoadOptions, load, read};
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 use crate::fixtures::plugins_in;
 use crate::fixtures::{HANDLER, Lua, SCHEMA, assert_refused, write_tree};

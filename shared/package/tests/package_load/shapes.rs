@@ -5,7 +5,7 @@
 use std::fs;
 
 use kctl_package::{LoadOptions, Package, hash_tree, load};
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 use crate::fixtures::{HANDLER, Lua, Member, SCHEMA, Tar, load_bytes, probe, write_tree, zip};
 

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kctl_net::tls::{Authority, Material, new_key};
-use kctl_shared::certificate::Subject;
+use kctl_protocol::certificate::Subject;
 
 const VALIDITY: Duration = Duration::from_secs(86_400);
 

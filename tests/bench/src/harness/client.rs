@@ -6,10 +6,10 @@ use bytes::Bytes;
 use kctl_inside_tests::fleet::members::Connection;
 use kctl_package::Package;
 use kctl_package::upload::messages;
-use kctl_shared::proto::v1::artifact_service_client::ArtifactServiceClient;
-use kctl_shared::proto::v1::operation_service_client::OperationServiceClient;
-use kctl_shared::proto::v1::plugin_service_client::PluginServiceClient;
-use kctl_shared::proto::v1::{GetOperationRequest, InstallRequest, RolloutPolicy, Target};
+use kctl_protocol::proto::v1::artifact_service_client::ArtifactServiceClient;
+use kctl_protocol::proto::v1::operation_service_client::OperationServiceClient;
+use kctl_protocol::proto::v1::plugin_service_client::PluginServiceClient;
+use kctl_protocol::proto::v1::{GetOperationRequest, InstallRequest, RolloutPolicy, Target};
 
 /// Maximum size of an answer: the view of an operation names every node in every step.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;

@@ -20,9 +20,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kctl_net::tls::Authority;
 use kctl_package::{LoadOptions, NoEvaluator, load};
-use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::operation_id::OperationId;
-use kctl_shared::spec::{Grant, NodeSpec, NodeStatus, PluginSpec, ReleaseRef};
+use kctl_protocol::name::{NodeId, PluginName};
+use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::spec::{Grant, NodeSpec, NodeStatus, PluginSpec, ReleaseRef};
 use kctl_tests::cluster::kctl_binary;
 use kctl_tests::resources::ChildGuard;
 

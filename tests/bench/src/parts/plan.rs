@@ -10,11 +10,11 @@ use std::hint::black_box;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kctl_core::desired::node_spec;
-use kctl_core::state::operation::StepKind;
 use kctl_net::network::{Tcp, dialer};
+use kctl_protocol::time::Timestamp;
 use kctl_raft::{Consensus, ConsensusConfig, MemberAddress, Sled};
-use kctl_shared::time::Timestamp;
+use kctl_state::desired::node_spec;
+use kctl_state::state::operation::StepKind;
 use kctl_tests::resources::anonymous_kib;
 
 use self::world::{PLUGINS, World};

@@ -10,7 +10,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use kctl_node_agent::packages::Packages;
 use kctl_package::{LoadOptions, NoEvaluator, Package, load, rock};
-use kctl_shared::spec::ReleaseRef;
+use kctl_protocol::spec::ReleaseRef;
 
 use crate::harness;
 use crate::harness::figures::{median, millis};

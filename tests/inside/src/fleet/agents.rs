@@ -19,9 +19,9 @@ use kctl_node_agent::leader::CurrentMember;
 use kctl_node_agent::members::Members;
 use kctl_node_agent::packages::Packages;
 use kctl_node_agent::session::{Downloads, Identity, Session};
-use kctl_shared::digest::Digest;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{
+use kctl_protocol::digest::Digest;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{
     Failure, KongFacts, KongLibraries, KongState, NodeSpec, NodeStatus, PluginSpec, PluginStatus,
     Stage, StepWord,
 };

@@ -3,14 +3,14 @@
 //! A test sends each [`Call`] to real members. The checker later performs the same call on a plain
 //! [`ClusterState`], and compares the results. A node's *boot* counts the starts of its agent.
 
-use kctl_core::state::audit::Audit;
-use kctl_core::state::model::{NodeFacts, Release};
-use kctl_core::state::operation::{Operation, Step, StepKind};
-use kctl_core::state::{ClusterState, Command, LogStamp, apply};
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::{GroupName, NodeId, PluginName};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::{GroupName, NodeId, PluginName};
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::audit::Audit;
+use kctl_state::state::model::{NodeFacts, Release};
+use kctl_state::state::operation::{Operation, Step, StepKind};
+use kctl_state::state::{ClusterState, Command, LogStamp, apply};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
-use kctl_core::state::ClusterState;
+use kctl_state::state::ClusterState;
 
 use super::call::{Call, CallResult};
 use super::events::{Event, Kind};

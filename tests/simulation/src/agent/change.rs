@@ -10,12 +10,12 @@
 
 use std::collections::BTreeMap;
 
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong_model::Conf;
-use kctl_shared::codes::Code;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, Grant};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{Failure, Grant};
+use kctl_protocol::time::Timestamp;
+use kctl_reconcile::wanted::WantedPlugins;
 
 use super::{AgentEvent, Environment, Process, Reload, plugins_in_use};
 use crate::machine::Machine;

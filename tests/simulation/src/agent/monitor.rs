@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use kctl_agent_core::gateway::TrafficSample;
-use kctl_agent_core::reconcile::NodeObservation;
-use kctl_agent_core::traffic::recorder::Recorder;
-use kctl_shared::routes::{RouteSet, RouteWatches};
-use kctl_shared::spec::NodeSpec;
-use kctl_shared::time::Timestamp;
-use kctl_shared::traffic::TrafficReport;
+use kctl_protocol::routes::{RouteSet, RouteWatches};
+use kctl_protocol::spec::NodeSpec;
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::traffic::TrafficReport;
+use kctl_reconcile::gateway::TrafficSample;
+use kctl_reconcile::reconcile::NodeObservation;
+use kctl_reconcile::traffic::recorder::Recorder;
 
 use crate::clients::list_changed_routes;
 use crate::machine::Machine;

@@ -12,14 +12,14 @@
 
 use std::collections::VecDeque;
 
-use kctl_agent_core::config_task::{FinishedTask, choose_duty, must_confirm_task, remaining_task};
 use kctl_kong_config::exchange::KongSnapshot;
 use kctl_kong_config::order::{self, order};
 use kctl_kong_config::writes::{self, Writes};
-use kctl_shared::codes::Code;
-use kctl_shared::configs::{ConfigReport, ConfigTask};
-use kctl_shared::spec::Failure;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::codes::Code;
+use kctl_protocol::configs::{ConfigReport, ConfigTask};
+use kctl_protocol::spec::Failure;
+use kctl_protocol::time::Timestamp;
+use kctl_reconcile::config_task::{FinishedTask, choose_duty, must_confirm_task, remaining_task};
 
 use super::Write;
 use super::kong::{Kong, Row, has_loaded};

@@ -1,9 +1,9 @@
 //! Sets a value whose effect on clients the leader watches.
 
-use kctl_core::state::Command;
-use kctl_core::state::configs::RevisionWatch;
-use kctl_core::state::operation::TrafficCheck;
-use kctl_shared::routes::RouteScope;
+use kctl_protocol::routes::RouteScope;
+use kctl_state::state::Command;
+use kctl_state::state::configs::RevisionWatch;
+use kctl_state::state::operation::TrafficCheck;
 use serde_json::json;
 
 use super::ConfigStore;

@@ -8,9 +8,9 @@
 use std::collections::BTreeMap;
 
 use kctl_kong_config::edit::Conflict;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 use kctl_rollout::configs::{applier_report, list_reports};
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
 use kctl_views::ViewSources;
 use rand::RngExt as _;
 

@@ -12,7 +12,7 @@ use kctl_kong_config::exchange::KongSnapshot;
 use kctl_kong_config::schema::Schema;
 use kctl_kong_config::scope::Route;
 use kctl_kong_config::{Entry, Scope};
-use kctl_shared::name::PluginName;
+use kctl_protocol::name::PluginName;
 use serde_json::{Map, Value, json};
 
 use crate::machine::Machine;

@@ -8,14 +8,14 @@
 
 use std::collections::BTreeMap;
 
-use kctl_core::state::configs::{Configs, is_outdated, is_suspended};
-use kctl_core::state::model::Group;
-use kctl_core::state::{ClusterState, Command};
 use kctl_kong_config::compare::{Action, Change};
-use kctl_shared::configs::ConfigTask;
-use kctl_shared::digest::Digest;
-use kctl_shared::name::NodeId;
-use kctl_shared::spec::{Failure, Grant};
+use kctl_protocol::configs::ConfigTask;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::spec::{Failure, Grant};
+use kctl_state::state::configs::{Configs, is_outdated, is_suspended};
+use kctl_state::state::model::Group;
+use kctl_state::state::{ClusterState, Command};
 use serde_json::Value;
 
 use super::ConfigStore;

@@ -3,7 +3,7 @@
 //! They do so now and then among the faults. Few revisions reach Kong there, so a last phase lets
 //! them compete on a healthy cluster, where the history grows long enough for undos.
 
-use kctl_shared::name::NodeId;
+use kctl_protocol::name::NodeId;
 use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 

@@ -4,11 +4,11 @@
 //! proposes it as a revision. So other users and other writers can come in between.
 
 use kctl_admission::configs::ensure_not_busy;
-use kctl_core::state::Command;
-use kctl_core::state::configs::is_suspended;
-use kctl_core::state::maintenance::GroupChange;
-use kctl_core::state::model::Group;
 use kctl_kong_config::compare::{Action, Change};
+use kctl_state::state::Command;
+use kctl_state::state::configs::is_suspended;
+use kctl_state::state::maintenance::GroupChange;
+use kctl_state::state::model::Group;
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;

@@ -17,10 +17,10 @@
 //! An *entity* is a plugin configuration in Kong, the *purge* is the step of a removal that deletes
 //! files, and a *pod* is an ephemeral node.
 
-use kctl_core::state::operation::{Operation, OperationKind, Phase, StepKind, StepPhase};
 use kctl_kong_model::UNMANAGED_PLUGIN;
-use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::spec::{Placement, ReleaseRef};
+use kctl_protocol::name::{NodeId, PluginName};
+use kctl_protocol::spec::{Placement, ReleaseRef};
+use kctl_state::state::operation::{Operation, OperationKind, Phase, StepKind, StepPhase};
 
 use super::{CheckResult, Checker, Snapshot, Violation, require};
 use crate::agent::{AgentEvent, Reload};

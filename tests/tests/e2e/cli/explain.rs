@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use kctl_shared::codes;
+use kctl_protocol::codes;
 use kctl_tests::cluster::{KctlOutput, kctl_binary};
 use kctl_tests::exit_code;
 use serde_json::Value;

@@ -6,7 +6,7 @@
 
 use std::fs;
 
-use kctl_sandbox::dev::ports;
+use kctl_stand_in::dev::ports;
 use kctl_tests::cluster::{Cluster, get, request};
 use kctl_tests::daemon::Daemon;
 use kctl_tests::extra_nodes::{agent_config, new_node_in};

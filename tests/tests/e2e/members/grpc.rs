@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kctl_net::network::Timeouts;
 use kctl_net::tls::Bearer;
-use kctl_sandbox::dev::access::load_admin_credentials;
+use kctl_stand_in::dev::access::load_admin_credentials;
 use kctl_tests::cluster::Cluster;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use kctl_package::limits::MAX_ARTIFACT;
-use kctl_shared::digest::Digest;
+use kctl_protocol::digest::Digest;
 use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
 use kctl_tests::plugins;
 

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use kctl_sandbox::dev::access::load_admin_credentials;
+use kctl_stand_in::dev::access::load_admin_credentials;
 use kctl_tests::DevNode;
 use kctl_tests::clients::Clients;
 use kctl_tests::cluster::{Cluster, KctlOutput, request};

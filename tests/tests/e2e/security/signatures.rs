@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use kctl_shared::signature::MAX_KEYS_OR_SIGNATURES;
+use kctl_protocol::signature::MAX_KEYS_OR_SIGNATURES;
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::extra_nodes::agent_config;
 use kctl_tests::process::kill;

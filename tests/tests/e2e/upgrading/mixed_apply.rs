@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use kctl_shared::level::Level;
+use kctl_protocol::level::Level;
 use kctl_tests::daemon::Daemon;
 use kctl_tests::output::assert_contains;
 use kctl_tests::pipeline::{Pipeline, parse_document};

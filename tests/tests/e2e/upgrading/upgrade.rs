@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::Command;
 
-use kctl_shared::level::Level;
+use kctl_protocol::level::Level;
 use kctl_tests::clients::Clients;
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::daemon::Daemon;

@@ -8,12 +8,14 @@ use bytes::Bytes;
 use kctl_net::network::Timeouts;
 use kctl_package::Package;
 use kctl_package::upload::messages;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::artifact_service_client::ArtifactServiceClient;
-use kctl_shared::proto::v1::operation_service_client::OperationServiceClient;
-use kctl_shared::proto::v1::plugin_service_client::PluginServiceClient;
-use kctl_shared::proto::v1::{InstallRequest, RemoveRequest, RetryRequest, StepInRequest, Target};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::artifact_service_client::ArtifactServiceClient;
+use kctl_protocol::proto::v1::operation_service_client::OperationServiceClient;
+use kctl_protocol::proto::v1::plugin_service_client::PluginServiceClient;
+use kctl_protocol::proto::v1::{
+    InstallRequest, RemoveRequest, RetryRequest, StepInRequest, Target,
+};
 use rand::RngExt as _;
 use tonic::transport::Channel;
 

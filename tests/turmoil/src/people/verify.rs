@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use kctl_shared::digest::Digest;
-use kctl_shared::proto::v1::ListPluginsRequest;
-use kctl_shared::proto::v1::plugin_service_client::PluginServiceClient;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::proto::v1::ListPluginsRequest;
+use kctl_protocol::proto::v1::plugin_service_client::PluginServiceClient;
 
 use super::{Person, Violation};
 use crate::node::Node;

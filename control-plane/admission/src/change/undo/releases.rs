@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use kctl_core::state::changes::ChangeStep;
-use kctl_core::state::changes::effects::{Effect, Part, history_of};
-use kctl_core::state::operation::Operation;
-use kctl_core::state::target::Target;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1;
 use kctl_rollout::undo::{Obstacle, Verdict};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1;
+use kctl_state::state::changes::ChangeStep;
+use kctl_state::state::changes::effects::{Effect, Part, history_of};
+use kctl_state::state::operation::Operation;
+use kctl_state::state::target::Target;
 
 use super::{Planner, conflict, repeat_undo};
 use crate::change::{ChangePlan, describe_step};

@@ -6,12 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_core::state::changes::effects::{self, Effect, Part};
-use kctl_core::state::model::{ClusterState, Group};
-use kctl_core::state::operation::{Accepted, OperationKind, StepKind};
-use kctl_shared::routes::Span;
-use kctl_shared::spec::Purpose;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::routes::Span;
+use kctl_protocol::spec::Purpose;
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::changes::effects::{self, Effect, Part};
+use kctl_state::state::model::{ClusterState, Group};
+use kctl_state::state::operation::{Accepted, OperationKind, StepKind};
 
 use crate::route_watches::part_key;
 use crate::route_watches::recent::RecentPart;

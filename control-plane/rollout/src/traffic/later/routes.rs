@@ -9,13 +9,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_core::state::changes::effects::Part;
-use kctl_core::state::configs::Denials;
-use kctl_core::state::model::ClusterState;
-use kctl_shared::attention::join_names;
-use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::routes::{LaterReport, RouteCounts, RouteKey, RouteTrail, Span};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::attention::join_names;
+use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::routes::{LaterReport, RouteCounts, RouteKey, RouteTrail, Span};
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::changes::effects::Part;
+use kctl_state::state::configs::Denials;
+use kctl_state::state::model::ClusterState;
 
 use super::causes::{self, Cause};
 use crate::fleet::Fleet;

@@ -1,9 +1,9 @@
 //! Tells a leak of a node's workers from the memory that many new configurations need.
 
-use kctl_core::state::configs::{ConfigRevision, Configs};
-use kctl_core::state::model::ClusterState;
-use kctl_shared::time::Timestamp;
-use kctl_shared::timeline::MemoryGrowth;
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::timeline::MemoryGrowth;
+use kctl_state::state::configs::{ConfigRevision, Configs};
+use kctl_state::state::model::ClusterState;
 
 use super::NodeTraffic;
 use crate::traffic::ongoing::find_served_at;

@@ -7,11 +7,11 @@
 
 use std::ops::Range;
 
-use kctl_core::state::model::ClusterState;
-use kctl_shared::name::GroupName;
-use kctl_shared::time::Timestamp;
-use kctl_shared::timeline::JUST_BEFORE_MS;
-use kctl_shared::traffic::LuaError;
+use kctl_protocol::name::GroupName;
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::timeline::JUST_BEFORE_MS;
+use kctl_protocol::traffic::LuaError;
+use kctl_state::state::model::ClusterState;
 
 use super::{NodeTraffic, QUIET_MS};
 use crate::traffic::verdict;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use kctl_core::state::configs::{Denials, RevisionWatch};
-use kctl_shared::routes::{RouteCounts, WatchedRoutes};
-use kctl_shared::statistics::Share;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::routes::{RouteCounts, WatchedRoutes};
+use kctl_protocol::statistics::Share;
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::configs::{Denials, RevisionWatch};
 
 use crate::route_watches::scope_key;
 use crate::traffic::judged_node::JudgedNode;

@@ -3,10 +3,10 @@
 //! A revision cannot pause as an operation does, because all nodes have it already. So its watch
 //! waits until a node shows its traffic again, or until a newer revision comes.
 
-use kctl_shared::codes::Code;
-use kctl_shared::mutant::Mutant;
-use kctl_shared::name::NodeId;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::codes::Code;
+use kctl_protocol::mutant::Mutant;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::time::Timestamp;
 
 use super::OpenWatch;
 use super::waits::MAX_OUTAGE_MS;

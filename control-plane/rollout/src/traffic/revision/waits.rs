@@ -3,11 +3,11 @@
 //! A revision is *served* once all of Kong's workers use it. Only *busy* nodes, which get requests,
 //! are waited for after that.
 
-use kctl_core::state::configs::ConfigRevision;
-use kctl_core::state::operation::TrafficCheck;
-use kctl_shared::codes::Code;
-use kctl_shared::time::Timestamp;
-use kctl_shared::traffic::{WATCH_MS, WATCH_REQUESTS};
+use kctl_protocol::codes::Code;
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::traffic::{WATCH_MS, WATCH_REQUESTS};
+use kctl_state::state::configs::ConfigRevision;
+use kctl_state::state::operation::TrafficCheck;
 
 use super::{OpenWatch, causes_undo};
 use crate::database;

@@ -1,8 +1,8 @@
 //! Sums the answers on a change's routes over time. The agents forget them soon after the watch.
 
-use kctl_shared::routes::Span;
-use kctl_shared::time::Timestamp;
-use kctl_shared::traffic_notes::{AnswerStep, TrafficNotes};
+use kctl_protocol::routes::Span;
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::traffic_notes::{AnswerStep, TrafficNotes};
 
 use crate::traffic::judged_node::JudgedNode;
 

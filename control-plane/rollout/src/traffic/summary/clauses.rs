@@ -1,10 +1,10 @@
 //! Collects the clauses of a traffic summary. Its sentence has all of them, and its notes only those
 //! that change what a reader knows or does.
 
-use kctl_core::state::model::ClusterState;
-use kctl_shared::level::Level;
-use kctl_shared::plural::count;
-use kctl_shared::traffic_notes::{TrafficNotes, TrafficVerdict};
+use kctl_protocol::level::Level;
+use kctl_protocol::plural::count;
+use kctl_protocol::traffic_notes::{TrafficNotes, TrafficVerdict};
+use kctl_state::state::model::ClusterState;
 
 #[derive(Debug, Default)]
 pub(crate) struct TrafficSummary {

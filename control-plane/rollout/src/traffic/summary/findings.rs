@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use kctl_shared::routes::RouteCounts;
-use kctl_shared::statistics::Share;
+use kctl_protocol::routes::RouteCounts;
+use kctl_protocol::statistics::Share;
 
 use super::TrafficSummary;
 use crate::traffic::judged_node::JudgedNode;

@@ -7,11 +7,11 @@
 
 use std::collections::BTreeMap;
 
-use kctl_shared::attention::join_names;
-use kctl_shared::name::NodeId;
-use kctl_shared::plural;
-use kctl_shared::timeline::Counts;
-use kctl_shared::traffic::TrafficReport;
+use kctl_protocol::attention::join_names;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::plural;
+use kctl_protocol::timeline::Counts;
+use kctl_protocol::traffic::TrafficReport;
 
 use super::findings::{Exposure, select_findings};
 use super::{TrafficSummary, chart};

@@ -4,8 +4,8 @@
 //! A failed gRPC call has HTTP status 200. A connection to a *stream route* (TCP, TLS or UDP) is
 //! logged only when it ends, so a route without lines may still have clients.
 
-use kctl_shared::routes::RouteProtocol;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::routes::RouteProtocol;
+use kctl_protocol::time::Timestamp;
 
 use crate::traffic::judged_node::JudgedNode;
 use crate::traffic::verdict::routes::NodeRoutes;

@@ -9,11 +9,11 @@
 
 use std::collections::BTreeMap;
 
-use kctl_core::state::model::ClusterState;
-use kctl_shared::level::Level;
-use kctl_shared::plural::count;
-use kctl_shared::routes::{RouteCounts, RouteKey, RouteLabel};
-use kctl_shared::statistics::{Share, Significance};
+use kctl_protocol::level::Level;
+use kctl_protocol::plural::count;
+use kctl_protocol::routes::{RouteCounts, RouteKey, RouteLabel};
+use kctl_protocol::statistics::{Share, Significance};
+use kctl_state::state::model::ClusterState;
 
 use super::TrafficSummary;
 use super::findings::{Exposure, select_findings};

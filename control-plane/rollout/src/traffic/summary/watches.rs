@@ -7,14 +7,14 @@
 //!
 //! The summary is a list of clauses, such as "120 requests, no Lua errors; 2 probes passed".
 
-use kctl_core::state::operation::{Operation, Step, StepKind, TrafficCheck};
-use kctl_shared::attention::join_names;
-use kctl_shared::level::Level;
-use kctl_shared::name::NodeId;
-use kctl_shared::plural::count;
-use kctl_shared::spec::KongRole;
-use kctl_shared::spec::Purpose;
-use kctl_shared::traffic::{LuaError, Watch};
+use kctl_protocol::attention::join_names;
+use kctl_protocol::level::Level;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::plural::count;
+use kctl_protocol::spec::KongRole;
+use kctl_protocol::spec::Purpose;
+use kctl_protocol::traffic::{LuaError, Watch};
+use kctl_state::state::operation::{Operation, Step, StepKind, TrafficCheck};
 
 use super::findings::Exposure;
 use super::measurements::{

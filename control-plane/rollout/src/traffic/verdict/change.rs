@@ -1,8 +1,8 @@
 //! The input of a verdict on traffic: a change on one node, and its *baseline*, the node's traffic
 //! in the minute before it.
 
-use kctl_shared::time::Timestamp;
-use kctl_shared::timeline::{Counts, History, JUST_BEFORE_MS};
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::timeline::{Counts, History, JUST_BEFORE_MS};
 
 use super::shares;
 

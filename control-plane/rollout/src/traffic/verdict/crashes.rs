@@ -4,8 +4,8 @@
 //! *peers*, the nodes that did not get the change. If no worker crashed there, a single crash is
 //! clear harm. Otherwise the crashes must be several times as frequent.
 
-use kctl_shared::plural;
-use kctl_shared::timeline::Counts;
+use kctl_protocol::plural;
+use kctl_protocol::timeline::Counts;
 
 use super::change::{Change, measure_baseline, measure_just_before};
 use super::finding::{Certainty, Finding, Harm, Patience};

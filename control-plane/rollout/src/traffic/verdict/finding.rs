@@ -3,8 +3,8 @@
 
 use std::cmp::Reverse;
 
-use kctl_shared::codes::Code;
-use kctl_shared::routes::RouteKey;
+use kctl_protocol::codes::Code;
+use kctl_protocol::routes::RouteKey;
 
 /// The kinds of harm, gravest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,7 +65,7 @@ pub enum Certainty {
 pub enum Patience {
     /// Not at all. The sequential test of the watch decides about a stray answer.
     None,
-    /// Up to [`kctl_shared::traffic::WATCH_MS`].
+    /// Up to [`kctl_protocol::traffic::WATCH_MS`].
     OfNode,
     /// Up to the limit of the watch, because a route may have few requests.
     OfRoute,

@@ -22,10 +22,12 @@ pub mod turn;
 
 use std::ops::Range;
 
-use kctl_shared::routes::{Pool, RouteCounts, RouteKey, RouteReport, Series, Span, WatchedRoutes};
-use kctl_shared::time::Timestamp;
-use kctl_shared::timeline::{Counts, Slice, Timeline};
-use kctl_shared::traffic::TrafficReport;
+use kctl_protocol::routes::{
+    Pool, RouteCounts, RouteKey, RouteReport, Series, Span, WatchedRoutes,
+};
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::timeline::{Counts, Slice, Timeline};
+use kctl_protocol::traffic::TrafficReport;
 
 use super::change::{Change, measure_baseline};
 use super::finding::{Certainty, Finding, Harm, Lockout};

@@ -19,10 +19,10 @@
 
 mod evidence;
 
-use kctl_shared::plural;
-use kctl_shared::statistics::{Share, Significance};
-use kctl_shared::time::Timestamp;
-use kctl_shared::timeline::{Counts, History, JUST_BEFORE_MS};
+use kctl_protocol::plural;
+use kctl_protocol::statistics::{Share, Significance};
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::timeline::{Counts, History, JUST_BEFORE_MS};
 
 use self::evidence::Evidence;
 use super::change::{Change, MIN_BASELINE_ANSWERS, measure_baseline, measure_just_before};

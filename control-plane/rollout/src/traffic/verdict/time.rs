@@ -19,8 +19,8 @@ pub(super) mod estimate;
 mod peers;
 mod windows;
 
-use kctl_shared::evidence::format_latency;
-use kctl_shared::timeline::Counts;
+use kctl_protocol::evidence::format_latency;
+use kctl_protocol::timeline::Counts;
 
 use super::change::Change;
 use super::finding::{Certainty, Finding, Harm, Patience};

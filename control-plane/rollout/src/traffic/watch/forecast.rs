@@ -4,9 +4,9 @@
 //! A *span* is a run of a route's answers that the agent has summed up, with the times of the first
 //! and the last. A series is a list of spans.
 
-use kctl_shared::routes::{ROUTE_WATCH_MS, Series, Span};
-use kctl_shared::time::Timestamp;
-use kctl_shared::traffic::{BURST_MS, REGULAR_BURSTS};
+use kctl_protocol::routes::{ROUTE_WATCH_MS, Series, Span};
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::traffic::{BURST_MS, REGULAR_BURSTS};
 
 use crate::traffic::verdict::routes::NodeRoutes;
 

@@ -1,11 +1,11 @@
 //! What a watch waits for and for how long at most, and the line that tells the user.
 
-use kctl_core::state::model::{ClusterState, Group};
-use kctl_shared::attention::join_names;
-use kctl_shared::codes::Code;
-use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::routes::ROUTE_WATCH_MS;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::attention::join_names;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::routes::ROUTE_WATCH_MS;
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::model::{ClusterState, Group};
 
 use super::BRIEF_WATCH_MS;
 use crate::round::PlanningRound;

@@ -12,9 +12,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::routes::{RouteCounts, RouteLabel};
-use kctl_shared::time::Timestamp;
-use kctl_shared::traffic::{WATCH_MS, WATCH_REQUESTS};
+use kctl_protocol::routes::{RouteCounts, RouteLabel};
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::traffic::{WATCH_MS, WATCH_REQUESTS};
 
 use super::sample::{Sample, WatchedNode};
 use super::{BRIEF_WATCH_MS, Need, WatchLength};

@@ -3,9 +3,9 @@
 
 use std::ops::Range;
 
-use kctl_shared::routes::{ROUTE_WATCH_MS, RouteCounts};
-use kctl_shared::time::Timestamp;
-use kctl_shared::traffic::WATCH_MS;
+use kctl_protocol::routes::{ROUTE_WATCH_MS, RouteCounts};
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::traffic::WATCH_MS;
 
 use super::forecast::{count_promised, predict_requests};
 use crate::traffic::verdict::routes::{NodeRoutes, Subject};

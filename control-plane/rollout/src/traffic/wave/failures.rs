@@ -8,13 +8,13 @@
 
 use std::collections::BTreeMap;
 
-use kctl_core::state::command::Command;
-use kctl_core::state::operation::{NodeStep, OnFailure, Operation, Step, Verdict};
-use kctl_core::state::progress::settle_command;
-use kctl_shared::codes::Code;
-use kctl_shared::name::NodeId;
-use kctl_shared::spec::Failure;
-use kctl_shared::traffic::Watch;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::spec::Failure;
+use kctl_protocol::traffic::Watch;
+use kctl_state::state::command::Command;
+use kctl_state::state::operation::{NodeStep, OnFailure, Operation, Step, Verdict};
+use kctl_state::state::progress::settle_command;
 
 use super::{JudgedWaves, is_enforced, passed_waves, reported_watch};
 use crate::round::PlanningRound;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use kctl_core::state::operation::Step;
-use kctl_shared::name::NodeId;
-use kctl_shared::spec::Failure;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::spec::Failure;
+use kctl_state::state::operation::Step;
 
 use super::{is_enforced, is_watched_wave};
 use crate::round::PlanningRound;

@@ -1,8 +1,8 @@
 //! Finds out from the agents' reports whether Kong has any configuration of an operation's plugin.
 //! Without one, no request runs the plugin, so a wave need not wait for requests.
 
-use kctl_core::state::operation::Operation;
-use kctl_shared::spec::{KongState, NodeStatus};
+use kctl_protocol::spec::{KongState, NodeStatus};
+use kctl_state::state::operation::Operation;
 
 use crate::round::PlanningRound;
 

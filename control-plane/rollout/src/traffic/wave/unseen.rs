@@ -4,12 +4,12 @@
 //! unhealthy node, even if no step follows. A node is *blind* while a fault hides its logs. That
 //! lasts until a person acts, so the operation pauses, unless a probe has passed.
 
-use kctl_core::state::operation::{NodeStep, PauseCause, Step};
-use kctl_shared::codes::Code;
-use kctl_shared::level::Level;
-use kctl_shared::mutant::Mutant;
-use kctl_shared::name::NodeId;
-use kctl_shared::spec::{Failure, KongState};
+use kctl_protocol::codes::Code;
+use kctl_protocol::level::Level;
+use kctl_protocol::mutant::Mutant;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::spec::{Failure, KongState};
+use kctl_state::state::operation::{NodeStep, PauseCause, Step};
 
 use super::{
     choose_watch_length, is_enforced, is_plugin_in_use, is_promoted, is_watched_wave,

@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kctl_core::state::operation::RequestKey;
-use kctl_shared::digest::Digest;
-use kctl_shared::name::GroupName;
-use kctl_shared::rehearsal::IntendedEffects;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::name::GroupName;
+use kctl_protocol::rehearsal::IntendedEffects;
+use kctl_state::state::operation::RequestKey;
 use kctl_views::rehearsal_result::RehearsalResult;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
@@ -81,8 +81,8 @@ impl RecentRehearsals {
 
 #[cfg(test)]
 mod tests {
-    use kctl_shared::name::NodeId;
-    use kctl_shared::rehearsal::RehearsalReport;
+    use kctl_protocol::name::NodeId;
+    use kctl_protocol::rehearsal::RehearsalReport;
 
     use super::*;
 

@@ -1,13 +1,13 @@
 //! The dashboard's buttons `undo` and `accept` of a change, at `/history/{id}/{verb}`. They make the
 //! same gRPC calls as `kctl undo` and `kctl config accept`.
 
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::{
     AcceptConfigsRequest, ChangeDetails, DenialsView, SuggestedUndo, UndoChangeRequest,
 };
-use kctl_shared::report::Line;
-use kctl_shared::report::plan::{describe_step, title_undo};
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_protocol::report::Line;
+use kctl_protocol::report::plan::{describe_step, title_undo};
+use kctl_protocol::suggestion::SuggestedCommand;
 
 use super::{Action, Mode, Preview, no_such_verb, request_id};
 use crate::http::page::change::ChangeId;

@@ -1,9 +1,9 @@
 //! The dashboard's buttons `hold` and `unhold`, at `/nodes/{id}/{verb}` and
 //! `/groups/{name}/{verb}`. While a node or group is on hold, kctl begins no change on it.
 
-use kctl_shared::fault::Fault;
-use kctl_shared::node_state::HoldChange;
-use kctl_shared::proto::v1::{HoldNodesRequest, SetGroupRequest};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::node_state::HoldChange;
+use kctl_protocol::proto::v1::{HoldNodesRequest, SetGroupRequest};
 
 use super::{Action, Mode, Preview, no_such_verb};
 use crate::http::page::request::into_message;

@@ -3,10 +3,10 @@
 //! Each makes the same gRPC call as `kctl operation VERB`: first as a dry run for the preview, and
 //! again after the person has confirmed.
 
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{ExcuseRequest, OperationView, RetryRequest, StepInRequest};
-use kctl_shared::suggestion::SuggestedCommand;
-use kctl_shared::word_enum;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::{ExcuseRequest, OperationView, RetryRequest, StepInRequest};
+use kctl_protocol::suggestion::SuggestedCommand;
+use kctl_protocol::word_enum;
 
 use super::{Action, Mode, Preview, no_such_verb, request_id};
 use crate::http::page::request::into_message;

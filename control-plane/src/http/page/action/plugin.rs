@@ -5,16 +5,16 @@
 //!
 //! A *revision* is a numbered entry in the plugin's history: an install, an upgrade or a removal.
 
-use kctl_shared::attention::join_names;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::operation::{OperationKind, StepKind};
-use kctl_shared::plural;
-use kctl_shared::preview;
-use kctl_shared::proto::v1::{
+use kctl_protocol::attention::join_names;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::operation::{OperationKind, StepKind};
+use kctl_protocol::plural;
+use kctl_protocol::preview;
+use kctl_protocol::proto::v1::{
     OperationAccepted, OperationView, RemoveRequest, RevisionView, Target, UndoRequest,
 };
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_protocol::suggestion::SuggestedCommand;
 
 use super::{Action, Mode, Preview, no_such_verb, request_id};
 use crate::http::page::plugin::PluginInGroup;

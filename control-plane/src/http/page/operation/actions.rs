@@ -3,9 +3,9 @@
 //! After each batch of nodes (a *wave*), an operation may watch traffic for a while (*bake*), or
 //! pause for a person's approval. The button `promote` ends both.
 
-use kctl_shared::codes::Code;
-use kctl_shared::operation::{NodeResult, Phase};
-use kctl_shared::proto::v1::OperationView;
+use kctl_protocol::codes::Code;
+use kctl_protocol::operation::{NodeResult, Phase};
+use kctl_protocol::proto::v1::OperationView;
 
 use super::current_step;
 use crate::http::page::PageRequest;

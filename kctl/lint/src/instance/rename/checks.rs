@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use kctl_package::DECLARATION_FILE;
 use kctl_package::lua::{NodeId, Scan};
-use kctl_shared::fault::Fault;
+use kctl_protocol::fault::Fault;
 
 use super::{Files, ROOT, Renamer};
 use crate::instance::chunk::Chunk;

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use kctl_shared::fault::Fault;
+use kctl_protocol::fault::Fault;
 
 use super::{Edit, Edits, ROOT, Renamer};
 use crate::instance::chunk::{Place, file_of};

@@ -8,7 +8,7 @@
 use std::collections::HashMap;
 use std::rc::Rc;
 
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 use mlua::{FromLuaMulti, Function, Lua, Table, Value as LuaValue};
 
 use super::finding_message;
@@ -83,7 +83,7 @@ fn describe_job(lua: &Lua, host: &Table, job: &PluginJob) -> mlua::Result<()> {
         lua.create_function(|lua, text: String| {
             let value: serde_json::Value =
                 serde_json::from_str(&text).map_err(mlua::Error::external)?;
-            kctl_sandbox::kong::prelude::json::to_lua(lua, &value)
+            kctl_stand_in::kong::prelude::json::to_lua(lua, &value)
         })?,
     )
 }
@@ -148,7 +148,7 @@ pub(super) fn load_builtin(lua: &Lua, name: &str) -> mlua::Result<Function> {
             .ok_or_else(|| mlua::Error::runtime("no source"))?;
         return lua.load(*text).set_name(format!("={own}")).into_function();
     }
-    let (chunk, text) = kctl_sandbox::kong::prelude::source(name)
+    let (chunk, text) = kctl_stand_in::kong::prelude::source(name)
         .ok_or_else(|| mlua::Error::runtime("no source"))?;
     lua.load(text).set_name(chunk).into_function()
 }

@@ -4,10 +4,10 @@
 //! that acts as a server for one command.
 
 use kctl_package::limits::MAX_COMPRESSED;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
 use kctl_rocks::{LockedRock, LockedSource, Requirement, RockFile, RockVersion, split_name};
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
 
 use super::{Catalog, Rock};
 use crate::download::Failure;

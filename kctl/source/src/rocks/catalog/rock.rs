@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use kctl_package::limits::MAX_FILE_BYTES;
 use kctl_package::{Evaluator, RockContents, RockspecInfo, is_rockspec, rockspec_of};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::RockOrigin;
 use kctl_rocks::{LockedRock, Requirement};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::RockOrigin;
 
 use crate::rocks::server::{self, Server};
 

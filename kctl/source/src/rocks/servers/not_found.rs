@@ -3,9 +3,9 @@
 //! A [`RouteWalk`] has the servers that kctl has read for the rock (`manifests`), those that have
 //! failed, and the failure that kept it from asking further servers (`blocking_error`).
 
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use kctl_rocks::{Manifest, Requirement, full_name};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
 
 use super::Servers;
 use super::route::RouteWalk;

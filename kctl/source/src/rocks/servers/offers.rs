@@ -7,9 +7,9 @@
 use std::collections::BTreeSet;
 
 use kctl_package::limits::MAX_COMPRESSED;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::RockOrigin;
 use kctl_rocks::{Requirement, RockVersion, full_name};
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::RockOrigin;
 
 use super::{Offer, Servers};
 use crate::download::{Failure, FailureKind};

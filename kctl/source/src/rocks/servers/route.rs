@@ -7,8 +7,8 @@
 //! A *manifest* is the file in which a server lists its rocks. An [`Index`] holds a server's
 //! manifest, or the failure to read it, or both if a later request to that server has failed.
 
+use kctl_protocol::fault::Fault;
 use kctl_rocks::{Manifest, Requirement};
-use kctl_shared::fault::Fault;
 
 use super::{PinnedOrigin, Servers};
 use crate::download::Failure;

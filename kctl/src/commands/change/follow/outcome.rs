@@ -1,11 +1,11 @@
 //! Says what a change has not done, and decides on the exit code.
 
-use kctl_shared::attention::MAX_NAMED;
-use kctl_shared::change::{ChangeOutcome, ChangeStepState};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::ChangeView;
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_protocol::attention::MAX_NAMED;
+use kctl_protocol::change::{ChangeOutcome, ChangeStepState};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::ChangeView;
+use kctl_protocol::suggestion::SuggestedCommand;
 
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
@@ -83,7 +83,7 @@ pub fn find_rejection(change: &ChangeView) -> Option<Fault> {
 
 #[cfg(test)]
 mod tests {
-    use kctl_shared::proto::v1::{ChangeStepView, ErrorView};
+    use kctl_protocol::proto::v1::{ChangeStepView, ErrorView};
 
     use super::*;
 

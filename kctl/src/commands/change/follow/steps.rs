@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use kctl_shared::change::ChangeStepState;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{ChangeView, ConfigChange, GetChangeRequest, OperationAccepted};
-use kctl_shared::proto::v1::{ErrorView, WaitingOn};
-use kctl_shared::runtime::Poller;
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_protocol::change::ChangeStepState;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::{ChangeView, ConfigChange, GetChangeRequest, OperationAccepted};
+use kctl_protocol::proto::v1::{ErrorView, WaitingOn};
+use kctl_protocol::runtime::Poller;
+use kctl_protocol::suggestion::SuggestedCommand;
 use tokio::time::Instant;
 
 use crate::cli::FlowArgs;

@@ -4,12 +4,12 @@
 use std::fs::{self, File};
 use std::path::Path;
 
-use kctl_core::state::access::Role;
 use kctl_net::tls::{Material, Token};
-use kctl_shared::certificate::JoinRole;
-use kctl_shared::codes::{Code, Topic};
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::CreateTokenRequest;
+use kctl_protocol::certificate::JoinRole;
+use kctl_protocol::codes::{Code, Topic};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::CreateTokenRequest;
+use kctl_state::state::access::Role;
 use serde::Serialize;
 
 use crate::cli::LoginArgs;

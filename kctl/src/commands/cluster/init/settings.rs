@@ -9,9 +9,9 @@ use kctl_control_plane::access::identity;
 use kctl_control_plane::config::Config;
 use kctl_net::endpoint::host_of;
 use kctl_net::tls::Keys;
-use kctl_shared::certificate::Subject;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::certificate::Subject;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 
 use super::{conflict_error, start_over_hint};
 use crate::paths::MEMBER_CONFIG;

@@ -5,7 +5,7 @@
 
 use kctl_kong_config::prune::spare_configs_of_removals;
 use kctl_kong_config::review::covers;
-use kctl_shared::proto::v1::{ApplyConfigsRequest, RemoveBatchRequest};
+use kctl_protocol::proto::v1::{ApplyConfigsRequest, RemoveBatchRequest};
 
 use super::configs::{build_request, write_configs};
 use super::results::Results;

@@ -1,11 +1,11 @@
 //! Hands all steps of a command to the leader as one change, and follows that change.
 
 use kctl_kong_config::compare::Action;
-use kctl_shared::change::{ChangeStepKind, ChangeStepState};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::proto::v1::{
+use kctl_protocol::change::{ChangeStepKind, ChangeStepState};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::proto::v1::{
     ApplyConfigsRequest, ChangeStepRequest, ChangeView, ConfigComparison, ConfigProblem,
     StartChangeRequest,
 };

@@ -1,7 +1,7 @@
 //! Writes the configurations of decK files with one request.
 
-use kctl_shared::codes::Code;
-use kctl_shared::proto::v1::ApplyConfigsRequest;
+use kctl_protocol::codes::Code;
+use kctl_protocol::proto::v1::ApplyConfigsRequest;
 
 use super::results::Results;
 use crate::cli::{AcceptArg, FlowArgs, RolloutArgs, value_name};

@@ -4,10 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{ChangeView, ConfigsRequest, InstallRequest, ListChangesRequest};
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::{ChangeView, ConfigsRequest, InstallRequest, ListChangesRequest};
 use serde_json::{Value, json};
 
 use crate::client::ChangeApi;

@@ -1,7 +1,7 @@
 //! Follows the change that an earlier run of the same `apply` has started.
 
-use kctl_shared::change::ChangeStepKind;
-use kctl_shared::proto::v1::ChangeView;
+use kctl_protocol::change::ChangeStepKind;
+use kctl_protocol::proto::v1::ChangeView;
 
 use super::by_leader;
 use super::results::Results;

@@ -4,12 +4,12 @@
 
 use std::time::Duration;
 
-use kctl_shared::change::ChangeKind;
-use kctl_shared::operation::OperationKind;
-use kctl_shared::proto::v1::{
+use kctl_protocol::change::ChangeKind;
+use kctl_protocol::operation::OperationKind;
+use kctl_protocol::proto::v1::{
     ChangeView, ConfigChange, ConfigHistoryRequest, OperationAccepted, OperationView, RehearsalView,
 };
-use kctl_shared::report::change::Achievement;
+use kctl_protocol::report::change::Achievement;
 use serde_json::json;
 
 use crate::cli::{FlowArgs, TargetArgs};

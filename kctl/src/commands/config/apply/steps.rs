@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use kctl_core::state::batch::MAX_BATCH;
-use kctl_shared::attention::join_names;
-use kctl_shared::proto::v1::{
+use kctl_protocol::attention::join_names;
+use kctl_protocol::proto::v1::{
     ChangeStepRequest, ConfigChange, ConfigStepRequest, PluginConfig, RemoveRequest, UnplannedField,
 };
+use kctl_state::state::batch::MAX_BATCH;
 
 use super::configs::list_accepted;
 use crate::cli::{AcceptArg, ApplyArgs, RolloutArgs};

@@ -2,7 +2,7 @@
 //!
 //! Scripts get the output of the install, and then that of the configurations.
 
-use kctl_shared::proto::v1::ChangeStepRequest;
+use kctl_protocol::proto::v1::ChangeStepRequest;
 use kctl_source::Request;
 
 use super::configs::{build_request, write_configs};

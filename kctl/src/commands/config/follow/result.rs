@@ -1,8 +1,8 @@
 //! The result of a revision, for commands that print it as a part of their own output.
 
-use kctl_shared::proto::v1::ConfigRevisionView;
-use kctl_shared::report::change::Achievement;
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_protocol::proto::v1::ConfigRevisionView;
+use kctl_protocol::report::change::Achievement;
+use kctl_protocol::suggestion::SuggestedCommand;
 
 use super::{describe_harm, ensure_none_rejected, mask_messages, wait_for_newest_revision};
 use crate::cli::FlowArgs;

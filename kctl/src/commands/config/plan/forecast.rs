@@ -7,10 +7,10 @@
 //! will have created those that the files define.
 
 use kctl_kong_config::scope::DeclaredObject;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
-use kctl_shared::proto::v1::{ComingObject, ConfigForecast, ConfigsRequest, ForecastRequest};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::proto::v1::{ComingObject, ConfigForecast, ConfigsRequest, ForecastRequest};
 
 use super::releases::Timing;
 use super::values::Schemas;

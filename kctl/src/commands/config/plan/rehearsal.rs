@@ -2,7 +2,7 @@
 //! without the removed plugins. Each step is rehearsed too, but a refusal there comes after the
 //! earlier steps have changed the gateway.
 
-use kctl_shared::proto::v1::ConfigComparison;
+use kctl_protocol::proto::v1::ConfigComparison;
 
 use super::releases::Timing;
 use super::values::Schemas;

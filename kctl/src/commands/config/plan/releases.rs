@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use kctl_core::state::batch::MAX_BATCH;
 use kctl_package::Package;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{PluginView, RemovePreview, RemoveRequest, RolloutPolicy};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::{PluginView, RemovePreview, RemoveRequest, RolloutPolicy};
+use kctl_state::state::batch::MAX_BATCH;
 
 use crate::cli::{AcceptArg, value_name};
 use crate::client::PluginApi;

@@ -16,7 +16,7 @@ use kctl_kong_config::schema::Schema;
 use kctl_kong_config::secret::Secrets;
 use kctl_lint::{SchemaReading, UnknownSchema};
 use kctl_package::{KnownKong, LoadedPackage};
-use kctl_shared::proto::v1::{ComingSchema, ConfigsRequest, InheritedConfig};
+use kctl_protocol::proto::v1::{ComingSchema, ConfigsRequest, InheritedConfig};
 
 use crate::command_context::CommandContext;
 use crate::commands::config::plugin_diff::{DroppedValue, Install};

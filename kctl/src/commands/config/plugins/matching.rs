@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 
 use kctl_kong_config::deck::PluginRequirement;
 use kctl_package::{Package, without_revision};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::{PluginView, RockOrigin};
 use kctl_rocks::RockVersion;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{PluginView, RockOrigin};
 
 pub(super) fn has_same_content(package: &Package, current: &PluginView) -> bool {
     // Without a rocks server, packing leaves out the libraries that the installed release has. The

@@ -6,8 +6,8 @@
 //! A release's *origin* is the rock that it was packed from, if any.
 
 use kctl_kong_config::deck::PluginRequirement;
+use kctl_protocol::proto::v1::{PluginView, RockOrigin};
 use kctl_rocks::{Requirement, RockVersion};
-use kctl_shared::proto::v1::{PluginView, RockOrigin};
 use kctl_source::Reference;
 
 use super::matching::has_version;

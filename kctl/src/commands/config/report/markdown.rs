@@ -3,9 +3,9 @@
 //! All text of users stands in a code block or span, where it can neither link, mention people nor
 //! embed HTML. The fence is longer than any run of backticks inside.
 
-use kctl_shared::plural;
-use kctl_shared::report::{Line, Mark};
-use kctl_shared::text::abbreviate;
+use kctl_protocol::plural;
+use kctl_protocol::report::{Line, Mark};
+use kctl_protocol::text::abbreviate;
 
 use super::DiffOutput;
 use crate::output::join_lines;

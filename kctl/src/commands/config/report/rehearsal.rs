@@ -3,12 +3,12 @@
 //! That of the *whole change* shows its outcome. `kctl diff --rehearse` also has those of the
 //! upgrades. They show the state between the steps of an `apply`: new code with today's values.
 
-use kctl_shared::codes::Code;
-use kctl_shared::plural;
-use kctl_shared::proto::v1::ConfigComparison;
-use kctl_shared::rehearsal_text::list_upgrade_findings;
-use kctl_shared::rehearsal_text::{describe_rehearsed_change, describe_warnings};
-use kctl_shared::report::{Detail, Line, Mark};
+use kctl_protocol::codes::Code;
+use kctl_protocol::plural;
+use kctl_protocol::proto::v1::ConfigComparison;
+use kctl_protocol::rehearsal_text::list_upgrade_findings;
+use kctl_protocol::rehearsal_text::{describe_rehearsed_change, describe_warnings};
+use kctl_protocol::report::{Detail, Line, Mark};
 
 use super::DiffOutput;
 use crate::commands::config::problem::ProblemOutput;

@@ -3,11 +3,11 @@
 use kctl_kong_config::compare::Action;
 use kctl_kong_config::deck::FilePosition;
 use kctl_lint::format_location;
-use kctl_shared::attention::{MAX_NAMED, join_names};
-use kctl_shared::codes::Code;
-use kctl_shared::plural;
-use kctl_shared::report::plan::{describe_config, describe_release};
-use kctl_shared::report::{Detail, Line, Mark, Report};
+use kctl_protocol::attention::{MAX_NAMED, join_names};
+use kctl_protocol::codes::Code;
+use kctl_protocol::plural;
+use kctl_protocol::report::plan::{describe_config, describe_release};
+use kctl_protocol::report::{Detail, Line, Mark, Report};
 
 use super::DiffOutput;
 use crate::commands::config::plugin_diff::{DroppedValue, Install, Removal};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use kctl_sandbox::dev::health;
-use kctl_shared::plural;
+use kctl_protocol::plural;
+use kctl_stand_in::dev::health;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 

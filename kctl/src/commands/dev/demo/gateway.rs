@@ -5,11 +5,11 @@ use std::io::{self, Write as _};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use kctl_sandbox::dev::plan::Node;
-use kctl_sandbox::dev::{Plan, health};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::runtime::Poller;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::runtime::Poller;
+use kctl_stand_in::dev::plan::Node;
+use kctl_stand_in::dev::{Plan, health};
 use reqwest::{Response, StatusCode};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;

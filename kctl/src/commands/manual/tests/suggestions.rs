@@ -1,13 +1,13 @@
 //! Parses every command that kctl or its documentation suggests with the real command line.
 //!
 //! If a sentence is mistaken for a part of its command, reword it to follow the notation of
-//! [`kctl_shared::suggestion`].
+//! [`kctl_protocol::suggestion`].
 
 mod sources;
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory as _, FromArgMatches as _};
-use kctl_shared::suggestion::find_commands;
+use kctl_protocol::suggestion::find_commands;
 
 use crate::cli::Cli;
 use crate::local::Request;

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use kctl_doctor::discovery::{self, Installation};
 use kctl_node_agent::config::{Config, KongSection};
 use kctl_node_agent::ledger::Ledger;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::{GroupName, NodeId};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::{GroupName, NodeId};
 use toml_edit::{DocumentMut, value};
 
 use super::conflict_error;

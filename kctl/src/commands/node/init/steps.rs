@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use kctl_node_agent::boot_gate::{self, BootGateOptions, BootOutcome, NextStep, Obstacle};
 use kctl_node_agent::ledger::Ledger;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::node_state::NodeState;
-use kctl_shared::proto::v1::{GetNodeRequest, NodeView};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::node_state::NodeState;
+use kctl_protocol::proto::v1::{GetNodeRequest, NodeView};
 
 use super::Node;
 use crate::client::{Client, NodeApi};

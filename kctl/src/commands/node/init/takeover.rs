@@ -12,16 +12,16 @@
 use std::path::Path;
 use std::time::Duration;
 
-use kctl_agent_core::ledger_state::LedgerState;
 use kctl_host::durable;
 use kctl_host::guarded::{Place, find_other_owner};
 use kctl_kong_adapter::adapter_state::AdapterStateFile;
 use kctl_node_agent::config::Config;
 use kctl_node_agent::ledger::Ledger;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::proto::v1::GetNodeRequest;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::{NodeId, PluginName};
+use kctl_protocol::proto::v1::GetNodeRequest;
+use kctl_reconcile::ledger_state::LedgerState;
 
 use crate::cli::{FlowArgs, ProgressStyle};
 use crate::client::{Client, NodeApi};

@@ -7,16 +7,16 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use kctl_agent_core::gateway::{Changes as _, Preflight, Runtime as _};
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_conf_editor::dialect::PreflightSupport;
 use kctl_kong::installation::locate;
 use kctl_kong::logs::kong_messages;
 use kctl_lint::{KongTarget, LintReport, format_location};
 use kctl_package::{KnownKong, Package, module_name, native};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::spec::{Architecture, Failure, PreflightCheck};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::spec::{Architecture, Failure, PreflightCheck};
+use kctl_reconcile::gateway::{Changes as _, Preflight, Runtime as _};
+use kctl_reconcile::wanted::WantedPlugins;
 
 use super::Release;
 use super::image::BaseImage;

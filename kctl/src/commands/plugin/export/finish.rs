@@ -11,10 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use kctl_kong::environment::variable as variable_for_setting;
-use kctl_shared::attention::join_names;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::plural;
+use kctl_protocol::attention::join_names;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::plural;
 use serde::Serialize;
 
 use super::check::{self, LocalKong};

@@ -17,9 +17,9 @@ use kctl_kong::installation::{locate, resolve};
 use kctl_kong::process::utf8_variables;
 use kctl_package::native::is_loader;
 use kctl_package::{Package, module_name};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::{PluginName, is_bundled};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::{PluginName, is_bundled};
 
 use crate::commands::plugin::machine_kong::render_settings;
 use crate::local::directory::find_lua_dirs;

@@ -10,9 +10,9 @@ use kctl_conf_editor::kong_conf::servers::{NAMES, key};
 use kctl_kong::process::utf8_variables;
 use kctl_package::Package;
 use kctl_package::go::{Dump, ServerOptions, query_priority};
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::DUMP_FILE;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::DUMP_FILE;
 
 use super::image::BaseImage;
 use crate::commands::plugin::install::go_server::join_args;

@@ -7,10 +7,10 @@ use std::path::{Component, Path, PathBuf};
 use std::{fs, io};
 
 use kctl_conf_editor::kong_conf::ensure_usable_lua_dir;
-use kctl_shared::codes::Code;
-use kctl_shared::export::{MANIFEST, Manifest};
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
+use kctl_protocol::codes::Code;
+use kctl_protocol::export::{MANIFEST, Manifest};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
 
 use super::env_file::{ENVIRONMENT_FILE, format_assignments};
 use super::image::BaseImage;

@@ -14,11 +14,11 @@ use std::path::{Path, PathBuf};
 use kctl_conf_editor::kong_conf::{ConfChange, KongConf, ManagedLuaPath};
 use kctl_host::durable::make_directories;
 use kctl_package::Package;
-use kctl_shared::codes::Code;
-use kctl_shared::export::{ExportedRelease, Manifest};
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, ReleaseRef};
+use kctl_protocol::codes::Code;
+use kctl_protocol::export::{ExportedRelease, Manifest};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{Failure, ReleaseRef};
 
 use super::image::BaseImage;
 use super::{Release, servers};

@@ -10,11 +10,11 @@ mod takeover;
 
 use kctl_package::Package;
 use kctl_package::go::ServerOptions;
-use kctl_shared::attention::join_names;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{InstallRequest, PluginView};
-use kctl_shared::spec::SERVER_FILE;
+use kctl_protocol::attention::join_names;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::{InstallRequest, PluginView};
+use kctl_protocol::spec::SERVER_FILE;
 
 use super::check::target_nodes;
 use crate::command_context::CommandContext;

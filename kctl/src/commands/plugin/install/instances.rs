@@ -10,10 +10,10 @@ use kctl_lint::instance;
 use kctl_lint::instance::Changes;
 use kctl_package::go::ServerOptions;
 use kctl_package::{LoadedPackage, Package};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{InstallRequest, PluginView};
-use kctl_shared::spec::{Architecture, SERVER_FILE};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::{InstallRequest, PluginView};
+use kctl_protocol::spec::{Architecture, SERVER_FILE};
 use kctl_source::Source;
 
 use crate::command_context::CommandContext;

@@ -1,8 +1,8 @@
 //! Fits a release with compiled libraries to its nodes.
 
 use kctl_package::{Package, native};
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{InstallRequest, NodeView};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::{InstallRequest, NodeView};
 
 use super::check::target_nodes;
 use crate::command_context::CommandContext;

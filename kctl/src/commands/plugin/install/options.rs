@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use kctl_shared::codes::Code;
-use kctl_shared::method::Method;
-use kctl_shared::proto::v1::{InstallRequest, RolloutPolicy, Target};
+use kctl_protocol::codes::Code;
+use kctl_protocol::method::Method;
+use kctl_protocol::proto::v1::{InstallRequest, RolloutPolicy, Target};
 
 use crate::cli::{FlowArgs, InstallArgs, InstallMethod, LintPolicyArgs, MethodArgs, value_name};
 use crate::command_context::CommandContext;

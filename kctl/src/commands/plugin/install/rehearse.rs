@@ -5,15 +5,15 @@
 //! An ordinary dry run comes first. It shows which plugins have a former release to compare with,
 //! and only those are uploaded.
 
-use kctl_shared::codes::Code;
-use kctl_shared::level::Level;
-use kctl_shared::operation::Phase;
-use kctl_shared::proto::v1::{DifferenceView, OperationView, RehearsalView};
-use kctl_shared::rehearsal::Severity;
-use kctl_shared::rehearsal_text::{
+use kctl_protocol::codes::Code;
+use kctl_protocol::level::Level;
+use kctl_protocol::operation::Phase;
+use kctl_protocol::proto::v1::{DifferenceView, OperationView, RehearsalView};
+use kctl_protocol::rehearsal::Severity;
+use kctl_protocol::rehearsal_text::{
     advise_on_failures, describe_warnings, is_among, list_findings, qualify_success, summarize,
 };
-use kctl_shared::report::{Detail, Line, Mark};
+use kctl_protocol::report::{Detail, Line, Mark};
 use serde::Serialize;
 use serde_json::{Value, json};
 

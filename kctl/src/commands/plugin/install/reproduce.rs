@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use kctl_package::Package;
-use kctl_shared::codes::Code;
-use kctl_shared::proto::v1::{GetOperationRequest, OperationAccepted, OperationView};
-use kctl_shared::rehearsal::DifferenceKind;
-use kctl_shared::spec::Runtime;
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_protocol::codes::Code;
+use kctl_protocol::proto::v1::{GetOperationRequest, OperationAccepted, OperationView};
+use kctl_protocol::rehearsal::DifferenceKind;
+use kctl_protocol::spec::Runtime;
+use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_source::{Options, Source};
 
 use crate::client::OperationApi;

@@ -1,7 +1,7 @@
 //! The first step of an install: turns paths, URLs and names into packed plugins.
 
 use kctl_package::LoadedPackage;
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 use kctl_source::{Destination, FetchedSources, Request, Source};
 
 use crate::commands::plugin::source::{self, NewLock, Terminal};

@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_lint::{KongTarget, LintReport, UpgradeCheck, Verdict};
 use kctl_package::Package;
-use kctl_shared::attention::join_names;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
-use kctl_shared::node_state::NodeState;
-use kctl_shared::proto::v1::{FoundPluginView, NodeView, PluginView};
-use kctl_shared::spec::{KongState, Stage};
+use kctl_protocol::attention::join_names;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::node_state::NodeState;
+use kctl_protocol::proto::v1::{FoundPluginView, NodeView, PluginView};
+use kctl_protocol::spec::{KongState, Stage};
 use serde::Serialize;
 
 use crate::cli::LintArgs;

@@ -1,9 +1,9 @@
 //! Rehearses a removal for its preview: which routes open, and which other plugins throw. The
 //! result never stops the removal.
 
-use kctl_shared::proto::v1::{ConfigsRequest, RehearsalView, RemovePreview};
-use kctl_shared::rehearsal_text::describe_rehearsed_change;
-use kctl_shared::report::{Detail, Line};
+use kctl_protocol::proto::v1::{ConfigsRequest, RehearsalView, RemovePreview};
+use kctl_protocol::rehearsal_text::describe_rehearsed_change;
+use kctl_protocol::report::{Detail, Line};
 use serde_json::{Value, json};
 
 use crate::cli::RemovalArgs;

@@ -2,9 +2,9 @@
 
 use kctl_lint::KongTarget;
 use kctl_package::{KnownKong, Package};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::PluginView;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::PluginView;
 use kctl_source::PUBLIC_SERVER;
 
 use crate::command_context::CommandContext;

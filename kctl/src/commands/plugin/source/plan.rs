@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 
+use kctl_protocol::plural;
 use kctl_rocks::Requirement;
-use kctl_shared::plural;
 use kctl_source::{FetchedSources, Resolution, Rock, Servers};
 
 use crate::output::{build_table, plain_note, render_table};

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use kctl_protocol::fault::Fault;
+use kctl_protocol::rehearsal::IntendedEffects;
 use kctl_rehearsal::explore;
 use kctl_rehearsal::outputs::{Channel, Output};
 use kctl_rehearsal::plan::{Plan, Request};
 use kctl_rehearsal::run::{Answer, Exchange, Message};
-use kctl_shared::fault::Fault;
-use kctl_shared::rehearsal::IntendedEffects;
 use serde::Serialize;
 
 use super::log::{self, LogLine};

@@ -2,7 +2,7 @@
 
 use kctl_kong_config::patch::remove_field;
 use kctl_lint::Schema;
-use kctl_shared::spelling::did_you_mean;
+use kctl_protocol::spelling::did_you_mean;
 use serde_json::{Map, Value};
 
 use super::staged::StagedPlugin;

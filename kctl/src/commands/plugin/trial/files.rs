@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use kctl_kong_config::deck::{self, Source};
 use kctl_lint::format_location;
-use kctl_shared::fault::Fault;
+use kctl_protocol::fault::Fault;
 use serde_json::Value;
 
 use crate::commands::config::files::read_all;

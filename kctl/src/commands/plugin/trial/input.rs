@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use kctl_kong::scratch::rehearsal::Confinement;
 use kctl_kong_config::patch::{assign, parse_value};
 use kctl_lint::KongTarget;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::rehearsal::{IntendedEffects, RehearsalTask};
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::rehearsal::{IntendedEffects, RehearsalTask};
 use kctl_source::{Options, Reference, Request};
 use serde_json::Value;
 

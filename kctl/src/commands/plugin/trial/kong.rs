@@ -8,9 +8,9 @@ use kctl_kong::installation::locate;
 use kctl_kong::process::utf8_variables;
 use kctl_kong::scratch::rehearsal::{Confinement, Rehearser};
 use kctl_lint::KongTarget;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::spec::Failure;
 
 use super::settings;
 use crate::commands::plugin::machine_kong::TemporaryKong;

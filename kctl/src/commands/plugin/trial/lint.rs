@@ -3,7 +3,7 @@
 use std::{panic, thread};
 
 use kctl_lint::{KongTarget, Severity, format_location};
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 use crate::cli::{LintPolicyArgs, TryArgs};
 use crate::commands::plugin::export::Release;

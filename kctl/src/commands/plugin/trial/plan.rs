@@ -4,14 +4,14 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
+use kctl_protocol::name::PluginName;
+use kctl_protocol::probe::Probe;
+use kctl_protocol::rehearsal::RehearsalTask;
+use kctl_protocol::spec::Failure;
 use kctl_rehearsal::entities::{Kind, Query, Source as _, Store};
 use kctl_rehearsal::plan::{Coverage, Origin, Plan, Request, Route, Sample};
 use kctl_rehearsal::planner::{self, Tasks};
 use kctl_rehearsal::stubs::StubAnswers;
-use kctl_shared::name::PluginName;
-use kctl_shared::probe::Probe;
-use kctl_shared::rehearsal::RehearsalTask;
-use kctl_shared::spec::Failure;
 use serde_json::{Value, json};
 
 use super::gateway::{self, NAME, ROUTE_ID};

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use kctl_kong::scratch::rehearsal::Setup;
 use kctl_kong_config::declarative::Entities;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use kctl_rehearsal::entities::Kind;
 use kctl_rehearsal::plan::Plan;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
 
 use super::files::DeckFiles;
 use super::input::Input;

@@ -9,9 +9,9 @@
 //! ```
 
 use kctl_net::file;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::probe::Probe;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::probe::Probe;
 use serde_json::Value;
 
 use crate::cli::{ProbeArgs, TryArgs};

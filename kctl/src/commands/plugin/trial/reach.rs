@@ -1,10 +1,10 @@
 //! Finds out whether any request of `kctl plugin try` reached a plugin, and if not, why. Pure.
 
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
 use kctl_rehearsal::plan::Plan;
 use kctl_rehearsal::run::{Exchange, Phase, Run};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
 
 const NO_HTTP_PHASE: &str =
     "Kong calls none of its phases for HTTP, and kctl opens no TCP, TLS or UDP connection";

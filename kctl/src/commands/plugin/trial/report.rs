@@ -6,11 +6,11 @@
 
 use std::collections::BTreeSet;
 
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::rehearsal::{Difference, IntendedEffects, RehearsalReport, Severity};
 use kctl_rehearsal::plan::{Plan, Request};
 use kctl_rehearsal::run::{Call, EarlyEnd, Run};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::rehearsal::{Difference, IntendedEffects, RehearsalReport, Severity};
 use serde::Serialize;
 
 use super::exchange::RequestReport;

@@ -3,11 +3,11 @@
 //! The *plain* requests are the user's probes, or without any, the generated ones. The report shows
 //! each, and their errors fail the trial. All others are *invented*, and their errors only warn.
 
+use kctl_protocol::rehearsal::Difference;
 use kctl_rehearsal::compare::find_errors;
 use kctl_rehearsal::explore::Variant;
 use kctl_rehearsal::plan::{Plan, Request};
 use kctl_rehearsal::run::{Exchange, Need, Run};
-use kctl_shared::rehearsal::Difference;
 
 /// The positions of the plain requests in the plan.
 pub fn list_plain(plan: &Plan, run: &Run) -> Vec<usize> {

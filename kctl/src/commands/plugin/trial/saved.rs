@@ -11,14 +11,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use kctl_kong::scratch::rehearsal::{Confinement, Rehearser, Setup, StartError};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::plural;
 use kctl_rehearsal::behaviour::format::{Behaviour, Kong};
 use kctl_rehearsal::behaviour::{self, Recording};
 use kctl_rehearsal::plan::Plan;
 use kctl_rehearsal::run::Run;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
-use kctl_shared::plural;
 
 pub use self::baseline::Baseline;
 pub use self::comparison::SavedComparison;

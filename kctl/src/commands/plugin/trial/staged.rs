@@ -9,13 +9,13 @@ use kctl_kong::scratch::rehearsal::{GoPlugin, Setup, name_lua_modules};
 use kctl_kong_config::secret::KongText;
 use kctl_lint::Schema;
 use kctl_package::{LoadedPackage, Package};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{Architecture, DUMP_FILE};
 use kctl_rehearsal::behaviour::Secrets;
 use kctl_rehearsal::plan::Plan;
 use kctl_rehearsal::planner::list_needed_plugins;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Architecture, DUMP_FILE};
 use serde_json::Value;
 
 use super::input::Plugins;

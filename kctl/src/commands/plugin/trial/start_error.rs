@@ -3,9 +3,9 @@
 use kctl_kong::logs::kong_messages;
 use kctl_kong::phrases;
 use kctl_kong::scratch::rehearsal::StartError;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::spec::Failure;
 use serde_json::Value;
 
 use super::prepared::Prepared;

@@ -1,8 +1,8 @@
 //! Words the last line of a trial that has not failed. Pure.
 
-use kctl_shared::plural;
-use kctl_shared::proto::v1::RehearsalView;
-use kctl_shared::rehearsal_text::{describe_outcome, describe_warnings};
+use kctl_protocol::plural;
+use kctl_protocol::proto::v1::RehearsalView;
+use kctl_protocol::rehearsal_text::{describe_outcome, describe_warnings};
 
 use super::report::Report;
 

@@ -1,10 +1,10 @@
 //! Formats the report of a trial for a terminal. Pure.
 
+use kctl_protocol::plural;
+use kctl_protocol::proto::v1::RehearsalView;
+use kctl_protocol::rehearsal_text::{PROMPT, describe_outcome, list_findings};
+use kctl_protocol::report::{Detail, Line};
 use kctl_rehearsal::outputs::Channel;
-use kctl_shared::plural;
-use kctl_shared::proto::v1::RehearsalView;
-use kctl_shared::rehearsal_text::{PROMPT, describe_outcome, list_findings};
-use kctl_shared::report::{Detail, Line};
 
 use super::exchange::{Content, OutputReport, RequestReport};
 use super::lines::FileLines;

@@ -4,12 +4,12 @@
 //! *need* is something that the plugin asked for and that the temporary Kong lacks, such as the
 //! network. `intended` has the effects that the author allows with `--accept`.
 
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::rehearsal::{Difference, DifferenceKind, IntendedEffects, RehearsalReport};
+use kctl_protocol::rehearsal_text::accepting_word;
 use kctl_rehearsal::plan::{Origin, Request};
 use kctl_rehearsal::run::{Answer, Call, Exchange, Need, Phase};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::rehearsal::{Difference, DifferenceKind, IntendedEffects, RehearsalReport};
-use kctl_shared::rehearsal_text::accepting_word;
 
 use super::settings::suggest_for_error;
 use super::staged::Staged;

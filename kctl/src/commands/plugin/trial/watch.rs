@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kctl_kong::installation::stamp;
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 use crate::fail::{CliError, Outcome};
 

@@ -5,16 +5,16 @@
 //! failed for good. A *repair* is a change that brings Kong back to its last verified state. The
 //! *prepared* configuration is the output of the last `kong prepare`.
 
-use kctl_agent_core::gateway::EnactError::{self, Refused, Waiting};
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_conf_editor::kong_conf::ConfChange;
 use kctl_host::durable::{self, ensure_free};
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::environment::Environment;
 use kctl_kong::installation::cli::Cli;
 use kctl_kong::process::ProcessTree;
-use kctl_shared::digest::Digest;
-use kctl_shared::spec::{Failure, Purpose};
+use kctl_protocol::digest::Digest;
+use kctl_protocol::spec::{Failure, Purpose};
+use kctl_reconcile::gateway::EnactError::{self, Refused, Waiting};
+use kctl_reconcile::wanted::WantedPlugins;
 
 use crate::Kong;
 use crate::changes::fast_prepare::PathReplacement;

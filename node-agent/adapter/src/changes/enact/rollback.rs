@@ -6,17 +6,17 @@
 //! The files are kong.conf and the *prepared* configuration, which `kong prepare` renders from it.
 //! A *posted* configuration is one that a Kong without a database received through `POST /config`.
 
-use kctl_agent_core::gateway::Progress;
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_conf_editor::kong_conf::ConfChange;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::environment::Environment;
 use kctl_kong::installation::cli::Cli;
 use kctl_kong::logs::error_log::ErrorLog;
 use kctl_kong::process::ProcessTree;
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::spec::{Failure, Purpose, StepWord};
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::spec::{Failure, Purpose, StepWord};
+use kctl_reconcile::gateway::Progress;
+use kctl_reconcile::wanted::WantedPlugins;
 
 use super::plan::ChangePlan;
 use crate::Kong;

@@ -9,7 +9,6 @@ mod watches;
 
 use std::time::Duration;
 
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_host::rights::Rights;
 use kctl_kong::admin_api::Readiness;
 use kctl_kong::conf::kong_env::KongEnv;
@@ -22,8 +21,9 @@ use kctl_kong::process::{self, ProcessId, ProcessTree, event_broker};
 use kctl_kong::scratch::cpu;
 use kctl_kong::servers::Server;
 use kctl_kong_config::secret::KongText;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::{Failure, KongRole};
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::{Failure, KongRole};
+use kctl_reconcile::wanted::WantedPlugins;
 use tokio::time::Instant;
 
 use self::watches::{AdminApiWatch, HungWorkerWatch};

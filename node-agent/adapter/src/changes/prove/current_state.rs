@@ -8,17 +8,17 @@
 
 use std::time::{Duration, SystemTime};
 
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_kong::admin_api::Readiness;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::installation::resolve;
 use kctl_kong::logs::load_errors::find_init_failure;
 use kctl_kong::process::{self, ProcessTree};
-use kctl_shared::codes::Code;
-use kctl_shared::name::PluginName;
-use kctl_shared::runtime::{Poller, TimedOut};
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::runtime::{Poller, TimedOut};
+use kctl_protocol::spec::Failure;
+use kctl_reconcile::wanted::WantedPlugins;
 
 use super::{
     POLL_INTERVAL, ROUNDING_TICKS, check_worker_set, check_workers_loaded, is_reload_unfinished,

@@ -1,20 +1,20 @@
 //! Rehearses a change of the gateway: edited configurations, removed plugins and coming releases,
 //! in any mix. It changes nothing on the node, and so runs beside the agent's loop.
 
-use kctl_agent_core::gateway::ChangeRehearsal;
-use kctl_agent_core::wanted::{PreviewedPlugins, ProvenPlugins};
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::logs::kong_messages::find_quotation;
 use kctl_kong::logs::subject::find_plugin_name;
 use kctl_kong::scratch::rehearsal::{Rehearser, Side, StartError};
 use kctl_kong_config::exchange::RehearsalRequest;
-use kctl_rehearsal::compare::{compare_change, report_unrun_change};
-use kctl_rehearsal::plan::Plan;
-use kctl_shared::codes::Code;
-use kctl_shared::rehearsal::{
+use kctl_protocol::codes::Code;
+use kctl_protocol::rehearsal::{
     Difference, DifferenceKind, IntendedEffects, RehearsalReport, Severity,
 };
-use kctl_shared::spec::Failure;
+use kctl_protocol::spec::Failure;
+use kctl_reconcile::gateway::ChangeRehearsal;
+use kctl_reconcile::wanted::{PreviewedPlugins, ProvenPlugins};
+use kctl_rehearsal::compare::{compare_change, report_unrun_change};
+use kctl_rehearsal::plan::Plan;
 use serde_json::json;
 
 use super::obstacle::{Obstacle, explain_failed_start};

@@ -3,9 +3,9 @@
 use kctl_kong::logs::kong_messages::is_about_licence;
 use kctl_kong::scratch::memory;
 use kctl_kong::scratch::rehearsal::{Side, StartError};
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 use kctl_rehearsal::plan::{Plan, Subject};
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
 
 use crate::Kong;
 

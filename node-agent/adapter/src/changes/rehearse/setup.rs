@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_conf_editor::dialect::Dialect;
 use kctl_kong::conf::inheritance::is_for_plugins;
 use kctl_kong::conf::kong_env::KongEnv;
@@ -16,11 +15,12 @@ use kctl_kong::servers::Server;
 use kctl_kong_config::fit::fit_entity;
 use kctl_kong_config::ordering;
 use kctl_kong_config::schema::Schema;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{DUMP_FILE, Failure};
+use kctl_reconcile::wanted::WantedPlugins;
 use kctl_rehearsal::compare::add_documents;
 use kctl_rehearsal::plan::Plan;
 use kctl_rehearsal::planner::list_needed_plugins;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{DUMP_FILE, Failure};
 use serde_json::Value;
 
 use super::proxy;

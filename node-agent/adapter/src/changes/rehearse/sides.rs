@@ -6,13 +6,13 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use kctl_agent_core::gateway::ChangeRehearsal;
-use kctl_agent_core::wanted::{PreviewedPlugins, ProvenPlugins, WantedPlugins};
 use kctl_conf_editor::kong_conf::{ConfChange, KongConf, ManagedLuaPath};
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::scratch::rehearsal::Setup;
+use kctl_protocol::spec::Failure;
+use kctl_reconcile::gateway::ChangeRehearsal;
+use kctl_reconcile::wanted::{PreviewedPlugins, ProvenPlugins, WantedPlugins};
 use kctl_rehearsal::plan::Plan;
-use kctl_shared::spec::Failure;
 use serde_json::Value;
 
 use super::setup::{fit_to_schemas, list_plugins_in_use, list_tested_modules};

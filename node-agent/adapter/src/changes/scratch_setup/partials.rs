@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::entities::config_cache;
 use kctl_kong::scratch::preflight::ExistingConfigs;
+use kctl_protocol::spec::{Entity, Failure};
+use kctl_reconcile::wanted::WantedPlugins;
 use kctl_rehearsal::entities::{Kind, Partials};
-use kctl_shared::spec::{Entity, Failure};
 use serde_json::Value;
 
 use crate::Kong;

@@ -7,8 +7,6 @@
 use std::path::Path;
 
 use futures_util::future::join;
-use kctl_agent_core::gateway::Preflight;
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_conf_editor::dialect::PreflightSupport;
 use kctl_kong::conf::effective;
 use kctl_kong::conf::file::ConfFile;
@@ -18,8 +16,10 @@ use kctl_kong::installation::cli::Cli;
 use kctl_kong::process::{ProcessTree, start_environment};
 use kctl_kong::scratch::launcher::Launcher;
 use kctl_kong::scratch::preflight::{Checked, ExistingConfigs, PreflightRunner};
-use kctl_shared::codes::Code;
-use kctl_shared::spec::{Failure, PreflightCheck};
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::{Failure, PreflightCheck};
+use kctl_reconcile::gateway::Preflight;
+use kctl_reconcile::wanted::WantedPlugins;
 
 use crate::Kong;
 use crate::entities::rewrites::warn_of_way_back;

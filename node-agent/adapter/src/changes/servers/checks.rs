@@ -10,7 +10,6 @@
 
 use std::time::Duration;
 
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_conf_editor::kong_conf::servers as settings;
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_host::blocking::run_blocking;
@@ -20,8 +19,9 @@ use kctl_kong::installation::resolve;
 use kctl_kong::process::{self, ProcessTree, plugin_servers};
 use kctl_kong::servers::dump;
 use kctl_kong::servers::{self, Server};
-use kctl_shared::codes::Code;
-use kctl_shared::spec::{Failure, KongRole};
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::{Failure, KongRole};
+use kctl_reconcile::wanted::WantedPlugins;
 use serde_json::Value;
 
 use super::identity::workers_user;

@@ -7,7 +7,7 @@
 use kctl_host::blocking::run_blocking;
 use kctl_kong::process::ProcessId;
 use kctl_kong::servers::Server;
-use kctl_shared::spec::Failure;
+use kctl_protocol::spec::Failure;
 
 use crate::Kong;
 use crate::changes::server_groups::Move;

@@ -12,7 +12,7 @@ use kctl_kong::environment::{Variables, variable};
 use kctl_kong::identity::Source;
 use kctl_kong::process::{ProcessTree, start_environment};
 use kctl_kong::servers::{Server, User};
-use kctl_shared::name::PluginName;
+use kctl_protocol::name::PluginName;
 
 use crate::Kong;
 

@@ -10,8 +10,8 @@ use std::path::PathBuf;
 use kctl_host::blocking::run_blocking;
 use kctl_kong::process::ProcessTree;
 use kctl_kong::servers::{self, Clients, Server};
-use kctl_shared::runtime::spawn_blocking;
-use kctl_shared::spec::Failure;
+use kctl_protocol::runtime::spawn_blocking;
+use kctl_protocol::spec::Failure;
 
 use super::prepared_servers;
 use crate::Kong;
@@ -178,14 +178,14 @@ mod tests {
     use std::collections::BTreeMap;
     use std::path::Path;
 
-    use kctl_agent_core::gateway::Preflight;
-    use kctl_agent_core::wanted::WantedPlugins;
     use kctl_host::rights::Rights;
     use kctl_kong::admin_api::Credentials;
     use kctl_kong::config::{Apply, KongConfig};
     use kctl_kong::process::{ProcessId, Worker};
-    use kctl_shared::digest::Digest;
-    use kctl_shared::spec::{ReleaseRef, Runtime};
+    use kctl_protocol::digest::Digest;
+    use kctl_protocol::spec::{ReleaseRef, Runtime};
+    use kctl_reconcile::gateway::Preflight;
+    use kctl_reconcile::wanted::WantedPlugins;
 
     use super::*;
     use crate::Limits;

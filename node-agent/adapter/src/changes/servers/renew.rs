@@ -23,8 +23,8 @@ use kctl_kong::environment::Environment;
 use kctl_kong::installation::cli::Cli;
 use kctl_kong::process::ProcessTree;
 use kctl_kong::servers::{self, Clients, Server};
-use kctl_shared::codes::Code;
-use kctl_shared::spec::{Failure, Purpose};
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::{Failure, Purpose};
 
 use super::prepared_servers;
 use crate::Kong;

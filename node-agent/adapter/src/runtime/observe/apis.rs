@@ -12,13 +12,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join;
-use kctl_agent_core::gateway::KongObservation;
 use kctl_kong::admin_api::listen::{Listener, Server};
 use kctl_kong::admin_api::{Readiness, Root};
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::process::ProcessTree;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::{ConfigHome, Failure};
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::{ConfigHome, Failure};
+use kctl_reconcile::gateway::KongObservation;
 
 use crate::Kong;
 use crate::changes::prove::check_workers_loaded;

@@ -3,13 +3,13 @@
 
 use std::sync::LazyLock;
 
-use kctl_agent_core::gateway::KongObservation;
 use kctl_conf_editor::dialect::{Dialect, PreflightSupport};
 use kctl_kong::process::{ProcessTree, start_command, supervised};
 use kctl_kong::scratch::rehearsal::find_seal_failure;
-use kctl_shared::attention::{MAX_NAMED, join_names};
-use kctl_shared::codes::Code;
-use kctl_shared::spec::{Failure, KongState};
+use kctl_protocol::attention::{MAX_NAMED, join_names};
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::{Failure, KongState};
+use kctl_reconcile::gateway::KongObservation;
 
 use crate::Kong;
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use kctl_kong::servers::keeper::PREFIX_FLAG;
-use kctl_shared::name::PluginName;
+use kctl_protocol::name::PluginName;
 use procfs::process::Process;
 
 const MASK: &str = "***";

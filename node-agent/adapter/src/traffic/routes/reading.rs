@@ -15,11 +15,11 @@ use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::entities::config_cache;
 use kctl_kong::installation;
 use kctl_kong::logs::{access_log, log_file};
+use kctl_protocol::codes::Code;
+use kctl_protocol::routes::RouteWatches;
+use kctl_protocol::spec::{ConfigHome, Failure};
 use kctl_rehearsal::entities::{Kind, Source};
 use kctl_rehearsal::route_table::{Inventory, PluginScopes, RouteTable, Router};
-use kctl_shared::codes::Code;
-use kctl_shared::routes::RouteWatches;
-use kctl_shared::spec::{ConfigHome, Failure};
 use tokio::time::Instant;
 
 use super::Version;

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use kctl_kong::installation::resolve;
 use kctl_kong::logs::uncaught::Module;
-use kctl_shared::name::PluginName;
+use kctl_protocol::name::PluginName;
 
 /// The Lua files of all plugins in a link directory.
 pub(crate) fn list_modules(link_dir: &Path) -> Vec<Module> {

@@ -3,7 +3,7 @@
 //! user.
 
 use kctl_kong::logs::access_log::ChosenLog;
-use kctl_shared::traffic::BlindSpots;
+use kctl_protocol::traffic::BlindSpots;
 
 use super::{Lack, RouteLookup, Sources};
 use crate::traffic::metrics::Coverage;

@@ -2,9 +2,9 @@
 //!
 //! Their only source is the stream proxy's log: nginx's request counter leaves them out.
 
-use kctl_agent_core::gateway::TrafficSample;
 use kctl_kong::logs::access_log::Buffering;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::time::Timestamp;
+use kctl_reconcile::gateway::TrafficSample;
 
 use super::{Inputs, Sources};
 use crate::traffic::stream_proxy::Connections;

@@ -11,9 +11,9 @@
 //! - `Paths`: usable metrics give the responses by route, and the log gives the node's totals.
 //! - `Statuses`: usable metrics give both.
 
-use kctl_agent_core::gateway::{Answers, TrafficSample};
-use kctl_shared::time::Timestamp;
-use kctl_shared::timeline::Counts;
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::timeline::Counts;
+use kctl_reconcile::gateway::{Answers, TrafficSample};
 
 use super::{Inputs, Lack, RouteLookup, Sources};
 use crate::traffic::batch::Batch;

@@ -7,9 +7,9 @@ use kctl_kong::admin_api::scrape;
 use kctl_kong::logs::access_log::{choose_readable, choose_stream_log};
 use kctl_kong::logs::log_file::LogFile;
 use kctl_log_format::Period;
-use kctl_shared::routes::RouteCounts;
-use kctl_shared::timeline::Counts;
-use kctl_shared::traffic::BlindSpots;
+use kctl_protocol::routes::RouteCounts;
+use kctl_protocol::timeline::Counts;
+use kctl_protocol::traffic::BlindSpots;
 
 use super::super::listeners::StreamListeners;
 use super::super::log_files::Sharing;

@@ -10,7 +10,7 @@
 
 use std::ops::Range;
 
-use kctl_shared::spec::Failure;
+use kctl_protocol::spec::Failure;
 
 use crate::kong_yml::unsafe_yaml;
 

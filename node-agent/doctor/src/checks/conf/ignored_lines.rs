@@ -4,7 +4,7 @@
 //! In a finding, `fix` is the advice for the user, and `repair` is what `kctl doctor --fix` does.
 
 use kctl_conf_editor::kong_conf::{DuplicateKey, MisreadList, intended_names};
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 use crate::facts::{Conf, ConfSource};
 use crate::{Facts, Finding, LineEdit, Repair};

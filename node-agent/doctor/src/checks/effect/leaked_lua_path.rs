@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 use crate::{Facts, Finding, Repair};
 

@@ -5,8 +5,8 @@
 
 use kctl_kong::logs::subject::find_plugin_name;
 use kctl_kong::phrases;
-use kctl_shared::codes::Code;
-use kctl_shared::plural;
+use kctl_protocol::codes::Code;
+use kctl_protocol::plural;
 
 use super::{conf_with_readable_list, next_start_plugins};
 use crate::checks::misplaced;

@@ -9,8 +9,8 @@ use kctl_kong::installation::cli::CommandOutput;
 use kctl_kong::installation::migrations::DueMigrations;
 use kctl_kong::logs::kong_messages::{self, quote};
 use kctl_kong::phrases;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 
 use super::Trials;
 use crate::causes::DATABASE as UNUSABLE_DATABASE_CODES;

@@ -12,7 +12,7 @@ use kctl_conf_editor::node_conf::NodeConf;
 use kctl_kong::environment::Environment;
 use kctl_kong::logs::subject::find_plugin_name;
 use kctl_kong::scratch::preflight;
-use kctl_shared::spec::Failure;
+use kctl_protocol::spec::Failure;
 
 use super::{Trials, boot_scratch_kong};
 use crate::facts::{Conf, Facts, LoadFailure};

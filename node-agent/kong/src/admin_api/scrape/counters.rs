@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kctl_shared::routes::{RouteCounts, TIME_BOUNDS_MS};
+use kctl_protocol::routes::{RouteCounts, TIME_BOUNDS_MS};
 
 use crate::logs::error_log::GATEWAY_ERRORS;
 
@@ -90,7 +90,7 @@ impl ResponseCounters {
     }
 
     #[cfg(test)]
-    pub fn sum(&self) -> kctl_shared::timeline::Counts {
+    pub fn sum(&self) -> kctl_protocol::timeline::Counts {
         self.since(&Self::default())
             .map(|(_, counts, _)| counts.into())
             .sum()

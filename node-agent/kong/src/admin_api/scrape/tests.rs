@@ -1,6 +1,6 @@
 //! Tests the parser of `/metrics` with real bodies, whole and in pieces, and with malformed ones.
 
-use kctl_shared::timeline::Counts;
+use kctl_protocol::timeline::Counts;
 use proptest::prelude::*;
 
 use super::*;

@@ -11,8 +11,8 @@ use std::time::UNIX_EPOCH;
 
 use kctl_host::durable::{self, fault_point, faults};
 use kctl_host::guarded::{self, Place};
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 
 use super::{ConfFile, temporary_beside};
 

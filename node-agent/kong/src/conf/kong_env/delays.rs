@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use kctl_shared::spec::{ConfigHome, KongRole};
+use kctl_protocol::spec::{ConfigHome, KongRole};
 
 use super::KongEnv;
 

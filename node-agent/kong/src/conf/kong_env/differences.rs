@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use kctl_shared::spec::KongRole;
+use kctl_protocol::spec::KongRole;
 
 use super::{KongEnv, is_managed_key};
 use crate::environment::variable;

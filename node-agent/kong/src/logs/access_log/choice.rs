@@ -17,7 +17,7 @@ use crate::logs::log_file::{self, LogFile};
 use crate::process::ProcessTree;
 
 /// A line that nginx buffers for longer may arrive after the watch has ended.
-const MAX_FLUSH_MS: u64 = kctl_shared::traffic::WATCH_MS;
+const MAX_FLUSH_MS: u64 = kctl_protocol::traffic::WATCH_MS;
 /// The default of nginx, and of Kong.
 const DEFAULT_LOG: &str = "logs/access.log";
 /// The settings that can turn the proxy's log off, innermost level first.

@@ -12,9 +12,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use kctl_conf_editor::dialect::KongVersion;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::{Failure, KongRole};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::{Failure, KongRole};
+use kctl_protocol::time::Timestamp;
 
 use super::PluginServer;
 use crate::conf::kong_env::KongEnv;

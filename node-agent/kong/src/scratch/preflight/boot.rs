@@ -11,9 +11,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use kctl_shared::codes::Code;
-use kctl_shared::runtime::{Poller, TimedOut};
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::runtime::{Poller, TimedOut};
+use kctl_protocol::spec::Failure;
 
 use super::{Checked, PreflightRunner, Rigor};
 use crate::admin_api::AdminApi;

@@ -12,8 +12,8 @@
 //!
 //! To save time, a required boot check may run before or beside the parse check ([`CheckOrder`]).
 
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 
 use super::parse::ParseOutcome;
 use super::{Checked, PreflightRunner, Rigor};

@@ -13,10 +13,10 @@ use kctl_kong_config::compare::live_scope;
 use kctl_kong_config::scope::ScopeKind;
 use kctl_kong_config::secret::Secrets;
 use kctl_kong_config::unknown_fields;
-use kctl_shared::attention::MAX_NAMED;
-use kctl_shared::codes::Code;
-use kctl_shared::plural;
-use kctl_shared::spec::{Entity, Failure};
+use kctl_protocol::attention::MAX_NAMED;
+use kctl_protocol::codes::Code;
+use kctl_protocol::plural;
+use kctl_protocol::spec::{Entity, Failure};
 use serde_json::{Value, json};
 
 use crate::admin_api::AdminApi;

@@ -10,8 +10,8 @@
 
 use std::path::{Path, PathBuf};
 
-use kctl_shared::codes::Code;
-use kctl_shared::spec::{Failure, PreflightCheck};
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::{Failure, PreflightCheck};
 use serde_json::json;
 
 use super::{Checked, PreflightRunner, existing_configs};

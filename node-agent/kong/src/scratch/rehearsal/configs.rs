@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::{mem, slice};
 
+use kctl_protocol::rehearsal::{IntendedEffects, RehearsalReport};
 use kctl_rehearsal::compare::{ROUNDS, compare_change};
 use kctl_rehearsal::plan::Plan;
 use kctl_rehearsal::run::Run;
-use kctl_shared::rehearsal::{IntendedEffects, RehearsalReport};
 
 use super::exploration::Exploration;
 use super::recorder::Recorder;

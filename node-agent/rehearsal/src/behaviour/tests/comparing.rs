@@ -1,6 +1,6 @@
 use std::cell::Cell;
 
-use kctl_shared::rehearsal::DifferenceKind;
+use kctl_protocol::rehearsal::DifferenceKind;
 use serde_json::json;
 
 use super::{

@@ -1,6 +1,6 @@
 //! Which lines count as changed, and how many of them ran.
 
-use kctl_shared::rehearsal::{ChangedLines, LineRange};
+use kctl_protocol::rehearsal::{ChangedLines, LineRange};
 use proptest::prelude::*;
 
 use super::*;

@@ -1,7 +1,7 @@
 //! What holds for every exploration, tested with a plugin that reads all kinds of input.
 
-use kctl_shared::name::PluginName;
-use kctl_shared::probe::Probe;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::probe::Probe;
 use proptest::prelude::*;
 use serde_json::json;
 

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::name::PluginName;
-use kctl_shared::probe::Probe;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::probe::Probe;
 use serde_json::{Value, json};
 
 use crate::explore::{Explorer, measure};

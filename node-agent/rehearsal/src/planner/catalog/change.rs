@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::Scope;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::Failure;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::Failure;
 use serde_json::Value;
 
 use super::{Catalog, Config, Role, Side};

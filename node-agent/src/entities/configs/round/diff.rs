@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use kctl_agent_core::config_task::{FileProgress, choose_duty};
 use kctl_kong_config::exchange::{ConfigSet, KongSnapshot, RequiredData};
 use kctl_kong_config::writes::{self, Writes};
-use kctl_shared::configs::ConfigTask;
-use kctl_shared::spec::{Failure, NodeSpec};
+use kctl_protocol::configs::ConfigTask;
+use kctl_protocol::spec::{Failure, NodeSpec};
+use kctl_reconcile::config_task::{FileProgress, choose_duty};
 
 use super::ConfigWorker;
 

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::exchange::ConfigSet;
 use kctl_kong_config::writes::{Tense, Writes, describe};
-use kctl_shared::configs::{ConfigReport, ConfigTask, Drift, HealReport};
-use kctl_shared::spec::{Failure, NodeSpec};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::configs::{ConfigReport, ConfigTask, Drift, HealReport};
+use kctl_protocol::spec::{Failure, NodeSpec};
+use kctl_protocol::time::Timestamp;
 
 /// The most differences that a report describes.
 const MAX_DESCRIPTIONS: usize = 20;

@@ -7,13 +7,13 @@
 use std::collections::{BTreeMap, HashMap};
 
 use futures_util::{StreamExt as _, stream};
-use kctl_agent_core::config_task::must_confirm_task;
 use kctl_kong_config::compare::{Change, Row};
 use kctl_kong_config::exchange::KongSnapshot;
 use kctl_kong_config::order::Write;
-use kctl_shared::codes::Code;
-use kctl_shared::configs::ConfigTask;
-use kctl_shared::spec::{Entity, Failure};
+use kctl_protocol::codes::Code;
+use kctl_protocol::configs::ConfigTask;
+use kctl_protocol::spec::{Entity, Failure};
+use kctl_reconcile::config_task::must_confirm_task;
 use serde_json::Value;
 
 use super::diff::RoundDiff;

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
 
 use crate::Entry;
 use crate::check::check;

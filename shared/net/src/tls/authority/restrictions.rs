@@ -1,9 +1,9 @@
 //! Checks what the certificate of an authority allows. An authority that the operator provides may
 //! be restricted in its dates, key usages, path length or names.
 
-use kctl_shared::certificate::Validity;
-use kctl_shared::fault::Fault;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::certificate::Validity;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::time::Timestamp;
 use rustls::pki_types::CertificateDer;
 use x509_parser::certificate::X509Certificate;
 

@@ -6,8 +6,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use kctl_shared::certificate::Validity;
-use kctl_shared::fault::Fault;
+use kctl_protocol::certificate::Validity;
+use kctl_protocol::fault::Fault;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject as _;

@@ -3,10 +3,10 @@
 use std::fs;
 use std::path::Path;
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::Architecture;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::Architecture;
 
 use crate::error::quote_name;
 use crate::format::Format;

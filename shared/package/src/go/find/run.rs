@@ -7,10 +7,10 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Architecture, DUMP_FILE};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{Architecture, DUMP_FILE};
 
 use super::explain::REBUILD_HINT;
 use crate::error::{packing_error, quote_name};

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kctl_control_plane::access::Acceptor;
 use kctl_net::tls::{Alpn, Keys, Material};
-use kctl_shared::proto::agent::agent_service_server::{AgentService, AgentServiceServer};
-use kctl_shared::proto::agent::{
+use kctl_protocol::proto::agent::agent_service_server::{AgentService, AgentServiceServer};
+use kctl_protocol::proto::agent::{
     self as pb, agent_message::Body as FromAgent, control_message::Body as ToAgent,
 };
-use kctl_shared::proto::v1;
-use kctl_shared::proto::v1::artifact_service_server::{ArtifactService, ArtifactServiceServer};
-use kctl_shared::spec::{NodeSpec, NodeStatus};
+use kctl_protocol::proto::v1;
+use kctl_protocol::proto::v1::artifact_service_server::{ArtifactService, ArtifactServiceServer};
+use kctl_protocol::spec::{NodeSpec, NodeStatus};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;

@@ -5,18 +5,18 @@
 use std::collections::BTreeMap;
 
 use kctl_admission::Decision;
-use kctl_core::desired::node_spec;
-use kctl_core::state::model::{NodeFacts, Release};
-use kctl_core::state::operation::{Operation, Phase, StepKind, Verdict};
-use kctl_core::state::{ClusterState, Command, LogStamp, apply};
 use kctl_inside_tests::fleet::agents::{ready_kong, verified_statuses};
+use kctl_protocol::digest::{Digest, FileEntry};
+use kctl_protocol::name::{GroupName, NodeId, PluginName};
+use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::proto::v1;
+use kctl_protocol::spec::NodeStatus;
+use kctl_protocol::time::Timestamp;
 use kctl_rollout::fleet::{AgentReport, Fleet, ReportInterner};
-use kctl_shared::digest::{Digest, FileEntry};
-use kctl_shared::name::{GroupName, NodeId, PluginName};
-use kctl_shared::operation_id::OperationId;
-use kctl_shared::proto::v1;
-use kctl_shared::spec::NodeStatus;
-use kctl_shared::time::Timestamp;
+use kctl_state::desired::node_spec;
+use kctl_state::state::model::{NodeFacts, Release};
+use kctl_state::state::operation::{Operation, Phase, StepKind, Verdict};
+use kctl_state::state::{ClusterState, Command, LogStamp, apply};
 use kctl_views::ViewSources;
 
 use super::START_TIME;

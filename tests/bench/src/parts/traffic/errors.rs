@@ -4,7 +4,7 @@ use std::fs::OpenOptions;
 use std::io::Write as _;
 use std::path::Path;
 
-use kctl_shared::digest::Digest;
+use kctl_protocol::digest::Digest;
 use kctl_tests::kong_nodes::{create_entity, restart_with_settings};
 use kctl_tests::output::wait_for_status;
 use kctl_tests::resources::status_kib;

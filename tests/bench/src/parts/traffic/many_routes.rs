@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use kctl_shared::time::Timestamp;
+use kctl_protocol::time::Timestamp;
 use kctl_tests::cluster::Cluster;
 use kctl_tests::kong_nodes::{create_entity, restart_with_settings};
 use kctl_tests::plugins;

@@ -8,9 +8,9 @@ use std::path::Path;
 use kctl_inside_tests::fleet::agents::{Agents, node_name};
 use kctl_inside_tests::fleet::members::{Connection, Members};
 use kctl_net::tls::Bearer;
-use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
-use kctl_shared::proto::v1::node_service_client::NodeServiceClient;
-use kctl_shared::proto::v1::{CreateTokenRequest, GetNodeRequest, HoldNodesRequest};
+use kctl_protocol::proto::v1::auth_service_client::AuthServiceClient;
+use kctl_protocol::proto::v1::node_service_client::NodeServiceClient;
+use kctl_protocol::proto::v1::{CreateTokenRequest, GetNodeRequest, HoldNodesRequest};
 
 use super::load::{CONNECTIONS, Client, Store, value};
 

@@ -22,10 +22,10 @@ mod scratch;
 mod templates;
 mod versions;
 
-use kctl_agent_core::gateway::{Changes as _, ConfigChecks, Preflight};
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong_adapter::Kong;
-use kctl_shared::spec::Failure;
+use kctl_protocol::spec::Failure;
+use kctl_reconcile::gateway::{Changes as _, ConfigChecks, Preflight};
+use kctl_reconcile::wanted::WantedPlugins;
 
 /// Runs the preflight in which Kong only parses its configuration and loads the plugins.
 async fn parse_preflight(kong: &Kong, wanted: &WantedPlugins) -> Result<(), Failure> {

@@ -8,9 +8,9 @@ mod full_disk;
 use std::fs;
 use std::path::PathBuf;
 
-use kctl_agent_core::reconcile::AgentPolicy;
-use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::spec::{Grant, NodeSpec, PluginSpec, ReleaseRef};
+use kctl_protocol::name::{NodeId, PluginName};
+use kctl_protocol::spec::{Grant, NodeSpec, PluginSpec, ReleaseRef};
+use kctl_reconcile::reconcile::AgentPolicy;
 use kctl_tests::plugins;
 use kctl_tests::single_node::Node;
 

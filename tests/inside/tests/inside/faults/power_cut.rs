@@ -19,10 +19,10 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kctl_core::state::Command as Change;
-use kctl_core::state::model::NodeFacts;
 use kctl_inside_tests::raft_members::Members;
-use kctl_shared::name::{GroupName, NodeId};
+use kctl_protocol::name::{GroupName, NodeId};
+use kctl_state::state::Command as Change;
+use kctl_state::state::model::NodeFacts;
 use kctl_tests::daemon::free_addresses;
 use kctl_tests::process::freeze;
 use kctl_tests::random::env_number;
@@ -279,7 +279,7 @@ fn a_store_that_does_not_sync_loses_acknowledged_writes() {
     let outcome = run_power_cuts(
         &disk,
         env_number("KCTL_TEST_CUTS", 20),
-        kctl_shared::mutant::Mutant::NoFdatasync.name(),
+        kctl_protocol::mutant::Mutant::NoFdatasync.name(),
     );
     println!("without syncing: {}", outcome.as_ref().unwrap_err());
 }

@@ -22,12 +22,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kctl_control_plane::access::table::{AccessRule, TABLE};
-use kctl_core::state::access::Role;
 use kctl_net::network::{Dialer, Tcp, Timeouts, dialer};
 use kctl_net::tls::{Authority, CERTIFICATE_LIFETIME, Keys, Material, Token, new_key};
-use kctl_shared::certificate::Subject;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
+use kctl_protocol::certificate::Subject;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_state::state::access::Role;
 use kctl_tests::cluster::Cluster;
 use kctl_tests::daemon::Daemon;
 use kctl_tests::extra_nodes::new_node;

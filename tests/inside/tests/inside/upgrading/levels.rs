@@ -7,17 +7,17 @@
 use std::path::Path;
 use std::process::Command;
 
-use kctl_core::state::members::{Member, MemberState};
-use kctl_core::state::{self, ClusterState};
 use kctl_inside_tests::raft_members::Members;
+use kctl_protocol::codes::Code;
+use kctl_protocol::level::Level;
+use kctl_protocol::proto::agent as pb;
+use kctl_protocol::proto::agent::agent_message::Body as AgentBody;
+use kctl_protocol::proto::agent::agent_service_client::AgentServiceClient;
+use kctl_protocol::proto::agent::control_message::Body as LeaderBody;
+use kctl_protocol::spec::{NodeSpec, NodeStatus};
 use kctl_raft::{MemberAddress, seed};
-use kctl_shared::codes::Code;
-use kctl_shared::level::Level;
-use kctl_shared::proto::agent as pb;
-use kctl_shared::proto::agent::agent_message::Body as AgentBody;
-use kctl_shared::proto::agent::agent_service_client::AgentServiceClient;
-use kctl_shared::proto::agent::control_message::Body as LeaderBody;
-use kctl_shared::spec::{NodeSpec, NodeStatus};
+use kctl_state::state::members::{Member, MemberState};
+use kctl_state::state::{self, ClusterState};
 use kctl_tests::cluster::KctlOutput;
 use kctl_tests::daemon::{Daemon, MemberFile, Workstation, free_addresses};
 use kctl_tests::output::assert_contains;

@@ -16,17 +16,17 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use kctl_core::state::{ClusterState, Command, LogStamp, apply};
 use kctl_kong_adapter::adapter_state::AdapterState;
 use kctl_net::connection::Io;
 use kctl_net::network::{IoFuture, Listener, Network, dialer};
 use kctl_net::tls::{Alpn, Authority, CERTIFICATE_LIFETIME, Keys, Material, Token, new_key};
 use kctl_node_agent::ledger::Ledger;
+use kctl_protocol::certificate::Subject;
+use kctl_protocol::codes::Code;
+use kctl_protocol::level::Level;
+use kctl_protocol::proto::v1::{AuditRequest, ChangeView, ConfigComparison};
 use kctl_raft::{Consensus, ConsensusConfig, Sled};
-use kctl_shared::certificate::Subject;
-use kctl_shared::codes::Code;
-use kctl_shared::level::Level;
-use kctl_shared::proto::v1::{AuditRequest, ChangeView, ConfigComparison};
+use kctl_state::state::{ClusterState, Command, LogStamp, apply};
 use kctl_storage::artifacts::{Artifacts, MemberKeys};
 use kctl_storage::backup::read::inspect;
 use kctl_storage::vault::Vault;
@@ -395,7 +395,7 @@ async fn sealed_data_opens_and_tokens_keep_their_validity() {
             .await
             .unwrap();
         assert_eq!(
-            kctl_shared::saved_entities::decode(&saved).unwrap().len(),
+            kctl_protocol::saved_entities::decode(&saved).unwrap().len(),
             1
         );
         // The rest exists only in the archives of encrypted clusters.
@@ -468,7 +468,7 @@ fn the_state_of_agents_opens_and_loses_no_field() {
                 commit,
             );
             // Another hash would make the agent reject the spec that it has.
-            let spec = kctl_core::desired::node_spec(&state, node);
+            let spec = kctl_state::desired::node_spec(&state, node);
             assert_eq!(spec.hash(), record.spec.unwrap().hash(), "{commit}, {node}");
 
             let adapter_state = released.json(&format!("agents/{node}/kong.json"));

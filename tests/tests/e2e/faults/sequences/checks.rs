@@ -8,7 +8,7 @@ use std::iter;
 use std::process::Command;
 use std::time::Duration;
 
-use kctl_shared::suggestion::find_commands;
+use kctl_protocol::suggestion::find_commands;
 use kctl_tests::DevNode;
 use kctl_tests::cluster::{KctlOutput, kctl_binary};
 use kctl_tests::go::NAME;

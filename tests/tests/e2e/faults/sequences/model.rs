@@ -16,7 +16,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use kctl_shared::word_enum;
+use kctl_protocol::word_enum;
 use kctl_tests::random::SeededRng;
 
 use self::changes::{Change, Kind, State};

@@ -11,7 +11,7 @@
 use std::fmt;
 use std::ops::Range;
 
-use kctl_shared::word_enum;
+use kctl_protocol::word_enum;
 use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::strategy::ValueTree as _;

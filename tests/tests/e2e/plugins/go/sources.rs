@@ -7,7 +7,7 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::Path;
 
-use kctl_shared::spec::DUMP_FILE;
+use kctl_protocol::spec::DUMP_FILE;
 use kctl_tests::cluster::Cluster;
 use kctl_tests::go::{self, Mode, NAME};
 use kctl_tests::kong_nodes::str_field;

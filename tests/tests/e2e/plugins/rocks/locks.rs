@@ -6,7 +6,7 @@
 //! usual test plugin, `guard`, needs the library `middle`, which needs `bottom`.
 
 use kctl_package::rock::{md5, write_source_rock};
-use kctl_shared::digest::Digest;
+use kctl_protocol::digest::Digest;
 use kctl_tests::output::assert_contains;
 use kctl_tests::rocks::{TestRock, WebServer, publish, write_files};
 

@@ -2,7 +2,7 @@
 
 use std::f64::consts::TAU;
 
-use kctl_shared::statistics::Share;
+use kctl_protocol::statistics::Share;
 
 /// The sum of the tail ends at a term that adds less than this part of it.
 const PRECISION: f64 = 1e-4;

@@ -10,9 +10,9 @@
 
 use std::ops::Range;
 
-use kctl_shared::routes::{RouteCounts, Span};
-use kctl_shared::statistics::Share;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::routes::{RouteCounts, Span};
+use kctl_protocol::statistics::Share;
+use kctl_protocol::time::Timestamp;
 
 use super::symptom::Symptom;
 use super::{MIN_ROUTE_ANSWERS, NodeRoutes, Subject, find_middle};

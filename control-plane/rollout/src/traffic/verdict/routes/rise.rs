@@ -17,8 +17,8 @@ mod clients;
 mod duration;
 mod peers;
 
-use kctl_shared::routes::{RouteCounts, Span};
-use kctl_shared::statistics::{Share, Significance};
+use kctl_protocol::routes::{RouteCounts, Span};
+use kctl_protocol::statistics::{Share, Significance};
 
 use super::fisher::find_chance;
 use super::past::{self, Stretch};

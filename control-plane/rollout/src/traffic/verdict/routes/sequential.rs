@@ -5,8 +5,8 @@
 //! few successes outweigh it again. Where errors are common, it takes several. The test only
 //! extends a watch; [`super::rise`] decides about harm.
 
-use kctl_shared::routes::RouteCounts;
-use kctl_shared::statistics::Share;
+use kctl_protocol::routes::RouteCounts;
+use kctl_protocol::statistics::Share;
 
 use super::symptom::Symptom;
 use crate::traffic::verdict::finding::Harm;

@@ -4,9 +4,9 @@
 //! `TIME_BOUNDS_MS[n]`, of the `timed` answers whose time is known. The bounds double: 50 ms,
 //! 100 ms, 200 ms and so on.
 
-use kctl_shared::evidence::format_latency;
-use kctl_shared::routes::{RouteCounts, TIME_BOUNDS_MS};
-use kctl_shared::statistics::Share;
+use kctl_protocol::evidence::format_latency;
+use kctl_protocol::routes::{RouteCounts, TIME_BOUNDS_MS};
+use kctl_protocol::statistics::Share;
 
 use crate::traffic::verdict::finding::Harm;
 use crate::traffic::verdict::shares::describe_rise;

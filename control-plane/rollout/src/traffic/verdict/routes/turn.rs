@@ -11,9 +11,9 @@ mod split;
 
 use std::ops::RangeInclusive;
 
-use kctl_shared::routes::{RouteCounts, Span};
-use kctl_shared::statistics::{Share, Significance};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::routes::{RouteCounts, Span};
+use kctl_protocol::statistics::{Share, Significance};
+use kctl_protocol::time::Timestamp;
 
 use super::symptom::Symptom;
 use super::{DRASTIC, fisher};

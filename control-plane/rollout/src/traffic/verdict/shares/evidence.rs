@@ -7,7 +7,7 @@
 //! usual share. A [`Significance`] says how surely chance must be ruled out: `Waived` (not at all),
 //! `Weak`, `Strong` or `Conclusive`.
 
-use kctl_shared::statistics::{Share, Significance};
+use kctl_protocol::statistics::{Share, Significance};
 
 use super::{ErrorClass, FADING_DIVISOR, PEER_GRACE_MS, RECENT_WINDOW_MS, is_shared_by_peers};
 use crate::traffic::verdict::change::{Change, MIN_BASELINE_ANSWERS};

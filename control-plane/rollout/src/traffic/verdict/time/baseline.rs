@@ -9,7 +9,7 @@
 //! - The *service time* is the requests in flight divided by the throughput (Little's law).
 //! - The *worker wait* is how long the agent had to wait for a reading.
 
-use kctl_shared::timeline::Counts;
+use kctl_protocol::timeline::Counts;
 
 use super::chance::estimate_in_flight_by_chance;
 use super::estimate::{

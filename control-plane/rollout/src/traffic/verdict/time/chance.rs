@@ -4,7 +4,7 @@
 //! `baseline.rs` calls a window of time slow, it subtracts the allowance that this file computes.
 //! The *baseline* is the node's traffic before the change.
 
-use kctl_shared::timeline::Counts;
+use kctl_protocol::timeline::Counts;
 
 use super::estimate::mean_in_flight;
 

@@ -14,8 +14,8 @@
 //! *long-lived connections* show as a level below which the readings never fall, and are
 //! subtracted.
 
-use kctl_shared::time::Timestamp;
-use kctl_shared::timeline::{Counts, History, JUST_BEFORE_MS};
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::timeline::{Counts, History, JUST_BEFORE_MS};
 
 /// The lowest of a few readings lies about this many standard deviations below their mean.
 const LOWEST_READING_DEVIATIONS: f64 = 2.0;
@@ -104,7 +104,7 @@ pub(super) fn has_lost_long_lived_connections(node: History<'_>, since: Timestam
 
 #[cfg(test)]
 mod tests {
-    use kctl_shared::timeline::{Slice, Timeline};
+    use kctl_protocol::timeline::{Slice, Timeline};
 
     use super::*;
 

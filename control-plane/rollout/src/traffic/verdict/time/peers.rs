@@ -4,8 +4,8 @@
 //! A *baseline* is a node's traffic before the time `at` of the change. A *reading* is Kong's
 //! answer when the agent asks how many requests are in flight.
 
-use kctl_shared::time::Timestamp;
-use kctl_shared::timeline::History;
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::timeline::History;
 
 use super::baseline::{Baseline, LongLivedConnections, MIN_BASELINE_REQUESTS, SLOWDOWN_FACTOR};
 use super::estimate::{find_lowest_reading, is_measured, latency_ms};

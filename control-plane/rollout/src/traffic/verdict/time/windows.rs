@@ -15,7 +15,7 @@
 //!   reports of the unchanged nodes, the *peers*, end (`change.comparable_history()`), because
 //!   their next report may show the same slowness.
 
-use kctl_shared::timeline::{Counts, History};
+use kctl_protocol::timeline::{Counts, History};
 
 use super::baseline::{Baseline, SLOWDOWN_FACTOR};
 use crate::traffic::verdict::change::Change;

@@ -9,9 +9,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_lint::{Objection, ValueVerdict};
-use kctl_shared::attention::join_names;
-use kctl_shared::codes::Code;
-use kctl_shared::proto::v1::{ConfigComparison, ConfigProblem, ConfigsRequest, InheritedConfig};
+use kctl_protocol::attention::join_names;
+use kctl_protocol::codes::Code;
+use kctl_protocol::proto::v1::{ConfigComparison, ConfigProblem, ConfigsRequest, InheritedConfig};
 use serde_json::Value;
 
 use super::new_schema::{NewSchema, build_body, find_value};

@@ -4,8 +4,8 @@
 
 use std::fs;
 
-use kctl_shared::codes;
-use kctl_shared::suggestion::SuggestedCommand;
+use kctl_protocol::codes;
+use kctl_protocol::suggestion::SuggestedCommand;
 use regex::Regex;
 
 use crate::commands::manual::render_pages;

@@ -5,10 +5,10 @@
 
 use kctl_package::Package;
 use kctl_package::go::{Dump, ServerOptions};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{FoundServerView, NodeView};
-use kctl_shared::report::{Line, Mark, merge_lines};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::{FoundServerView, NodeView};
+use kctl_protocol::report::{Line, Mark, merge_lines};
 
 use super::join_args;
 use crate::output::plain_note;

@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::rehearsal::{IntendedEffects, Severity};
 use kctl_rehearsal::behaviour::format::Behaviour;
 use kctl_rehearsal::behaviour::{self, Missing, Recording};
 use kctl_rehearsal::plan::{Plan, Request};
 use kctl_rehearsal::run::Run;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::rehearsal::{IntendedEffects, Severity};
 
 use super::comparison::SavedComparison;
 use super::{Session, arguments, storage};

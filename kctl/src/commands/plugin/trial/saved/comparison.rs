@@ -1,12 +1,12 @@
 //! Words how a trial differs from a behaviour file. Pure.
 
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::plural;
+use kctl_protocol::rehearsal::{IntendedEffects, Severity};
+use kctl_protocol::rehearsal_text::accepting_word;
 use kctl_rehearsal::behaviour::format::Kong;
 use kctl_rehearsal::behaviour::{ChangedValues, Comparison};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::plural;
-use kctl_shared::rehearsal::{IntendedEffects, Severity};
-use kctl_shared::rehearsal_text::accepting_word;
 use serde::Serialize;
 
 use crate::output::replace_controls;

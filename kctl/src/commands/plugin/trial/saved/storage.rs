@@ -5,10 +5,10 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
 
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use kctl_rehearsal::behaviour::format::{Behaviour, VERSION};
 use kctl_rehearsal::behaviour::{FileError, is_behaviour_file};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
 
 use crate::fail::Outcome;
 use crate::file;

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use kctl_kong::process::{self, ProcessTree};
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 use tokio::time::Instant;
 
 use super::ReloadBaseline;

@@ -17,10 +17,10 @@ use std::time::Duration;
 
 use kctl_host::rights::Rights;
 use kctl_host::seal::Seal;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::Failure;
 use kctl_rehearsal::run::{Answer, Call, Need, Phase};
 use kctl_rehearsal::stubs::ServiceAnswer;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
 use serde_json::Value;
 
 use super::{POLL_INTERVAL, RELOAD_MARK, RehearsalKong, WORKER_START_LIMIT, Worker};

@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use std::os::fd::RawFd;
 use std::path::Path;
 
-use kctl_shared::name::PluginName;
+use kctl_protocol::name::PluginName;
 
 const MAIN: &str = include_str!("../observer.lua");
 /// Lua loads each of them with `require "kctl.NAME"`.

@@ -7,9 +7,9 @@
 use std::fs;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use kctl_agent_core::gateway::{Changes as _, EnactError, Preflight, Runtime as _};
-use kctl_shared::codes::Code;
-use kctl_shared::spec::StepWord;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::StepWord;
+use kctl_reconcile::gateway::{Changes as _, EnactError, Preflight, Runtime as _};
 use kctl_tests::single_node::{Node, SCHEMA, handler};
 use kctl_tests::until;
 use serde_json::Value;

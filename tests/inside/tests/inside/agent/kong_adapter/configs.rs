@@ -5,15 +5,15 @@
 
 use std::sync::Arc;
 
-use kctl_core::desired::node_spec;
-use kctl_core::state::ClusterState;
 use kctl_kong_config::exchange::{Answer, ConfigSet, Question};
 use kctl_node_agent::entities::configs::exchange::Exchange;
 use kctl_node_agent::entities::configs::run;
-use kctl_shared::configs::{ConfigReport, ConfigTask};
-use kctl_shared::digest::Digest;
-use kctl_shared::name::NodeId;
-use kctl_shared::spec::{Failure, Grant, NodeSpec};
+use kctl_protocol::configs::{ConfigReport, ConfigTask};
+use kctl_protocol::digest::Digest;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::spec::{Failure, Grant, NodeSpec};
+use kctl_state::desired::node_spec;
+use kctl_state::state::ClusterState;
 use kctl_tests::single_node::Node;
 use kctl_tests::wait::deadline;
 use serde_json::json;

@@ -7,13 +7,13 @@
 
 use std::fs;
 
-use kctl_agent_core::gateway::{Changes as _, Entities as _, Preflight, Runtime as _};
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong::admin_api::Credentials;
 use kctl_kong::config::KongConfig;
 use kctl_kong_adapter::Kong;
-use kctl_shared::codes::Code;
-use kctl_shared::name::PluginName;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::PluginName;
+use kctl_reconcile::gateway::{Changes as _, Entities as _, Preflight, Runtime as _};
+use kctl_reconcile::wanted::WantedPlugins;
 use kctl_tests::single_node::{Node, SCHEMA, handler};
 use serde_json::json;
 

@@ -5,11 +5,9 @@
 //! changes its plugins: it edits kong.conf, applies and verifies the change, and rolls back on
 //! failure. A preflight tests plugins without touching the running Kong.
 
-use kctl_agent_core::gateway::{
-    Changes as _, Entities as _, Preflight, Runtime as _, Traffic as _,
-};
-use kctl_shared::codes::Code;
-use kctl_shared::spec::{KongState, PreflightCheck, StepWord};
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::{KongState, PreflightCheck, StepWord};
+use kctl_reconcile::gateway::{Changes as _, Entities as _, Preflight, Runtime as _, Traffic as _};
 use kctl_tests::single_node::Node;
 use kctl_tests::wait::until_async;
 use serde_json::json;

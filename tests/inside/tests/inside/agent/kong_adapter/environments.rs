@@ -4,9 +4,9 @@
 //! changes its plugins: it edits kong.conf, applies and verifies the change, and rolls back on
 //! failure. A preflight tests plugins without touching the running Kong.
 
-use kctl_agent_core::gateway::{Preflight, Runtime as _};
 use kctl_kong_adapter::Limits;
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
+use kctl_reconcile::gateway::{Preflight, Runtime as _};
 use kctl_tests::single_node::Node;
 use kctl_tests::skip;
 

@@ -4,9 +4,9 @@
 //! changes its plugins: it edits kong.conf, applies and verifies the change, and rolls back on
 //! failure.
 
-use kctl_agent_core::gateway::Runtime as _;
-use kctl_agent_core::wanted::WantedPlugins;
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
+use kctl_reconcile::gateway::Runtime as _;
+use kctl_reconcile::wanted::WantedPlugins;
 use kctl_tests::single_node::Node;
 
 use crate::fixtures::adapter::{WithAdapter as _, enact, expect_rolled_back, without};

@@ -4,9 +4,9 @@
 //! changes its plugins: it edits kong.conf, applies and verifies the change, and rolls back on
 //! failure. A preflight tests plugins without touching the running Kong.
 
-use kctl_agent_core::gateway::{Changes as _, Runtime as _};
-use kctl_shared::codes::Code;
-use kctl_shared::spec::{KongState, StepWord};
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::{KongState, StepWord};
+use kctl_reconcile::gateway::{Changes as _, Runtime as _};
 use kctl_tests::process::kill;
 use kctl_tests::single_node::{Node, get, handler};
 use kctl_tests::wait::{record_observation, until_async};

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong_adapter::{Kong, Limits};
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
+use kctl_reconcile::wanted::WantedPlugins;
 use kctl_tests::single_node::Node;
 use kctl_tests::skip;
 

@@ -6,8 +6,8 @@
 
 use std::fs;
 
-use kctl_agent_core::gateway::{Changes as _, Preflight, Runtime as _};
-use kctl_shared::spec::PreflightCheck;
+use kctl_protocol::spec::PreflightCheck;
+use kctl_reconcile::gateway::{Changes as _, Preflight, Runtime as _};
 use kctl_tests::single_node::{Node, SCHEMA, handler};
 
 use super::NO_CONFIGS;

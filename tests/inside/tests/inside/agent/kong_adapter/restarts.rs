@@ -8,9 +8,9 @@
 use std::fs;
 use std::time::Duration;
 
-use kctl_agent_core::gateway::{Changes as _, EnactError, Runtime as _};
-use kctl_shared::codes::Code;
-use kctl_shared::spec::KongState;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::KongState;
+use kctl_reconcile::gateway::{Changes as _, EnactError, Runtime as _};
 use kctl_tests::single_node::{Node, is_alive};
 use kctl_tests::wait::deadline;
 

@@ -13,13 +13,13 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use kctl_agent_core::gateway::{Changes as _, Preflight, Runtime as _};
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong::config::KongConfig;
 use kctl_kong_adapter::{Kong, Limits};
-use kctl_sandbox::dev::ports;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::PreflightCheck;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::PreflightCheck;
+use kctl_reconcile::gateway::{Changes as _, Preflight, Runtime as _};
+use kctl_reconcile::wanted::WantedPlugins;
+use kctl_stand_in::dev::ports;
 use kctl_tests::single_node::Node;
 use kctl_tests::{skip, until};
 

@@ -9,11 +9,11 @@ use std::fs;
 use std::net::TcpStream;
 use std::path::PathBuf;
 
-use kctl_agent_core::wanted::WantedPlugins;
 use kctl_kong::config::{Apply, KongConfig};
 use kctl_kong_adapter::Kong;
-use kctl_sandbox::dev::ports;
-use kctl_shared::codes::Code;
+use kctl_protocol::codes::Code;
+use kctl_reconcile::wanted::WantedPlugins;
+use kctl_stand_in::dev::ports;
 use kctl_tests::cluster::{KctlOutput, kctl_binary};
 use kctl_tests::output::assert_contains;
 use kctl_tests::single_node::Node;

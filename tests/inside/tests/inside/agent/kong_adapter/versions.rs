@@ -7,10 +7,10 @@
 
 use std::fs;
 
-use kctl_agent_core::gateway::Runtime as _;
-use kctl_agent_core::wanted::WantedPlugins;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::KongState;
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::KongState;
+use kctl_reconcile::gateway::Runtime as _;
+use kctl_reconcile::wanted::WantedPlugins;
 use kctl_tests::single_node::{Node, SCHEMA};
 
 use super::{boot_preflight, parse_preflight};

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use kctl_agent_core::reconcile::AgentPolicy;
-use kctl_shared::codes::Code;
-use kctl_shared::spec::{Failure, ReleaseRef};
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::{Failure, ReleaseRef};
+use kctl_reconcile::reconcile::AgentPolicy;
 use kctl_tests::plugins;
 use kctl_tests::single_node::Footprint;
 use kctl_tests::small_filesystem::SmallFilesystem;
@@ -76,7 +76,7 @@ impl SmallDiskNode {
     /// Runs an agent and calls `on_wait` whenever it waits. An exit code from that ends the agent.
     async fn run_agent(&self, mut on_wait: impl FnMut(&Failure) -> Option<i32>) -> i32 {
         self.fixture.dir.write_spec(&self.fixture.spec);
-        let on_status = |status: &kctl_shared::spec::NodeStatus| {
+        let on_status = |status: &kctl_protocol::spec::NodeStatus| {
             let reason = status.plugins.values().find_map(|p| p.waiting.as_ref())?;
             on_wait(reason)
         };

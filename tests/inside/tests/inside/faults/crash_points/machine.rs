@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kctl_package::hash_tree;
-use kctl_shared::digest::Digest;
-use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::operation_id::OperationId;
-use kctl_shared::spec::{Grant, NodeSpec, PluginSpec, ReleaseRef};
+use kctl_protocol::digest::Digest;
+use kctl_protocol::name::{NodeId, PluginName};
+use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::spec::{Grant, NodeSpec, PluginSpec, ReleaseRef};
 use kctl_tests::plugins;
 use kctl_tests::single_node::Node;
 

@@ -2,10 +2,10 @@
 //! an agent needs to reach only one member.
 
 use kctl_net::tls::Token;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::StatusRequest;
-use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::StatusRequest;
+use kctl_protocol::proto::v1::cluster_service_client::ClusterServiceClient;
 use kctl_tests::cluster::Cluster;
 use kctl_tests::daemon::{Daemon, Workstation};
 use kctl_tests::extra_nodes::new_node;

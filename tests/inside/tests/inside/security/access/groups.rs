@@ -5,8 +5,8 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use kctl_control_plane::access::table::TABLE;
-use kctl_shared::proto::agent::agent_service_client::AgentServiceClient;
-use kctl_shared::proto::agent::{ConfigWork, Grant};
+use kctl_protocol::proto::agent::agent_service_client::AgentServiceClient;
+use kctl_protocol::proto::agent::{ConfigWork, Grant};
 use kctl_tests::cluster::{Cluster, KctlOutput, request};
 use kctl_tests::daemon::Daemon;
 use kctl_tests::extra_nodes::new_node_in;

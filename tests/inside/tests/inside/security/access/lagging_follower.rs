@@ -9,12 +9,12 @@ use std::process::Stdio;
 use std::time::Instant;
 
 use kctl_net::tls::Token;
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
-use kctl_shared::name::GroupName;
-use kctl_shared::nonce;
-use kctl_shared::proto::agent::BootRequest;
-use kctl_shared::proto::agent::agent_service_client::AgentServiceClient;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::GroupName;
+use kctl_protocol::nonce;
+use kctl_protocol::proto::agent::BootRequest;
+use kctl_protocol::proto::agent::agent_service_client::AgentServiceClient;
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::daemon::{Daemon, MemberFile};
 use kctl_tests::kong_nodes::str_field;

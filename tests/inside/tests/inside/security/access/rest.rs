@@ -6,12 +6,12 @@ use std::process::{Command, Stdio};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use kctl_control_plane::access::table::TABLE;
-use kctl_core::state::access::Role;
 use kctl_net::tls::CERTIFICATE_LIFETIME;
 use kctl_package::{LoadOptions, NoEvaluator, Package, load, rock};
-use kctl_sandbox::dev::access::load_admin_credentials;
-use kctl_shared::proto::v1::GetOperationRequest;
-use kctl_shared::proto::v1::operation_service_client::OperationServiceClient;
+use kctl_protocol::proto::v1::GetOperationRequest;
+use kctl_protocol::proto::v1::operation_service_client::OperationServiceClient;
+use kctl_stand_in::dev::access::load_admin_credentials;
+use kctl_state::state::access::Role;
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::web::{self, block_on};
 use kctl_tests::{plugins, until};

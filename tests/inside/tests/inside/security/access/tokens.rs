@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Stdio};
 
-use kctl_sandbox::dev::access::load_admin_credentials;
+use kctl_stand_in::dev::access::load_admin_credentials;
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::daemon::Daemon;
 use kctl_tests::extra_nodes::new_node;

@@ -59,7 +59,7 @@ fn add_fields(scope: &str, message: &DescriptorProto, lines: &mut BTreeSet<Strin
 
 #[test]
 fn the_protocol_only_grows() {
-    let current = declarations(kctl_shared::proto::DESCRIPTORS);
+    let current = declarations(kctl_protocol::proto::DESCRIPTORS);
     for commit in RELEASES {
         let recorded = declarations(
             &std::fs::read(ReleaseArchive::unpack(commit).path("protocol.bin")).unwrap(),

@@ -9,8 +9,8 @@
 //! part, back to the last *turn*, where the symptom's share rose or fell; `before` is the sum of
 //! `past`. [`DRASTIC`] is a quarter.
 
-use kctl_shared::routes::RouteCounts;
-use kctl_shared::statistics::{Share, Significance};
+use kctl_protocol::routes::RouteCounts;
+use kctl_protocol::statistics::{Share, Significance};
 
 use super::{DRASTIC, Evidence, MIN_ROUTE_ANSWERS, select_own_past};
 use crate::traffic::verdict::routes::past::{self, Stretch};

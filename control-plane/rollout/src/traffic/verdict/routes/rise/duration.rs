@@ -5,8 +5,8 @@
 //! *Peers* are nodes that did not get the change. The *watch* is the time for which a change waits
 //! for traffic. The [`Evidence`] has a route's answers `before` and `since` the change.
 
-use kctl_shared::routes::{RouteCounts, Span};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::routes::{RouteCounts, Span};
+use kctl_protocol::time::Timestamp;
 
 use super::{Evidence, MIN_ROUTE_ANSWERS, select_spans_since, sum};
 use crate::traffic::verdict::finding::Patience;

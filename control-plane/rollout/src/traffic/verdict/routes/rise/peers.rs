@@ -12,9 +12,9 @@
 //! "Before" ends at `change.at`, when the change was made. "Since" begins at `change.from`, which
 //! may be later, such as when all of Kong's workers have the change.
 
-use kctl_shared::routes::{RouteCounts, Span};
-use kctl_shared::statistics::Significance;
-use kctl_shared::time::Timestamp;
+use kctl_protocol::routes::{RouteCounts, Span};
+use kctl_protocol::statistics::Significance;
+use kctl_protocol::time::Timestamp;
 
 use super::{Evidence, JUDGEMENTS};
 use crate::traffic::verdict::finding::Harm;

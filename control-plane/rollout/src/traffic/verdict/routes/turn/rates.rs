@@ -3,7 +3,7 @@
 //! The share of 4xx also moves when a bot comes or a client leaves. So this compares the numbers of
 //! responses with the numbers that the route's past predicts. A *denial* is a 401 or 403.
 
-use kctl_shared::routes::RouteCounts;
+use kctl_protocol::routes::RouteCounts;
 
 /// Successes or denials are gone if at most this part is left.
 const REMNANT: f64 = 0.25;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use kctl_shared::routes::{RouteCounts, Span};
-use kctl_shared::time::Timestamp;
+use kctl_protocol::routes::{RouteCounts, Span};
+use kctl_protocol::time::Timestamp;
 
 /// The answers before a moment, and from then on.
 #[derive(Default)]

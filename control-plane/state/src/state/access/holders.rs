@@ -1,0 +1,122 @@
+//! Decides whether the holder of a valid certificate still belongs to the cluster. The records of
+//! members and nodes take the place of a revocation list.
+//!
+//! Each *installation* of an agent has a random nonce. A node's certificate has the hash of that
+//! nonce, and is accepted while the node is registered with that installation. An expired
+//! certificate is verified as of its last valid moment, and allows only the call `Renew`.
+
+use kctl_protocol::certificate::{Holder, Subject};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::nonce;
+
+use crate::state::members::MemberState;
+use crate::state::model::ClusterState;
+
+fn revoked(node: &NodeId, why: &str) -> Fault {
+    Fault::new(
+        Code::CERTIFICATE_REVOKED,
+        format!("the certificate of node {node} does not count: {why}"),
+    )
+    .hint("let the node join again: kctl node token create")
+}
+
+/// Rejects removed members, decommissioned nodes, and every installation of a node except the
+/// registered one.
+///
+/// # Errors
+/// `CERTIFICATE_REVOKED`.
+pub fn check_holder(state: &ClusterState, holder: &Holder) -> Result<(), Fault> {
+    match &holder.subject {
+        Subject::Member(id) if is_removed_member(state, *id) => {
+            let message = format!("member {id} was removed from the cluster");
+            Err(Fault::new(Code::CERTIFICATE_REVOKED, message)
+                .hint("let the machine join with a new id: kctl cluster token create"))
+        }
+        Subject::Node(node) if state.gone.contains_key(node) => {
+            Err(revoked(node, "the node was decommissioned"))
+        }
+        Subject::Node(node) if has_other_installation(state, node, holder) => {
+            let hint = format!("if this installation replaces it: kctl node approve {node}");
+            Err(revoked(node, "the node is registered with another installation").hint(hint))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn is_removed_member(state: &ClusterState, id: u64) -> bool {
+    state
+        .members
+        .get(&id)
+        .is_some_and(|member| member.standing == MemberState::Removed)
+}
+
+/// Whether the node is registered with another installation than the certificate names.
+fn has_other_installation(state: &ClusterState, node: &NodeId, holder: &Holder) -> bool {
+    state
+        .nodes
+        .get(node)
+        .is_some_and(|record| !holder.is_valid_for_nonce(&record.nonce))
+}
+
+/// Checks what an agent says about itself when it connects, against its certificate and its join
+/// token.
+///
+/// # Errors
+/// `CERTIFICATE_REVOKED`, `WRONG_GROUPING`.
+pub fn check_agent(
+    state: &ClusterState,
+    holder: &Holder,
+    group: &GroupName,
+    nonce: &str,
+) -> Result<(), Fault> {
+    // Only a node's certificate is bound to an installation and a group.
+    let Subject::Node(node) = &holder.subject else {
+        return Ok(());
+    };
+    if !holder.is_valid_for_nonce(nonce) {
+        return Err(revoked(node, "it was issued to another installation"));
+    }
+
+    // An admission records the group and the installation of the node's last join with a token.
+    let last_join = state.access.admitted.get(node);
+    let has_own_admission = last_join.is_some_and(|last| last.installation == holder.installation);
+
+    // An ephemeral node, such as a container, gets no admission. Instead, its nonce contains the
+    // group that its token was checked against. Other nonces contain no group.
+    if !has_own_admission && let Some(nonce_group) = nonce::group(nonce) {
+        return ensure_same_group(node, nonce_group, group);
+    }
+
+    if !has_own_admission && needs_new_token(state, node, nonce) {
+        return Err(revoked(node, "the node was decommissioned"));
+    }
+
+    // The token's group matters only until the node has registered. Later registrations compare
+    // `group` with the node's record.
+    let is_registered = state.nodes.contains_key(node);
+    match last_join {
+        Some(last) if !is_registered => ensure_same_group(node, last.group.as_str(), group),
+        _ => Ok(()),
+    }
+}
+
+/// Whether this installation takes the id of a decommissioned node. No person approves that, so a
+/// join token has to authorize it. Only a cluster that issues its own certificates has such tokens.
+fn needs_new_token(state: &ClusterState, node: &NodeId, nonce: &str) -> bool {
+    let Some(decommissioned_node) = state.gone.get(node) else {
+        return false;
+    };
+    decommissioned_node.nonce != nonce && state.access.issuer().is_some()
+}
+
+fn ensure_same_group(node: &NodeId, admitted: &str, group: &GroupName) -> Result<(), Fault> {
+    if admitted == group.as_str() {
+        return Ok(());
+    }
+    let message =
+        format!("node {node} joined with a token for group {admitted}, not for group {group}");
+    Err(Fault::new(Code::WRONG_GROUPING, message)
+        .hint("correct `group` in the agent's configuration, or let it join with another token"))
+}

@@ -1,0 +1,249 @@
+//! Keeps the history of a group: one [`Change`] for each command.
+//!
+//! Most commands start one operation, one batch or one revision of configurations, and
+//! [`recording`] makes a change of it. An `apply` or an undo has several *steps*:
+//!
+//! 1. [`start`] stores the steps, each with the request ids that it will use.
+//! 2. Once [`progress`] says that a step is due, the leader makes its requests, as a client would.
+//!    Their ids make the resulting operations and revisions *parts* of the step.
+//! 3. [`advance`] records that the step has started, or why the change stops.
+//!
+//! The ids also make step 2 idempotent, so a new leader just repeats it. [`effects`] says which
+//! parts are still in effect.
+
+pub mod effects;
+pub mod harm;
+pub mod incomplete;
+pub mod progress;
+mod recording;
+
+use std::borrow::Cow;
+
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::name::GroupName;
+use kctl_protocol::suggestion::SuggestedCommand;
+
+use super::command::{Command, Event, LogStamp, Rejection};
+use super::model::{ClusterState, Group};
+use super::rejections::{id_reused, outdated, unknown_group};
+pub use super::stored::changes::{Change, ChangeStep};
+pub(super) use recording::{record_earlier_changes, record_parts, record_repair};
+
+/// The newest changes that a group keeps, with all that their undo needs. Older ones stay
+/// while the leader works with them.
+pub const KEPT_CHANGES: usize = 50;
+/// The automatic repairs that it keeps besides. A fight with another tool must not push out the
+/// changes that a person may want to undo.
+const KEPT_REPAIRS: usize = 10;
+
+/// The changes of a group, oldest first. Members below feature level 6 store none, so there they
+/// are derived from the operations and revisions.
+pub fn list<'a>(state: &'a ClusterState, group: &GroupName) -> Cow<'a, [Change]> {
+    match state.groups.get(group) {
+        Some(record) if state.feature_level >= Level::SIX => Cow::Borrowed(&record.changes),
+        Some(record) => Cow::Owned(recording::reconstruct(state, group, record)),
+        None => Cow::Borrowed(&[]),
+    }
+}
+
+pub fn not_found(group: &GroupName, number: u32) -> Fault {
+    let message = format!("group {group} has no change {number}, or it is no longer kept");
+    Fault::new(Code::REVISION_NOT_FOUND, message)
+        .hint(SuggestedCommand::new("history").group(group))
+}
+
+/// Finds the change that `new` repeats: one with its request id, or a running one with its intent.
+///
+/// # Errors
+/// `REQUEST_ID_REUSED`, `GROUP_NOT_FOUND`.
+pub fn find_repeated(
+    state: &ClusterState,
+    group: &GroupName,
+    new: &Change,
+) -> Result<Option<u32>, Rejection> {
+    let record = state
+        .groups
+        .get(group)
+        .ok_or_else(|| unknown_group(group))?;
+    let mut changes = record.changes.iter();
+    let earlier = match changes.rfind(|change| change.request.id == new.request.id) {
+        Some(change) if change.request != new.request => return Err(id_reused(&new.request.id)),
+        Some(change) => Some(change),
+        None => new
+            .intent
+            .as_ref()
+            .and_then(|intent| find_running(state, record, intent)),
+    };
+    Ok(earlier.map(|change| change.number))
+}
+
+/// Finds the change that is still working towards `intent`.
+pub fn find_running<'a>(
+    state: &ClusterState,
+    group: &'a Group,
+    intent: &str,
+) -> Option<&'a Change> {
+    group
+        .changes
+        .iter()
+        .filter(|change| change.intent.as_deref() == Some(intent))
+        .rfind(|change| progress::is_running(state, group, change))
+}
+
+/// Adds a change with steps to start. An undo also stops the change that it takes back.
+pub(super) fn start(
+    state: &mut ClusterState,
+    at: LogStamp,
+    who: &str,
+    group: &GroupName,
+    mut change: Change,
+    undone_parts: usize,
+) -> Result<Vec<Event>, Rejection> {
+    let started = |change| {
+        vec![Event::ChangeStarted {
+            group: group.clone(),
+            change,
+        }]
+    };
+    if let Some(earlier) = find_repeated(state, group, &change)? {
+        return Ok(started(earlier));
+    }
+    if change.next_step().is_none() {
+        return Err(Rejection::new(
+            Code::INVALID_OPERATION,
+            "a change needs a step to start",
+        ));
+    }
+
+    let record = state
+        .groups
+        .get_mut(group)
+        .ok_or_else(|| unknown_group(group))?;
+    let number = next_number(&record.changes);
+    if let Some(undone) = change.undoes {
+        let undone = find_mut(record, undone)
+            .filter(|undone| undone.count_parts() == undone_parts)
+            .ok_or_else(|| outdated(format!("change {undone} has moved on")))?;
+        stop(
+            undone,
+            Fault::new(Code::ABORTED, format!("change {number} undoes it")),
+        );
+    }
+    change.number = number;
+    change.author = who.to_owned();
+    change.at = at.proposed_at;
+    record.changes.push(change);
+    forget_oldest(state, group);
+    Ok(started(number))
+}
+
+/// Records that `step` has started, or stops the change before it.
+pub(super) fn advance(
+    state: &mut ClusterState,
+    group: &GroupName,
+    number: u32,
+    step: usize,
+    failure: Option<Fault>,
+) -> Result<Vec<Event>, Rejection> {
+    let change = state
+        .groups
+        .get_mut(group)
+        .and_then(|record| find_mut(record, number))
+        .filter(|change| change.next_step().is_some() && change.started == step)
+        .ok_or_else(|| outdated(format!("change {number} is not at step {step}")))?;
+    match failure {
+        Some(failure) => stop(change, failure),
+        None => change.started += 1,
+    }
+    if change.started == change.steps.len() {
+        change.requests = None;
+    }
+    Ok(vec![Event::ChangeAdvanced {
+        group: group.clone(),
+        change: number,
+    }])
+}
+
+/// Keeps the remaining steps from starting, if there are any.
+pub(super) fn stop(change: &mut Change, failure: Fault) {
+    if change.requests.take().is_some() {
+        change.failure = Some(failure);
+    }
+}
+
+/// Rejects the request of a step whose change has stopped while the request was under way.
+pub(super) fn ensure_not_stopped(state: &ClusterState, command: &Command) -> Result<(), Rejection> {
+    let (group, request_id) = match command {
+        Command::StartOperation { operation } => (&operation.group, operation.command_id()),
+        Command::StartBatch { operations } if !operations.is_empty() => {
+            (&operations[0].group, operations[0].command_id())
+        }
+        Command::SetConfigs { group, revision } => (group, revision.request.id.as_str()),
+        _ => return Ok(()),
+    };
+    let changes = state
+        .groups
+        .get(group)
+        .into_iter()
+        .flat_map(|group| &group.changes);
+    for change in changes.filter(|change| change.failure.is_some()) {
+        if change
+            .steps
+            .iter()
+            .any(|step| step.request_ids.contains(request_id))
+        {
+            return Err(outdated(format!("change {} has stopped", change.number)));
+        }
+    }
+    Ok(())
+}
+
+fn next_number(changes: &[Change]) -> u32 {
+    changes.last().map_or(0, |last| last.number) + 1
+}
+
+fn find_mut(group: &mut Group, number: u32) -> Option<&mut Change> {
+    group
+        .changes
+        .iter_mut()
+        .rfind(|change| change.number == number)
+}
+
+fn forget_oldest(state: &mut ClusterState, group: &GroupName) {
+    let Some(record) = state.groups.get(group) else {
+        return;
+    };
+    let (repairs, others): (Vec<_>, Vec<_>) = record
+        .changes
+        .iter()
+        .rev()
+        .partition(|change| change.is_automatic_repair());
+    let forgotten: Vec<u32> = others
+        .into_iter()
+        .skip(KEPT_CHANGES)
+        .chain(repairs.into_iter().skip(KEPT_REPAIRS))
+        .filter(|change| !is_needed(state, record, change))
+        .map(|change| change.number)
+        .collect();
+    if let Some(record) = state.groups.get_mut(group) {
+        record
+            .changes
+            .retain(|change| !forgotten.contains(&change.number));
+    }
+}
+
+/// A revision that Kong lacks does not count. Its successors include it, and the history of a group
+/// whose Kong is down must not grow without a limit.
+fn is_needed(state: &ClusterState, group: &Group, change: &Change) -> bool {
+    let has_live_operation = change
+        .operations()
+        .filter_map(|id| state.operations.get(id))
+        .any(|operation| !operation.phase.has_ended());
+    let is_being_undone = group
+        .changes
+        .iter()
+        .any(|undo| undo.undoes == Some(change.number) && undo.next_step().is_some());
+    change.next_step().is_some() || has_live_operation || is_being_undone
+}

@@ -1,0 +1,214 @@
+//! Says what the changes of a group did to each plugin, and which of that was undone.
+//!
+//! An undo is a change too. If it is undone in turn, its target is in effect again.
+
+use std::cmp::Reverse;
+
+use kctl_protocol::name::PluginName;
+use kctl_protocol::time::Timestamp;
+
+use super::harm;
+use super::{Change, progress};
+use crate::state::configs::{ConfigRevision, Configs, PluginEdits};
+use crate::state::history::Revision;
+use crate::state::model::{ClusterState, Group};
+use crate::state::operation::{Operation, Phase};
+
+#[derive(Clone, Copy, Debug)]
+pub enum Part<'a> {
+    /// An install, an upgrade or a removal.
+    Release(&'a Operation),
+    Configs(&'a ConfigRevision),
+}
+
+impl Part<'_> {
+    /// Whether two parts of one group are the same.
+    pub fn is(&self, other: Part<'_>) -> bool {
+        match (*self, other) {
+            (Part::Release(own), Part::Release(other)) => own.id == other.id,
+            (Part::Configs(own), Part::Configs(other)) => own.number == other.number,
+            _ => false,
+        }
+    }
+
+    pub fn began_at(&self) -> Timestamp {
+        match self {
+            Self::Release(operation) => operation.created_at,
+            Self::Configs(revision) => revision.at,
+        }
+    }
+}
+
+/// What one part of a change did, or is doing, to one plugin.
+#[derive(Clone, Copy, Debug)]
+pub struct Effect<'a> {
+    pub change: &'a Change,
+    /// The index of the part's step.
+    pub step: usize,
+    pub part: Part<'a>,
+    pub plugin: &'a str,
+    /// The change that took it back.
+    pub undone_by: Option<u32>,
+}
+
+/// Lists the effects of `changes`, newest first. A part that was rolled back has none.
+pub fn list<'a>(
+    state: &'a ClusterState,
+    group: &'a Group,
+    changes: &'a [Change],
+) -> Vec<Effect<'a>> {
+    let mut effects: Vec<_> = changes
+        .iter()
+        .flat_map(|change| list_own(state, group, change))
+        .collect();
+    effects
+        .sort_by_key(|effect| Reverse((effect.part.began_at(), effect.change.number, effect.step)));
+
+    let mut later_undos: Vec<Effect<'_>> = Vec::new();
+    for effect in &mut effects {
+        let undo = later_undos
+            .iter()
+            .rfind(|undo| undo.takes_back(group, effect));
+        effect.undone_by = undo.map(|undo| undo.change.number);
+        if effect.undone_by.is_none() && effect.is_undo() {
+            later_undos.push(*effect);
+        }
+    }
+    effects
+}
+
+/// The effects that last, in the same order. A change and its undo cancel out.
+pub fn list_lasting<'a>(effects: &[Effect<'a>]) -> Vec<Effect<'a>> {
+    effects
+        .iter()
+        .filter(|effect| effect.undone_by.is_none() && !effect.cancels_any(effects))
+        .filter(|effect| !effect.only_adopts())
+        .copied()
+        .collect()
+}
+
+fn list_own<'a>(state: &'a ClusterState, group: &'a Group, change: &'a Change) -> Vec<Effect<'a>> {
+    let mut effects = Vec::new();
+    for (index, step) in change.steps.iter().enumerate() {
+        let mut add = |part, plugin| {
+            effects.push(Effect {
+                change,
+                step: index,
+                part,
+                plugin,
+                undone_by: None,
+            })
+        };
+        for operation in progress::operations_of(state, step) {
+            if matches!(
+                operation.phase,
+                Phase::Progressing | Phase::Paused | Phase::Succeeded
+            ) {
+                add(Part::Release(operation), operation.plugin.as_str());
+            }
+        }
+        if step.rollback.is_none()
+            && let Some(revision) = step
+                .revision
+                .and_then(|number| group.configs.revision(number))
+        {
+            for plugin in &step.plugins {
+                add(Part::Configs(revision), plugin.as_str());
+            }
+        }
+    }
+    effects
+}
+
+impl<'a> Effect<'a> {
+    /// Whether kctl only took configurations over. That changes nothing for clients, and has no undo.
+    pub fn only_adopts(&self) -> bool {
+        match self.part {
+            Part::Configs(revision) => revision
+                .edits
+                .as_ref()
+                .is_some_and(|edits| edits.only_adopts),
+            Part::Release(_) => false,
+        }
+    }
+
+    /// `None` for a release, and for a revision from below feature level 6.
+    pub fn edits(&self) -> Option<&'a PluginEdits> {
+        match self.part {
+            Part::Configs(revision) => revision.edits_of(self.plugin),
+            Part::Release(_) => None,
+        }
+    }
+
+    /// Whether it is an undo that has taken one of `effects` back.
+    pub fn cancels_any(&self, effects: &[Effect<'_>]) -> bool {
+        effects.iter().any(|effect| {
+            effect.plugin == self.plugin && effect.undone_by == Some(self.change.number)
+        })
+    }
+
+    /// Whether it only brings back the values that kctl had set before.
+    pub fn is_repair(&self) -> bool {
+        matches!(self.part, Part::Configs(revision) if revision.is_repair())
+    }
+
+    pub fn is_undo(&self) -> bool {
+        match self.part {
+            Part::Release(operation) => operation.undo_to.is_some() || self.change.undoes.is_some(),
+            Part::Configs(revision) => revision.is_undo(),
+        }
+    }
+
+    /// Whether its undo would restore a state that was taken back for its harm.
+    pub fn has_ended_harm(&self, state: &ClusterState, group: &Group) -> bool {
+        match self.part {
+            _ if self.change.is_rescue => true,
+            Part::Release(operation) => operation.former_release().is_some_and(|former| {
+                harm::find_rescue(state, group, &operation.plugin, former.release).is_some()
+            }),
+            Part::Configs(revision) => has_ended_harm(&group.configs, revision),
+        }
+    }
+
+    fn takes_back(&self, group: &Group, earlier: &Effect<'_>) -> bool {
+        match (self.part, earlier.part) {
+            _ if self.plugin != earlier.plugin => false,
+            (Part::Release(undo), Part::Release(operation)) if undo.phase == Phase::Succeeded => {
+                self.change.undoes == Some(earlier.change.number)
+                    || returns_to_before(group, undo, operation)
+            }
+            (Part::Configs(undo), Part::Configs(revision)) => {
+                undo.reverts == Some(revision.number)
+                    || undo.undo_to.is_some_and(|to| to < revision.number)
+            }
+            _ => false,
+        }
+    }
+}
+
+/// Whether `undo` restores a revision of its plugin from before `operation`.
+fn returns_to_before(group: &Group, undo: &Operation, operation: &Operation) -> bool {
+    let mut history = history_of(group, &operation.plugin).iter();
+    let revision = history.find(|revision| revision.operation == operation.id);
+    match (undo.undo_to, revision) {
+        // The revision of a removal names the release from before it.
+        (Some(to), Some(revision)) if revision.is_removal() => to <= revision.number,
+        (Some(to), Some(revision)) => to < revision.number,
+        _ => false,
+    }
+}
+
+pub fn history_of<'a>(group: &'a Group, plugin: &PluginName) -> &'a [Revision] {
+    group.history.get(plugin).map_or(&[], Vec::as_slice)
+}
+
+/// Whether the revision has replaced configurations that harmed clients.
+pub fn has_ended_harm(configs: &Configs, revision: &ConfigRevision) -> bool {
+    let replaces_harmful_revision = configs.revision_before(revision).is_some_and(|former| {
+        let shares_plugin = !configs
+            .list_edited_plugins(former)
+            .is_disjoint(&configs.list_edited_plugins(revision));
+        former.harm().is_some() && shares_plugin
+    });
+    revision.is_rescue || replaces_harmful_revision
+}

@@ -1,0 +1,101 @@
+//! Finds the changes that have stopped halfway, and says when a later one has done the rest.
+
+use std::collections::BTreeSet;
+
+use kctl_protocol::change::{ChangeKind, ChangeStepKind, ChangeStepState};
+
+use super::effects::{self, Effect, Part};
+use super::{Change, ChangeStep, progress};
+use crate::state::model::{ClusterState, Group};
+
+/// Whether a part of the change is in effect, and a step is missing that no later change has made up
+/// for. `effects` are those of the whole group.
+///
+/// A node that was left out does not count: it catches up, or has a problem of its own.
+pub fn is_incomplete(
+    state: &ClusterState,
+    group: &Group,
+    change: &Change,
+    effects: &[Effect<'_>],
+) -> bool {
+    let mut missing = list_missing_steps(state, group, change).peekable();
+    if missing.peek().is_none() || progress::is_running(state, group, change) {
+        return false;
+    }
+    let is_in_effect = |number| {
+        let mut own = effects
+            .iter()
+            .filter(|effect| effect.change.number == number);
+        own.any(|effect| effect.undone_by.is_none())
+    };
+    let has_goal = change.kind != ChangeKind::Undo || change.undoes.is_none_or(is_in_effect);
+    let later = || {
+        group
+            .changes
+            .iter()
+            .filter(|later| later.number > change.number)
+    };
+    // If that has stopped too, it is the incomplete one.
+    let is_repeated = later().any(|later| {
+        later.intent.is_some() && later.intent == change.intent && is_in_effect(later.number)
+    });
+    let is_replaced = group.configs.revisions.iter().any(|revision| {
+        let edits = revision.edits.as_ref();
+        revision.harm().is_none()
+            && edits.is_some_and(|edits| edits.completes.contains(&change.number))
+    });
+    is_in_effect(change.number)
+        && has_goal
+        && !is_repeated
+        && !is_replaced
+        && missing.any(|step| !is_made_up_for(step, change, effects))
+}
+
+/// The incomplete changes that an `apply` with this intent replaces. It configures `plugins`.
+pub fn list_replaced(
+    state: &ClusterState,
+    group: &Group,
+    intent: Option<&String>,
+    plugins: &BTreeSet<String>,
+) -> BTreeSet<u32> {
+    let effects = effects::list(state, group, &group.changes);
+    let covers = |change: &Change| {
+        let mut missing = list_missing_steps(state, group, change);
+        (intent.is_some() && change.intent.as_ref() == intent)
+            || missing.all(|step| step.plugins.is_subset(plugins))
+    };
+    group
+        .changes
+        .iter()
+        .filter(|change| is_incomplete(state, group, change, &effects) && covers(change))
+        .map(|change| change.number)
+        .collect()
+}
+
+fn list_missing_steps<'a>(
+    state: &'a ClusterState,
+    group: &'a Group,
+    change: &'a Change,
+) -> impl Iterator<Item = &'a ChangeStep> {
+    let steps = change.steps.iter().enumerate();
+    steps.filter_map(move |(index, step)| {
+        let state = progress::step_state(state, group, change, index);
+        matches!(state, ChangeStepState::Skipped | ChangeStepState::Failed).then_some(step)
+    })
+}
+
+/// Whether later changes have decided on the release of each plugin of the step.
+fn is_made_up_for(step: &ChangeStep, change: &Change, effects: &[Effect<'_>]) -> bool {
+    let writes_configs = matches!(
+        step.kind,
+        ChangeStepKind::Configure | ChangeStepKind::Revert
+    );
+    !writes_configs
+        && step.plugins.iter().all(|plugin| {
+            effects.iter().any(|effect| {
+                matches!(effect.part, Part::Release(_))
+                    && effect.plugin == plugin
+                    && effect.change.number > change.number
+            })
+        })
+}

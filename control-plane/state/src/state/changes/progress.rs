@@ -1,0 +1,224 @@
+//! Derives how far a change is from its operations and revisions, and what the leader does next.
+
+use kctl_protocol::change::{ChangeKind, ChangeStepKind, ChangeStepState};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+
+use super::{Change, ChangeStep};
+use crate::state::configs::{ConfigRevision, Configs};
+use crate::state::model::{ClusterState, Group};
+use crate::state::operation::{Operation, Phase};
+
+/// What the leader has to do about the next step of a change.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Due {
+    Start,
+    /// An earlier step has not succeeded.
+    Stop(Fault),
+}
+
+/// Returns `None` while the change waits for a step, or has none left to start.
+pub fn find_due(state: &ClusterState, group: &Group, change: &Change) -> Option<Due> {
+    change.next_step()?;
+    for (index, step) in change.steps[..change.started].iter().enumerate() {
+        match step_state(state, group, change, index) {
+            ChangeStepState::Succeeded => {}
+            // Clients suffer until a rescue is done, so it does not wait for a watch on traffic.
+            ChangeStepState::Running if change.is_rescue && is_written(&group.configs, step) => {}
+            ChangeStepState::Running => return None,
+            // A node that cannot follow must not keep the others on the change.
+            ChangeStepState::Partial
+                if change.kind == ChangeKind::Undo && !lacks_plugin(state, step) => {}
+            _ => return Some(Due::Stop(explain_failure(state, group, step))),
+        }
+    }
+    Some(Due::Start)
+}
+
+pub fn is_running(state: &ClusterState, group: &Group, change: &Change) -> bool {
+    change.next_step().is_some()
+        || (0..change.steps.len())
+            .any(|index| step_state(state, group, change, index) == ChangeStepState::Running)
+}
+
+pub fn step_state(
+    state: &ClusterState,
+    group: &Group,
+    change: &Change,
+    index: usize,
+) -> ChangeStepState {
+    let step = &change.steps[index];
+    if index >= change.started {
+        if change.failure.is_none() {
+            return ChangeStepState::Pending;
+        }
+        // An undo can stop the change between a step's requests and the record of its start.
+        if !step.has_parts() {
+            return ChangeStepState::Skipped;
+        }
+    }
+    if step.kind == ChangeStepKind::Abort
+        && !list_operations_to_abort(state, group, change, step).is_empty()
+    {
+        return ChangeStepState::Running;
+    }
+
+    let mut states: Vec<_> = operations_of(state, step).map(operation_state).collect();
+    states.extend(revision_state(&group.configs, step));
+    if states.contains(&ChangeStepState::Running) {
+        return ChangeStepState::Running;
+    }
+    states.dedup();
+    match states[..] {
+        // There was nothing to do.
+        [] => ChangeStepState::Succeeded,
+        [state_of_all] => state_of_all,
+        _ => ChangeStepState::Partial,
+    }
+}
+
+/// The running operations that the step `Abort` of an `undo` is about.
+pub fn list_operations_to_abort<'a>(
+    state: &'a ClusterState,
+    group: &Group,
+    undo: &Change,
+    step: &ChangeStep,
+) -> Vec<&'a Operation> {
+    let undone = undo.undoes.and_then(|number| group.change(number));
+    undone
+        .into_iter()
+        .flat_map(Change::operations)
+        .filter_map(|id| state.operations.get(id))
+        .filter(|operation| !operation.phase.has_ended())
+        .filter(|operation| step.plugins.contains(operation.plugin.as_str()))
+        .collect()
+}
+
+pub fn operations_of<'a>(
+    state: &'a ClusterState,
+    step: &'a ChangeStep,
+) -> impl Iterator<Item = &'a Operation> {
+    step.operations
+        .iter()
+        .filter_map(|id| state.operations.get(id))
+}
+
+/// The step of a change that has started the operation.
+pub fn find_step_of<'a>(state: &'a ClusterState, operation: &Operation) -> Option<&'a ChangeStep> {
+    let changes = &state.groups.get(&operation.group)?.changes;
+    changes
+        .iter()
+        .rev()
+        .flat_map(|change| &change.steps)
+        .find(|step| step.operations.contains(&operation.id))
+}
+
+pub fn operation_state(operation: &Operation) -> ChangeStepState {
+    match operation.phase {
+        Phase::Succeeded if operation.is_partial() => ChangeStepState::Partial,
+        Phase::Succeeded => ChangeStepState::Succeeded,
+        phase if phase.has_ended() => ChangeStepState::Failed,
+        _ => ChangeStepState::Running,
+    }
+}
+
+/// Whether a whole plugin of the step was rolled back.
+fn lacks_plugin(state: &ClusterState, step: &ChangeStep) -> bool {
+    operations_of(state, step)
+        .any(|operation| operation_state(operation) == ChangeStepState::Failed)
+}
+
+fn revision_state(configs: &Configs, step: &ChangeStep) -> Option<ChangeStepState> {
+    let number = step.rollback.or(step.revision)?;
+    let Some(written) = find_written(configs, number) else {
+        return Some(ChangeStepState::Running);
+    };
+    // A newer revision ends the watch of an older one.
+    let is_newest = written.number == configs.newest()?.number;
+    Some(if is_newest && written.is_watched() {
+        ChangeStepState::Running
+    } else if step.rollback.is_some() {
+        ChangeStepState::Failed
+    } else if count_refused(written) > 0 || configs.revision(number)?.harm().is_some() {
+        ChangeStepState::Partial
+    } else {
+        ChangeStepState::Succeeded
+    })
+}
+
+/// Whether revision `number` is a stage of an undo, whose next step takes back the releases of all
+/// the revision's plugins and watches their routes. No verdict on such a revision stops the undo,
+/// so it need not wait for traffic of its own.
+pub fn is_watched_by_next_step(group: &Group, number: u32) -> bool {
+    let Some(change) = group.change_of_revision(number) else {
+        return false;
+    };
+    let mut steps = change
+        .steps
+        .iter()
+        .skip_while(|step| step.revision != Some(number));
+    match (steps.next(), steps.next()) {
+        (Some(step), Some(next)) => {
+            change.failure.is_none()
+                && step.kind == ChangeStepKind::Revert
+                && next.kind == ChangeStepKind::Return
+                && step.plugins.is_subset(&next.plugins)
+        }
+        _ => false,
+    }
+}
+
+fn is_written(configs: &Configs, step: &ChangeStep) -> bool {
+    step.revision
+        .is_some_and(|number| find_written(configs, number).is_some())
+}
+
+/// The revision with which Kong got revision `number`. A quick successor includes it.
+pub fn find_written(configs: &Configs, number: u32) -> Option<&ConfigRevision> {
+    configs
+        .revisions
+        .iter()
+        .find(|revision| revision.number >= number && revision.applied.is_some())
+}
+
+pub fn count_refused(revision: &ConfigRevision) -> usize {
+    revision.applied.iter().flatten().count()
+}
+
+/// Says why a step that has ended did not succeed.
+pub fn explain_failure(state: &ClusterState, group: &Group, step: &ChangeStep) -> Fault {
+    if let Some(number) = step.revision {
+        let harm = group
+            .configs
+            .revision(number)
+            .and_then(ConfigRevision::harm);
+        let refusal = find_written(&group.configs, number)
+            .and_then(|written| written.applied.as_ref()?.values().next());
+        if let Some(failure) = harm.or(refusal) {
+            return Fault::new(failure.code.clone(), &failure.message);
+        }
+    }
+
+    // Prefer the operation that made the others of its batch roll back.
+    operations_of(state, step)
+        .filter(|operation| operation_state(operation) != ChangeStepState::Succeeded)
+        .map(explain_operation)
+        .min_by_key(|fault| fault.code == Code::BATCH_WENT_BACK)
+        .unwrap_or_else(|| Fault::new(Code::CHANGE_INCOMPLETE, "a step has not succeeded"))
+}
+
+fn explain_operation(operation: &Operation) -> Fault {
+    let plugin = &operation.plugin;
+    let fault = match &operation.error {
+        _ if operation.is_partial() => {
+            let message = format!("{plugin}: the operation left out a node or a configuration");
+            Fault::new(Code::CHANGE_INCOMPLETE, message)
+        }
+        Some(error) => Fault::new(error.code.clone(), format!("{plugin}: {}", error.message)),
+        None => Fault::new(
+            Code::ABORTED,
+            format!("{plugin}: the operation was aborted"),
+        ),
+    };
+    fault.hint(format!("kctl operation status {}", operation.id))
+}

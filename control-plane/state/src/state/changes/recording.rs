@@ -1,0 +1,250 @@
+//! Makes each new operation and revision of configurations a part of a change.
+//!
+//! A part joins the step that has its request id. Without such a step, it is a change of its own.
+
+use std::collections::BTreeMap;
+
+use kctl_protocol::attention::join_names;
+use kctl_protocol::change::{ChangeKind, ChangeStepKind};
+use kctl_protocol::configs::HealReport;
+use kctl_protocol::level::Level;
+use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::spec::Purpose;
+
+use super::effects::Part;
+use super::{Change, ChangeStep, KEPT_CHANGES, forget_oldest, next_number};
+use crate::state::LogStamp;
+use crate::state::command::Event;
+use crate::state::configs::{ConfigRevision, Configs};
+use crate::state::model::{ClusterState, Group};
+use crate::state::operation::{Operation, OperationKind, RequestKey};
+
+/// Records the operations and revisions that a command of `author` has just added.
+pub(in crate::state) fn record_parts(state: &mut ClusterState, author: &str, events: &[Event]) {
+    if state.feature_level < Level::SIX {
+        return;
+    }
+    for event in events {
+        if let Some(group) = record_part(state, author, event) {
+            forget_oldest(state, &group);
+        }
+    }
+}
+
+/// Returns the group of the part, if the event has added one.
+fn record_part(state: &mut ClusterState, author: &str, event: &Event) -> Option<GroupName> {
+    match event {
+        Event::OperationStarted { operation } => {
+            let operation = state.operations.get(operation)?;
+            let group = state.groups.get_mut(&operation.group)?;
+            add_operation(&mut group.changes, operation, author);
+            Some(operation.group.clone())
+        }
+        Event::ConfigsSet { group, revision } => {
+            let Group {
+                changes, configs, ..
+            } = state.groups.get_mut(group)?;
+            add_revision(changes, configs, configs.revision(*revision)?, author);
+            Some(group.clone())
+        }
+        _ => None,
+    }
+}
+
+/// Adds a row for the drift that an agent has repaired by itself.
+pub(in crate::state) fn record_repair(
+    state: &mut ClusterState,
+    at: LogStamp,
+    group: &GroupName,
+    node: &NodeId,
+    healed: &HealReport,
+) {
+    let Some(Group { changes, .. }) = state.groups.get_mut(group) else {
+        return;
+    };
+    let step = ChangeStep {
+        task: format!("restored: {}", join_names(&healed.what)),
+        plugins: healed.plugins.clone(),
+        ..ChangeStep::new(ChangeStepKind::Repair)
+    };
+    // Each node repairs its own declarative file after the same deployment.
+    let is_known = changes
+        .last()
+        .is_some_and(|last| last.steps == [step.clone()] && last.author != node.as_str());
+    if healed.plugins.is_empty() || is_known {
+        return;
+    }
+    changes.push(Change {
+        number: next_number(changes),
+        author: node.to_string(),
+        at: at.proposed_at,
+        steps: vec![step],
+        started: 1,
+        ..Change::new(ChangeKind::Repair, RequestKey::default(), String::new())
+    });
+    forget_oldest(state, group);
+}
+
+/// Gives each group its history when the cluster reaches feature level 6.
+pub(in crate::state) fn record_earlier_changes(state: &mut ClusterState) {
+    let histories: Vec<_> = state
+        .groups
+        .iter()
+        .map(|(name, group)| reconstruct(state, name, group))
+        .collect();
+    for (group, changes) in state.groups.values_mut().zip(histories) {
+        group.changes = changes;
+    }
+}
+
+/// Derives changes from the kept operations and revisions, with the authors of the audit log. Each
+/// step of an earlier `apply` becomes a change of its own, because nothing links them.
+pub(super) fn reconstruct(state: &ClusterState, name: &GroupName, group: &Group) -> Vec<Change> {
+    let operations = state
+        .operations
+        .values()
+        .filter(|operation| operation.group == *name);
+    let mut parts: Vec<_> = operations.map(Part::Release).collect();
+    parts.extend(group.configs.revisions.iter().map(Part::Configs));
+    parts.sort_by_key(Part::began_at);
+
+    let authors: BTreeMap<_, _> = state
+        .audit
+        .recent
+        .iter()
+        .filter(|record| !record.request_id.is_empty())
+        .map(|record| (record.request_id.as_str(), record.who.as_str()))
+        .collect();
+    let author_of = |request_id: &str| authors.get(request_id).copied().unwrap_or_default();
+
+    let mut changes = Vec::new();
+    for part in parts {
+        match part {
+            Part::Release(operation) => {
+                add_operation(&mut changes, operation, author_of(operation.command_id()));
+            }
+            Part::Configs(revision) => {
+                add_revision(
+                    &mut changes,
+                    &group.configs,
+                    revision,
+                    author_of(&revision.request.id),
+                );
+            }
+        }
+    }
+    changes.split_off(changes.len().saturating_sub(KEPT_CHANGES))
+}
+
+fn add_operation(changes: &mut Vec<Change>, operation: &Operation, author: &str) {
+    // A dry run changes nothing.
+    if operation.policy.rehearsal_only {
+        return;
+    }
+    if find_step(changes, Part::Release(operation)).is_none() {
+        let (kind, step_kind) = match operation.kind {
+            OperationKind::Remove => (ChangeKind::Remove, ChangeStepKind::Remove),
+            _ if operation.undo_to.is_some() => (ChangeKind::Undo, ChangeStepKind::Return),
+            _ => (ChangeKind::Install, ChangeStepKind::Install),
+        };
+        let request = RequestKey {
+            id: operation.command_id().to_owned(),
+            body: operation.request_body.clone(),
+        };
+        let change = Change {
+            author: author.to_owned(),
+            at: operation.created_at,
+            is_rescue: operation.policy.purpose == Purpose::Rescue,
+            ..Change::new(kind, request, operation.reason.clone())
+        };
+        push_with_one_step(changes, change, step_kind);
+    }
+    if let Some(step) = find_step(changes, Part::Release(operation)) {
+        step.plugins.insert(operation.plugin.to_string());
+        step.operations.push(operation.id.clone());
+    }
+}
+
+fn add_revision(
+    changes: &mut Vec<Change>,
+    configs: &Configs,
+    revision: &ConfigRevision,
+    author: &str,
+) {
+    // The automatic undo belongs to the harmful change, as the rollback of an operation does.
+    if let Some(harmful) = find_rolled_back_revision(configs, revision)
+        && let Some(step) = steps_mut(changes).find(|step| step.revision == Some(harmful))
+    {
+        step.rollback = Some(revision.number);
+        return;
+    }
+
+    if find_step(changes, Part::Configs(revision)).is_none() {
+        let (kind, step_kind) = match revision.intent {
+            _ if revision.is_undo() => (ChangeKind::Undo, ChangeStepKind::Revert),
+            _ if revision.is_repair() => (ChangeKind::Repair, ChangeStepKind::Configure),
+            Some(_) => (ChangeKind::Apply, ChangeStepKind::Configure),
+            None => (ChangeKind::Configure, ChangeStepKind::Configure),
+        };
+        let change = Change {
+            author: author.to_owned(),
+            at: revision.at,
+            intent: revision.intent.clone(),
+            is_rescue: revision.is_rescue,
+            ..Change::new(kind, revision.request.clone(), revision.reason.clone())
+        };
+        push_with_one_step(changes, change, step_kind);
+    }
+    if let Some(step) = find_step(changes, Part::Configs(revision)) {
+        // A revert covers its plugins even if Kong never got the values that it takes back.
+        if step.reverts.is_none() {
+            let plugins = configs.list_edited_plugins(revision);
+            step.plugins = plugins.into_iter().map(str::to_owned).collect();
+        }
+        step.revision = Some(revision.number);
+    }
+}
+
+/// The harmful revision whose due undo `revision` is, if any.
+fn find_rolled_back_revision(configs: &Configs, revision: &ConfigRevision) -> Option<u32> {
+    let former = configs.revision_before(revision)?;
+    let restores_state_before = revision.undo_to? + 1 == former.number;
+    (former.undo_due().is_some() && restores_state_before).then_some(former.number)
+}
+
+fn push_with_one_step(changes: &mut Vec<Change>, change: Change, kind: ChangeStepKind) {
+    let mut step = ChangeStep::new(kind);
+    step.request_ids.insert(change.request.id.clone());
+    changes.push(Change {
+        number: next_number(changes),
+        steps: vec![step],
+        started: 1,
+        ..change
+    });
+}
+
+/// A client may give an operation and a revision the same request id, so the kind counts too.
+fn find_step<'a>(changes: &'a mut [Change], part: Part<'_>) -> Option<&'a mut ChangeStep> {
+    steps_mut(changes).find(|step| {
+        let writes_configs = matches!(
+            step.kind,
+            ChangeStepKind::Configure | ChangeStepKind::Revert
+        );
+        match part {
+            Part::Release(operation) => {
+                !writes_configs && step.request_ids.contains(operation.command_id())
+            }
+            Part::Configs(revision) => {
+                writes_configs && step.request_ids.contains(&revision.request.id)
+            }
+        }
+    })
+}
+
+/// The steps of all changes, those of the newest first.
+fn steps_mut(changes: &mut [Change]) -> impl Iterator<Item = &mut ChangeStep> {
+    changes
+        .iter_mut()
+        .rev()
+        .flat_map(|change| &mut change.steps)
+}

@@ -1,0 +1,312 @@
+//! Applies the commands about the plugin configurations that kctl manages in a group.
+//!
+//! 1. [`set`] adds a *revision*: a new version of the group's whole set of configurations.
+//! 2. [`assign`] chooses the *applier*, the node that writes the revision to Kong.
+//! 3. [`conclude`] records that the applier has written it.
+//! 4. [`conclude_watch`] records whether traffic showed harm afterwards. Harm can lead to an undo.
+//!
+//! The state holds no value of any configuration. A revision names an encrypted artifact with the
+//! values. Setting `state.generation` marks the nodes' desired states as changed.
+//!
+//! The applier works under a *grant*, the log position of its task. Its report counts only if it
+//! quotes the present grant.
+//!
+//! A plugin is *suspended* during its first install, and from the start of its removal. Agents then
+//! leave its configurations alone. A report counts only if it skipped exactly the plugins that are
+//! suspended now.
+//!
+//! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
+
+pub mod denials;
+mod operations;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_protocol::codes::Code;
+use kctl_protocol::configs::HealReport;
+use kctl_protocol::mutant::Mutant;
+use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::spec::{Failure, Grant};
+use kctl_protocol::time::Timestamp;
+
+use super::changes::Change;
+use super::command::{Event, LogStamp, Rejection};
+use super::model::ClusterState;
+use super::rejections::{outdated, unknown_group};
+pub use super::stored::configs::{
+    ConfigRevision, Configs, Denials, Edit, Edits, PluginEdits, RevisionWatch, WatchOutcome,
+};
+pub(super) use operations::{begin_finishing, end_operation, has_managed_configs};
+pub use operations::{has_lost_configs, is_outdated, is_suspended, suspended_plugins};
+
+/// Revisions that a group keeps, unless its kept changes need more. Each one holds a complete set,
+/// so the number limits the disk that they take.
+const KEPT_REVISIONS: usize = 20;
+
+/// Adds a revision, which becomes what Kong should have.
+///
+/// # Errors
+/// `CONFIG_CHANGED` when the newest revision was replaced or concluded since `revision` was planned;
+/// `REQUEST_ID_REUSED`.
+pub(super) fn set(
+    state: &mut ClusterState,
+    at: LogStamp,
+    group: &GroupName,
+    revision: ConfigRevision,
+) -> Result<Vec<Event>, Rejection> {
+    let record = state
+        .groups
+        .get_mut(group)
+        .ok_or_else(|| unknown_group(group))?;
+
+    // Recognize a retry before checking the number: its own first try has already taken that
+    // number.
+    let configs = &mut record.configs;
+    if let Some(earlier) = configs
+        .revisions
+        .iter()
+        .find(|earlier| earlier.request.id == revision.request.id)
+    {
+        return answer_retry(group, earlier, &revision);
+    }
+
+    let newest = configs.newest().map_or(0, |revision| revision.number);
+    // Others may have built on the concluded edits, which an agent would now make again.
+    let repeats_edits = revision
+        .edits
+        .as_ref()
+        .is_some_and(|edits| edits.has_former_edits)
+        && configs
+            .newest()
+            .is_some_and(|former| former.applied.is_some());
+    if revision.number != newest + 1 || repeats_edits {
+        let message = format!("the configurations of group {group} changed in the meantime");
+        return Err(Rejection::new(Code::CONFIG_CHANGED, message).hint("run the command again"));
+    }
+
+    let number = revision.number;
+    configs.revisions.push(ConfigRevision {
+        at: at.proposed_at,
+        applied: None,
+        ..revision
+    });
+    forget_oldest_revisions(configs, &record.changes);
+
+    // A new grant keeps a report about the former revision from concluding this one.
+    renew_applier_grant(configs, at);
+    state.generation = at.index;
+    Ok(vec![Event::ConfigsSet {
+        group: group.clone(),
+        revision: number,
+    }])
+}
+
+/// To undo a change, kctl needs its revisions and the one before them.
+fn forget_oldest_revisions(configs: &mut Configs, changes: &[Change]) {
+    let oldest_of_changes = changes.iter().flat_map(Change::revisions).min();
+    let excess = configs.revisions.len().saturating_sub(KEPT_REVISIONS);
+    let unneeded = configs.revisions[..excess].partition_point(|revision| {
+        oldest_of_changes.is_none_or(|oldest| revision.number + 1 < oldest)
+    });
+    configs.revisions.drain(..unneeded);
+}
+
+/// Repeats the answer to the `earlier` request with the same id, if both requests are equal.
+fn answer_retry(
+    group: &GroupName,
+    earlier: &ConfigRevision,
+    revision: &ConfigRevision,
+) -> Result<Vec<Event>, Rejection> {
+    if earlier.request == revision.request {
+        Ok(vec![Event::ConfigsSet {
+            group: group.clone(),
+            revision: earlier.number,
+        }])
+    } else {
+        let message = format!(
+            "request id {} belongs to another request",
+            revision.request.id
+        );
+        Err(Rejection::new(Code::REQUEST_ID_REUSED, message)
+            .hint("use a new --request-id for a new request"))
+    }
+}
+
+fn renew_applier_grant(configs: &mut Configs, at: LogStamp) {
+    if let Some((_node, grant)) = &mut configs.applier {
+        *grant = at.grant();
+    }
+}
+
+/// Makes `node` the applier, in place of the one with the grant `replaces`.
+///
+/// # Errors
+/// `SUPERSEDED`.
+pub(super) fn assign(
+    state: &mut ClusterState,
+    at: LogStamp,
+    group: &GroupName,
+    node: NodeId,
+    replaces: Option<Grant>,
+) -> Result<Vec<Event>, Rejection> {
+    let is_eligible = state
+        .nodes
+        .get(&node)
+        .is_some_and(|record| record.group == *group && record.facts.has_admin_api);
+    let superseded = || {
+        outdated(format!(
+            "node {node} cannot write the configurations of group {group}"
+        ))
+    };
+    let record = state.groups.get_mut(group).ok_or_else(superseded)?;
+    let current_grant = record.configs.applier.as_ref().map(|(_, grant)| *grant);
+    if !is_eligible || current_grant != replaces {
+        return Err(superseded());
+    }
+
+    record.configs.applier = Some((node.clone(), at.grant()));
+    state.generation = at.index;
+    Ok(vec![Event::ConfigApplierAssigned {
+        group: group.clone(),
+        node,
+    }])
+}
+
+/// Records that Kong has the newest revision, except for the `refused` configurations.
+///
+/// # Errors
+/// `SUPERSEDED` when the report is for another grant, a newer revision exists, or the applier
+/// skipped other plugins than those that are suspended now.
+pub(super) fn conclude(
+    state: &mut ClusterState,
+    at: LogStamp,
+    group: &GroupName,
+    reported_grant: Grant,
+    refused: BTreeMap<String, Failure>,
+    skipped_plugins: &BTreeSet<String>,
+) -> Result<Vec<Event>, Rejection> {
+    let superseded = || outdated(format!("group {group} waits for another answer"));
+    let record = state.groups.get(group).ok_or_else(superseded)?;
+    let is_current = record.configs.is_current_grant(reported_grant)
+        || Mutant::ConfigAnswerUnchecked.is_planted();
+    if !is_current || suspended_plugins(state, record) != *skipped_plugins {
+        return Err(superseded());
+    }
+
+    let configs = &mut state.groups.get_mut(group).ok_or_else(superseded)?.configs;
+    let newest = configs
+        .revisions
+        .last_mut()
+        .filter(|revision| revision.applied.is_none())
+        .ok_or_else(superseded)?;
+    let revision = newest.number;
+    let count = refused.len();
+    // `Some` marks the revision as written, and holds the configurations that Kong rejected.
+    newest.applied = Some(refused);
+    start_watches(configs, at.proposed_at);
+    // The new grant revokes the task to write, so that an agent with the old grant cannot
+    // overwrite later changes in Kong.
+    renew_applier_grant(configs, at);
+    state.generation = at.index;
+    Ok(vec![Event::ConfigsApplied {
+        group: group.clone(),
+        revision,
+        refused: count,
+    }])
+}
+
+/// A revision that was superseded before Kong had it takes effect with the newest one.
+fn start_watches(configs: &mut Configs, written_at: Timestamp) {
+    let numbers: Vec<_> = configs
+        .open_watches()
+        .map(|revision| revision.number)
+        .collect();
+    for number in numbers {
+        if let Some(watch) = configs.watch_mut(number) {
+            watch.written_at.get_or_insert(written_at);
+        }
+    }
+}
+
+/// Records the outcome of a revision's watch.
+///
+/// # Errors
+/// `SUPERSEDED` when a newer revision has ended the watch, or it has its final outcome.
+pub(super) fn conclude_watch(
+    state: &mut ClusterState,
+    group: &GroupName,
+    revision: u32,
+    outcome: WatchOutcome,
+) -> Result<Vec<Event>, Rejection> {
+    let not_watched = || {
+        outdated(format!(
+            "revision {revision} of group {group} is not being watched"
+        ))
+    };
+    let record = state.groups.get_mut(group).ok_or_else(not_watched)?;
+    if !can_record_outcome(&record.configs, revision, &outcome) {
+        return Err(not_watched());
+    }
+
+    // Only a revision of feature level 6 has edits.
+    let stays_watched = record
+        .configs
+        .revision(revision)
+        .is_some_and(|own| own.edits.is_some());
+    let watch = record.configs.watch_mut(revision).ok_or_else(not_watched)?;
+    // Denials stay a problem if their undo has failed.
+    let former_denials = watch.outcome.take().and_then(|former| former.denials);
+    watch.outcome = Some(WatchOutcome {
+        denials: outcome.denials.or(former_denials),
+        ..outcome
+    });
+    if !stays_watched {
+        watch.scopes.clear();
+    }
+    watch.separate_scopes.clear();
+    Ok(vec![Event::ConfigsWatched {
+        group: group.clone(),
+        revision,
+    }])
+}
+
+/// A watch has one outcome. If that calls for an undo, a second may say that the undo has failed.
+fn can_record_outcome(configs: &Configs, number: u32, outcome: &WatchOutcome) -> bool {
+    let Some(revision) = configs.newest().filter(|newest| newest.number == number) else {
+        // The leader undoes only the newest revision.
+        return outcome.harm.is_none() && configs.open_watches().any(|open| open.number == number);
+    };
+    let is_written_to_kong = revision.applied.is_some();
+    if !is_written_to_kong {
+        return false;
+    }
+    match revision.outcome() {
+        None => true,
+        Some(_) => revision.undo_due().is_some() && outcome.undo_failure.is_some(),
+    }
+}
+
+/// Records that `node` has restored configurations which others had changed.
+///
+/// # Errors
+/// `SUPERSEDED` when the report is for another grant or is recorded already.
+pub(super) fn record_healed(
+    state: &mut ClusterState,
+    at: LogStamp,
+    group: &GroupName,
+    node: NodeId,
+    reported_grant: Grant,
+    healed: &HealReport,
+) -> Result<Vec<Event>, Rejection> {
+    let superseded = || outdated(format!("group {group} waits for another answer"));
+    let configs = &mut state.groups.get_mut(group).ok_or_else(superseded)?.configs;
+    if !configs.is_current_grant(reported_grant) || configs.is_heal_recorded(&node, healed.at) {
+        return Err(superseded());
+    }
+    configs.healed.insert(node.clone(), healed.at);
+    super::changes::record_repair(state, at, group, &node, healed);
+    Ok(vec![Event::ConfigsHealed {
+        group: group.clone(),
+        node,
+    }])
+}

@@ -1,0 +1,156 @@
+//! Says which [`Denials`] are still a problem, and lets a person accept them.
+//!
+//! A *suspect* is an edit of the denying revision that may cover the denied routes. Denials are
+//! *open* until they are accepted, or no suspect is in effect any more. This is derived from the
+//! history, so they are open again if the change that ended them is undone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_protocol::name::GroupName;
+
+use super::{ConfigRevision, Denials, Edit, has_lost_configs};
+use crate::state::changes::effects::{self, Effect, Part};
+use crate::state::command::{Event, Rejection};
+use crate::state::model::{ClusterState, Group};
+use crate::state::rejections::unknown_group;
+
+#[derive(Debug)]
+pub struct OpenDenials<'a> {
+    pub change: u32,
+    pub revision: u32,
+    pub figures: &'a str,
+    /// The suspects that are in effect, by plugin.
+    pub suspects: BTreeMap<&'a str, Vec<&'a Edit>>,
+    /// Later changes have edited its configurations, which may have ended the denials.
+    pub may_have_ended: bool,
+}
+
+/// Lists the open denials of a group, newest first. `present` has the denials that traffic shows
+/// now, by revision.
+pub fn list_open<'a>(
+    state: &'a ClusterState,
+    group: &'a Group,
+    present: &'a BTreeMap<u32, Denials>,
+) -> Vec<OpenDenials<'a>> {
+    let denying: Vec<_> = group
+        .configs
+        .revisions
+        .iter()
+        .rev()
+        .filter(|revision| revision.checks_denials())
+        .filter_map(|revision| {
+            let recorded = revision
+                .outcome()
+                .and_then(|outcome| outcome.denials.as_ref());
+            Some((revision, recorded.or(present.get(&revision.number))?))
+        })
+        .collect();
+    // Every status asks, so the usual case must not walk the history.
+    if denying.is_empty() {
+        return Vec::new();
+    }
+    let lasting = effects::list_lasting(&effects::list(state, group, &group.changes));
+    let history = History {
+        state,
+        group,
+        lasting,
+        present,
+    };
+    denying
+        .into_iter()
+        .filter_map(|(revision, denials)| history.find_open(revision, denials))
+        .collect()
+}
+
+struct History<'a> {
+    state: &'a ClusterState,
+    group: &'a Group,
+    /// The effects that no undo has taken back, newest first.
+    lasting: Vec<Effect<'a>>,
+    present: &'a BTreeMap<u32, Denials>,
+}
+
+impl<'a> History<'a> {
+    fn find_open(
+        &self,
+        revision: &'a ConfigRevision,
+        denials: &'a Denials,
+    ) -> Option<OpenDenials<'a>> {
+        let mut suspects = BTreeMap::<&str, Vec<&Edit>>::new();
+        let mut is_edited = false;
+        let is_present = self.present.contains_key(&revision.number);
+        for (plugin, edits) in &revision.edits.as_ref()?.by_plugin {
+            for edit in &edits.first {
+                if denials.unrelated_scopes.contains(&edit.scope) {
+                    continue;
+                }
+                let Some(later_edits) = self.list_later_edits(revision, plugin, edit) else {
+                    is_edited = true;
+                    continue;
+                };
+                is_edited |= !later_edits.is_empty();
+                if is_present || !later_edits.iter().any(|later| later.may_replace(edit)) {
+                    suspects.entry(plugin.as_str()).or_default().push(edit);
+                }
+            }
+        }
+        if suspects.is_empty() {
+            return None;
+        }
+
+        let change = self.group.change_of_revision(revision.number)?.number;
+        Some(OpenDenials {
+            change,
+            revision: revision.number,
+            figures: &denials.figures,
+            suspects,
+            may_have_ended: is_edited && !is_present,
+        })
+    }
+
+    /// The lasting edits of the same configuration since `revision`. `None` if its `edit` was undone,
+    /// or went with its plugin.
+    fn list_later_edits(
+        &self,
+        revision: &ConfigRevision,
+        plugin: &str,
+        edit: &Edit,
+    ) -> Option<Vec<&'a Edit>> {
+        if has_lost_configs(self.state, self.group, plugin, revision.at) {
+            return None;
+        }
+        let mut later_edits = Vec::new();
+        for effect in self.lasting.iter().filter(|effect| effect.plugin == plugin) {
+            if effect.part.is(Part::Configs(revision)) {
+                return Some(later_edits);
+            }
+            let edits = effect.edits().into_iter().flat_map(|edits| &edits.first);
+            // A plugin has one configuration for each scope.
+            later_edits.extend(edits.filter(|later| later.scope == edit.scope));
+        }
+        None
+    }
+}
+
+/// Records that the denials of `revisions` are intended.
+///
+/// # Errors
+/// `GROUP_NOT_FOUND`.
+pub(in crate::state) fn accept(
+    state: &mut ClusterState,
+    group: &GroupName,
+    revisions: &BTreeSet<u32>,
+) -> Result<Vec<Event>, Rejection> {
+    let record = state
+        .groups
+        .get_mut(group)
+        .ok_or_else(|| unknown_group(group))?;
+    for number in revisions {
+        if let Some(watch) = record.configs.watch_mut(*number) {
+            watch.accepts_denials = true;
+        }
+    }
+    Ok(vec![Event::DenialsAccepted {
+        group: group.clone(),
+    }])
+}

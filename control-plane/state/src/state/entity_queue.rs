@@ -1,0 +1,67 @@
+//! Orders the operations that share an *applier*, the node that scans and changes their plugins'
+//! configurations in Kong. It works only for the first of them if its agent or the cluster is below
+//! feature level 6, or if it is leaving. Otherwise it works for all at once.
+//!
+//! Within a batch, the operation that is furthest behind comes first. So all removals of a batch
+//! get through their detach steps, and can wait for each other before a wave. All nodes use the
+//! same order, which rules out a deadlock between batches.
+
+use kctl_protocol::level::Level;
+use kctl_protocol::time::Timestamp;
+
+use super::command::{Event, LogStamp};
+use super::model::ClusterState;
+use super::operation::{EntityWork, Operation, Phase, StepKind};
+
+/// Whether all members use the order of this module. Older ones go by the plugins' names, and two
+/// leaders must derive the same spec.
+pub fn is_ordered(state: &ClusterState) -> bool {
+    state.feature_level >= Level::FIVE
+}
+
+/// An operation's place in the queue. The fields are compared in this order, and `false` is first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank<'a> {
+    is_paused: bool,
+    /// An abort or undo, which re-creates configurations, never waits for a removal.
+    is_removing: bool,
+    created_at: Timestamp,
+    batch: Option<&'a str>,
+    waves_begun: u32,
+}
+
+/// The operation with the lowest rank gets the applier.
+pub(crate) fn rank(operation: &Operation) -> impl Ord {
+    Rank {
+        is_paused: operation.phase == Phase::Paused,
+        is_removing: operation.entity_work() == Some(EntityWork::Detach),
+        created_at: operation.created_at,
+        batch: operation.batch.as_deref(),
+        // A removal deletes the configurations (`Detach`), then unloads the plugin in waves.
+        waves_begun: match operation.current_step() {
+            Some(step) if step.kind == StepKind::Detach => 0,
+            Some(step) if step.kind == StepKind::Disable => step.wave,
+            _ => u32::MAX,
+        },
+    }
+}
+
+/// Marks the specs as changed after the events that change ranks, but no other part of a spec.
+pub(super) fn mark_reordering(state: &mut ClusterState, at: LogStamp, events: &[Event]) {
+    let may_reorder = events.iter().any(|event| {
+        matches!(
+            event,
+            Event::Held { .. } | Event::Intervened { .. } | Event::FeatureLevelRaised { .. }
+        )
+    });
+    if !may_reorder || !is_ordered(state) {
+        return;
+    }
+    let queued = state
+        .live_operations()
+        .filter(|operation| operation.applier.is_some())
+        .count();
+    if queued > 1 {
+        state.generation = at.index;
+    }
+}

@@ -1,0 +1,63 @@
+//! Says which barriers of a removal need a fresh scan of Kong's plugin configurations (*entities*).
+//!
+//! People can create an entity through any Admin API that still has the plugin. So a scan must have
+//! found none at two points: before nodes without an Admin API drop the plugin (the *Admin API
+//! fence*), and before files are deleted (the *unload barrier*).
+//!
+//! One node, the *applier*, scans. It gets a new *grant* (a log position) whenever a wave has
+//! dropped the plugin, so a scan is fresh if its report quotes the present grant.
+//!
+//! The leader decides on reported scans. `apply` checks the decision again, because the state may
+//! have changed since.
+
+use kctl_protocol::spec::Grant;
+
+use super::command::Rejection;
+use super::model::{ClusterState, has_node_with_admin_api};
+use super::operation::{Operation, StepKind};
+use super::rejections::outdated;
+
+/// The applier's grant that a scan must answer before the barrier after step `from` is passed;
+/// `None` if it needs no scan.
+///
+/// While a node with an Admin API still has the plugin, new entities may appear. Nodes can gain or
+/// lose an Admin API at any time, so every step whose nodes have none needs a scan before it, not
+/// only the first one.
+pub fn required_scan(state: &ClusterState, operation: &Operation, from: usize) -> Option<Grant> {
+    let next = operation.steps.get(from + 1)?;
+    if operation.steps[from].kind != StepKind::Disable {
+        return None;
+    }
+    let is_unload_barrier = next.kind == StepKind::Purge;
+    if !is_unload_barrier && has_node_with_admin_api(&state.nodes, next) {
+        return None;
+    }
+
+    // A scan is required even while there is no applier. The default grant stands in until then.
+    let applier_grant = operation.applier.as_ref().map(|applier| applier.grant);
+    Some(applier_grant.unwrap_or_default())
+}
+
+/// Checks that the leader based its decision on the required scan.
+///
+/// # Errors
+/// `SUPERSEDED` when the leader decided without the scan that the barrier needs now.
+pub(super) fn check(
+    state: &ClusterState,
+    operation: &Operation,
+    from: usize,
+    scanned: Option<Grant>,
+) -> Result<(), Rejection> {
+    // Commands in older logs name no scan.
+    let Some(scanned) = scanned else {
+        return Ok(());
+    };
+    if required_scan(state, operation, from).is_none_or(|required| required == scanned) {
+        return Ok(());
+    }
+    let message = format!(
+        "operation {}: one more scan for plugin configurations is needed",
+        operation.id
+    );
+    Err(outdated(message))
+}

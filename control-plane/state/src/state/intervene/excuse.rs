@@ -1,0 +1,88 @@
+//! Applies `kctl operation excuse`: the operation's steps no longer wait for a node.
+//!
+//! The excuse becomes the node's result (*verdict*) in every unfinished step. If a removal skips a
+//! node in this way, the plugin stays in that node's desired state as a leftover.
+
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::suggestion::SuggestedCommand;
+
+use super::rejection_with_status_hint;
+use crate::state::command::{LogStamp, Rejection};
+use crate::state::cursor::operation_mut;
+use crate::state::entities;
+use crate::state::model::ClusterState;
+use crate::state::operation::{Excuse, Operation, Verdict};
+
+/// The command line with which a person lets the operation go on without `node`.
+pub fn suggest_excuse(operation: &OperationId, node: &str) -> SuggestedCommand {
+    SuggestedCommand::new("operation excuse")
+        .arg(operation)
+        .node(node)
+        .arg("-m")
+        .arg("REASON")
+}
+
+/// Whether the command of [`suggest_excuse`] would succeed.
+pub fn can_excuse(operation: &Operation, node: &NodeId) -> bool {
+    is_waited_for(operation, node) && !operation.is_last_unexcused_node(node)
+}
+
+pub(super) fn excuse(
+    state: &mut ClusterState,
+    at: LogStamp,
+    id: &OperationId,
+    node: &NodeId,
+    reason: String,
+) -> Result<(), Rejection> {
+    let operation = state.operation(id)?;
+    if !operation.nodes().contains(node) {
+        let message = format!("node {node} is not part of operation {id}");
+        return Err(rejection_with_status_hint(
+            id,
+            Code::NODE_NOT_FOUND,
+            message,
+        ));
+    }
+    if !is_waited_for(operation, node) {
+        let message = format!("operation {id} does not wait for {node}");
+        return Err(rejection_with_status_hint(
+            id,
+            Code::NOTHING_TO_EXCUSE,
+            message,
+        ));
+    }
+    if operation.is_last_unexcused_node(node) {
+        let message = format!(
+            "{node} is the last node of operation {id}; without it, the operation has nothing to do"
+        );
+        return Err(Rejection::new(Code::EXCUSE_LAST_NODE, message)
+            .hint(format!("kctl operation abort {id}")));
+    }
+
+    let operation = operation_mut(state, id)?;
+    let excuse = Excuse {
+        reason,
+        at: at.proposed_at,
+    };
+    operation.interventions.excused.insert(node.clone(), excuse);
+    for step in operation.steps.iter_mut().filter(|step| !step.is_over()) {
+        step.excuse(node, at.proposed_at);
+    }
+    // After each wave of nodes, a removal scans Kong for new configurations of the plugin. If the
+    // wave waited only for this node, request that scan now. The request is part of a node's
+    // desired state, and `generation` records when such a state last changed.
+    if entities::request_scan_if_wave_complete(operation, at, operation.cursor) {
+        state.generation = at.index;
+    }
+    Ok(())
+}
+
+/// Whether a step that is not over waits for the node, or has a failure of it.
+fn is_waited_for(operation: &Operation, node: &NodeId) -> bool {
+    operation
+        .open_steps()
+        .filter_map(|step| step.nodes.get(node))
+        .any(|entry| !matches!(entry.verdict, Some(Verdict::Verified | Verdict::Excused)))
+}

@@ -1,0 +1,177 @@
+//! Leftovers: plugins that an operation removed from the group, but not from a node that it went on
+//! without (an *excused* node) or that is leaving the cluster.
+//!
+//! An agent touches only the plugins in its node's desired state (*spec*), and a removed plugin
+//! would drop out of that. So the group remembers these nodes until their agents prove that nothing
+//! of the plugin is left.
+//!
+//! Until then, a person can still configure the plugin through such a node. That breaks the nodes
+//! without the plugin, so two nodes keep searching Kong's configuration for it.
+//!
+//! `Group::leftovers` maps each such plugin to its nodes, each with a *grant*: the log position
+//! that tells the node's agent to remove the plugin, and that its report must quote.
+
+use std::collections::BTreeSet;
+
+use kctl_protocol::name::{GroupName, NodeId, PluginName};
+use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::spec::{EntityReport, EntityTask, Grant};
+
+use super::command::{Event, LogStamp, Rejection};
+use super::model::{ClusterState, Group};
+use super::operation::{Operation, Step, StepKind, Verdict};
+use super::rejections::outdated;
+
+/// Records which nodes may still have the plugin that `operation` has just taken out of the group.
+/// `leaving_nodes` are the leaving or silent nodes, for which no step has waited.
+pub(super) fn record(
+    group: &mut Group,
+    at: LogStamp,
+    operation: &Operation,
+    leaving_nodes: Vec<NodeId>,
+) {
+    let mut nodes = leaving_nodes;
+    nodes.extend(find_uncleaned_nodes(operation));
+
+    // A container (an *ephemeral* node) may have arrived with the plugin as a leftover, and failed
+    // to remove it while Kong still had configurations of it. A new grant makes its agent retry.
+    // `churn` tracks such nodes, and exists only once the operation has met one.
+    let has_met_ephemeral_nodes = operation.churn.is_some();
+    if has_met_ephemeral_nodes
+        && let Some(earlier_leftovers) = group.leftovers.get(&operation.plugin)
+    {
+        nodes.extend(earlier_leftovers.keys().cloned());
+    }
+
+    if !nodes.is_empty() {
+        let leftovers = group.leftovers.entry(operation.plugin.clone()).or_default();
+        leftovers.extend(nodes.into_iter().map(|node| (node, at.grant())));
+    }
+}
+
+/// Finds the nodes on which the operation may have left files, except those that have gone.
+fn find_uncleaned_nodes(operation: &Operation) -> Vec<NodeId> {
+    let mut nodes: Vec<NodeId> = operation.interventions.excused.keys().cloned().collect();
+
+    // The leader may end a rollback before a node has deleted its files (`Unstage`). That excuse is
+    // only a verdict in the step, and is missing from `interventions`.
+    for (node, entry) in operation
+        .steps_of(StepKind::Unstage)
+        .flat_map(Step::entries)
+    {
+        if entry.verdict == Some(Verdict::Excused) {
+            nodes.push(node.clone());
+        }
+    }
+
+    // An aborted dry run ends at once, so the node that fetched its files (`Stage`) may have them.
+    let has_unfinished_steps = operation.current_step().is_some();
+    if operation.policy.rehearsal_only && has_unfinished_steps {
+        nodes.extend(operation.dispatched_nodes(&[StepKind::Stage]));
+    }
+
+    nodes.retain(|node| !operation.has_departed(node));
+    nodes
+}
+
+/// Forgets the plugin's leftovers on the nodes where `operation` has just installed it again.
+pub(super) fn supersede(group: &mut Group, operation: &Operation) {
+    if let Some(nodes) = group.leftovers.get_mut(&operation.plugin) {
+        nodes.retain(|node, _| !operation.target.includes(node));
+        if nodes.is_empty() {
+            group.leftovers.remove(&operation.plugin);
+        }
+    }
+}
+
+/// How many nodes search for leftover configurations, so that one of them may be away.
+const SCANNERS: usize = 2;
+
+/// The task to search Kong for configurations of a leftover plugin, if `node` should do that.
+///
+/// The first [`SCANNERS`] nodes with an Admin API get the task. Nodes that have the leftover
+/// themselves are chosen last.
+pub(crate) fn scan_task(
+    state: &ClusterState,
+    group_name: &GroupName,
+    group: &Group,
+    node: &NodeId,
+) -> Option<EntityTask> {
+    // A node has only one task, so take the first leftover that the group has not installed again.
+    let (plugin, leftover_nodes) = group
+        .leftovers
+        .iter()
+        .find(|(plugin, _)| !group.plugins.contains_key(*plugin))?;
+
+    let admin_nodes = || {
+        state
+            .staying_nodes_of(group_name)
+            .filter(|(_, record)| record.facts.has_admin_api)
+            .map(|(id, _)| id)
+    };
+    let preferred = admin_nodes().filter(|id| !leftover_nodes.contains_key(*id));
+    let fallback = admin_nodes().filter(|id| leftover_nodes.contains_key(*id));
+    // This runs for every node of the group, so it must not walk further than the last scanner.
+    let mut scanners = preferred.chain(fallback).take(SCANNERS);
+    if !scanners.any(|id| id == node) {
+        return None;
+    }
+
+    let newest_grant = leftover_nodes.values().copied().max()?;
+    Some(EntityTask {
+        grant: newest_grant,
+        // The task belongs to no operation.
+        operation: OperationId::default(),
+        plugin: plugin.clone(),
+        delete: BTreeSet::new(),
+        attach: BTreeSet::new(),
+        scan_only: true,
+    })
+}
+
+/// The leftover plugin that `report` is about, and how many configurations of it the scan found.
+/// Returns `None` if it found none, if the report is outdated, or if the group has the plugin
+/// again.
+pub fn count_references<'a>(
+    group: &'a Group,
+    report: &EntityReport,
+) -> Option<(&'a PluginName, usize)> {
+    let (plugin, leftover_nodes) = group.leftovers.get_key_value(report.plugin.as_ref()?)?;
+    let is_current = leftover_nodes.values().any(|grant| *grant == report.grant);
+    if !is_current || report.entities.is_empty() || group.plugins.contains_key(plugin) {
+        return None;
+    }
+    Some((plugin, report.entities.len()))
+}
+
+/// Forgets a leftover that its node has removed.
+///
+/// For an ephemeral node, `reported_grant` is the grant that its report quoted. That must still be
+/// the leftover's grant, or the report came from a former node of the same name.
+pub(super) fn forget(
+    state: &mut ClusterState,
+    at: LogStamp,
+    group: &GroupName,
+    plugin: &PluginName,
+    node: &NodeId,
+    reported_grant: Option<Grant>,
+) -> Result<Vec<Event>, Rejection> {
+    let not_a_leftover = || outdated(format!("{plugin} is not a leftover on node {node}"));
+    let group = state.groups.get_mut(group).ok_or_else(not_a_leftover)?;
+    let nodes = group.leftovers.get_mut(plugin).ok_or_else(not_a_leftover)?;
+    let grant = *nodes.get(node).ok_or_else(not_a_leftover)?;
+    if reported_grant.is_some_and(|reported| reported != grant) {
+        return Err(not_a_leftover());
+    }
+
+    nodes.remove(node);
+    if nodes.is_empty() {
+        group.leftovers.remove(plugin);
+    }
+    // The plugin leaves the node's spec, so the specs get a new generation.
+    state.generation = at.index;
+    Ok(vec![Event::LeftoverForgotten {
+        node: node.clone(),
+        plugin: plugin.to_string(),
+    }])
+}

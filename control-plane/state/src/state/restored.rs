@@ -1,0 +1,87 @@
+//! Turns the state of a backup into the first state of a new cluster.
+//!
+//! The new cluster has another *epoch*, so agents follow it only after a person's approval. If a
+//! node differs from the restored state, its agent leaves the plugins unchanged (*held*) until
+//! there is a new decision. `node approve` reaches the agent in its spec (`supersedes`).
+
+use std::collections::BTreeMap;
+
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::spec::Failure;
+
+use super::audit::{AuditDraft, CONTROL_PLANE};
+use super::command::LogStamp;
+use super::members::{Member, MemberAddress, MemberState};
+use super::model::ClusterState;
+use super::operation::Phase;
+use super::{changes, lifecycle};
+
+const REASON: &str = "the cluster was restored from a backup";
+
+/// Sets the new epoch and members, and aborts all running operations: the nodes have moved on since
+/// the backup, so its old decisions must not be carried out. Returns the aborted operations.
+pub fn restore_from_backup(
+    state: &mut ClusterState,
+    at: LogStamp,
+    epoch: u64,
+    members: &BTreeMap<u64, MemberAddress>,
+    backup_index: u64,
+) -> Vec<OperationId> {
+    let former_epoch = state.epoch;
+    let running_operations: Vec<OperationId> = state
+        .live_operations()
+        .map(|operation| operation.id.clone())
+        .collect();
+    for id in &running_operations {
+        if let Some(operation) = state.operations.get_mut(id) {
+            operation.interventions.hold = None;
+            operation.error = Some(Failure::new(Code::RESTORED, REASON));
+        }
+        lifecycle::end(state, at, id, Phase::Aborted);
+    }
+
+    for change in state
+        .groups
+        .values_mut()
+        .flat_map(|group| &mut group.changes)
+    {
+        changes::stop(change, Fault::new(Code::RESTORED, REASON));
+    }
+
+    // Former members stay in the state as removed, so that their ids are not reused.
+    for member in state.members.values_mut() {
+        member.standing = MemberState::Removed;
+    }
+    for (id, address) in members {
+        let founder = Member {
+            address: address.clone(),
+            standing: MemberState::Voter,
+        };
+        state.members.insert(*id, founder);
+    }
+
+    state.epoch = epoch;
+    state.generation = at.index;
+    state.approved.clear();
+
+    // Kong's configurations may be newer than the backup. Until a person decides, agents only
+    // compare them.
+    for configs in state.groups.values_mut().map(|group| &mut group.configs) {
+        configs.heal = false;
+        configs.applier = None;
+        if let Some(newest) = configs.revisions.last_mut() {
+            // Mark the revision as applied, so that no agent writes it.
+            newest.applied.get_or_insert_default();
+        }
+    }
+
+    let draft = AuditDraft {
+        verb: "cluster.restore",
+        detail: format!("of epoch {former_epoch}, up to log index {backup_index}"),
+        ..AuditDraft::default()
+    };
+    state.audit.append(at, CONTROL_PLANE, draft);
+    running_operations
+}

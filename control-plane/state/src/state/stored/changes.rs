@@ -1,0 +1,149 @@
+//! A *change*: the operations and revisions of configurations that one command made in a group.
+//!
+//! A change only refers to these *parts*. Their progress and results stay in their own records.
+//! [`crate::state::changes`] has the rules that change this data.
+
+use std::collections::BTreeSet;
+
+use kctl_protocol::change::{ChangeKind, ChangeStepKind};
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::time::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::operation::RequestKey;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Change {
+    /// From 1, never used again in the group.
+    pub number: u32,
+    pub kind: ChangeKind,
+    pub request: RequestKey,
+    /// A hash of the state that an `apply` wants, or the subject of an undo. By it, the same
+    /// command finds this change again.
+    pub intent: Option<String>,
+    /// Empty if the change is older than feature level 6, and the audit log had forgotten it.
+    pub author: String,
+    pub reason: String,
+    pub at: Timestamp,
+    /// The change that this one takes back.
+    pub undoes: Option<u32>,
+    /// It is an undo that began while clients were harmed.
+    pub is_rescue: bool,
+    /// For a rescue: the plugins that may have caused the harm. Empty below feature level 7, which
+    /// means all that it takes back.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub suspects: BTreeSet<String>,
+    pub steps: Vec<ChangeStep>,
+    /// How many steps the leader has started.
+    pub started: usize,
+    /// The encrypted file with the requests of all steps. Set exactly while a step may still start.
+    pub requests: Option<Digest>,
+    /// Why the remaining steps never start.
+    pub failure: Option<Fault>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeStep {
+    pub kind: ChangeStepKind,
+    /// What the step is to do, such as "install rate-guard 1.1.0". It has no configuration's value.
+    pub task: String,
+    pub plugins: BTreeSet<String>,
+    /// The releases that the step will install. The catalogue keeps them until then.
+    pub releases: BTreeSet<Digest>,
+    /// The revision of configurations that the step takes back, for its `plugins`.
+    pub reverts: Option<u32>,
+    /// An operation, batch or revision with one of these request ids becomes a part of the step.
+    pub request_ids: BTreeSet<String>,
+    pub operations: Vec<OperationId>,
+    pub revision: Option<u32>,
+    /// The revision that has undone `revision` for its harm.
+    pub rollback: Option<u32>,
+}
+
+impl Change {
+    /// A change without steps. The state machine sets its number, author and time.
+    pub fn new(kind: ChangeKind, request: RequestKey, reason: String) -> Self {
+        Self {
+            number: 0,
+            kind,
+            request,
+            intent: None,
+            author: String::new(),
+            reason,
+            at: Timestamp::default(),
+            undoes: None,
+            is_rescue: false,
+            suspects: BTreeSet::new(),
+            steps: Vec::new(),
+            started: 0,
+            requests: None,
+            failure: None,
+        }
+    }
+
+    /// Whether an agent has made it without a command.
+    pub fn is_automatic_repair(&self) -> bool {
+        matches!(&self.steps[..], [step] if step.kind == ChangeStepKind::Repair)
+    }
+
+    /// The step that the leader has to start next.
+    pub fn next_step(&self) -> Option<&ChangeStep> {
+        self.requests.and(self.steps.get(self.started))
+    }
+
+    /// The releases of the steps that may still start.
+    pub fn pending_releases(&self) -> impl Iterator<Item = Digest> {
+        let first_pending = if self.requests.is_some() {
+            self.started
+        } else {
+            self.steps.len()
+        };
+        self.steps
+            .iter()
+            .skip(first_pending)
+            .flat_map(|step| step.releases.iter().copied())
+    }
+
+    pub fn operations(&self) -> impl Iterator<Item = &OperationId> {
+        self.steps.iter().flat_map(|step| &step.operations)
+    }
+
+    /// Its revisions of configurations, including automatic undos.
+    pub fn revisions(&self) -> impl Iterator<Item = u32> {
+        self.steps
+            .iter()
+            .flat_map(|step| [step.revision, step.rollback])
+            .flatten()
+    }
+
+    pub fn list_plugins(&self) -> BTreeSet<String> {
+        let plugins = self.steps.iter().flat_map(|step| &step.plugins);
+        plugins.cloned().collect()
+    }
+
+    pub fn count_parts(&self) -> usize {
+        self.operations().count() + self.revisions().count()
+    }
+}
+
+impl ChangeStep {
+    pub fn new(kind: ChangeStepKind) -> Self {
+        Self {
+            kind,
+            task: String::new(),
+            plugins: BTreeSet::new(),
+            releases: BTreeSet::new(),
+            reverts: None,
+            request_ids: BTreeSet::new(),
+            operations: Vec::new(),
+            revision: None,
+            rollback: None,
+        }
+    }
+
+    pub fn has_parts(&self) -> bool {
+        !self.operations.is_empty() || self.revision.is_some()
+    }
+}

@@ -1,0 +1,385 @@
+//! The revisions of the plugin configurations that kctl manages in a group.
+//!
+//! A revision is first *set* by a person, then *applied* once Kong has it, then *watched* on
+//! traffic: the leader undoes it if it harms clients. It holds no values, but the digest of a
+//! *sealed* (encrypted) file with the whole set of configurations. A *grant* is the log position of
+//! the decision that gave a node its task.
+//!
+//! [`crate::state::configs`] has the rules that change this data.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_protocol::configs::{Finishing, SecretFields};
+use kctl_protocol::digest::Digest;
+use kctl_protocol::name::NodeId;
+use kctl_protocol::routes::RouteScope;
+use kctl_protocol::spec::{Failure, Grant};
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::traffic_notes::TrafficNotes;
+use serde::{Deserialize, Serialize};
+
+use super::operation::{RequestKey, TrafficCheck};
+
+/// Only this many of the newest revisions are watched, because each adds to every agent's report.
+const MAX_OPEN_WATCHES: usize = 4;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Configs {
+    /// Oldest first. The newest is what Kong should have.
+    pub revisions: Vec<ConfigRevision>,
+    /// The only node that may write configurations to Kong, and the grant for its task.
+    pub applier: Option<(NodeId, Grant)>,
+    /// Undo what others change in these configurations. Otherwise such drift is only reported.
+    pub heal: bool,
+    /// For nodes without a database: every node writes the configurations into its own declarative
+    /// file.
+    #[serde(default)]
+    pub in_files: bool,
+    /// Secret fields that the plugins' schemas do not mark.
+    #[serde(default)]
+    pub secrets: SecretFields,
+    /// When each node last restored configurations, as far as the audit log has it.
+    #[serde(default)]
+    pub healed: BTreeMap<NodeId, Timestamp>,
+    /// Plugins whose operation has taken its last step and waits for one more comparison with Kong,
+    /// each with the release that it had before.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub finishing: Finishing,
+    /// When a plugin that these revisions configure was last installed anew after a removal. It is
+    /// kept here because the plugin's history loses that time at the next removal or when trimmed.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub reinstalled: BTreeMap<String, Timestamp>,
+    /// The leader undoes a revision for its [`Denials`]. Otherwise they are only reported.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub undoes_denials: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConfigRevision {
+    /// From 1, never used again.
+    pub number: u32,
+    /// The sealed set of configurations.
+    pub set: Digest,
+    /// How many configurations the set has.
+    pub count: u32,
+    /// The plugins that the set configures.
+    pub plugins: BTreeSet<String>,
+    /// What changed, such as "2 created, 1 deleted".
+    pub summary: String,
+    /// The revision that this one restores.
+    pub undo_to: Option<u32>,
+    pub request: RequestKey,
+    pub reason: String,
+    pub at: Timestamp,
+    /// Set once Kong has the set. Holds the configurations that Kong rejected, by id, with its
+    /// messages.
+    pub applied: Option<BTreeMap<String, Failure>>,
+    /// `None` below feature level 4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub watch: Option<RevisionWatch>,
+    /// What the revision changes in Kong. This and the next fields are set from feature level 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub edits: Option<Edits>,
+    /// The revision that this one takes back. Unlike with `undo_to`, later ones stay in effect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reverts: Option<u32>,
+    /// A person took configurations back while clients were harmed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_rescue: bool,
+    /// See [`super::changes::Change::intent`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub intent: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Edits {
+    pub by_plugin: BTreeMap<String, PluginEdits>,
+    /// The sealed file with all edits and their values. Secrets are masked in it.
+    pub values: Digest,
+    /// The fields that had values from `DECK_` variables, in this revision or an earlier one.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub variable_fields: SecretFields,
+    /// The revision only puts kctl's tag on configurations. No undo takes that back.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub only_adopts: bool,
+    /// The revision restores kctl's values where others had changed them. This and the next fields
+    /// are set from feature level 7.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_repair: bool,
+    /// What an automatic undo has left because others had changed it. It names no values.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kept: Vec<String>,
+    /// The earlier changes that had stopped halfway, and whose missing steps this `apply` replaces.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub completes: BTreeSet<u32>,
+    /// The plugins whose configurations others had changed before this revision did. `by_plugin`
+    /// compares with Kong, so it does not tell how kctl's own values changed there.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub meets_drift: BTreeSet<String>,
+    /// The former revision was not concluded when this one was planned, so its set has the edits
+    /// of both.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_former_edits: bool,
+    /// The set lists configurations that kctl has deleted. Agents report if another tool creates
+    /// them again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lists_deleted: bool,
+}
+
+/// The configurations of one plugin that a revision creates, updates or deletes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PluginEdits {
+    pub first: Vec<Edit>,
+    /// How many there are besides `first`.
+    pub more: usize,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Edit {
+    /// Such as "service shop" or "global".
+    pub scope: String,
+    pub routes: RouteScope,
+    /// "created", "deleted", "adopted", or the names of the updated fields.
+    pub what: String,
+    /// The updated fields. Empty if the edit is about the whole configuration: it creates, deletes,
+    /// enables or disables it, or updates too many fields to list.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub fields: BTreeSet<String>,
+}
+
+impl Edit {
+    /// Whether it may overwrite what an `earlier` edit of the same configuration has set.
+    pub fn may_replace(&self, earlier: &Self) -> bool {
+        self.fields.is_empty()
+            || earlier.fields.is_empty()
+            || !self.fields.is_disjoint(&earlier.fields)
+    }
+}
+
+impl PluginEdits {
+    /// Whether both may have edited the same field.
+    pub fn may_overlap(&self, other: &Self) -> bool {
+        let has_unnamed_edits = self.more + other.more > 0;
+        has_unnamed_edits
+            || self.first.iter().any(|edit| {
+                let mut others = other.first.iter();
+                others.any(|other| other.scope == edit.scope && other.may_replace(edit))
+            })
+    }
+
+    /// One line for each edit, such as "key-auth, service shop: key_names". The audit log has
+    /// these lines, so they are part of the format.
+    pub fn describe(&self, plugin: &str) -> Vec<String> {
+        let mut lines: Vec<_> = self
+            .first
+            .iter()
+            .map(|edit| format!("{plugin}, {}: {}", edit.scope, edit.what))
+            .collect();
+        if self.more > 0 {
+            lines.push(format!("{plugin}: {} more", self.more));
+        }
+        lines
+    }
+}
+
+/// The watch of a revision on traffic.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RevisionWatch {
+    pub check: TrafficCheck,
+    /// Since when Kong has the revision.
+    pub written_at: Option<Timestamp>,
+    pub outcome: Option<WatchOutcome>,
+    /// The old and new scopes of the configurations that the revision creates, changes or deletes.
+    /// From feature level 5. Below level 6, it is empty once the watch has an outcome.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub scopes: BTreeSet<RouteScope>,
+    /// The same scopes by [`Edit::scope`], if agents also report each on its own. That tells which
+    /// edits can have caused [`Denials`]. This and the next field are set from feature level 6.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub separate_scopes: BTreeMap<String, RouteScope>,
+    /// A person has said that denials are intended, before or after the watch.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accepts_denials: bool,
+    /// Limits each wait for traffic, in place of the group's setting. From feature level 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_watch_ms: Option<u64>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WatchOutcome {
+    /// What was checked, and what could not be.
+    pub checked: String,
+    /// From feature level 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traffic_notes: Option<Box<TrafficNotes>>,
+    /// Clients are served worse, in a way that may be intended.
+    pub is_worse: bool,
+    /// Why the leader undoes the revision.
+    pub harm: Option<Failure>,
+    /// Why the leader has given up the undo.
+    pub undo_failure: Option<Failure>,
+    /// From feature level 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub denials: Option<Denials>,
+}
+
+/// A revision has turned steady successes into 4xx.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Denials {
+    /// Such as "on route cart, 9 of 9 answers were 4xx since the change, 0 of 80 before".
+    pub figures: String,
+    /// Each [`Edit::scope`] that is known to cover none of the denied routes.
+    pub unrelated_scopes: BTreeSet<String>,
+}
+
+impl ConfigRevision {
+    pub fn is_undo(&self) -> bool {
+        self.undo_to.is_some() || self.reverts.is_some()
+    }
+
+    pub fn is_repair(&self) -> bool {
+        self.edits.as_ref().is_some_and(|edits| edits.is_repair)
+    }
+
+    pub(in crate::state) fn needs_level_seven(&self) -> bool {
+        self.edits.as_ref().is_some_and(|edits| {
+            edits.is_repair
+                || !edits.kept.is_empty()
+                || !edits.completes.is_empty()
+                || !edits.meets_drift.is_empty()
+                || edits.has_former_edits
+                || edits.lists_deleted
+        })
+    }
+
+    pub fn edits_of(&self, plugin: &str) -> Option<&PluginEdits> {
+        self.edits.as_ref()?.by_plugin.get(plugin)
+    }
+
+    /// The harm for which the leader undoes the revision, or has undone it.
+    pub fn harm(&self) -> Option<&Failure> {
+        self.outcome()?.harm.as_ref()
+    }
+
+    /// Whether [`Denials`] would be a problem. They are none after an undo, whose watch only
+    /// reports: it may close a route that the undone change had opened.
+    pub fn checks_denials(&self) -> bool {
+        // Only a revision of feature level 6 has edits.
+        let has_edits = self
+            .edits
+            .as_ref()
+            .is_some_and(|edits| !edits.by_plugin.is_empty());
+        has_edits
+            && self
+                .watch
+                .as_ref()
+                .is_some_and(|watch| watch.check == TrafficCheck::Enforce && !watch.accepts_denials)
+    }
+
+    /// One line for each edit. Without known edits, only their number.
+    pub fn describe(&self) -> Vec<String> {
+        let by_plugin = self.edits.iter().flat_map(|edits| &edits.by_plugin);
+        let lines: Vec<_> = by_plugin
+            .flat_map(|(plugin, edits)| edits.describe(plugin))
+            .collect();
+        if lines.is_empty() {
+            return vec![format!("configurations: {}", self.summary)];
+        }
+        lines
+    }
+
+    pub fn outcome(&self) -> Option<&WatchOutcome> {
+        self.watch.as_ref()?.outcome.as_ref()
+    }
+
+    /// Whether Kong has the revision, but its watch has no outcome yet, or its undo is due.
+    pub fn is_watched(&self) -> bool {
+        self.applied.is_some()
+            && self.watch.is_some()
+            && (self.outcome().is_none() || self.undo_due().is_some())
+    }
+
+    /// The harm that calls for an undo, unless the leader has given that up. Ask only the newest
+    /// revision: an older one keeps its harm even after its undo.
+    pub fn undo_due(&self) -> Option<&Failure> {
+        let outcome = self.outcome()?;
+        if outcome.undo_failure.is_some() {
+            return None;
+        }
+        outcome.harm.as_ref()
+    }
+}
+
+impl Configs {
+    pub fn revision(&self, number: u32) -> Option<&ConfigRevision> {
+        self.revisions
+            .iter()
+            .rfind(|revision| revision.number == number)
+    }
+
+    pub fn revision_before(&self, revision: &ConfigRevision) -> Option<&ConfigRevision> {
+        self.revision(revision.number.checked_sub(1)?)
+    }
+
+    /// The plugins whose configurations the revision changes. If its edits are unknown, all plugins
+    /// that it may have changed.
+    pub fn list_edited_plugins<'a>(&'a self, revision: &'a ConfigRevision) -> BTreeSet<&'a str> {
+        if let Some(edits) = &revision.edits {
+            return edits.by_plugin.keys().map(String::as_str).collect();
+        }
+        self.revision_before(revision)
+            .into_iter()
+            .chain([revision])
+            .flat_map(|revision| &revision.plugins)
+            .map(String::as_str)
+            .collect()
+    }
+
+    pub fn newest(&self) -> Option<&ConfigRevision> {
+        self.revisions.last()
+    }
+
+    /// The revisions whose watch has yet to get an outcome, newest first. A newer revision ends a
+    /// watch, unless that checks for denials: the newer one's watch would take them for normal.
+    pub fn open_watches(&self) -> impl Iterator<Item = &ConfigRevision> {
+        let superseded = self.revisions.iter().rev().take(MAX_OPEN_WATCHES).skip(1);
+        self.newest()
+            .into_iter()
+            .chain(superseded.filter(|revision| revision.checks_denials()))
+            .filter(|revision| revision.watch.is_some() && revision.outcome().is_none())
+    }
+
+    pub(in crate::state) fn watch_mut(&mut self, number: u32) -> Option<&mut RevisionWatch> {
+        let mut revisions = self.revisions.iter_mut();
+        revisions
+            .rfind(|revision| revision.number == number)?
+            .watch
+            .as_mut()
+    }
+
+    /// The newest revision, if Kong has to be compared with it. A set that names nothing needs no
+    /// more comparisons once Kong has it.
+    pub fn current(&self) -> Option<&ConfigRevision> {
+        self.newest().filter(|revision| {
+            let lists_deleted = revision
+                .edits
+                .as_ref()
+                .is_some_and(|edits| edits.lists_deleted);
+            revision.count > 0 || lists_deleted || revision.applied.is_none()
+        })
+    }
+
+    /// Whether the audit log already has what `node` restored at `at`.
+    pub fn is_heal_recorded(&self, node: &NodeId, at: Timestamp) -> bool {
+        self.healed
+            .get(node)
+            .is_some_and(|recorded| *recorded >= at)
+    }
+
+    /// Whether an answer to `grant` is about the present task.
+    pub(in crate::state) fn is_current_grant(&self, grant: Grant) -> bool {
+        self.applier
+            .as_ref()
+            .is_some_and(|(_, present)| *present == grant)
+    }
+}

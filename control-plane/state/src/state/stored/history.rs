@@ -1,0 +1,44 @@
+//! One entry of a plugin's history in a group, with everything that an undo needs.
+//!
+//! [`crate::state::history`] has the rules that change this data.
+
+use std::collections::BTreeMap;
+
+use kctl_protocol::digest::Digest;
+use kctl_protocol::method::Method;
+use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::time::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::operation::OperationKind;
+use super::target::Target;
+
+/// The result of a successful operation on a plugin.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Revision {
+    /// From 1, never used again for the same plugin while any of its history is kept.
+    pub number: u32,
+    pub kind: OperationKind,
+    /// The revision that this one brought back.
+    pub undo_to: Option<u32>,
+    /// The release that the operation installed or removed.
+    pub release: Digest,
+    pub version: String,
+    pub method: Method,
+    /// Agents set the nginx directives that the release needs.
+    pub set_nginx: bool,
+    pub target: Target,
+    pub at: Timestamp,
+    pub operation: OperationId,
+    pub reason: String,
+    /// Entities that the removal deleted (id to "scope target"), and the artifacts that hold them
+    /// complete. Empty once a newer revision exists.
+    pub entities: BTreeMap<String, String>,
+    pub saved: Vec<Digest>,
+}
+
+impl Revision {
+    pub fn is_removal(&self) -> bool {
+        self.kind == OperationKind::Remove
+    }
+}

@@ -1,0 +1,42 @@
+//! The migrations of plugins that have run in a group's database. From feature level 6.
+//!
+//! [`crate::state::migrations`] has the rules that change this data.
+
+use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::spec::migration::Migration;
+use serde::{Deserialize, Serialize};
+
+/// A migration with the content that it had when it ran.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppliedMigration {
+    pub migration: Migration,
+    /// The version of the release that ran it.
+    pub version: String,
+    pub progress: Progress,
+}
+
+/// How much of a migration has run, from least to most.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Progress {
+    /// Its rollout ended without showing whether it ran.
+    Uncertain,
+    /// Its release was taken back before the teardown ran.
+    Pending,
+    /// As `Pending`, and a later release has gone on without it.
+    Abandoned,
+    /// This operation installed it. The teardown follows once no node runs another release.
+    Due(OperationId),
+    Finished,
+}
+
+/// What an install or upgrade knows about the migrations of its plugin.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MigrationPlan {
+    /// What had run before the operation.
+    pub applied: Vec<AppliedMigration>,
+    pub of_release: Vec<Migration>,
+    /// The names of the due migrations that the release lacks, and whose teardown still waits.
+    pub interrupted: Vec<String>,
+    /// After a rollback: what the operation has left in the database.
+    pub left: Vec<AppliedMigration>,
+}

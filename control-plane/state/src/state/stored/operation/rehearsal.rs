@@ -1,0 +1,77 @@
+//! How far the rehearsal of an upgrade is. One node, the *rehearser*, runs it in its preflight.
+
+use kctl_protocol::name::NodeId;
+use kctl_protocol::rehearsal::RehearsalReport;
+use kctl_protocol::spec::Grant;
+use serde::{Deserialize, Serialize};
+
+use super::{Step, Verdict};
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Rehearsal {
+    /// The leader has yet to choose a node.
+    Due,
+    Running(Rehearser),
+    Finished {
+        /// `None` if no node could rehearse; the report says why.
+        rehearser: Option<Rehearser>,
+        report: RehearsalReport,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rehearser {
+    pub node: NodeId,
+    /// The grant of the preflight that includes the rehearsal.
+    pub grant: Grant,
+}
+
+impl Rehearsal {
+    /// `reason` continues "not rehearsed, because".
+    pub fn skipped(reason: &str) -> Self {
+        Self::Finished {
+            rehearser: None,
+            report: RehearsalReport::not_rehearsed(0, reason),
+        }
+    }
+
+    pub fn rehearser(&self) -> Option<&Rehearser> {
+        match self {
+            Self::Due => None,
+            Self::Running(rehearser) => Some(rehearser),
+            Self::Finished { rehearser, .. } => rehearser.as_ref(),
+        }
+    }
+
+    pub fn report(&self) -> Option<&RehearsalReport> {
+        match self {
+            Self::Due | Self::Running(_) => None,
+            Self::Finished { report, .. } => Some(report),
+        }
+    }
+
+    pub fn has_failed(&self) -> bool {
+        self.report()
+            .is_some_and(|report| report.failures().next().is_some())
+    }
+
+    /// Whether nodes may load the release.
+    pub fn allows_reload(&self) -> bool {
+        self.report().is_some() && !self.has_failed()
+    }
+
+    /// Whether no node was chosen yet, or the chosen one has dropped out of the `preflight` step.
+    pub fn needs_node(&self, preflight: &Step) -> bool {
+        match self {
+            Self::Due => true,
+            Self::Running(Rehearser { node, grant }) => {
+                let Some(entry) = preflight.nodes.get(node) else {
+                    return true;
+                };
+                let was_reset = entry.grant != Some(*grant);
+                was_reset || matches!(entry.verdict, Some(Verdict::Failed(_) | Verdict::Excused))
+            }
+            Self::Finished { .. } => false,
+        }
+    }
+}

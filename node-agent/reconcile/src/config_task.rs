@@ -1,0 +1,93 @@
+//! Decides which configurations a node may write for a [`ConfigTask`].
+//!
+//! The task names a *revision*: one version of the plugin configurations that kctl manages. The
+//! node writes what that revision changed. It overwrites other differences only if the task says to
+//! *heal* them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_kong_config::exchange::ConfigSet;
+use kctl_kong_config::writes::{Duty, Repairs};
+use kctl_protocol::configs::ConfigTask;
+use kctl_protocol::mutant::Mutant;
+use kctl_protocol::spec::Failure;
+use serde::{Deserialize, Serialize};
+
+/// A task whose revision this agent found in Kong, except for the configurations that Kong
+/// rejected.
+#[derive(Clone, Debug)]
+pub struct FinishedTask {
+    pub task: ConfigTask,
+    pub refused: BTreeMap<String, Failure>,
+}
+
+/// Returns what is left to do of `task`.
+///
+/// Once Kong has the revision, the agent stops writing it, without waiting for the leader to mark
+/// it as applied. It keeps reporting what Kong rejected, because the leader may decide on any later
+/// report.
+pub fn remaining_task(task: &ConfigTask, finished: Option<&FinishedTask>) -> ConfigTask {
+    let mut remaining = task.clone();
+    if let Some(finished) = finished
+        && finished.task == *task
+        && task.write
+    {
+        remaining.write = false;
+        remaining.refused.clone_from(&finished.refused);
+    }
+    remaining
+}
+
+/// What a node's declarative file has got from kctl.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileProgress {
+    pub revision: u32,
+    /// The plugins whose configurations the agent has taken out of the file for their removal.
+    pub withdrawn: BTreeSet<String>,
+}
+
+/// Decides what a round may write. `file` is `None` with a database. A passive agent runs for a
+/// command with `--local` that only reads: it finishes what earlier commands began, and repairs
+/// nothing.
+pub fn choose_duty(
+    task: &ConfigTask,
+    set: &ConfigSet,
+    file: Option<&FileProgress>,
+    is_passive: bool,
+) -> Duty {
+    let repairs = match (task.heal, task.keeps_edits) {
+        _ if is_passive => Repairs::None,
+        _ if file.is_some_and(|file| file.is_behind(task, set)) => Repairs::CatchUp,
+        (false, _) => Repairs::None,
+        (true, true) => Repairs::OwnConfigs,
+        (true, false) => Repairs::All,
+    };
+    Duty {
+        writes_revision: task.write,
+        repairs,
+        suspended: task.except.clone(),
+        returning: file
+            .map(|file| &file.withdrawn - &task.except)
+            .unwrap_or_default(),
+        refused: task.refused.clone(),
+        ..Duty::default()
+    }
+}
+
+impl FileProgress {
+    /// Whether the node is new, or was away while the others got a revision.
+    pub fn is_behind(&self, task: &ConfigTask, set: &ConfigSet) -> bool {
+        let expected = if task.write {
+            set.written_revision
+        } else {
+            task.revision
+        };
+        self.revision < expected
+    }
+}
+
+/// Whether the agent must first ask the leader if it still has the task. The leader may have given
+/// the task to another node although the lease lasts.
+pub fn must_confirm_task(writes: bool) -> bool {
+    writes && !Mutant::ConfigTaskUnconfirmed.is_planted()
+}

@@ -1,0 +1,221 @@
+//! Tests and changes the list of plugins that a node's Kong loads.
+//!
+//! 1. A *preflight* tests the list in a temporary Kong. A *rehearsal* also sends requests through
+//!    it, to compare the new releases with the former ones.
+//! 2. The gateway edits kong.conf, runs `kong prepare`, and sends Kong's master SIGHUP (a *HUP*).
+//! 3. It *proves* the change: it verifies that Kong's workers run the wanted releases.
+//!
+//! A *grant* is the control plane's permission for this node to make one change.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use async_trait::async_trait;
+use kctl_kong_config::compare::Change;
+use kctl_kong_config::exchange::{KongSnapshot, RehearsalRequest};
+use kctl_kong_config::schema::Schema;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::rehearsal::{RehearsalReport, RehearsalTask};
+use kctl_protocol::spec::{Failure, PreflightCheck, Purpose, StepWord};
+use tokio_util::sync::CancellationToken;
+
+use crate::wanted::{PreviewedPlugins, ProvenPlugins, WantedPlugins};
+
+/// What the spec says about a change, besides its plugins.
+#[derive(Clone, Debug, Default)]
+pub struct Intent {
+    pub purpose: Purpose,
+    /// The plugins that change, each with its operation.
+    pub operations: BTreeMap<PluginName, OperationId>,
+}
+
+/// Why [`Changes::enact`] could not make the running Kong load the wanted plugins.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum EnactError {
+    /// The running Kong did not change (no HUP was sent) and the files are as before. Final for
+    /// this grant.
+    Refused(Failure),
+    /// A HUP was sent but the result could not be proven. The former configuration was restored and
+    /// proven. Final for this grant.
+    RolledBack(Failure),
+    /// A HUP was sent but the result could not be proven, and the rollback has not succeeded yet.
+    /// [`Changes::roll_back`] retries it.
+    RollbackPending(Failure),
+    /// Nothing was changed, because something else must change first (Kong down, database
+    /// unreachable, an entity in the way). Retry later.
+    Waiting(Failure),
+}
+
+/// How thoroughly a list of plugins is tested before the running Kong changes; ordered by
+/// thoroughness.
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    serde::Serialize,
+    serde::Deserialize,
+)]
+#[serde(rename_all = "lowercase")]
+pub enum Preflight {
+    /// Runs `kong config parse`. Starts a temporary Kong too if that fails or is not enough: for
+    /// example, if the node has a stream listener, or its Kong lacks the command.
+    #[default]
+    Parse,
+    /// Always starts a temporary Kong too.
+    Boot,
+}
+
+/// The plugins whose configurations a preflight checks.
+pub type ConfigChecks = BTreeMap<PluginName, ConfigCheck>;
+
+#[derive(Clone, Debug, Default)]
+pub struct ConfigCheck {
+    /// The change returns to a former release. If that holds for all plugins, the preflight may
+    /// pass although their configurations cannot be read.
+    pub goes_back: bool,
+    /// The release may drop any value. Otherwise it may drop only defaults.
+    pub may_drop_values: bool,
+}
+
+/// The upgrades that a preflight rehearses.
+#[derive(Clone, Copy, Debug)]
+pub struct Rehearsal<'a> {
+    /// The list with the former releases.
+    pub before: &'a WantedPlugins,
+    pub tasks: &'a BTreeMap<PluginName, RehearsalTask>,
+    /// Ends the rehearsal at once, without reports.
+    pub cancel: &'a CancellationToken,
+}
+
+pub type RehearsalReports = BTreeMap<PluginName, RehearsalReport>;
+
+/// A change of the gateway that is rehearsed outside an operation: of configurations, of plugins,
+/// or of both.
+#[derive(Debug)]
+pub struct ChangeRehearsal {
+    pub request: RehearsalRequest,
+    /// Kong's present configurations.
+    pub kong: KongSnapshot,
+    /// The changes to them that affect requests.
+    pub configs: Vec<Change>,
+    /// The schemas of the request's releases, by plugin, as far as they are known.
+    pub coming_schemas: BTreeMap<String, Schema>,
+}
+
+impl ChangeRehearsal {
+    /// `reason` continues "not rehearsed, because".
+    pub fn report_obstacle(&self, reason: impl Into<String>) -> RehearsalReport {
+        let plugins = &self.request.list_coming_plugins() | &self.request.removed;
+        let names: BTreeSet<&str> = plugins.iter().map(PluginName::as_str).collect();
+        let rows = self.kong.rows.iter();
+        let changed_ids: BTreeSet<&String> = rows
+            .filter(|row| names.contains(row.plugin.as_str()))
+            .map(|row| &row.id)
+            .chain(self.configs.iter().map(|change| &change.id))
+            .collect();
+        let count = u32::try_from(changed_ids.len()).unwrap_or(u32::MAX);
+        RehearsalReport::not_rehearsed(count, reason)
+    }
+}
+
+/// Callback that receives the current step.
+pub type Progress<'a> = &'a (dyn Fn(StepWord) + Send + Sync);
+
+/// Changes Kong's list of plugins.
+#[async_trait]
+pub trait Changes: Send + Sync {
+    /// Test-loads the plugin list of `wanted` in a scratch prefix, and checks the configurations
+    /// that `plugins` have in Kong against the schemas of their new releases. The running Kong does
+    /// not change. Returns the check that ran.
+    ///
+    /// # Errors
+    /// The code names the cause (`PREFLIGHT_FAILED`, `MISSING_DEPENDENCY`, `NODE_ALREADY_BROKEN`,
+    /// `CONFIG_BREAKS`, `EFFECTIVE_CONFIG_DIFFERS`, …), the message quotes Kong.
+    async fn preflight(
+        &self,
+        wanted: &WantedPlugins,
+        mode: Preflight,
+        plugins: &ConfigChecks,
+    ) -> Result<PreflightCheck, Failure>;
+
+    /// Like [`Self::preflight`], and also sends the same requests through the former and the new
+    /// releases. Only the preflight can fail; the reports have the rehearsal's verdicts.
+    async fn preflight_with_rehearsal(
+        &self,
+        wanted: &WantedPlugins,
+        mode: Preflight,
+        plugins: &ConfigChecks,
+        rehearsal: Rehearsal<'_>,
+    ) -> Result<(PreflightCheck, RehearsalReports), Failure>;
+
+    /// `None` while Kong's configuration names other plugin files than the last proof.
+    fn proven_plugins(&self) -> Option<ProvenPlugins>;
+
+    /// Sends the same requests through the gateway before and after `change`. Without `previewed`,
+    /// both sides run the `proven` plugins. It may run beside any other method, and be dropped.
+    async fn rehearse_change(
+        &self,
+        change: &ChangeRehearsal,
+        proven: &ProvenPlugins,
+        previewed: Option<&PreviewedPlugins>,
+    ) -> RehearsalReport;
+
+    /// Like [`Self::preflight`], for a change of `plugin` while Kong is down. Other plugins may be
+    /// broken too. So if the present list also fails, it is enough that `plugin` loads beside
+    /// Kong's bundled plugins.
+    async fn preflight_start(
+        &self,
+        wanted: &WantedPlugins,
+        mode: Preflight,
+        plugin: &PluginName,
+    ) -> Result<PreflightCheck, Failure>;
+
+    /// While Kong is down: tests a change of `plugin`, and makes Kong's next start load `wanted`.
+    ///
+    /// # Errors
+    /// `KONG_RUNNING`, and those of the preflight and of migrations. kong.conf is unchanged after
+    /// each.
+    async fn arrange_start(
+        &self,
+        wanted: &WantedPlugins,
+        plugin: &PluginName,
+    ) -> Result<(), Failure>;
+
+    /// Makes the running Kong match `wanted` and proves it: edit conf, prepare, reload, prove.
+    /// Steps that are already done are skipped, so a retry after a crash sends at most one more
+    /// HUP. If the proof fails, it rolls back to `before`, the last proven state.
+    async fn enact(
+        &self,
+        wanted: &WantedPlugins,
+        before: &WantedPlugins,
+        intent: &Intent,
+        progress: Progress<'_>,
+    ) -> Result<(), EnactError>;
+
+    /// Keeps a plugin server running while workers may use it, and removes unused servers. Cheap
+    /// enough to call before every observation.
+    async fn maintain_servers(&self);
+
+    /// Makes an [`Self::enact`] that waits for its proof roll back at once.
+    fn give_up_proof(&self);
+
+    /// Rolls back to `before` (see [`EnactError::RollbackPending`]): adds and removes names in the
+    /// current file, then prepares, reloads and proves.
+    async fn roll_back(
+        &self,
+        before: &WantedPlugins,
+        progress: Progress<'_>,
+    ) -> Result<(), Failure>;
+
+    /// Finishes the migrations that this node began. Call it once no node of the database runs a
+    /// former release.
+    ///
+    /// # Errors
+    /// `MIGRATIONS_FAILED`, `MIGRATIONS_NOT_OURS`.
+    async fn finish_migrations(&self) -> Result<(), Failure>;
+}

@@ -1,0 +1,45 @@
+//! Gives up a release that fails every request, if no leader can order the rollback.
+//!
+//! All releases that the spec lets the agent roll back go together. The agent cannot tell which one
+//! does the harm, and the releases of one command may need each other.
+
+use std::collections::BTreeMap;
+
+use kctl_protocol::spec::NodeSpec;
+use kctl_protocol::time::Timestamp;
+
+use super::NodeObservation;
+use crate::action::Action;
+use crate::attempts::Attempts;
+
+pub(super) fn plan(
+    spec: &NodeSpec,
+    observed: &NodeObservation,
+    attempts: &Attempts,
+    now: Timestamp,
+) -> Option<Action> {
+    let failure = observed.unattended_harm.clone()?;
+    let mut plugins = BTreeMap::new();
+    let mut wanted = observed.proven.clone();
+    wanted.link_dir = None;
+    for (plugin, plugin_spec) in &spec.plugins {
+        let enabled = plugin_spec.enabled.as_ref();
+        // During an upgrade, the node keeps the files of the former release and of the new one.
+        let former = plugin_spec
+            .staged
+            .iter()
+            .find(|release| Some(*release) != enabled);
+        if former.is_some()
+            && spec.may_roll_back.contains(plugin)
+            && attempts.may_try(plugin, plugin_spec.grant, now)
+        {
+            plugins.insert(plugin.clone(), plugin_spec.grant);
+            wanted.change(plugin, former);
+        }
+    }
+    (!plugins.is_empty()).then_some(Action::Abandon {
+        plugins,
+        wanted,
+        failure,
+    })
+}

@@ -1,0 +1,46 @@
+//! Limits a *passive* agent, which runs for a command with `--local` that must change nothing.
+
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{NodeSpec, Purpose};
+use kctl_protocol::time::Timestamp;
+
+use super::{NodeObservation, plan_plugin_actions};
+use crate::action::Action;
+use crate::attempts::Attempts;
+
+/// A passive agent changes Kong only for an operation that is no dry run.
+pub(super) fn must_leave_kong_alone(spec: &NodeSpec, observed: &NodeObservation) -> bool {
+    let has_change = spec.plugins.iter().any(|(name, plugin)| {
+        !plugin.operation.is_empty() && spec.purpose(name) != Purpose::DryRun
+    });
+    observed.policy.is_passive && !has_change
+}
+
+/// Plans only to delete unused files, and to fetch and test the releases of a dry run.
+pub(super) fn plan(
+    spec: &NodeSpec,
+    observed: &NodeObservation,
+    attempts: &Attempts,
+    now: Timestamp,
+) -> Vec<Action> {
+    let is_dry_run = |plugin: &PluginName| spec.purpose(plugin) == Purpose::DryRun;
+    let is_under_test = |plugin: &PluginName| {
+        spec.plugins
+            .get(plugin)
+            .is_some_and(|wanted| wanted.preflight.is_some())
+    };
+    let mut observed = observed.clone();
+    if spec.plugins.keys().any(is_dry_run) {
+        // Plan no repairs. This agent would not carry them out, so the dry run would wait forever.
+        observed.policy.heal = false;
+    }
+
+    let mut actions = plan_plugin_actions(spec, &observed, attempts, now);
+    actions.retain(|action| match action {
+        Action::Delete { .. } | Action::DeleteIdleLinkDirs => true,
+        Action::Fetch { plugin, .. } => is_dry_run(plugin),
+        Action::Preflight { plugins, .. } => plugins.keys().any(is_under_test),
+        _ => false,
+    });
+    actions
+}

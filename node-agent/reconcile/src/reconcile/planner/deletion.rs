@@ -1,0 +1,88 @@
+//! Decides when the files of a plugin's former release can be deleted from the node.
+//!
+//! The node keeps the releases that the spec names (`staged`), and the *proven* one, which Kong was
+//! last seen to run. A *placement* is a release with the method that installed its files. The
+//! *spec* is the state that the leader wants. A plugin is *listed* if Kong's setting `plugins`
+//! names it.
+
+use std::collections::BTreeSet;
+
+use kctl_protocol::mutant::Mutant;
+use kctl_protocol::spec::{KongState, ReleaseRef};
+
+use super::PluginPlanner;
+use crate::action::Action;
+use crate::reconcile::is_down_with_proven_conf;
+
+impl PluginPlanner<'_> {
+    /// Plans to delete one stored release that neither the spec nor Kong needs (invariant I1 in
+    /// ARCHITECTURE.md).
+    pub(super) fn plan_delete(&self) -> Option<Action> {
+        let is_waiting_for_retry = self
+            .attempts
+            .is_pausing(self.plugin, self.spec.grant, self.now);
+        if is_waiting_for_retry || self.may_kong_need_old_files() {
+            return None;
+        }
+
+        let proven = self.observed.proven.listed.get(self.plugin);
+        let needed: BTreeSet<_> = self
+            .spec
+            .staged
+            .iter()
+            .chain(proven)
+            .map(ReleaseRef::placement)
+            .collect();
+        let stored = self.observed.stored.get(self.plugin)?;
+        let placement = stored
+            .iter()
+            .find(|placement| !needed.contains(*placement))?;
+        Some(Action::Delete {
+            plugin: self.plugin.clone(),
+            placement: placement.clone(),
+        })
+    }
+
+    /// Whether Kong could still load files of the plugin that the spec no longer names.
+    fn may_kong_need_old_files(&self) -> bool {
+        let kong = &self.observed.kong;
+        // Workers from before a reload may load any file. A mutant is a bug that tests switch on.
+        if kong.facts.old_workers > 0 && !Mutant::OldWorkersIgnored.is_planted() {
+            return true;
+        }
+        if self.spec.enabled.is_some() {
+            let has_switched_release = self.is_as_wanted() || self.starts_as_wanted();
+            return !has_switched_release;
+        }
+
+        // The spec enables no release. If the user has listed the plugin, Kong loads the user's
+        // files and not kctl's.
+        if self.is_foreign() {
+            return false;
+        }
+
+        let is_proven = self.observed.proven.listed.contains_key(self.plugin);
+        self.is_listed() || self.may_be_loaded() || is_proven
+    }
+
+    fn may_be_loaded(&self) -> bool {
+        let kong = &self.observed.kong;
+        if kong.facts.state != KongState::Running {
+            return false;
+        }
+        match &kong.loaded {
+            Some(loaded) => loaded.contains_key(self.plugin.as_str()),
+            // It is unknown what Kong has loaded.
+            None => true,
+        }
+    }
+
+    /// Whether Kong is down, and would start with the release that the spec enables. Both kong.conf
+    /// and the output of the last `kong prepare` must name the directory that links to its files.
+    fn starts_as_wanted(&self) -> bool {
+        let kong = &self.observed.kong;
+        is_down_with_proven_conf(self.observed)
+            && kong.prepared_link_dir == kong.conf_link_dir
+            && self.is_enabled_release_proven()
+    }
+}

@@ -1,0 +1,71 @@
+//! Begins the traffic timeline with what Kong's logs have from before the agent's start, so that a
+//! change right after the start has a baseline.
+//!
+//! The timeline is a row of slices without holes. `push(slice, end)` appends one that lasts from
+//! `timeline.until` to `end`. The first slice after a reload has `is_reload` set.
+
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::timeline::{Counts, Slice};
+
+use super::Recorder;
+use crate::gateway::LogHistory;
+
+impl Recorder {
+    pub(super) fn record_log_history(&mut self, history: &LogHistory, now: Timestamp) {
+        let mut pending_reload = history.reloaded_at;
+        for (second, counts) in history.answers.iter().filter(|(second, _)| *second <= now) {
+            // The slice lasts one second, but ends neither in the future nor before the last one.
+            let end = second
+                .plus_ms(1_000)
+                .min(now)
+                .max(self.draft.timeline.until);
+            let follows_reload = match pending_reload.take_if(|at| *at < end) {
+                // A reload from before the first slice separates nothing.
+                Some(_) if self.draft.timeline.slices.is_empty() => false,
+                Some(at) => {
+                    self.push_slice_until_reload(at);
+                    true
+                }
+                None => false,
+            };
+            self.push_second(*second, end, *counts, follows_reload);
+            self.activity.record(end);
+        }
+
+        for (at, error) in &history.errors {
+            self.record_error(error, now.min(*at));
+        }
+    }
+
+    /// Fills the time up to a reload, so that the next slice begins with it.
+    fn push_slice_until_reload(&mut self, at: Timestamp) {
+        let reloaded_at = at.max(self.draft.timeline.until);
+        self.draft.timeline.push(Slice::default(), reloaded_at);
+        self.routes.note_reload(reloaded_at, reloaded_at);
+    }
+
+    /// Appends the responses of one second. An empty slice fills any silence before it.
+    fn push_second(
+        &mut self,
+        start: Timestamp,
+        end: Timestamp,
+        counts: Counts,
+        follows_reload: bool,
+    ) {
+        let timeline = &mut self.draft.timeline;
+        let mut slice = Slice {
+            counts,
+            ..Slice::default()
+        };
+        if start > timeline.until {
+            let silence = Slice {
+                is_reload: follows_reload,
+                ..Slice::default()
+            };
+            timeline.push(silence, start);
+        } else {
+            slice.is_reload = follows_reload;
+        }
+        timeline.push(slice, end);
+    }
+}

@@ -1,0 +1,90 @@
+//! Chooses how often the agent samples Kong's traffic. From the slowest [`Pace`] to the fastest:
+//!
+//! - `Idle`: the node has no traffic.
+//! - `Serving`: it has traffic, and no change is under way.
+//! - `Compared`: the leader may compare its traffic with that of nodes that are being changed.
+//! - `ChangedIdle`, `Changed`: the node itself was just changed, without or with traffic.
+//!
+//! A *watch* counts requests and errors after a change: of a new release, or of single routes.
+
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::timeline::SLICE_MS;
+use kctl_protocol::traffic::WATCH_MS;
+
+use super::{QUIET_MS, Recorder};
+use crate::gateway::Pace;
+
+/// If a release has served this many requests, any error that has not shown yet is rare.
+const AMPLE_REQUESTS: u64 = 5_000;
+
+impl Recorder {
+    /// Chooses how closely Kong has to be sampled now.
+    pub fn pace(&self, now: Timestamp) -> Pace {
+        let has_recent_traffic = self.has_recent_traffic(now);
+        if self.was_just_changed(now) {
+            return if has_recent_traffic || self.expects_traffic() {
+                Pace::Changed
+            } else {
+                Pace::ChangedIdle
+            };
+        }
+
+        // A watch of routes may wait for the next request, even on a node that is nearly idle.
+        if self.routes.is_awaited(now) {
+            return Pace::Compared;
+        }
+        if !has_recent_traffic {
+            return Pace::Idle;
+        }
+        let is_during_change = self.has_operation || self.routes.has_watches();
+        if is_during_change {
+            Pace::Compared
+        } else {
+            Pace::Serving
+        }
+    }
+
+    fn was_just_changed(&self, now: Timestamp) -> bool {
+        // Traffic is counted in slices of time, so allow for the last slice of a watch.
+        let is_watching = self
+            .watches
+            .values()
+            .any(|entry| now.since(entry.started_at) < WATCH_MS + SLICE_MS);
+        is_watching || self.has_reloaded
+    }
+
+    /// Whether the node is probably idle only briefly, as after a drain from its load balancer.
+    fn expects_traffic(&self) -> bool {
+        self.was_busy_before_drain || self.watches.values().any(|entry| entry.expects_traffic)
+    }
+
+    /// The pace for reading logs. Fast reads serve to catch a release's first errors, so they slow
+    /// down once every new release has served [`AMPLE_REQUESTS`].
+    pub fn pace_for_logs(&self, now: Timestamp) -> Pace {
+        let has_ample_requests = self
+            .watches
+            .values()
+            .all(|entry| entry.watch.requests.unwrap_or(0) >= AMPLE_REQUESTS);
+        // The watches do not cover a reload that has only just happened.
+        let may_slow_down = has_ample_requests && !self.has_reloaded;
+        let medium_pace = Pace::Compared;
+        match self.pace(now) {
+            Pace::Changed if may_slow_down => medium_pace,
+            pace => pace,
+        }
+    }
+
+    /// Whether the node has had requests, errors or crashes lately, or seems to hang.
+    pub(super) fn has_recent_traffic(&self, now: Timestamp) -> bool {
+        let timeline = &self.draft.timeline;
+        let recent = timeline
+            .ending_at(timeline.until)
+            .since(now.minus_ms(QUIET_MS));
+        let has_events = recent.requests + recent.crashes + recent.lua_errors > 0;
+        // A Kong that hangs ends no request, but keeps the agent waiting for most of the time.
+        let is_hanging = 2 * recent.waited_ms > recent.ms;
+        // During an outage of the database, the timeline has no requests, so ask `activity`, which
+        // remembers when the last ones came.
+        has_events || is_hanging || (self.lacks_database && self.activity.is_busy(now))
+    }
+}

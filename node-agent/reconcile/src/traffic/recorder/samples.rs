@@ -1,0 +1,174 @@
+//! Counts a *sample*: what Kong has logged since the previous one.
+//!
+//! Each sample adds a slice to the timeline of the next report (`draft`). Its errors are also
+//! tallied by release, and added to the *watches*, which count since Kong began to run a new
+//! release. The agent's own test requests (*probes*) are left out.
+
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::timeline::Slice;
+
+use super::outage::mark_as_outage;
+use super::{QUIET_MS, Recorder};
+use crate::gateway::{TrafficSample, UncaughtError};
+
+/// Makes a tally count an error without recording its time.
+const COUNT_ONLY: Option<Timestamp> = None;
+
+impl Recorder {
+    /// Adds a sample to the timeline, the errors and the watches.
+    pub fn record(&mut self, sample: TrafficSample, now: Timestamp) {
+        let is_reload = self.workers.update(&sample, now);
+        let is_first_sample = self.draft.timeline.slices.is_empty();
+        self.routes.advance(now);
+        self.close_gap(&sample, now);
+        // The first sample also has the `history`: what Kong logged before the agent's start.
+        if let Some(history) = &sample.history {
+            self.record_log_history(history, now);
+        }
+
+        let mut counts = self.subtract_probes(sample.counts);
+        if counts.requests > 0 {
+            self.activity.record(now);
+            self.routes.note_request(now);
+        }
+        let can_count_requests = sample.is_counted;
+        if can_count_requests {
+            self.count_watched_requests(counts.requests);
+        }
+        // The exit of a plugin server counts like an uncaught Lua error.
+        counts.lua_errors += self.record_errors_and_exits(&sample, now);
+        if counts.requests > 0 {
+            self.errors.note_requests(now);
+        }
+        counts.crashes += self.record_crashes(&sample);
+
+        let has_begun_crashing = counts.crashes > 0 && !self.has_recent_crash(now);
+        if is_first_sample || is_reload || has_begun_crashing {
+            self.is_report_urgent = true;
+        }
+
+        if sample.is_memory_explained {
+            self.forget_memory();
+        }
+        let slice = Slice {
+            counts,
+            least_in_flight: sample.least_in_flight,
+            memory: sample.memory,
+            is_reload,
+            has_old_workers: !sample.draining.is_empty(),
+        };
+        let slice_start = self.draft.timeline.until.min(now);
+        self.push_slice(slice, now);
+        if is_reload {
+            self.note_reload_for_routes(slice_start, now);
+        }
+        self.routes.record(&sample.answers, slice_start);
+        self.note_kong_setup(sample);
+    }
+
+    /// Marks the past memory as not measured, so that the search for a leak starts over.
+    fn forget_memory(&mut self) {
+        for slice in &mut self.draft.timeline.slices {
+            slice.memory = 0;
+        }
+    }
+
+    fn has_recent_crash(&self, now: Timestamp) -> bool {
+        let recent_counts = self.draft.timeline.ending_at(now).last(QUIET_MS);
+        recent_counts.crashes > 0
+    }
+
+    fn push_slice(&mut self, mut slice: Slice, now: Timestamp) {
+        if self.lacks_database {
+            // Kong's database is down. The outage covers the whole slice, so set its length first.
+            slice.counts.ms = now.since(self.draft.timeline.until);
+            mark_as_outage(&mut slice);
+        }
+        self.draft.timeline.push(slice, now);
+    }
+
+    /// Notes that Kong has reloaded during the newest slice.
+    fn note_reload_for_routes(&mut self, slice_start: Timestamp, now: Timestamp) {
+        // The first slice has no length, so it begins now.
+        let has_earlier_slice = self.draft.timeline.slices.len() > 1;
+        let reload_start = if has_earlier_slice { slice_start } else { now };
+        self.routes.note_reload(reload_start, now);
+    }
+
+    /// Keeps what the sample says about Kong's set-up, such as what cannot be measured there.
+    fn note_kong_setup(&mut self, sample: TrafficSample) {
+        self.routes.set_blind_spot(sample.blind_spots.paths.clone());
+
+        self.draft.unreadable = sample.unreadable;
+        self.draft.blind_spots = sample.blind_spots;
+        self.draft.are_statuses_delayed = sample.are_statuses_delayed;
+        self.draft.config_delay_ms = sample.config_delay_ms;
+        self.can_count_requests = sample.is_counted;
+        // Some Kongs load a change by a restart instead of a reload.
+        self.restarts_for_changes = sample.restarts;
+    }
+
+    /// Tallies the sample's errors. Returns how many count for the timeline: uncaught errors of
+    /// serving workers, and exits of plugin servers.
+    fn record_errors_and_exits(&mut self, sample: &TrafficSample, now: Timestamp) -> u64 {
+        let mut count = 0;
+        for error in &sample.errors {
+            if self.record_error(error, now) {
+                count += 1;
+            }
+        }
+        for exit in &sample.exits {
+            count += 1;
+            self.errors.record_exit(exit, Some(now));
+            if let Some(watch) = self.watches.get_mut(&exit.plugin) {
+                watch.errors.record_exit(exit, COUNT_ONLY);
+            }
+        }
+        for line in &sample.logged {
+            // Lines that plugins log themselves are tallied, but do not count for the timeline.
+            if self.workers.is_serving(line.pid) {
+                let release = self.workers.current_releases.get(&line.plugin).copied();
+                self.logged.record(line, release, Some(now));
+            }
+        }
+        count
+    }
+
+    /// Returns how many serving workers have crashed. Old workers may crash while they exit.
+    fn record_crashes(&mut self, sample: &TrafficSample) -> u64 {
+        let mut count = 0;
+        for crash in &sample.crashes {
+            if self.workers.is_serving(crash.pid) {
+                count += 1;
+                self.draft.last_crash.clone_from(&crash.cause);
+            }
+        }
+        count
+    }
+
+    /// Tallies an uncaught error, and returns whether it counts for the timeline. An error of a
+    /// replaced worker does not: it only adds to the count of its release.
+    pub(super) fn record_error(&mut self, error: &UncaughtError, at: Timestamp) -> bool {
+        // Plugins throw errors while Kong's database is down, which is no fault of their release.
+        if self.lacks_database {
+            return false;
+        }
+        let Some(releases) = self.workers.releases_of(error.pid) else {
+            return false;
+        };
+        let release = releases.get(&error.plugin).copied();
+        if !self.workers.is_serving(error.pid) {
+            self.errors.record(error, release, COUNT_ONLY);
+            return false;
+        }
+
+        self.errors.record(error, release, Some(at));
+        for (plugin, watch) in &mut self.watches {
+            // An error that names no plugin counts for every watch.
+            if error.plugin.is_empty() || plugin.as_str() == error.plugin {
+                watch.errors.record(error, release, COUNT_ONLY);
+            }
+        }
+        true
+    }
+}

@@ -1,0 +1,74 @@
+//! Finds a watched release that fails all its requests, so that an agent without a leader can roll
+//! it back.
+//!
+//! This is the only harm that an agent judges itself. It has no other nodes to compare with, so it
+//! acts only if the requests have not succeeded since the watch began, and did not fail before.
+
+use kctl_protocol::codes::Code;
+use kctl_protocol::plural::count;
+use kctl_protocol::routes::Series;
+use kctl_protocol::spec::{Failure, NodeSpec};
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::timeline::Counts;
+use kctl_protocol::traffic::WATCH_MS;
+
+use super::Recorder;
+
+/// Fewer errors may be chance.
+const MIN_ERRORS: u64 = 5;
+/// Old workers still finish some requests, so one success in this many errors refutes nothing.
+const ERRORS_PER_LATE_SUCCESS: u64 = 20;
+
+impl Recorder {
+    /// Finds the failure of a release that `spec` lets the agent roll back. `loaded_at` is when the
+    /// agent last reloaded Kong.
+    pub fn find_total_failure(
+        &self,
+        spec: &NodeSpec,
+        loaded_at: Timestamp,
+        now: Timestamp,
+    ) -> Option<Failure> {
+        spec.may_roll_back.iter().find_map(|plugin| {
+            let started_at = self.watches.get(plugin)?.started_at;
+            // An agent that has just started needs this time to find the leader.
+            if now.since(started_at) < WATCH_MS {
+                return None;
+            }
+            let plugin_spec = spec.plugins.get(plugin)?;
+            let errors = self
+                .list_counts(plugin_spec.operation.as_str(), loaded_at, started_at)
+                .into_iter()
+                .find_map(|(before, since)| count_errors_if_total(before, since))?;
+            let message = format!(
+                "with {plugin} {}, clients got {} with 5xx and no leader answered, \
+                 so the agent rolled back",
+                plugin_spec.enabled.as_ref()?.version,
+                count(errors, "answer"),
+            );
+            Some(Failure::new(Code::ERRORS_ROSE, message))
+        })
+    }
+
+    /// Lists the counts up to `before` and those after `since`: of the whole node, and of the routes
+    /// that the watch `key` selects.
+    fn list_counts(&self, key: &str, before: Timestamp, since: Timestamp) -> Vec<(Counts, Counts)> {
+        let history = self.draft.timeline.ending_at(self.draft.timeline.until);
+        let mut counts = vec![(history.up_to(before).last(WATCH_MS), history.since(since))];
+        let split = |series: &Series| {
+            let past = series.between(before.minus_ms(WATCH_MS)..before);
+            (past.into(), series.since(since).into())
+        };
+        if let Some(routes) = self.routes.report().watches.get(key) {
+            counts.push(split(&routes.total));
+            counts.extend(routes.listed.values().map(|route| split(&route.series)));
+        }
+        counts
+    }
+}
+
+fn count_errors_if_total(before: Counts, since: Counts) -> Option<u64> {
+    let has_failed_before = before.server_errors > before.successes;
+    let fails_all =
+        since.server_errors >= MIN_ERRORS.max(since.successes * ERRORS_PER_LATE_SUCCESS);
+    (fails_all && !has_failed_before).then_some(since.server_errors)
+}

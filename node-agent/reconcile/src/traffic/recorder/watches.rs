@@ -1,0 +1,270 @@
+//! Starts, updates and ends the *watches* of the traffic [`Recorder`].
+//!
+//! A watch counts requests and errors from the moment when Kong was proven to run a new release. It
+//! also has the result of the release's *probes*: test requests that the agent sends itself. The
+//! leader asks for a watch in the *spec*, the node's desired state, and judges the release by it.
+//!
+//! A watch belongs to one *grant*, the permission to change the plugin. A new grant gets a new one.
+//!
+//! While Kong cannot reach its database (`lacks_database`), its answers say nothing about the
+//! release. A watch then counts no requests, and its probes wait.
+
+use std::collections::BTreeMap;
+
+use kctl_protocol::name::PluginName;
+use kctl_protocol::probe::Probe;
+use kctl_protocol::spec::{Grant, KongState, NodeSpec, ReleaseRef};
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::timeline::Counts;
+use kctl_protocol::traffic::{WATCH_MS, Watch};
+
+use super::Recorder;
+use crate::reconcile::{DrainState, NodeObservation};
+use crate::traffic::tally::Tally;
+
+/// A watch that should run now: the spec asks for it, and Kong runs its release.
+pub(super) struct DueWatch<'a> {
+    grant: Grant,
+    probes: &'a [Probe],
+}
+
+/// A watch in progress.
+#[derive(Debug)]
+pub(super) struct ActiveWatch {
+    /// What the leader gets. [`Self::report`] adds the time and the errors.
+    pub watch: Watch,
+    pub started_at: Timestamp,
+    /// The node has had traffic, so it does not count as idle any more.
+    pub expects_traffic: bool,
+    /// The probes still have to be sent, as soon as Kong has its database.
+    pub are_probes_due: bool,
+    pub errors: Tally,
+}
+
+impl ActiveWatch {
+    /// The watch as the leader gets it. `is_busy` tells whether the node has traffic now.
+    pub fn report(&self, is_busy: bool, now: Timestamp) -> Watch {
+        let watched_ms = if is_busy || self.expects_traffic {
+            // With `abs_diff`, a clock that was set back does not leave the watch at zero.
+            let elapsed_ms = now.0.abs_diff(self.started_at.0);
+            Some(elapsed_ms.min(WATCH_MS))
+        } else {
+            // This tells the leader that the node is idle.
+            None
+        };
+        Watch {
+            watched_ms,
+            errors: self.errors.list(),
+            ..self.watch.clone()
+        }
+    }
+}
+
+impl Recorder {
+    /// Starts and ends watches as the spec asks. Returns those whose probes are to be sent now.
+    pub(super) fn update_watches<'a>(
+        &mut self,
+        spec: Option<&'a NodeSpec>,
+        observed: &NodeObservation,
+        now: Timestamp,
+    ) -> Vec<(&'a PluginName, &'a [Probe])> {
+        let due_watches = spec
+            .map(|spec| find_due_watches(spec, &observed.proven.listed))
+            .unwrap_or_default();
+
+        // End the watches that the spec has dropped, or asks for under another grant.
+        self.watches.retain(|plugin, active| {
+            due_watches
+                .get(plugin)
+                .is_some_and(|due| due.grant == active.watch.grant)
+        });
+
+        if observed.kong.facts.state == KongState::Running {
+            self.start_missing_watches(&due_watches, now);
+        }
+        self.note_observation_in_watches(observed, now);
+        self.collect_due_probes(due_watches)
+    }
+
+    fn start_missing_watches(
+        &mut self,
+        due_watches: &BTreeMap<&PluginName, DueWatch<'_>>,
+        now: Timestamp,
+    ) {
+        for (&plugin, due) in due_watches {
+            if self.watches.contains_key(plugin) {
+                continue;
+            }
+            let active = self.start_watch(plugin, due.grant, now);
+            self.watches.insert(plugin.clone(), active);
+        }
+    }
+
+    /// Returns the probes to send now. They stay due until [`Self::record_probe_answers`] has their
+    /// answers. A watch without probes is returned once, with an empty list, so that the caller
+    /// learns of its start.
+    fn collect_due_probes<'a>(
+        &mut self,
+        due_watches: BTreeMap<&'a PluginName, DueWatch<'a>>,
+    ) -> Vec<(&'a PluginName, &'a [Probe])> {
+        if self.lacks_database {
+            return Vec::new();
+        }
+        let mut probes_to_send = Vec::new();
+        for (plugin, DueWatch { probes, .. }) in due_watches {
+            if let Some(active) = self.watches.get_mut(plugin)
+                && active.are_probes_due
+            {
+                probes_to_send.push((plugin, probes));
+                if probes.is_empty() {
+                    // There are no answers to wait for.
+                    active.are_probes_due = false;
+                }
+            }
+        }
+        probes_to_send
+    }
+
+    fn note_observation_in_watches(&mut self, observed: &NodeObservation, now: Timestamp) {
+        let is_in_load_balancer = observed.drain_state == DrainState::In;
+        for (plugin, active) in &mut self.watches {
+            // Note whether one of Kong's entities has used the plugin during the watch.
+            if let Some(plugins_in_use) = &observed.kong.enabled_in_cluster
+                && plugins_in_use.contains(plugin.as_str())
+            {
+                active.watch.configured = true;
+            }
+            // A drained node gets no requests, so the time of its watch does not run yet.
+            if !is_in_load_balancer {
+                active.started_at = now;
+            }
+        }
+    }
+
+    /// The errors that a newly loaded release has had before its watch starts. It already serves
+    /// requests while the agent checks the reload.
+    fn collect_early_errors(&self, plugin: &PluginName) -> Tally {
+        let release = self.workers.current_releases.get(plugin.as_str());
+        if release.is_none() || !self.newly_loaded.contains(plugin) {
+            return Tally::default();
+        }
+        let mut errors = self.errors.clone();
+        errors.retain(|error| error.release.as_ref() == release);
+        errors
+    }
+
+    fn start_watch(&self, plugin: &PluginName, grant: Grant, now: Timestamp) -> ActiveWatch {
+        let errors = self.collect_early_errors(plugin);
+
+        let watch = Watch {
+            grant,
+            // `None` means that requests cannot be counted, as opposed to none so far.
+            requests: self.can_count_requests.then_some(0),
+            ..Watch::default()
+        };
+        // A node whose requests cannot be counted is not known to be idle.
+        let expects_traffic =
+            self.was_busy_before_drain || self.was_busy_before_reload || !self.can_count_requests;
+        ActiveWatch {
+            watch,
+            started_at: now,
+            expects_traffic,
+            are_probes_due: true,
+            errors,
+        }
+    }
+
+    pub(super) fn restart_watches(&mut self, now: Timestamp) {
+        for active in self.watches.values_mut() {
+            active.started_at = now;
+            // `None` tells the leader that the agent cannot count requests.
+            active.watch.requests = self.can_count_requests.then_some(0);
+        }
+    }
+
+    /// Adds the requests of a sample to every watch.
+    pub(super) fn count_watched_requests(&mut self, requests: u64) {
+        for active in self.watches.values_mut() {
+            if !self.lacks_database {
+                *active.watch.requests.get_or_insert(0) += requests;
+            }
+            active.expects_traffic |= requests > 0;
+        }
+    }
+
+    /// Subtracts the agent's own probes from `counts`, and marks them as counted. It is unknown
+    /// which statuses the probes got, so their number is subtracted from each class of status.
+    pub(super) fn subtract_probes(&mut self, counts: Counts) -> Counts {
+        let probes = self.uncounted_probes.min(counts.requests);
+        self.uncounted_probes -= probes;
+        let probe_counts = Counts {
+            requests: probes,
+            successes: probes,
+            client_errors: probes,
+            server_errors: probes,
+            ..Counts::default()
+        };
+        counts.zip(probe_counts, u64::saturating_sub)
+    }
+
+    /// Stores the outcome of the probes in the plugin's watch.
+    pub fn record_probe_answers(&mut self, plugin: &PluginName, answers: Vec<Result<(), String>>) {
+        // Stop subtracting probes from the traffic, so that no later request is taken for one.
+        self.uncounted_probes = 0;
+        let Some(active) = self.watches.get_mut(plugin) else {
+            return;
+        };
+        // The probes stay due, and are sent again after the outage.
+        if self.lacks_database {
+            return;
+        }
+        active.are_probes_due = false;
+        active.watch.probes_passed = answers.iter().map(|answer| u32::from(answer.is_ok())).sum();
+        active.watch.probe_failure = answers.into_iter().find_map(Result::err);
+    }
+}
+
+/// Finds the watches that the spec asks for, and whose release Kong was proven to run.
+pub(super) fn find_due_watches<'a>(
+    spec: &'a NodeSpec,
+    proven_releases: &BTreeMap<PluginName, ReleaseRef>,
+) -> BTreeMap<&'a PluginName, DueWatch<'a>> {
+    let mut due_watches = BTreeMap::new();
+    for (plugin, probes) in &spec.watch {
+        if let Some(plugin_spec) = spec.plugins.get(plugin)
+            && let Some(enabled) = &plugin_spec.enabled
+            && let Some(release) = proven_releases.get(plugin)
+            && release.is_same_as(enabled)
+        {
+            let grant = plugin_spec.grant;
+            due_watches.insert(plugin, DueWatch { grant, probes });
+        }
+    }
+    due_watches
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::gateway::Pace;
+
+    #[test]
+    fn quick_samples_last_until_a_watch_has_ample_requests_and_return_with_a_reload() {
+        let now = Timestamp(1_000);
+        let plugin = PluginName::parse("gate").unwrap();
+        let mut recorder = Recorder::default();
+        let watch = recorder.start_watch(&plugin, Grant::default(), now);
+        recorder.watches.insert(plugin, watch);
+
+        let quick = Pace::Changed;
+        let slower = Pace::Compared;
+        recorder.count_watched_requests(1_000);
+        assert_eq!(recorder.pace_for_logs(now), quick);
+        recorder.count_watched_requests(10_000);
+        assert_eq!(recorder.pace_for_logs(now), slower);
+        // Only the reading of logs slows down.
+        assert_eq!(recorder.pace(now), quick);
+        recorder.announce_reload(&BTreeMap::new(), None, now);
+        assert_eq!(recorder.pace_for_logs(now), quick);
+    }
+}

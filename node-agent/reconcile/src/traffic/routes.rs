@@ -1,0 +1,403 @@
+//! Counts answers by route, and reports on the routes of each change in progress.
+//!
+//! An *answer* is a response of Kong to a client. Answers arrive in *samples* of Kong's logs. Most
+//! are *fresh*: Kong sent them since the last sample. A *delayed* one may be older, and brings its
+//! own time (`sent_at`).
+//!
+//! For each change, the leader asks for a *watch*, under a key of its choice. The watch's
+//! *selector* says which routes the change affects, and the *gateway*, the agent's driver for Kong,
+//! looks them up.
+//!
+//! Answers from a *gap* are left out: around a reload, either release may have given them, and
+//! during an outage of the database they say nothing about a release.
+
+mod backlog;
+mod later;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use kctl_protocol::routes::{
+    ROUTE_WATCH_MS, RouteLedger, RouteReport, RouteSelector, RouteSet, RouteWatches, WatchedRoutes,
+};
+use kctl_protocol::spec::NodeSpec;
+use kctl_protocol::time::Timestamp;
+
+use crate::gateway::{Answers, RouteSets};
+use backlog::Backlog;
+use later::LaterWatches;
+
+/// Old and new workers both take requests for about this long.
+const RELOAD_GAP_MS: u64 = 300;
+/// A node without a request for this long is idle: its routes have no baseline.
+const IDLE_MS: u64 = 10 * 60_000;
+/// Delayed answers are seldom older than this many reloads and outages.
+const MAX_GAPS: usize = 16;
+/// If not all routes fit into a report, they are ranked to choose some. That is slow for more
+/// routes than this.
+const MANY_ROUTES: usize = 1_000;
+/// A sample with more entries than this waits in the backlog.
+const LARGE_SAMPLE: usize = MANY_ROUTES;
+/// After ranking many routes, the figures stay unchanged for this long, which skips one report.
+const MANY_ROUTES_PAUSE_MS: u64 = 900;
+
+#[derive(Debug, Default)]
+pub struct RouteRecorder {
+    /// The counts of each route over time.
+    ledger: RouteLedger,
+    /// A large sample that waits to enter `ledger` together with the next one, which is cheaper.
+    backlog: Backlog,
+    now: Timestamp,
+    /// Oldest first.
+    gaps: VecDeque<Gap>,
+    last_request_at: Option<Timestamp>,
+
+    selectors: RouteWatches,
+    /// Of the changes in progress.
+    watches: BTreeMap<String, RouteWatch>,
+    later: LaterWatches,
+    /// Why no request can be attributed to a route. That makes even routes that were found useless.
+    blind_spot: Option<String>,
+
+    report: RouteReport,
+    /// Until then, only an urgent report gets new figures.
+    paused_until: Timestamp,
+}
+
+#[derive(Debug)]
+struct Gap {
+    after: Timestamp,
+    until: Timestamp,
+}
+
+#[derive(Debug)]
+struct RouteWatch {
+    started_at: Timestamp,
+    first_reload_at: Option<Timestamp>,
+    routes: Routes,
+}
+
+/// The result of the gateway's search for the routes of a watch.
+#[derive(Debug)]
+enum Routes {
+    Pending,
+    Unknown { cause: String },
+    Found(Arc<RouteSet>),
+}
+
+/// What a report says about a watch, apart from its figures.
+#[derive(PartialEq)]
+enum Outline<'a> {
+    Unknown { cause: &'a String },
+    RouteCount(u32),
+}
+
+impl RouteWatch {
+    /// The moment that splits the counts into those before and after the change.
+    fn changed_at(&self) -> Timestamp {
+        self.first_reload_at.unwrap_or(self.started_at)
+    }
+
+    fn found_routes(&self) -> Option<&Arc<RouteSet>> {
+        match &self.routes {
+            Routes::Found(set) => Some(set),
+            Routes::Pending | Routes::Unknown { .. } => None,
+        }
+    }
+
+    /// What a report would say now. `None` while the watch has nothing to report.
+    fn outline<'a>(&'a self, blind_spot: &'a Option<String>) -> Option<Outline<'a>> {
+        match (blind_spot, &self.routes) {
+            (Some(cause), _) | (None, Routes::Unknown { cause }) => {
+                Some(Outline::Unknown { cause })
+            }
+            (None, Routes::Found(set)) => Some(Outline::RouteCount(set.route_count)),
+            (None, Routes::Pending) => None,
+        }
+    }
+}
+
+impl RouteRecorder {
+    /// Starts and ends watches.
+    pub fn watch(&mut self, mut selectors: RouteWatches, now: Timestamp) {
+        self.advance(now);
+        self.later.replace(&mut selectors, now);
+        // Hand the routes over at once, before the ledger forgets the past of a long change.
+        let found: RouteSets = self
+            .watches
+            .iter()
+            .filter_map(|(key, watch)| Some((key.clone(), Ok(watch.found_routes()?.clone()))))
+            .collect();
+        self.later.set_routes(&found, &mut self.ledger);
+        self.watches
+            .retain(|key, _| selectors.contains_key(key) && !self.later.contains(key));
+        for key in selectors.keys() {
+            if self.watches.contains_key(key) || self.later.contains(key) {
+                continue;
+            }
+            self.mark_change(now);
+            let watch = RouteWatch {
+                started_at: now,
+                first_reload_at: None,
+                routes: Routes::Pending,
+            };
+            self.watches.insert(key.clone(), watch);
+        }
+        self.selectors = selectors;
+    }
+
+    /// Watches the routes of the releases that the agent may roll back. After a restart, there may
+    /// be no leader to ask for that.
+    pub fn resume_watches(&mut self, spec: &NodeSpec, now: Timestamp) {
+        if !self.selectors.is_empty() {
+            return;
+        }
+        let selectors = spec.may_roll_back.iter().filter_map(|plugin| {
+            let selector = RouteSelector {
+                plugin: Some(plugin.to_string()),
+                ..RouteSelector::default()
+            };
+            Some((spec.plugins.get(plugin)?.operation.to_string(), selector))
+        });
+        self.watch(selectors.collect(), now);
+    }
+
+    /// Keeps the answers up to `at` apart from later ones.
+    fn mark_change(&mut self, at: Timestamp) {
+        self.backlog.flush(&mut self.ledger);
+        self.ledger.mark_change(at);
+    }
+
+    /// The watches whose routes the gateway has to look up.
+    pub fn list_wanted(&self) -> RouteWatches {
+        // Routes are of no use while no request can be attributed to one.
+        if self.blind_spot.is_some() {
+            return RouteWatches::new();
+        }
+        let mut wanted = self.selectors.clone();
+        let is_idle = self
+            .last_request_at
+            .is_none_or(|at| self.now.since(at) > IDLE_MS);
+        if is_idle {
+            // Listing thousands of routes takes Kong seconds, so this can wait for a request.
+            wanted.retain(|key, _| !self.later.lacks_routes(key));
+        }
+        wanted
+    }
+
+    pub fn set_routes(&mut self, mut sets: RouteSets) {
+        self.later.set_routes(&sets, &mut self.ledger);
+        for (key, watch) in &mut self.watches {
+            watch.routes = match sets.remove(key) {
+                Some(Ok(set)) => Routes::Found(set),
+                Some(Err(cause)) => Routes::Unknown { cause },
+                None => Routes::Pending,
+            };
+        }
+    }
+
+    pub fn set_blind_spot(&mut self, cause: Option<String>) {
+        self.blind_spot = cause;
+    }
+
+    /// Sets the time; call it before recording.
+    pub fn advance(&mut self, now: Timestamp) {
+        let was_clock_set_back = now < self.now;
+        if was_clock_set_back {
+            self.later.rewind(self.now.since(now));
+            self.gaps.clear();
+            self.backlog = Backlog::default();
+            self.paused_until = now;
+            self.last_request_at = None;
+            for watch in self.watches.values_mut() {
+                watch.started_at = now;
+                watch.first_reload_at = None;
+            }
+        }
+        self.now = now;
+        self.later.expire(&mut self.selectors, now);
+        let watched_since = self.watches.values().map(|watch| watch.started_at).min();
+        self.ledger.advance(now, watched_since);
+    }
+
+    /// Notes that Kong has reloaded between `start` and `end`. The leader compares the counts
+    /// before `start` with those after it.
+    pub fn note_reload(&mut self, start: Timestamp, end: Timestamp) {
+        self.mark_change(start);
+        self.add_gap(start, end.max(start.plus_ms(RELOAD_GAP_MS)));
+        for watch in self.watches.values_mut() {
+            if watch.started_at <= end {
+                watch.first_reload_at.get_or_insert(start);
+            }
+        }
+    }
+
+    /// Notes an outage of the database that may have begun at `start`.
+    pub fn begin_outage(&mut self, start: Timestamp, now: Timestamp) {
+        self.backlog.flush(&mut self.ledger);
+        self.ledger.forget_since(start);
+        self.add_gap(start, now);
+    }
+
+    /// Notes that the outage still lasts.
+    pub fn extend_outage(&mut self, now: Timestamp) {
+        let outage_start = self.gaps.back().map_or(now, |gap| gap.after);
+        self.add_gap(outage_start, now);
+    }
+
+    /// Adds a gap, or widens the last one if the two overlap.
+    fn add_gap(&mut self, after: Timestamp, until: Timestamp) {
+        match self.gaps.back_mut() {
+            Some(last) if after <= last.until => {
+                last.after = last.after.min(after);
+                last.until = last.until.max(until);
+            }
+            _ => self.gaps.push_back(Gap { after, until }),
+        }
+        if self.gaps.len() > MAX_GAPS {
+            self.gaps.pop_front();
+        }
+    }
+
+    pub fn note_request(&mut self, at: Timestamp) {
+        self.last_request_at = self.last_request_at.max(Some(at));
+    }
+
+    /// Adds the answers of a sample. The gateway has already dropped delayed answers that may lie
+    /// on either side of a reload.
+    pub fn record(&mut self, answers: &[Answers], previous_sample_at: Timestamp) {
+        for batch in answers {
+            match batch.sent_at {
+                Some(sent_at) => self.record_delayed(batch, sent_at),
+                // Fresh answers are counted below, all at once.
+                None => self.note_request(self.now),
+            }
+        }
+        // Fresh answers may be from any moment since the previous sample.
+        if !self.overlaps_gap(previous_sample_at, self.now) {
+            self.record_fresh(answers);
+        }
+    }
+
+    /// Counts delayed answers at their own time, or now if that time is in the future.
+    fn record_delayed(&mut self, batch: &Answers, sent_at: Timestamp) {
+        let counted_at = sent_at.min(self.now);
+        self.note_request(counted_at);
+        let mut begun_gaps = self.gaps.iter().filter(|gap| gap.after < self.now);
+        let was_sent_in_gap = begun_gaps.any(|gap| gap.after < sent_at && sent_at <= gap.until);
+        if !was_sent_in_gap {
+            self.ledger.record(batch.route, batch.counts, counted_at);
+        }
+    }
+
+    /// Counts the fresh answers at the present time.
+    ///
+    /// They include long requests and websockets of old workers, which count when they end. Without
+    /// these, a route would show only its quick denials for a while after a reload.
+    fn record_fresh(&mut self, answers: &[Answers]) {
+        let now = self.now;
+        let fresh = answers
+            .iter()
+            .filter(|batch| batch.sent_at.is_none())
+            .map(|batch| (batch.route, batch.counts));
+        if answers.len() > LARGE_SAMPLE && self.backlog.is_empty() {
+            self.backlog.hold(fresh, now);
+        } else {
+            self.backlog.record_with(fresh, now, &mut self.ledger);
+        }
+    }
+
+    fn overlaps_gap(&self, earliest: Timestamp, latest: Timestamp) -> bool {
+        self.gaps
+            .iter()
+            .any(|gap| latest > gap.after && earliest <= gap.until)
+    }
+
+    pub fn has_watches(&self) -> bool {
+        !self.watches.is_empty()
+    }
+
+    /// Whether the leader may be waiting for this node's next request: a change is being watched,
+    /// and the node has had traffic lately.
+    pub fn is_awaited(&self, now: Timestamp) -> bool {
+        self.has_watches()
+            && self
+                .last_request_at
+                .is_some_and(|at| now.since(at) <= ROUTE_WATCH_MS)
+    }
+
+    pub fn report(&self) -> &RouteReport {
+        &self.report
+    }
+
+    /// Whether the report is out of date in more than its figures.
+    pub fn has_news(&self) -> bool {
+        if self.later.has_news() {
+            return true;
+        }
+        if !self.has_watches() {
+            return !self.report.watches.is_empty() || !self.report.all.spans.is_empty();
+        }
+        let present = self.watches.iter().filter_map(|(key, watch)| {
+            let outline = watch.outline(&self.blind_spot)?;
+            Some((key, outline))
+        });
+        let reported = self
+            .report
+            .watches
+            .iter()
+            .map(|(key, routes)| match &routes.unknown {
+                Some(cause) => (key, Outline::Unknown { cause }),
+                None => (key, Outline::RouteCount(routes.route_count)),
+            });
+        present.ne(reported)
+    }
+
+    /// Whether the last report was so costly that only an urgent one should get new figures.
+    pub fn is_paused(&self, now: Timestamp) -> bool {
+        now < self.paused_until
+    }
+
+    /// Builds the report anew from the counts.
+    pub fn update_report(&mut self, now: Timestamp) {
+        self.backlog.flush(&mut self.ledger);
+        let changes = self
+            .watches
+            .values()
+            .filter_map(|watch| Some((watch.found_routes()?, watch.changed_at())));
+        // The ledger keeps running sums for these changes, which makes their reports cheap.
+        self.ledger.follow(changes);
+
+        let in_progress = self
+            .watches
+            .iter()
+            .filter_map(|(key, watch)| Some((key.as_str(), &**watch.found_routes()?)));
+        self.report = RouteReport {
+            later: self
+                .later
+                .update_report(&self.ledger, in_progress.collect(), now),
+            ..RouteReport::default()
+        };
+        if self.has_watches() {
+            self.report.all = self.ledger.all().clone();
+        }
+        for (key, watch) in &self.watches {
+            let routes = match (&self.blind_spot, &watch.routes) {
+                (None, Routes::Pending) => continue,
+                (Some(cause), _) | (None, Routes::Unknown { cause }) => WatchedRoutes {
+                    unknown: Some(cause.clone()),
+                    ..WatchedRoutes::default()
+                },
+                (None, Routes::Found(set)) => self.ledger.report(set, watch.changed_at()),
+            };
+            let has_ranked_many = routes.omits_routes && routes.route_count as usize > MANY_ROUTES;
+            if has_ranked_many {
+                self.paused_until = now.plus_ms(MANY_ROUTES_PAUSE_MS);
+            }
+            self.report.watches.insert(key.clone(), routes);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,55 @@
+//! Holds back a sample with thousands of routes, and adds it to the next one.
+//!
+//! The ledger's cost is per route and sample, so this halves it. So many routes are reported only
+//! after every second sample anyway.
+
+use kctl_protocol::routes::{RouteCounts, RouteKey, RouteLedger};
+use kctl_protocol::time::Timestamp;
+
+type RouteAnswers = (Option<RouteKey>, RouteCounts);
+
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    answers: Vec<RouteAnswers>,
+    sampled_at: Timestamp,
+}
+
+impl Backlog {
+    pub fn is_empty(&self) -> bool {
+        self.answers.is_empty()
+    }
+
+    pub fn hold(&mut self, answers: impl Iterator<Item = RouteAnswers>, now: Timestamp) {
+        self.answers.extend(answers);
+        self.sampled_at = now;
+    }
+
+    /// Records the held answers and the `newer` ones. Those of one route are joined if both come
+    /// in the order of their routes.
+    pub fn record_with(
+        &mut self,
+        newer: impl Iterator<Item = RouteAnswers>,
+        now: Timestamp,
+        ledger: &mut RouteLedger,
+    ) {
+        let mut held = self.answers.drain(..).peekable();
+        for (route, mut counts) in newer {
+            while let Some((held_route, held_counts)) = held.next_if(|(key, _)| *key <= route) {
+                if held_route == route {
+                    counts += held_counts;
+                } else {
+                    ledger.record(held_route, held_counts, self.sampled_at);
+                }
+            }
+            ledger.record(route, counts, now);
+        }
+        for (route, counts) in held {
+            ledger.record(route, counts, self.sampled_at);
+        }
+    }
+
+    /// Call it before a report, and before an event that must keep earlier answers from later ones.
+    pub fn flush(&mut self, ledger: &mut RouteLedger) {
+        self.record_with(std::iter::empty(), self.sampled_at, ledger);
+    }
+}

@@ -72,6 +72,10 @@ mod world;
 
 use std::collections::BTreeMap;
 
+use crate::world::assertions::{
+    assert_files_everywhere, assert_method_everywhere, assert_plugin_gone,
+    assert_running_everywhere,
+};
 use kctl_protocol::codes::Code;
 use kctl_protocol::method::Method;
 use kctl_state::state::operation::{OperationKind, Phase, StepKind};
@@ -113,7 +117,7 @@ fn operations_end_after_chaos() {
             );
             assert_eq!(world.operation().kind, OperationKind::Remove);
         }
-        world.assert_plugin_gone();
+        assert_plugin_gone(&world);
         for fault in &world.injected_faults {
             *fault_counts.entry(*fault).or_default() += 1;
         }
@@ -136,7 +140,7 @@ fn a_failing_node_rolls_the_install_back() {
     world.finish_despite_faults();
     assert_eq!(world.phase(), Phase::Failed);
     assert_eq!(world.error().code.as_str(), "BROKEN");
-    world.assert_plugin_gone();
+    assert_plugin_gone(&world);
 }
 
 #[test]
@@ -148,7 +152,7 @@ fn a_failed_upgrade_restores_the_former_release() {
     world.install("2.0.0");
     world.finish_despite_faults();
     assert_eq!(world.phase(), Phase::Failed);
-    world.assert_running_everywhere("1.0.0");
+    assert_running_everywhere(&world, "1.0.0");
 }
 
 #[test]
@@ -172,12 +176,12 @@ fn a_removal_waits_for_an_unreachable_node_and_names_it() {
             .any(|wait| wait.reason == Code::AGENT_UNREACHABLE),
         "{waiting:?}"
     );
-    world.assert_files_everywhere();
+    assert_files_everywhere(&world);
 
     world.thaw(2);
     world.finish();
     assert_eq!(world.phase(), Phase::Succeeded);
-    world.assert_plugin_gone();
+    assert_plugin_gone(&world);
 }
 
 #[test]
@@ -196,7 +200,7 @@ fn a_re_created_entity_is_deleted_before_files_are() {
     assert_eq!(world.phase(), Phase::Succeeded);
     let detaches = world.operation().steps_of(StepKind::Detach).count();
     assert!(detaches >= 2, "{:#?}", world.operation());
-    world.assert_plugin_gone();
+    assert_plugin_gone(&world);
 }
 
 #[test]
@@ -207,14 +211,14 @@ fn a_node_that_joins_takes_part_in_the_running_operation() {
     world.join();
     world.finish();
     assert_eq!(world.phase(), Phase::Succeeded);
-    world.assert_running_everywhere("1.0.0");
+    assert_running_everywhere(&world, "1.0.0");
 
     world.remove();
     world.run(5);
     world.join();
     world.finish();
     assert_eq!(world.phase(), Phase::Succeeded);
-    world.assert_plugin_gone();
+    assert_plugin_gone(&world);
 }
 
 fn luarocks(tree: Option<&str>) -> Method {
@@ -231,7 +235,7 @@ fn each_release_keeps_its_placement_method() {
     world.method = shared.clone();
     world.install("1.0.0");
     world.finish();
-    world.assert_method_everywhere(&shared);
+    assert_method_everywhere(&world, &shared);
 
     // A failed upgrade by another method goes back to the former one.
     world.break_node(1);
@@ -239,8 +243,8 @@ fn each_release_keeps_its_placement_method() {
     world.install("2.0.0");
     world.finish_despite_faults();
     assert_eq!(world.phase(), Phase::Failed);
-    world.assert_running_everywhere("1.0.0");
-    world.assert_method_everywhere(&shared);
+    assert_running_everywhere(&world, "1.0.0");
+    assert_method_everywhere(&world, &shared);
 
     // This repairs the broken node.
     world.finish();
@@ -249,11 +253,11 @@ fn each_release_keeps_its_placement_method() {
     world.method = Method::Path { dir: None };
     world.install("3.0.0");
     world.finish();
-    world.assert_method_everywhere(&Method::Path { dir: None });
+    assert_method_everywhere(&world, &Method::Path { dir: None });
     world.remove();
     assert_eq!(world.operation().method, Method::Path { dir: None });
     world.finish();
-    world.assert_plugin_gone();
+    assert_plugin_gone(&world);
 }
 
 #[test]
@@ -272,7 +276,7 @@ fn the_same_release_can_change_its_method() {
         } else {
             Method::Store
         };
-        world.assert_method_everywhere(&wanted);
+        assert_method_everywhere(&world, &wanted);
     }
 }
 
@@ -315,5 +319,5 @@ fn a_node_that_joins_while_a_removal_detaches_again_takes_part_in_it() {
     world.restart_removal_while_a_node_joins();
     world.finish();
     assert_eq!(world.phase(), Phase::Succeeded);
-    world.assert_plugin_gone();
+    assert_plugin_gone(&world);
 }

@@ -18,13 +18,13 @@
 //! - **C6** Every fix that kctl prints is accepted on the state that it was printed for.
 
 mod agent;
-mod checked;
+pub mod checked;
 mod fixes;
 mod kong;
-mod laws;
+pub mod laws;
 mod leader;
 mod other_writer;
-mod schedule;
+pub mod schedule;
 mod users;
 
 use std::collections::BTreeMap;
@@ -110,48 +110,46 @@ impl ConfigStore {
     }
 }
 
-impl World {
-    /// Describes how the configurations in Kong still differ from the newest revision, if they do.
-    pub fn config_mismatch(&self) -> Option<String> {
-        let record = self.cluster.groups.get(&group())?;
-        let newest = record.configs.current()?;
-        // Only a node with an Admin API could write them.
-        if !self.nodes.values().any(|node| node.machine.has_admin_api) {
-            return None;
-        }
-        let node = record.configs.applier.as_ref().map(|(node, _)| node);
-        let process = node.and_then(|node| self.nodes.get(node)?.agent.process.as_ref());
-        let report = process.and_then(|process| process.configs.report.as_ref());
-        // Once a revision is applied, `applied` holds the configurations that Kong has refused.
-        let Some(refused) = &newest.applied else {
-            return Some(format!(
-                "revision {} is not applied by {node:?}, which reports {report:?}",
-                newest.number
-            ));
-        };
-        // After that, drift may stay unless the group heals it.
-        if !record.configs.heal || process.is_none() {
-            return None;
-        }
-
-        let except = suspended_plugins(&self.cluster, record);
-        let kong = &self.config_store.kong;
-        for entry in &self.config_store.plans[&newest.set].set.entries {
-            let id = entry.id.as_ref()?;
-            let wanted = Row::of_entry(entry);
-            let is_healed = match kong.find(wanted.place) {
-                // Healing leaves the entity of another tool alone.
-                Some((holder, row)) => holder != id || row.has_values_of(&wanted),
-                None => false,
-            };
-            let is_refused = refused.contains_key(id)
-                || report.is_some_and(|report| report.refused.contains_key(id));
-            if !is_healed && !is_refused && !except.contains(&entry.name) {
-                return Some(format!(
-                    "{wanted:?} is not healed by {node:?}, which reports {report:?}"
-                ));
-            }
-        }
-        None
+/// Describes how the configurations in Kong still differ from the newest revision, if they do.
+pub fn config_mismatch(world: &World) -> Option<String> {
+    let record = world.cluster.groups.get(&group())?;
+    let newest = record.configs.current()?;
+    // Only a node with an Admin API could write them.
+    if !world.nodes.values().any(|node| node.machine.has_admin_api) {
+        return None;
     }
+    let node = record.configs.applier.as_ref().map(|(node, _)| node);
+    let process = node.and_then(|node| world.nodes.get(node)?.agent.process.as_ref());
+    let report = process.and_then(|process| process.configs.report.as_ref());
+    // Once a revision is applied, `applied` holds the configurations that Kong has refused.
+    let Some(refused) = &newest.applied else {
+        return Some(format!(
+            "revision {} is not applied by {node:?}, which reports {report:?}",
+            newest.number
+        ));
+    };
+    // After that, drift may stay unless the group heals it.
+    if !record.configs.heal || process.is_none() {
+        return None;
+    }
+
+    let except = suspended_plugins(&world.cluster, record);
+    let kong = &world.config_store.kong;
+    for entry in &world.config_store.plans[&newest.set].set.entries {
+        let id = entry.id.as_ref()?;
+        let wanted = Row::of_entry(entry);
+        let is_healed = match kong.find(wanted.place) {
+            // Healing leaves the entity of another tool alone.
+            Some((holder, row)) => holder != id || row.has_values_of(&wanted),
+            None => false,
+        };
+        let is_refused = refused.contains_key(id)
+            || report.is_some_and(|report| report.refused.contains_key(id));
+        if !is_healed && !is_refused && !except.contains(&entry.name) {
+            return Some(format!(
+                "{wanted:?} is not healed by {node:?}, which reports {report:?}"
+            ));
+        }
+    }
+    None
 }

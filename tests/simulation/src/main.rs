@@ -48,8 +48,12 @@ use kctl_protocol::codes::Code;
 use kctl_state::state::operation::{Operation, OperationKind, Phase};
 use rand::RngExt as _;
 
+use chaos::random_event;
+use configs::schedule::compete_for_configs;
+use harm::try_harm_with_faults;
 use invariants::Violation;
 use pods::Pods;
+use traffic::change_under_traffic;
 use world::{Tracing, World};
 
 /// The runs allocate and free millions of small objects.
@@ -137,7 +141,7 @@ fn run(play: Play, seed: u64, tracing: Tracing) -> Run {
     };
     let outcome = panic::catch_unwind(AssertUnwindSafe(|| match play {
         Play::Schedule => play_schedule(&mut world, seed),
-        Play::Trial => world.try_harm_with_faults(),
+        Play::Trial => try_harm_with_faults(&mut world),
     }));
     let violation = outcome
         .unwrap_or_else(|payload| Err(Violation::new("goes on", panic_message(&*payload))))
@@ -201,15 +205,15 @@ fn batch_label(operation: &Operation) -> Option<&'static str> {
 
 fn play_schedule(world: &mut World, seed: u64) -> Result<(), Violation> {
     for _ in 0..world.rng.random_range(CHAOS_EVENTS) {
-        world.random_event()?;
+        random_event(world)?;
     }
     world.recover()?;
     world.check_still_works()?;
     if world.configures {
-        world.compete_for_configs()?;
+        compete_for_configs(world)?;
     }
     if seed % TRAFFIC_SEED_INTERVAL == 1 {
-        world.change_under_traffic()
+        change_under_traffic(world)
     } else {
         Ok(())
     }

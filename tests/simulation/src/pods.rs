@@ -28,6 +28,7 @@ use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom as _;
 
 use super::agent::{Agent, plugins_in_use};
+use super::chaos::random_member;
 use super::control::group;
 use super::invariants::Violation;
 use super::machine::Machine;
@@ -367,7 +368,7 @@ impl World {
     /// Chooses the member that gives a starting pod its spec. While faults happen, that may be any
     /// member that knows the group, even a lagging one.
     fn choose_member_for_boot(&mut self) -> usize {
-        let member = self.random_member();
+        let member = random_member(self);
         let knows_group = self.members[member].state.groups.contains_key(&group());
         if knows_group && self.chaos {
             member

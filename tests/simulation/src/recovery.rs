@@ -16,8 +16,12 @@ use kctl_state::state::operation::{Operation, Phase};
 use rand::RngExt as _;
 
 use super::agent::plugins_in_use;
+use super::chaos::retire_deposed_leaders;
+use super::configs::config_mismatch;
 use super::control::group;
 use super::invariants::Violation;
+use super::maintenance::{act_as_operator, change_group, release_holds};
+use super::traffic::serve_clients;
 use super::world::World;
 
 /// More rounds than any recovery needs: pauses, retries, leases and grace periods all last less
@@ -42,11 +46,11 @@ impl World {
     pub fn recover(&mut self) -> Result<(), Violation> {
         self.chaos = false;
         self.partitions.clear();
-        self.retire_deposed_leaders();
+        retire_deposed_leaders(self);
         self.nodes
             .values_mut()
             .for_each(|node| node.machine.broken.clear());
-        self.release_holds(self.leader);
+        release_holds(self, self.leader);
         self.users_abort = true;
         let converged = self.converge();
         self.users_abort = false;
@@ -76,7 +80,7 @@ impl World {
             }
 
             if round.is_multiple_of(OPERATOR_INTERVAL) {
-                self.act_as_operator();
+                act_as_operator(self);
             }
             if round.is_multiple_of(CLEANUP_INTERVAL) {
                 self.delete_blocking_entities();
@@ -98,7 +102,7 @@ impl World {
         if heals_drift && !plugins.is_empty() {
             // Agents would create them again.
             let change = GroupChange::HealConfigs(false);
-            self.change_group(self.leader, "drift treated in another way", change);
+            change_group(self, self.leader, "drift treated in another way", change);
         }
         self.remove_by_hand(|_, plugin| plugins.contains(plugin));
     }
@@ -181,13 +185,13 @@ impl World {
         format!(
             "{:?}, live {live:?}, waiting on {waiting:?}, nodes wait {node_reasons:?}, \
              {mismatches:?}, down {down_nodes:?}",
-            self.config_mismatch()
+            config_mismatch(self)
         )
     }
 
     fn is_settled(&self) -> bool {
         self.proposals.is_empty()
-            && self.config_mismatch().is_none()
+            && config_mismatch(self).is_none()
             && self.cluster.nodes.len() == self.nodes.len()
             && self.nodes.keys().all(|id| self.is_node_settled(id))
     }
@@ -218,7 +222,7 @@ impl World {
             self.update_pods();
         }
 
-        self.serve_clients();
+        serve_clients(self);
         let agents_worked = self.run_agents()?;
         let leader_worked = self.run_control_plane()?;
         Ok(agents_worked || leader_worked)

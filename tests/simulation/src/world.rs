@@ -1,7 +1,8 @@
 //! The complete state of one simulated run, and the two events that the invariants check: a step of
 //! an agent ([`World::step_agent`]) and a commit to the log ([`World::commit`]).
 //!
-//! The other modules add their events to [`World`].
+//! The network, the users and the pods add their events to [`World`]. Faults and trials are
+//! functions that act on it.
 //!
 //! A *member* is a replica of the control plane, a *pod* is an ephemeral node, and an *entity* is a
 //! plugin configuration in Kong. Names such as I10 are invariants of ARCHITECTURE.md.
@@ -20,9 +21,11 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::agent::{Agent, AgentEvent, Environment};
 use super::configs::ConfigStore;
+use super::configs::laws::check_config_write;
 use super::control::{Entry, Member, Proposal, SpecUpdate, StatusReport, group, stamp_commands};
 use super::invariants::{Checker, Snapshot, Violation};
 use super::machine::{Machine, Workers};
+use super::maintenance::{react_to_commit, take_image};
 use super::network::{Envelope, Session, Stream, ToAgent};
 use super::pods::{Pods, is_pod};
 use super::requests::{PLUGINS, plugin};
@@ -223,7 +226,7 @@ impl World {
             world.chaos = true;
         }
         let nodes: Vec<_> = world.nodes.keys().cloned().collect();
-        nodes.iter().for_each(|id| world.take_image(id));
+        nodes.iter().for_each(|id| take_image(&mut world, id));
         Ok(world)
     }
 
@@ -338,7 +341,7 @@ impl World {
         let Environment { events, writes, .. } = env;
 
         for write in writes {
-            self.check_config_write(id, &write)?;
+            check_config_write(self, id, &write)?;
         }
         self.check_agent(id, events)?;
         self.send_messages(id);
@@ -480,7 +483,7 @@ impl World {
         let snapshot = Self::snapshot(&self.cluster, &self.nodes, &self.entities);
         self.checker.check_command(command, &snapshot)?;
         self.config_store.check_command(command, &self.cluster)?;
-        self.react_to_commit(command);
+        react_to_commit(self, command);
         Ok(true)
     }
 

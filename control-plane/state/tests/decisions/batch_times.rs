@@ -19,6 +19,7 @@ use kctl_state::state::target::Target;
 use kctl_state::state::{Command, apply, invariants};
 
 use crate::admission::{Request, digest_of, empty_release, expect_operation};
+use crate::changes::leader::plan_apply;
 use crate::pods::fulfil;
 use crate::world::{World, group, log_stamp, node};
 
@@ -110,7 +111,7 @@ impl Gateway {
                 ..self.build_request(TrafficCheck::Off).undo()
             });
         }
-        let plan = self.world.plan_apply(vec![step]);
+        let plan = plan_apply(&mut self.world, vec![step]);
         let mut change = Box::new(plan.change);
         change.requests = Some(digest_of("requests"));
         self.propose(Command::StartChange {

@@ -3,7 +3,7 @@
 //! In every test, change 1 has installed `golden` 1.0.0. Revisions configure the plugin `cors`.
 
 #[path = "changes/leader.rs"]
-mod leader;
+pub mod leader;
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,14 @@ use kctl_state::state::operation::{Phase, StepKind};
 use kctl_state::state::{Command, invariants, restore_from_backup};
 
 use crate::admission::{PLUGIN, digest_of};
+use crate::changes::leader::{
+    advance_change, change_view, find_due, next_revision, plan_apply, plan_undo_of, propose_change,
+    propose_revision, request_step, revision_of_step, run_change, stored_group, upload_for_step,
+    write_revision,
+};
 use crate::configs::revision;
+use crate::people::abort;
+use crate::world::assertions::{assert_plugin_gone, assert_running_everywhere};
 use crate::world::{World, group, log_stamp};
 use leader::{config_step, requests_file};
 
@@ -36,23 +43,23 @@ fn world_at(level: Level) -> World {
 /// A world, and the plan of its change 2: an upgrade to 2.0.0, and then a revision.
 fn plan_upgrade() -> (World, ChangePlan) {
     let mut world = world_at(Level::SIX);
-    let install = world.upload_for_step("2.0.0");
-    let plan = world.plan_apply(vec![install, config_step()]);
+    let install = upload_for_step(&mut world, "2.0.0");
+    let plan = plan_apply(&world, vec![install, config_step()]);
     (world, plan)
 }
 
 /// Like [`plan_upgrade`], with the upgrade under way.
 fn begin_upgrade() -> (World, ChangePlan) {
     let (mut world, plan) = plan_upgrade();
-    world.propose_change(&plan).unwrap();
-    world.request_step(&plan, 0);
-    world.advance_change(2, 0, None).unwrap();
+    propose_change(&mut world, &plan).unwrap();
+    request_step(&mut world, &plan, 0);
+    advance_change(&mut world, 2, 0, None).unwrap();
     (world, plan)
 }
 
 fn finish_upgrade() -> World {
     let (mut world, plan) = plan_upgrade();
-    world.run_change(&plan);
+    run_change(&mut world, &plan);
     world
 }
 
@@ -75,12 +82,12 @@ fn list_step_kinds(plan: &ChangePlan) -> Vec<&'static str> {
 }
 
 fn reject_undo(world: &World, number: u32) -> Code {
-    world.plan_undo_of(number, ALL_PLUGINS).unwrap_err().code
+    plan_undo_of(world, number, ALL_PLUGINS).unwrap_err().code
 }
 
 /// The plan of an undo during harm to clients.
 fn plan_rescue(world: &World, number: u32) -> ChangePlan {
-    let mut plan = world.plan_undo_of(number, ALL_PLUGINS).unwrap();
+    let mut plan = plan_undo_of(world, number, ALL_PLUGINS).unwrap();
     plan.change.is_rescue = true;
     plan
 }
@@ -95,9 +102,9 @@ fn with_watch(revision: ConfigRevision) -> ConfigRevision {
 #[test]
 fn each_command_is_one_change_even_if_it_is_retried() {
     let mut world = world_at(Level::SIX);
-    let revision = world.next_revision();
-    world.write_revision(revision.clone());
-    world.propose_revision(revision).unwrap();
+    let revision = next_revision(&world);
+    write_revision(&mut world, revision.clone());
+    propose_revision(&mut world, revision).unwrap();
     world.remove();
     world.finish();
     world.undo();
@@ -112,7 +119,7 @@ fn each_command_is_one_change_even_if_it_is_retried() {
         ]
     );
     assert_eq!(
-        world.change_view(2).steps[0].what,
+        change_view(&world, 2).steps[0].what,
         ["cors, global: origins"]
     );
 }
@@ -120,9 +127,9 @@ fn each_command_is_one_change_even_if_it_is_retried() {
 #[test]
 fn a_revision_with_the_request_id_of_an_install_is_a_change_of_its_own() {
     let mut world = world_at(Level::SIX);
-    let mut revision = world.next_revision();
+    let mut revision = next_revision(&world);
     revision.request.id = world.operation().request_id.clone();
-    world.write_revision(revision);
+    write_revision(&mut world, revision);
     assert_eq!(
         summarize(&world),
         ["install succeeded", "configure succeeded"]
@@ -132,7 +139,8 @@ fn a_revision_with_the_request_id_of_an_install_is_a_change_of_its_own() {
 #[test]
 fn an_automatic_undo_belongs_to_the_harmful_change() {
     let mut world = world_at(Level::SIX);
-    world.write_revision(with_watch(world.next_revision()));
+    let harmful = with_watch(next_revision(&world));
+    write_revision(&mut world, harmful);
     let outcome = WatchOutcome {
         harm: Some(Failure::new(Code::ERRORS_ROSE, "5xx")),
         ..WatchOutcome::default()
@@ -144,27 +152,28 @@ fn an_automatic_undo_belongs_to_the_harmful_change() {
             outcome,
         })
         .unwrap();
-    assert!(world.change_view(2).is_running());
+    assert!(change_view(&world, 2).is_running());
 
-    world.write_revision(ConfigRevision {
+    let undo = ConfigRevision {
         undo_to: Some(0),
-        ..world.next_revision()
-    });
+        ..next_revision(&world)
+    };
+    write_revision(&mut world, undo);
     assert_eq!(summarize(&world), ["install succeeded", "configure failed"]);
-    assert_eq!(world.change_view(2).error.unwrap().code, "ERRORS_ROSE");
+    assert_eq!(change_view(&world, 2).error.unwrap().code, "ERRORS_ROSE");
     assert_eq!(reject_undo(&world, 2), Code::NOTHING_TO_UNDO);
 }
 
 #[test]
 fn a_step_is_due_only_after_the_former_has_succeeded() {
     let (mut world, plan) = begin_upgrade();
-    assert_eq!(world.find_due(2), None);
+    assert_eq!(find_due(&world, 2), None);
     world.finish();
-    assert_eq!(world.find_due(2), Some(Due::Start));
+    assert_eq!(find_due(&world, 2), Some(Due::Start));
     assert!(world.state.artifacts().contains(&requests_file()));
 
-    world.request_step(&plan, 1);
-    world.advance_change(2, 1, None).unwrap();
+    request_step(&mut world, &plan, 1);
+    advance_change(&mut world, 2, 1, None).unwrap();
     assert_eq!(summarize(&world), ["install succeeded", "apply succeeded"]);
     assert!(!world.state.artifacts().contains(&requests_file()));
 }
@@ -173,42 +182,45 @@ fn a_step_is_due_only_after_the_former_has_succeeded() {
 #[should_panic(expected = "steps-of-a-change-start-in-order")]
 fn a_step_that_starts_early_violates_an_invariant() {
     let (mut world, plan) = begin_upgrade();
-    world.request_step(&plan, 1);
+    request_step(&mut world, &plan, 1);
 }
 
 #[test]
 fn a_failed_step_stops_the_change_which_names_what_is_missing() {
     let mut world = world_at(Level::SIX);
-    let install = world.upload_for_step("2.0.0");
-    let plan = world.plan_apply(vec![config_step(), install, config_step()]);
+    let install = upload_for_step(&mut world, "2.0.0");
+    let plan = plan_apply(&world, vec![config_step(), install, config_step()]);
     world.fail_once_in(StepKind::Enable);
-    world.run_change(&plan);
+    run_change(&mut world, &plan);
 
-    let view = world.change_view(2);
+    let view = change_view(&world, 2);
     assert_eq!(view.outcome, "partial");
     assert_eq!(
         view.missing,
         ["golden 1.0.0 → 2.0.0", "write the configurations"]
     );
-    assert_eq!(world.find_due(2), None);
+    assert_eq!(find_due(&world, 2), None);
 }
 
 #[test]
 fn a_repeated_start_or_step_has_no_second_effect() {
     let (mut world, plan) = begin_upgrade();
     let before = world.state.clone();
-    world.propose_change(&plan).unwrap();
-    world.request_step(&plan, 0);
-    assert_eq!(world.advance_change(2, 0, None).unwrap_err(), "SUPERSEDED");
+    propose_change(&mut world, &plan).unwrap();
+    request_step(&mut world, &plan, 0);
+    assert_eq!(
+        advance_change(&mut world, 2, 0, None).unwrap_err(),
+        "SUPERSEDED"
+    );
 
-    let mut same_intent = world.plan_apply(vec![config_step()]);
-    world.propose_change(&same_intent).unwrap();
+    let mut same_intent = plan_apply(&world, vec![config_step()]);
+    propose_change(&mut world, &same_intent).unwrap();
     assert_eq!(world.state, before);
 
     same_intent.change.request.id = plan.change.request.id;
     same_intent.change.request.body = "other".into();
     assert_eq!(
-        world.propose_change(&same_intent).unwrap_err(),
+        propose_change(&mut world, &same_intent).unwrap_err(),
         "REQUEST_ID_REUSED"
     );
 }
@@ -216,7 +228,7 @@ fn a_repeated_start_or_step_has_no_second_effect() {
 #[test]
 fn a_request_id_is_valid_only_for_the_same_apply_until_its_undo() {
     let (mut world, plan) = plan_upgrade();
-    world.run_change(&plan);
+    run_change(&mut world, &plan);
     let intent = plan.change.intent.unwrap();
     let mut key = plan.change.request;
     key.body = "only configurations".into();
@@ -224,7 +236,8 @@ fn a_request_id_is_valid_only_for_the_same_apply_until_its_undo() {
 
     let other_files = ensure_valid_retry(world.sources(), &group(), &key, "other files");
     let second_write = ensure_no_second_effect(world.sources(), &group(), &key);
-    world.run_change(&world.plan_undo_of(2, ALL_PLUGINS).unwrap());
+    let undo = plan_undo_of(&world, 2, ALL_PLUGINS).unwrap();
+    run_change(&mut world, &undo);
     let after_undo = ensure_valid_retry(world.sources(), &group(), &key, &intent);
     for result in [other_files, second_write, after_undo] {
         assert_eq!(result.unwrap_err().code, Code::REQUEST_ID_REUSED);
@@ -234,64 +247,68 @@ fn a_request_id_is_valid_only_for_the_same_apply_until_its_undo() {
 #[test]
 fn an_undo_stops_a_running_change_and_its_late_request_is_rejected() {
     let (mut world, plan) = begin_upgrade();
-    let undo = world.plan_undo_of(2, ALL_PLUGINS).unwrap();
+    let undo = plan_undo_of(&world, 2, ALL_PLUGINS).unwrap();
     assert_eq!(list_step_kinds(&undo), ["abort", "return"]);
-    world.run_change(&undo);
+    run_change(&mut world, &undo);
 
-    let late = world.revision_of_step(&plan, 1);
-    assert_eq!(world.propose_revision(late).unwrap_err(), "SUPERSEDED");
+    let late = revision_of_step(&world, &plan, 1);
+    assert_eq!(
+        propose_revision(&mut world, late).unwrap_err(),
+        "SUPERSEDED"
+    );
     assert_eq!(world.phase(), Phase::Aborted);
-    assert_eq!(world.change_view(3).outcome, "succeeded");
-    world.assert_running_everywhere("1.0.0");
+    assert_eq!(change_view(&world, 3).outcome, "succeeded");
+    assert_running_everywhere(&world, "1.0.0");
 }
 
 #[test]
 fn an_undo_is_rejected_if_the_change_has_moved_on_since_its_plan() {
     let (mut world, plan) = begin_upgrade();
-    let undo = world.plan_undo_of(2, ALL_PLUGINS).unwrap();
+    let undo = plan_undo_of(&world, 2, ALL_PLUGINS).unwrap();
     world.finish();
-    world.request_step(&plan, 1);
-    assert_eq!(world.propose_change(&undo).unwrap_err(), "SUPERSEDED");
+    request_step(&mut world, &plan, 1);
+    assert_eq!(propose_change(&mut world, &undo).unwrap_err(), "SUPERSEDED");
 }
 
 #[test]
 fn an_undo_takes_the_last_step_back_first_and_can_be_undone() {
     let mut world = finish_upgrade();
-    let undo = world.plan_undo_of(2, ALL_PLUGINS).unwrap();
+    let undo = plan_undo_of(&world, 2, ALL_PLUGINS).unwrap();
     assert_eq!(list_step_kinds(&undo), ["revert", "return"]);
-    world.run_change(&undo);
-    world.assert_running_everywhere("1.0.0");
-    assert_eq!(world.change_view(2).undone_by, [3]);
+    run_change(&mut world, &undo);
+    assert_running_everywhere(&world, "1.0.0");
+    assert_eq!(change_view(&world, 2).undone_by, [3]);
     assert_eq!(reject_undo(&world, 2), Code::NOTHING_TO_UNDO);
 
-    let redo = world.plan_undo_of(3, ALL_PLUGINS).unwrap();
+    let redo = plan_undo_of(&world, 3, ALL_PLUGINS).unwrap();
     assert_eq!(list_step_kinds(&redo), ["return", "revert"]);
-    world.run_change(&redo);
-    world.assert_running_everywhere("2.0.0");
-    assert_eq!(world.change_view(2).outcome, "succeeded");
-    assert_eq!(world.change_view(3).outcome, "undone");
+    run_change(&mut world, &redo);
+    assert_running_everywhere(&world, "2.0.0");
+    assert_eq!(change_view(&world, 2).outcome, "succeeded");
+    assert_eq!(change_view(&world, 3).outcome, "undone");
 }
 
 #[test]
 fn the_same_undo_again_joins_the_running_one() {
     let mut world = finish_upgrade();
     for _ in 0..2 {
-        let undo = world.plan_undo_of(2, ALL_PLUGINS).unwrap();
-        world.propose_change(&undo).unwrap();
+        let undo = plan_undo_of(&world, 2, ALL_PLUGINS).unwrap();
+        propose_change(&mut world, &undo).unwrap();
     }
-    assert_eq!(world.stored_group().changes.len(), 3);
+    assert_eq!(stored_group(&world).changes.len(), 3);
 }
 
 #[test]
 fn a_revision_that_kong_never_got_is_undone_by_a_revert_without_edits() {
     let mut world = world_at(Level::SIX);
-    world.propose_revision(world.next_revision()).unwrap();
-    let undo = world.plan_undo_of(2, ALL_PLUGINS).unwrap();
-    world.propose_change(&undo).unwrap();
-    let mut revert = world.revision_of_step(&undo, 0);
+    let revision = next_revision(&world);
+    propose_revision(&mut world, revision).unwrap();
+    let undo = plan_undo_of(&world, 2, ALL_PLUGINS).unwrap();
+    propose_change(&mut world, &undo).unwrap();
+    let mut revert = revision_of_step(&world, &undo, 0);
     revert.edits.as_mut().unwrap().by_plugin.clear();
-    world.write_revision(revert);
-    assert_eq!(world.change_view(2).outcome, "undone");
+    write_revision(&mut world, revert);
+    assert_eq!(change_view(&world, 2).outcome, "undone");
 }
 
 #[test]
@@ -300,20 +317,21 @@ fn a_later_release_conflicts_but_the_rest_can_be_undone() {
     world.install("3.0.0");
     world.finish();
 
-    let fault = world.plan_undo_of(2, ALL_PLUGINS).unwrap_err();
+    let fault = plan_undo_of(&world, 2, ALL_PLUGINS).unwrap_err();
     assert_eq!(fault.code, Code::UNDO_CONFLICT);
     assert!(fault.hint.contains("kctl undo 3"), "{fault:?}");
     assert!(fault.hint.contains("--plugin cors"), "{fault:?}");
-    let rest = world.plan_undo_of(2, &["cors"]).unwrap();
+    let rest = plan_undo_of(&world, 2, &["cors"]).unwrap();
     assert_eq!(list_step_kinds(&rest), ["revert"]);
 }
 
 #[test]
 fn only_a_named_revision_returns_to_what_a_rescue_took_back() {
     let mut world = finish_upgrade();
-    world.run_change(&plan_rescue(&world, 2));
+    let undo = plan_rescue(&world, 2);
+    run_change(&mut world, &undo);
     assert_eq!(world.operation().policy.purpose, Purpose::Rescue);
-    assert!(!world.change_view(3).undoable);
+    assert!(!change_view(&world, 3).undoable);
     assert_eq!(reject_undo(&world, 3), Code::UNDO_RETURNS_TO_HARM);
 
     let mut request = world.request().undo();
@@ -328,13 +346,13 @@ fn only_a_named_revision_returns_to_what_a_rescue_took_back() {
 fn an_undo_watches_the_values_and_the_release_of_a_plugin_once() {
     for (configured, is_watched_once) in [(PLUGIN, true), ("cors", false)] {
         let mut world = finish_upgrade();
-        let undo = world.plan_undo_of(2, ALL_PLUGINS).unwrap();
-        world.propose_change(&undo).unwrap();
-        let revision = with_watch(world.revision_of_step(&undo, 0));
+        let undo = plan_undo_of(&world, 2, ALL_PLUGINS).unwrap();
+        propose_change(&mut world, &undo).unwrap();
+        let revision = with_watch(revision_of_step(&world, &undo, 0));
         let number = revision.number;
-        world.write_revision(revision);
+        write_revision(&mut world, revision);
 
-        let mut stored = world.stored_group().clone();
+        let mut stored = stored_group(&world).clone();
         stored.changes.last_mut().unwrap().steps[0].plugins = [configured.to_owned()].into();
         assert_eq!(is_watched_by_next_step(&stored, number), is_watched_once);
         // The revision of the `apply` can be undone automatically, so it keeps its watch.
@@ -346,12 +364,13 @@ fn an_undo_watches_the_values_and_the_release_of_a_plugin_once() {
 fn only_a_rescue_goes_on_while_its_revision_is_watched() {
     for (is_rescue, due) in [(false, None), (true, Some(Due::Start))] {
         let mut world = finish_upgrade();
-        let mut undo = world.plan_undo_of(2, ALL_PLUGINS).unwrap();
+        let mut undo = plan_undo_of(&world, 2, ALL_PLUGINS).unwrap();
         undo.change.is_rescue = is_rescue;
-        world.propose_change(&undo).unwrap();
-        world.write_revision(with_watch(world.revision_of_step(&undo, 0)));
-        world.advance_change(3, 0, None).unwrap();
-        assert_eq!(world.find_due(3), due);
+        propose_change(&mut world, &undo).unwrap();
+        let revision = with_watch(revision_of_step(&world, &undo, 0));
+        write_revision(&mut world, revision);
+        advance_change(&mut world, 3, 0, None).unwrap();
+        assert_eq!(find_due(&world, 3), due);
     }
 }
 
@@ -362,15 +381,16 @@ fn the_rescue_from_a_first_install_passes_a_closed_window() {
     // The world begins on a Thursday.
     let windows = vec!["Mon 00:00-00:01".parse().unwrap()];
     world.change_group(GroupChange::Windows(windows)).unwrap();
-    world.run_change(&plan_rescue(&world, 1));
-    world.assert_plugin_gone();
+    let undo = plan_rescue(&world, 1);
+    run_change(&mut world, &undo);
+    assert_plugin_gone(&world);
     assert_eq!(summarize(&world), ["install undone", "undo succeeded"]);
 }
 
 #[test]
 fn the_release_of_a_pending_step_outlives_a_prune_and_another_failed_install() {
     let (mut world, plan) = plan_upgrade();
-    world.propose_change(&plan).unwrap();
+    propose_change(&mut world, &plan).unwrap();
     let prune = Command::PruneReleases {
         plugin: PLUGIN.parse().unwrap(),
         releases: BTreeMap::from([(digest_of("2.0.0"), "2.0.0".to_owned())]),
@@ -380,7 +400,7 @@ fn the_release_of_a_pending_step_outlives_a_prune_and_another_failed_install() {
     assert_eq!(world.try_propose(prune).unwrap_err(), "RELEASE_NEEDED");
 
     world.install("1.5.0");
-    world.abort().unwrap();
+    abort(&mut world).unwrap();
     world.finish();
     assert!(world.state.releases.contains_key(&digest_of("2.0.0")));
 }
@@ -388,7 +408,7 @@ fn the_release_of_a_pending_step_outlives_a_prune_and_another_failed_install() {
 #[test]
 fn no_undo_is_offered_once_the_former_release_is_pruned() {
     let mut world = finish_upgrade();
-    assert!(world.change_view(2).undoable);
+    assert!(change_view(&world, 2).undoable);
     let prune = Command::PruneReleases {
         plugin: PLUGIN.parse().unwrap(),
         releases: BTreeMap::from([(digest_of("1.0.0"), "1.0.0".to_owned())]),
@@ -396,25 +416,27 @@ fn no_undo_is_offered_once_the_former_release_is_pruned() {
         reason: String::new(),
     };
     world.try_propose(prune).unwrap();
-    assert!(!world.change_view(2).undoable);
+    assert!(!change_view(&world, 2).undoable);
 }
 
 #[test]
 fn the_history_is_bounded_and_keeps_what_the_undo_of_its_oldest_change_needs() {
     let mut world = world_at(Level::SIX);
-    let first_edits = world.next_revision().edits.unwrap().values;
+    let first_edits = next_revision(&world).edits.unwrap().values;
     // Kong gets none of them.
     for _ in 0..KEPT_CHANGES + 10 {
-        world.propose_revision(world.next_revision()).unwrap();
+        let revision = next_revision(&world);
+        propose_revision(&mut world, revision).unwrap();
     }
-    assert_eq!(world.stored_group().changes.len(), KEPT_CHANGES);
+    assert_eq!(stored_group(&world).changes.len(), KEPT_CHANGES);
     assert!(!world.state.artifacts().contains(&first_edits));
     assert_eq!(reject_undo(&world, 1), Code::REVISION_NOT_FOUND);
 
-    let oldest = world.stored_group().changes[0].number;
-    let undo = world.plan_undo_of(oldest, ALL_PLUGINS).unwrap();
-    world.propose_change(&undo).unwrap();
-    world.propose_revision(world.next_revision()).unwrap();
+    let oldest = stored_group(&world).changes[0].number;
+    let undo = plan_undo_of(&world, oldest, ALL_PLUGINS).unwrap();
+    propose_change(&mut world, &undo).unwrap();
+    let next = next_revision(&world);
+    propose_revision(&mut world, next).unwrap();
     let former = undo.change.steps[0].reverts.unwrap() - 1;
     assert!(world.state.artifacts().contains(&revision(former).set));
 }
@@ -424,8 +446,8 @@ fn the_raise_to_level_6_stores_the_history_that_was_derived_before() {
     let mut world = world_at(Level::FIVE);
     world.install("2.0.0");
     world.finish();
-    world.write_revision(revision(1));
-    assert!(world.stored_group().changes.is_empty());
+    write_revision(&mut world, revision(1));
+    assert!(stored_group(&world).changes.is_empty());
     let derived = summarize(&world);
     assert_eq!(
         derived,
@@ -440,8 +462,9 @@ fn the_raise_to_level_6_stores_the_history_that_was_derived_before() {
         .try_propose(Command::RaiseFeatureLevel { level: Level::SIX })
         .unwrap();
     assert_eq!(summarize(&world), derived);
-    world.run_change(&world.plan_undo_of(2, ALL_PLUGINS).unwrap());
-    world.assert_running_everywhere("1.0.0");
+    let undo = plan_undo_of(&world, 2, ALL_PLUGINS).unwrap();
+    run_change(&mut world, &undo);
+    assert_running_everywhere(&world, "1.0.0");
 }
 
 #[test]
@@ -454,8 +477,8 @@ fn a_restore_from_a_backup_stops_a_change_between_its_steps() {
     restore_from_backup(&mut world.state, at, epoch, &BTreeMap::new(), backup_index);
 
     assert_eq!(invariants::check(&world.state), []);
-    assert_eq!(world.find_due(2), None);
-    let view = world.change_view(2);
+    assert_eq!(find_due(&world, 2), None);
+    let view = change_view(&world, 2);
     assert_eq!(view.missing, ["write the configurations"]);
     assert_eq!(view.error.unwrap().code, "RESTORED");
 }

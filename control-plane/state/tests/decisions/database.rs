@@ -11,6 +11,7 @@ use kctl_rollout::traffic::verdict::change::measure_baseline;
 use kctl_state::state::operation::{Phase, Policy};
 
 use crate::world::World;
+use crate::world::assertions::assert_plugin_gone;
 
 const NODES: usize = 4;
 /// How long a wave of nodes must stay healthy before the next one begins.
@@ -90,7 +91,7 @@ fn past_any_deadline_the_failure_names_the_database() {
 
         world.restore_database();
         world.finish();
-        world.assert_plugin_gone();
+        assert_plugin_gone(&world);
     }
 }
 

@@ -28,6 +28,8 @@ use kctl_state::state::operation::{OperationKind, Phase, Step, StepKind, Verdict
 use rand::RngExt as _;
 
 use crate::people::ActionCounts;
+use crate::people::abort;
+use crate::world::assertions::{assert_plugin_gone, assert_running_everywhere, assert_waits_for};
 use crate::world::{AdminApi, World, group, node, registration};
 
 const HOUR_MS: u64 = 3_600_000;
@@ -131,13 +133,13 @@ fn an_operation_waits_for_a_held_node_and_does_not_change_it() {
         .unwrap();
     world.install("1.0.0");
     world.run(400);
-    world.assert_waits_for("NODE_HELD");
+    assert_waits_for(&world, "NODE_HELD");
     assert!(!world.has_loaded(1), "{:?}", world.waiting());
 
     world.change_node(&node(1), NodeChange::Unhold).unwrap();
     world.finish();
     assert_eq!(world.phase(), Phase::Succeeded);
-    world.assert_running_everywhere("1.0.0");
+    assert_running_everywhere(&world, "1.0.0");
 }
 
 #[test]
@@ -168,7 +170,7 @@ fn an_operation_begins_nothing_while_its_group_is_held() {
     world.change_group(GroupChange::Hold).unwrap();
     world.remove();
     world.run(200);
-    world.assert_waits_for("GROUP_HELD");
+    assert_waits_for(&world, "GROUP_HELD");
     assert!(
         world
             .operation()
@@ -181,7 +183,7 @@ fn an_operation_begins_nothing_while_its_group_is_held() {
     world.change_group(GroupChange::Unhold).unwrap();
     world.finish();
     assert_eq!(world.phase(), Phase::Succeeded);
-    world.assert_plugin_gone();
+    assert_plugin_gone(&world);
 }
 
 #[test]
@@ -227,7 +229,7 @@ fn running_plugins_change_only_during_maintenance_windows() {
     world.change_group(GroupChange::Windows(windows)).unwrap();
     world.install("1.0.0");
     world.run(400);
-    world.assert_waits_for("WINDOW_CLOSED");
+    assert_waits_for(&world, "WINDOW_CLOSED");
     let has_wave_begun = |world: &World| {
         world
             .operation()
@@ -244,7 +246,7 @@ fn running_plugins_change_only_during_maintenance_windows() {
     world.finish();
     assert_eq!(world.phase(), Phase::Succeeded);
     assert!(world.now >= opens_at);
-    world.assert_running_everywhere("1.0.0");
+    assert_running_everywhere(&world, "1.0.0");
 }
 
 #[test]
@@ -260,7 +262,7 @@ fn a_rollback_does_not_wait_for_a_window() {
             "Mon 00:00-00:01".parse().unwrap(),
         ]))
         .unwrap();
-    world.abort().unwrap();
+    abort(&mut world).unwrap();
     world.finish_despite_faults();
     assert_eq!(world.phase(), Phase::Aborted);
     assert!(world.now < Timestamp(HOUR_MS));
@@ -553,7 +555,7 @@ fn a_node_that_gains_or_loses_its_admin_api_moves_to_the_right_step_of_a_removal
             .steps_of(StepKind::Disable)
             .all(|wave| wave.verified_nodes().count() == wave.nodes.len())
     });
-    world.abort().unwrap();
+    abort(&mut world).unwrap();
     world.report_admin_api(&node(0), AdminApi::Present);
     world.report_admin_api(&node(5), AdminApi::Absent);
     assert_wave_order(&world, StepKind::Restore, &[2, 5, 8], &[0, 1, 3, 4, 6, 7]);
@@ -710,7 +712,7 @@ fn operations_continue_without_a_node_that_is_attested_to_be_gone() {
         }
         world.freeze(2);
         world.run(400);
-        world.assert_waits_for("AGENT_UNREACHABLE");
+        assert_waits_for(&world, "AGENT_UNREACHABLE");
         world.destroy_node(&node(2)).unwrap();
         world.finish();
         assert_eq!(world.phase(), Phase::Succeeded, "{kind:?}");
@@ -744,7 +746,7 @@ fn a_rollback_ends_without_its_last_node() {
         world.destroy_node(&node(0)).unwrap_err(),
         "EXCUSE_LAST_NODE"
     );
-    world.abort().unwrap();
+    abort(&mut world).unwrap();
     world.destroy_node(&node(0)).unwrap();
     world.join();
     world.finish();
@@ -759,7 +761,7 @@ fn a_reinstalled_node_proves_everything_again() {
     world.reinstall(&node(0));
     world.finish();
     assert_eq!(world.phase(), Phase::Succeeded);
-    world.assert_running_everywhere("1.0.0");
+    assert_running_everywhere(&world, "1.0.0");
 
     // The same during a removal.
     world.create_entity();
@@ -768,7 +770,7 @@ fn a_reinstalled_node_proves_everything_again() {
     world.reinstall(&node(1));
     world.finish();
     assert_eq!(world.phase(), Phase::Succeeded);
-    world.assert_plugin_gone();
+    assert_plugin_gone(&world);
 }
 
 #[test]
@@ -841,7 +843,7 @@ fn a_readmitted_node_must_prove_again_that_it_dropped_the_plugin() {
 
     world.finish();
     assert_eq!(world.phase(), Phase::Succeeded);
-    world.assert_plugin_gone();
+    assert_plugin_gone(&world);
 }
 
 #[test]
@@ -865,7 +867,7 @@ fn reconcile_retries_a_failure_outside_of_operations() {
     // Later operations work as usual.
     world.install("2.0.0");
     world.finish();
-    world.assert_running_everywhere("2.0.0");
+    assert_running_everywhere(&world, "2.0.0");
 }
 
 /// Sometimes changes a random node, and then returns the name of the action with its result. Most

@@ -8,6 +8,7 @@ use kctl_protocol::traffic::LONGEST_WATCH_MS;
 use kctl_state::state::Command;
 use kctl_state::state::operation::TrafficCheck;
 
+use crate::changes::leader::stored_group;
 use crate::world::World;
 
 #[test]
@@ -34,7 +35,7 @@ fn a_group_keeps_its_limit_until_it_returns_to_the_default() {
         };
         let setting = max_watch::parse_setting(&request).unwrap().unwrap();
         world.change_group(setting).unwrap();
-        assert_eq!(world.stored_group().max_watch_ms, limit);
+        assert_eq!(stored_group(&world).max_watch_ms, limit);
     }
 }
 

@@ -24,6 +24,14 @@ use kctl_state::state::operation::{
 };
 
 use crate::people::ActionCounts;
+use crate::people::{
+    abort, any_policy, excuse, intervene, pause, promote, resume, retry_failed,
+    run_chaos_with_interventions,
+};
+use crate::world::assertions::{
+    assert_converged, assert_entities_restored, assert_leader_is_idle, assert_plugin_gone,
+    assert_running_everywhere, assert_waits_for,
+};
 use crate::world::{MAX_OPERATION_ROUNDS, World, node};
 
 fn start_install(seed: u64, nodes: usize, policy: Policy) -> World {
@@ -73,7 +81,7 @@ fn operations_end_after_chaos_with_random_interventions() {
     for seed in &seeds {
         let nodes = 3 + (seed % 5) as usize;
         let mut world = World::new(*seed, nodes);
-        world.policy = world.any_policy();
+        world.policy = any_policy(&mut world);
         world.install("1.0.0");
         assert_eq!(
             world.operation().policy.max_failures,
@@ -84,7 +92,7 @@ fn operations_end_after_chaos_with_random_interventions() {
             world.break_node(0);
             world.break_node(1);
         }
-        world.run_chaos_with_interventions(400, nodes, &mut accepted);
+        run_chaos_with_interventions(&mut world, 400, nodes, &mut accepted);
         world.finish();
         assert!(
             world.phase().has_ended(),
@@ -94,26 +102,26 @@ fn operations_end_after_chaos_with_random_interventions() {
         *phases.entry(world.phase().as_str()).or_default() += 1;
 
         if world.phase() == Phase::Succeeded {
-            world.assert_converged("1.0.0");
-            world.policy = world.any_policy();
+            assert_converged(&world, "1.0.0");
+            world.policy = any_policy(&mut world);
             world.create_entity();
             world.remove();
-            world.run_chaos_with_interventions(400, nodes, &mut accepted);
+            run_chaos_with_interventions(&mut world, 400, nodes, &mut accepted);
             world.finish();
             *phases.entry(world.phase().as_str()).or_default() += 1;
             match world.phase() {
                 // Aborted before it changed anything.
-                Phase::Aborted => world.assert_converged("1.0.0"),
+                Phase::Aborted => assert_converged(&world, "1.0.0"),
                 // Aborted later, and undone.
                 Phase::Compensated => {
-                    world.assert_converged("1.0.0");
-                    world.assert_entities_restored();
+                    assert_converged(&world, "1.0.0");
+                    assert_entities_restored(&world);
                 }
-                Phase::Succeeded => world.assert_plugin_gone(),
+                Phase::Succeeded => assert_plugin_gone(&world),
                 other => panic!("seed {seed}: {other:?}"),
             }
         } else {
-            world.assert_plugin_gone();
+            assert_plugin_gone(&world);
         }
         assert!(
             world
@@ -143,20 +151,20 @@ fn operations_end_after_chaos_with_random_interventions() {
 fn a_paused_operation_dispatches_no_node_and_can_resume() {
     let mut world = start_install(1, 6, Policy::default());
     world.run_until("enabled", |world| world.count_loaded() >= 1);
-    world.pause().unwrap();
-    assert_eq!(world.pause().unwrap_err(), "OPERATION_PAUSED");
+    pause(&mut world).unwrap();
+    assert_eq!(pause(&mut world).unwrap_err(), "OPERATION_PAUSED");
 
     world.run(200);
     assert!(world.count_loaded() < 6, "{:?}", world.waiting());
-    world.assert_waits_for("PAUSED");
-    world.assert_leader_is_idle();
-    assert_eq!(world.retry_failed().unwrap_err(), "NOTHING_TO_RETRY");
+    assert_waits_for(&world, "PAUSED");
+    assert_leader_is_idle(&world);
+    assert_eq!(retry_failed(&mut world).unwrap_err(), "NOTHING_TO_RETRY");
 
-    world.resume().unwrap();
-    assert_eq!(world.resume().unwrap_err(), "OPERATION_NOT_PAUSED");
+    resume(&mut world).unwrap();
+    assert_eq!(resume(&mut world).unwrap_err(), "OPERATION_NOT_PAUSED");
     world.finish();
-    world.assert_running_everywhere("1.0.0");
-    assert_eq!(world.pause().unwrap_err(), "OPERATION_ENDED");
+    assert_running_everywhere(&world, "1.0.0");
+    assert_eq!(pause(&mut world).unwrap_err(), "OPERATION_ENDED");
 }
 
 #[test]
@@ -173,15 +181,15 @@ fn a_failure_can_pause_the_operation_and_be_retried() {
     world.run_until("paused", |world| world.phase() == Phase::Paused);
     world.run(100);
     assert!(world.is_waiting_for("FAILURE_PAUSED"));
-    assert_eq!(world.resume().unwrap_err(), "FAILED_NODES");
-    assert_eq!(world.promote().unwrap_err(), "NOTHING_TO_PROMOTE");
+    assert_eq!(resume(&mut world).unwrap_err(), "FAILED_NODES");
+    assert_eq!(promote(&mut world).unwrap_err(), "NOTHING_TO_PROMOTE");
 
     world.repair_node(4);
-    world.retry_failed().unwrap();
+    retry_failed(&mut world).unwrap();
     world.finish();
     assert_eq!(world.phase(), Phase::Succeeded);
     assert!(!world.operation().is_partial());
-    world.assert_running_everywhere("1.0.0");
+    assert_running_everywhere(&world, "1.0.0");
     let mut entries = world.operation().steps.iter().flat_map(Step::entries);
     assert!(
         entries.any(|(_, entry)| matches!(entry.verdict, Some(Verdict::Failed(_)))),
@@ -209,7 +217,7 @@ fn on_failure_continue_ends_partially_but_fails_if_all_nodes_fail() {
     }
     world.finish_despite_faults();
     assert_eq!(world.phase(), Phase::Failed);
-    world.assert_plugin_gone();
+    assert_plugin_gone(&world);
 }
 
 #[test]
@@ -227,7 +235,7 @@ fn a_node_that_loses_its_proof_during_the_bake_fails() {
     world.finish();
     assert_eq!(world.phase(), Phase::Failed);
     assert_eq!(world.error().code, Code::PROOF_LOST);
-    world.assert_plugin_gone();
+    assert_plugin_gone(&world);
 }
 
 #[test]
@@ -237,10 +245,10 @@ fn a_baking_node_fails_if_it_stays_unready_but_not_for_a_moment() {
     // Five seconds are tolerated.
     world.make_unready(canary);
     world.run(20);
-    world.assert_waits_for("NOT_READY");
+    assert_waits_for(&world, "NOT_READY");
     world.make_ready(canary);
     world.run(10);
-    world.promote().unwrap();
+    promote(&mut world).unwrap();
 
     // The node of the second wave stays unready.
     world.run_until("in the second wave", |world| world.count_loaded() == 2);
@@ -266,10 +274,10 @@ fn a_canary_waits_for_a_person() {
     );
     world.run_until("paused", |world| world.phase() == Phase::Paused);
     world.run(200);
-    world.assert_waits_for("CANARY_PAUSED");
+    assert_waits_for(&world, "CANARY_PAUSED");
     assert_eq!(world.count_loaded(), 1);
 
-    world.promote().unwrap();
+    promote(&mut world).unwrap();
     for _ in 0..MAX_OPERATION_ROUNDS {
         assert_ne!(world.phase(), Phase::Paused, "a person is asked only once");
         if world.phase().has_ended() {
@@ -277,7 +285,7 @@ fn a_canary_waits_for_a_person() {
         }
         world.run(1);
     }
-    world.assert_running_everywhere("1.0.0");
+    assert_running_everywhere(&world, "1.0.0");
 }
 
 #[test]
@@ -316,8 +324,8 @@ fn an_excused_node_does_not_block_and_catches_up_when_it_returns() {
     world.run(200);
     assert_eq!(world.phase(), Phase::Progressing);
 
-    world.excuse(2).unwrap();
-    assert_eq!(world.excuse(2).unwrap_err(), "NOTHING_TO_EXCUSE");
+    excuse(&mut world, 2).unwrap();
+    assert_eq!(excuse(&mut world, 2).unwrap_err(), "NOTHING_TO_EXCUSE");
     world.run(600);
     assert_eq!(world.phase(), Phase::Succeeded);
     assert!(world.operation().is_partial());
@@ -326,14 +334,14 @@ fn an_excused_node_does_not_block_and_catches_up_when_it_returns() {
 
     world.thaw(2);
     world.run(100);
-    world.assert_running_everywhere("1.0.0");
+    assert_running_everywhere(&world, "1.0.0");
 
     // A removal that ended without a node is still carried out there later. Only then is the
     // leftover forgotten.
     world.freeze(2);
     world.remove();
     world.run_until("waiting", |world| world.is_waiting_for("AGENT_UNREACHABLE"));
-    world.excuse(2).unwrap();
+    excuse(&mut world, 2).unwrap();
     world.run(600);
     assert_eq!(world.phase(), Phase::Succeeded, "{:?}", world.waiting());
     assert!(world.operation().is_partial());
@@ -344,7 +352,7 @@ fn an_excused_node_does_not_block_and_catches_up_when_it_returns() {
     // The node returns, and removes the plugin.
     world.thaw(2);
     world.run(100);
-    world.assert_plugin_gone();
+    assert_plugin_gone(&world);
     assert!(
         world
             .state
@@ -379,35 +387,35 @@ fn the_last_node_cannot_be_excused() {
     world.freeze(0);
     world.freeze(1);
     world.run(5);
-    world.excuse(0).unwrap();
-    assert_eq!(world.excuse(1).unwrap_err(), "EXCUSE_LAST_NODE");
-    assert_eq!(world.excuse(7).unwrap_err(), "NODE_NOT_FOUND");
+    excuse(&mut world, 0).unwrap();
+    assert_eq!(excuse(&mut world, 1).unwrap_err(), "EXCUSE_LAST_NODE");
+    assert_eq!(excuse(&mut world, 7).unwrap_err(), "NODE_NOT_FOUND");
 }
 
 #[test]
 fn an_aborted_install_restores_the_former_state() {
     let mut world = upgrade_first_wave();
-    world.abort().unwrap();
-    assert_eq!(world.abort().unwrap_err(), "OPERATION_ROLLING_BACK");
-    assert_eq!(world.pause().unwrap_err(), "OPERATION_ROLLING_BACK");
+    abort(&mut world).unwrap();
+    assert_eq!(abort(&mut world).unwrap_err(), "OPERATION_ROLLING_BACK");
+    assert_eq!(pause(&mut world).unwrap_err(), "OPERATION_ROLLING_BACK");
     world.finish();
     assert_eq!(world.phase(), Phase::Aborted);
     assert_eq!(world.operation().kind, OperationKind::Upgrade);
-    world.assert_running_everywhere("1.0.0");
+    assert_running_everywhere(&world, "1.0.0");
 }
 
 #[test]
 fn an_undo_during_a_rollback_is_recorded_and_changes_no_step() {
     let mut world = upgrade_first_wave();
-    world.abort().unwrap();
+    abort(&mut world).unwrap();
     let steps = world.operation().steps.clone();
     let requests = world.state.requests.len();
 
-    world.intervene(Intervention::Undo).unwrap();
+    intervene(&mut world, Intervention::Undo).unwrap();
     assert_eq!(world.operation().steps, steps);
     assert_eq!(world.state.requests.len(), requests + 1);
     world.finish();
-    world.assert_running_everywhere("1.0.0");
+    assert_running_everywhere(&world, "1.0.0");
 }
 
 /// Five nodes that run the plugin, which has two entities.
@@ -424,16 +432,16 @@ fn world_with_entities(seed: u64) -> World {
 fn aborting_a_removal_that_has_changed_nothing_ends_it_at_once() {
     let mut world = world_with_entities(10);
     world.remove();
-    world.abort().unwrap();
+    abort(&mut world).unwrap();
     assert_eq!(world.phase(), Phase::Aborted);
     assert_eq!(world.error().code, Code::ABORTED);
     world.run(50);
-    world.assert_running_everywhere("1.0.0");
+    assert_running_everywhere(&world, "1.0.0");
     assert_eq!(world.entity_count(), 2);
 
     world.remove();
     world.finish();
-    world.assert_plugin_gone();
+    assert_plugin_gone(&world);
 }
 
 #[test]
@@ -444,15 +452,15 @@ fn entities_are_restored_only_after_every_node_loads_the_plugin_again() {
     let disabled_node = (0..5).find(|n| !world.has_loaded(*n)).unwrap();
     world.freeze(disabled_node);
 
-    world.abort().unwrap();
+    abort(&mut world).unwrap();
     world.run(400);
-    world.assert_waits_for("AGENT_UNREACHABLE");
+    assert_waits_for(&world, "AGENT_UNREACHABLE");
     assert_eq!(world.entity_count(), 0);
 
     world.thaw(disabled_node);
     world.finish();
     assert_eq!(world.phase(), Phase::Compensated);
-    world.assert_running_everywhere("1.0.0");
+    assert_running_everywhere(&world, "1.0.0");
     assert_eq!(world.entity_count(), 2);
 }
 
@@ -462,14 +470,14 @@ fn aborting_a_removal_restores_everything_in_reverse_order() {
     let mut world = world_with_entities(10);
     world.remove();
     world.run_until("deleting", |world| !world.operation().entities.is_empty());
-    world.abort().unwrap();
+    abort(&mut world).unwrap();
     assert_eq!(open_steps(&world).len(), 1);
     assert_eq!(open_steps(&world)[0].kind, StepKind::Attach);
     assert!(open_steps(&world)[0].nodes.is_empty());
-    assert_eq!(world.abort().unwrap_err(), "OPERATION_ROLLING_BACK");
+    assert_eq!(abort(&mut world).unwrap_err(), "OPERATION_ROLLING_BACK");
     world.finish();
     assert_eq!(world.phase(), Phase::Compensated);
-    world.assert_entities_restored();
+    assert_entities_restored(&world);
 
     // All nodes have dropped the plugin. n2 has no Admin API, so it gets the plugin back first.
     world.remove();
@@ -478,7 +486,7 @@ fn aborting_a_removal_restores_everything_in_reverse_order() {
             step.nodes.contains_key(&node(2)) && step.verified_nodes().count() == 1
         })
     });
-    world.abort().unwrap();
+    abort(&mut world).unwrap();
     let steps = open_steps(&world);
     assert_eq!(steps[0].kind, StepKind::Restore);
     assert_eq!(Vec::from_iter(steps[0].nodes.keys()), [&node(2)]);
@@ -490,8 +498,8 @@ fn aborting_a_removal_restores_everything_in_reverse_order() {
     );
     world.finish();
     assert_eq!(world.phase(), Phase::Compensated);
-    world.assert_running_everywhere("1.0.0");
-    world.assert_entities_restored();
+    assert_running_everywhere(&world, "1.0.0");
+    assert_entities_restored(&world);
 }
 
 #[test]
@@ -501,13 +509,13 @@ fn aborting_the_removal_of_a_plugin_without_entities_attaches_nothing() {
     world.finish();
     world.remove();
     world.run_until_first_wave_disabled();
-    world.abort().unwrap();
+    abort(&mut world).unwrap();
     for step in open_steps(&world) {
         assert_eq!(step.kind, StepKind::Restore);
     }
     world.finish();
     assert_eq!(world.phase(), Phase::Compensated);
-    world.assert_running_everywhere("1.0.0");
+    assert_running_everywhere(&world, "1.0.0");
 }
 
 #[test]
@@ -516,14 +524,14 @@ fn without_a_datastore_an_abort_restores_directives_but_attaches_nothing() {
     world.make_dbless();
     world.remove();
     world.run_until_first_wave_disabled();
-    world.abort().unwrap();
+    abort(&mut world).unwrap();
     assert!(!open_steps(&world).is_empty());
     for step in open_steps(&world) {
         assert_eq!(step.kind, StepKind::Restore);
     }
     world.finish();
     assert_eq!(world.phase(), Phase::Compensated);
-    world.assert_running_everywhere("1.0.0");
+    assert_running_everywhere(&world, "1.0.0");
 }
 
 #[test]
@@ -532,7 +540,7 @@ fn entities_that_kong_refuses_are_reported_and_stay_saved() {
     world.remove();
     world.run_until_first_wave_disabled();
     world.delete_routes();
-    world.abort().unwrap();
+    abort(&mut world).unwrap();
     world.run_until("refused", |world| world.is_waiting_for("ENTITY_REFUSED"));
     world.finish();
     assert_eq!(world.phase(), Phase::Compensated);
@@ -563,15 +571,17 @@ fn an_abort_with_wrong_steps_is_rejected() {
             vec![Step::new(StepKind::Unstage, 0, [])],
         ),
     ] {
-        let outcome = world.intervene(Intervention::Abort { from, steps });
+        let outcome = intervene(&mut world, Intervention::Abort { from, steps });
         assert_eq!(outcome.unwrap_err(), "SUPERSEDED", "{flaw}");
     }
-    world
-        .intervene(Intervention::Abort {
+    intervene(
+        &mut world,
+        Intervention::Abort {
             from,
             steps: valid_steps,
-        })
-        .unwrap();
+        },
+    )
+    .unwrap();
 }
 
 #[test]
@@ -581,10 +591,10 @@ fn a_removal_that_deletes_files_cannot_be_aborted() {
     world.run_until("purging", |world| {
         world.operation().is_past_point_of_no_return()
     });
-    assert_eq!(world.abort().unwrap_err(), "PAST_POINT_OF_NO_RETURN");
+    assert_eq!(abort(&mut world).unwrap_err(), "PAST_POINT_OF_NO_RETURN");
     world.finish();
     assert_eq!(world.phase(), Phase::Succeeded);
-    world.assert_plugin_gone();
+    assert_plugin_gone(&world);
 }
 
 #[test]
@@ -618,12 +628,12 @@ fn an_operation_can_be_aborted_after_the_most_interventions() {
     let mut world = start_install(8, 2, Policy::default());
     // Each pause and each resume adds a note to the operation, until it has no room for more.
     for _ in 0..MAX_NOTES / 2 {
-        world.pause().unwrap();
-        world.resume().unwrap();
+        pause(&mut world).unwrap();
+        resume(&mut world).unwrap();
     }
-    assert_eq!(world.pause().unwrap_err(), "RESOURCE_EXHAUSTED");
+    assert_eq!(pause(&mut world).unwrap_err(), "RESOURCE_EXHAUSTED");
 
-    world.abort().unwrap();
+    abort(&mut world).unwrap();
     world.finish();
     assert_eq!(world.phase(), Phase::Aborted);
 }
@@ -643,7 +653,7 @@ fn a_lost_node_does_not_keep_the_others_from_rolling_back() {
     assert!(changed.len() > 1, "{changed:?}");
 
     world.freeze(changed[0]);
-    world.abort().unwrap();
+    abort(&mut world).unwrap();
     world.run_until("the others are restored", |world| {
         changed[1..].iter().all(|n| !world.has_loaded(*n))
     });

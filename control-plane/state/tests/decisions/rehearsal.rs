@@ -21,7 +21,9 @@ use kctl_state::state::operation::{
 use kctl_state::state::target::Target;
 
 use crate::people::ActionCounts;
+use crate::people::{any_policy, excuse, intervene, retry_failed, run_chaos_with_interventions};
 use crate::pods::Pods;
+use crate::world::assertions::assert_running_everywhere;
 use crate::world::{World, group, node};
 
 const NODES: usize = 4;
@@ -86,7 +88,7 @@ fn assert_stopped(world: &World) {
     assert!(world.error().message.contains("--accept open"));
     assert_eq!(rehearsal(world).report(), Some(&failed()));
     assert!(!has_reloaded(world));
-    world.assert_running_everywhere("1.0.0");
+    assert_running_everywhere(world, "1.0.0");
 }
 
 #[test]
@@ -104,7 +106,7 @@ fn only_the_canary_gets_the_task_and_its_hash_stays() {
 
     world.finish();
     assert_eq!(rehearsal(&world).report(), Some(&passed()));
-    world.assert_running_everywhere("2.0.0");
+    assert_running_everywhere(&world, "2.0.0");
 }
 
 #[test]
@@ -164,7 +166,7 @@ fn paused_by_rehearsal() -> World {
 #[test]
 fn excusing_the_node_does_not_excuse_the_release() {
     let mut world = paused_by_rehearsal();
-    world.excuse(CANARY).unwrap();
+    excuse(&mut world, CANARY).unwrap();
     world.finish();
     assert_stopped(&world);
 }
@@ -173,16 +175,16 @@ fn excusing_the_node_does_not_excuse_the_release() {
 fn a_retry_rehearses_again() {
     let mut world = paused_by_rehearsal();
     world.rehearse_with(&passed());
-    world.retry_failed().unwrap();
+    retry_failed(&mut world).unwrap();
     world.finish();
     assert_eq!(rehearsal(&world).report(), Some(&passed()));
-    world.assert_running_everywhere("2.0.0");
+    assert_running_everywhere(&world, "2.0.0");
 }
 
 #[test]
 fn another_node_takes_over_from_one_that_drops_out() {
     let drop_outs: [fn(&mut World); 2] = [
-        |world| world.excuse(CANARY).unwrap(),
+        |world| excuse(world, CANARY).unwrap(),
         |world| world.destroy_node(&node(CANARY)).unwrap(),
     ];
     for drop_out in drop_outs {
@@ -210,7 +212,7 @@ fn with_older_agents_the_report_says_why_nothing_was_rehearsed() {
         *rehearsal(&world),
         Rehearsal::skipped("the agents run an older kctl")
     );
-    world.assert_running_everywhere("2.0.0");
+    assert_running_everywhere(&world, "2.0.0");
 
     let operation = Box::new(world.operation().clone());
     assert_eq!(Command::StartOperation { operation }.level(), Level::FIVE);
@@ -240,7 +242,7 @@ fn an_older_agent_cannot_stop_an_upgrade_whose_findings_are_accepted() {
     world.policy.accept = [Accepted::Rehearsal].into();
     world.install("2.0.0");
     world.finish();
-    world.assert_running_everywhere("2.0.0");
+    assert_running_everywhere(&world, "2.0.0");
 }
 
 #[test]
@@ -271,7 +273,7 @@ fn a_dry_run_leaves_group_catalogue_and_nodes_unchanged() {
         assert_eq!(rehearsal(&world).report(), Some(&report));
         assert_eq!(world.state.groups, before.groups);
         assert_eq!(world.state.releases, before.releases);
-        world.assert_running_everywhere("1.0.0");
+        assert_running_everywhere(&world, "1.0.0");
     }
 }
 
@@ -299,9 +301,9 @@ fn under_faults_and_interventions_no_node_reloads_without_a_report_that_allows_i
     for seed in 0..12 {
         let report = if seed % 2 == 0 { passed() } else { failed() };
         let mut world = world_that_finds(seed, &report);
-        world.policy = world.any_policy();
+        world.policy = any_policy(&mut world);
         world.install("2.0.0");
-        world.run_chaos_with_interventions(40, NODES, &mut ActionCounts::new());
+        run_chaos_with_interventions(&mut world, 40, NODES, &mut ActionCounts::new());
         assert!(
             !has_reloaded(&world) || rehearsal(&world).allows_reload(),
             "seed {seed}"
@@ -337,7 +339,7 @@ fn start_dry_run(report: &RehearsalReport) -> World {
 #[test]
 fn an_undo_or_a_hold_ends_a_dry_run_without_its_node() {
     let causes: [fn(&mut World); 3] = [
-        |world| world.intervene(Intervention::Undo).unwrap(),
+        |world| intervene(world, Intervention::Undo).unwrap(),
         |world| world.change_group(GroupChange::Hold).unwrap(),
         |world| {
             world

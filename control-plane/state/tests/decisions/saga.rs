@@ -15,7 +15,11 @@ use kctl_state::state::operation::StepKind::{
 };
 use kctl_state::state::operation::{OnFailure, Phase, Policy, StepKind};
 
+use crate::people::{abort, retry_failed};
 use crate::world::World;
+use crate::world::assertions::{
+    assert_entities_restored, assert_plugin_gone, assert_running_everywhere,
+};
 
 #[derive(Clone, Copy, Debug)]
 enum Scenario {
@@ -51,7 +55,7 @@ fn start(world: &mut World, scenario: Scenario) {
         Scenario::AbortedRemoval => {
             world.remove();
             world.run_until_first_wave_disabled();
-            world.abort().unwrap();
+            abort(world).unwrap();
         }
     }
 }
@@ -59,21 +63,21 @@ fn start(world: &mut World, scenario: Scenario) {
 /// Asserts that nothing of the failed attempt is left, and that the state before it is restored.
 fn assert_rolled_back(world: &World, scenario: Scenario) {
     match scenario {
-        Scenario::Install => world.assert_plugin_gone(),
+        Scenario::Install => assert_plugin_gone(world),
         Scenario::Upgrade | Scenario::Remove | Scenario::AbortedRemoval => {
-            world.assert_running_everywhere("1.0.0")
+            assert_running_everywhere(world, "1.0.0")
         }
     }
 }
 
 fn assert_completed(world: &World, scenario: Scenario) {
     match scenario {
-        Scenario::Install => world.assert_running_everywhere("1.0.0"),
-        Scenario::Upgrade => world.assert_running_everywhere("2.0.0"),
-        Scenario::Remove => world.assert_plugin_gone(),
+        Scenario::Install => assert_running_everywhere(world, "1.0.0"),
+        Scenario::Upgrade => assert_running_everywhere(world, "2.0.0"),
+        Scenario::Remove => assert_plugin_gone(world),
         Scenario::AbortedRemoval => {
-            world.assert_running_everywhere("1.0.0");
-            world.assert_entities_restored();
+            assert_running_everywhere(world, "1.0.0");
+            assert_entities_restored(world);
         }
     }
 }
@@ -139,7 +143,7 @@ fn a_retry_succeeds_after_one_failure() {
             start(&mut world, scenario);
             world.run_until("paused", |world| world.phase() == Phase::Paused);
 
-            world.retry_failed().unwrap();
+            retry_failed(&mut world).unwrap();
             world.finish();
             assert_eq!(
                 world.phase(),

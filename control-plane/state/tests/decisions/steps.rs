@@ -11,6 +11,11 @@ use kctl_protocol::spec::EntityReport;
 use kctl_state::state::Command;
 use kctl_state::state::operation::{PauseCause, Phase, Policy, StepKind, StepPhase};
 
+use crate::people::{abort, promote, resume, retry_all};
+use crate::world::assertions::{
+    assert_converged, assert_entities_restored, assert_files_everywhere, assert_leader_is_idle,
+    assert_plugin_gone, assert_waits_for,
+};
 use crate::world::{MAX_OPERATION_ROUNDS, World};
 
 const NODES: usize = 4;
@@ -29,15 +34,15 @@ fn remove_until_paused_after(seed: u64, step: StepKind) -> World {
     world.run_until("paused", |world| world.phase() == Phase::Paused);
     world.run(200);
     assert_eq!(world.phase(), Phase::Paused);
-    world.assert_waits_for("STEP_DONE");
-    world.assert_leader_is_idle();
-    world.assert_files_everywhere();
+    assert_waits_for(&world, "STEP_DONE");
+    assert_leader_is_idle(&world);
+    assert_files_everywhere(&world);
     world
 }
 
 /// Resumes the removal, and asserts that it succeeds without another pause.
 fn resume_to_end(world: &mut World) {
-    world.resume().unwrap();
+    resume(world).unwrap();
     for _ in 0..MAX_OPERATION_ROUNDS {
         assert_ne!(world.phase(), Phase::Paused, "a person is asked only once");
         if world.phase().has_ended() {
@@ -46,7 +51,7 @@ fn resume_to_end(world: &mut World) {
         world.run(1);
     }
     assert_eq!(world.phase(), Phase::Succeeded, "{:?}", world.waiting());
-    world.assert_plugin_gone();
+    assert_plugin_gone(world);
 }
 
 #[test]
@@ -55,8 +60,8 @@ fn after_detach_every_node_still_has_the_plugin() {
         let mut world = remove_until_paused_after(seed, StepKind::Detach);
         assert_eq!(world.count_loaded(), NODES);
         assert!(!world.operation().entities.is_empty());
-        assert_eq!(world.promote().unwrap_err(), "NOTHING_TO_PROMOTE");
-        assert_eq!(world.retry_all().unwrap_err(), "NOTHING_TO_RETRY");
+        assert_eq!(promote(&mut world).unwrap_err(), "NOTHING_TO_PROMOTE");
+        assert_eq!(retry_all(&mut world).unwrap_err(), "NOTHING_TO_RETRY");
         resume_to_end(&mut world);
     }
 }
@@ -70,13 +75,13 @@ fn entities_created_during_the_stop_are_found_before_the_removal_continues() {
         let recorded_before = world.operation().entities.len();
         world.create_entity();
         world.run(50);
-        world.assert_files_everywhere();
+        assert_files_everywhere(&world);
 
-        world.resume().unwrap();
+        resume(&mut world).unwrap();
         // After the disable step, the removal has to start over, and stops there again.
         if step == StepKind::Disable {
             world.run_until("paused", |world| world.phase() == Phase::Paused);
-            world.resume().unwrap();
+            resume(&mut world).unwrap();
         }
 
         world.finish();
@@ -86,7 +91,7 @@ fn entities_created_during_the_stop_are_found_before_the_removal_continues() {
             recorded_before + 1,
             "seed {seed}"
         );
-        world.assert_plugin_gone();
+        assert_plugin_gone(&world);
     }
 }
 
@@ -102,15 +107,15 @@ fn after_disable_no_node_runs_the_plugin_and_an_abort_restores_it() {
             .iter()
             .filter(|step| step.phase == StepPhase::Done)
             .count();
-        world.abort().unwrap();
+        abort(&mut world).unwrap();
         world.finish();
         assert_eq!(
             world.phase(),
             Phase::Compensated,
             "seed {seed}, after {passed} steps"
         );
-        world.assert_converged("1.0.0");
-        world.assert_entities_restored();
+        assert_converged(&world, "1.0.0");
+        assert_entities_restored(&world);
     }
 }
 

@@ -18,7 +18,9 @@ use kctl_protocol::traffic::{LuaError, WATCH_MS, WATCH_REQUESTS, Watch};
 use kctl_rollout::traffic::summary;
 use kctl_state::state::operation::{Accepted, OnFailure, Phase, Policy, StepKind, TrafficCheck};
 
+use crate::people::{resume, retry_failed};
 use crate::world::World;
+use crate::world::assertions::assert_plugin_gone;
 
 const NODES: usize = 4;
 /// These agents do not count by route, so no request is known to have run the plugin.
@@ -229,7 +231,7 @@ fn an_error_on_any_one_node_rolls_all_back() {
             "{error}"
         );
         assert!(error.message.ends_with("throws errors: boom"), "{error}");
-        world.assert_plugin_gone();
+        assert_plugin_gone(&world);
     }
 }
 
@@ -271,7 +273,7 @@ fn resuming_accepts_the_harm_with_and_without_the_fields_of_level_five() {
             format!("100 requests, no Lua errors{PROBE_HINT}")
         );
 
-        world.resume().unwrap();
+        resume(&mut world).unwrap();
         world.run(200);
         assert_eq!(world.phase(), Phase::Succeeded);
     }
@@ -342,7 +344,7 @@ fn harm_stops_at_the_first_node_unless_it_is_accepted() {
         );
         assert!(error.message.contains(" before"), "{error}");
         assert!(error.message.contains(" on other nodes"), "{error}");
-        world.assert_plugin_gone();
+        assert_plugin_gone(&world);
 
         // The message suggests the option, and with that the same release passes.
         let Some(accepted) = accepted else { continue };
@@ -451,7 +453,7 @@ fn a_retry_compares_with_the_time_before_the_release() {
 
     // Meanwhile the errors fill the node's recent history. They must not become its baseline.
     world.run(200);
-    world.retry_failed().unwrap();
+    retry_failed(&mut world).unwrap();
     world.run_until("the next stop", |world| world.phase() != Phase::Progressing);
     assert_eq!(world.phase(), Phase::Paused);
     assert_eq!(

@@ -12,7 +12,11 @@ use kctl_state::state::history::KEPT_REVISIONS;
 use kctl_state::state::operation::{OperationKind, Phase};
 
 use crate::people::ActionCounts;
+use crate::people::{abort, run_chaos_with_interventions};
 use crate::world::World;
+use crate::world::assertions::{
+    assert_converged, assert_entities_restored, assert_plugin_gone, assert_running_everywhere,
+};
 
 /// Every world of [`world_after_removal`] has at least this many nodes.
 const MIN_NODES: usize = 3;
@@ -28,7 +32,7 @@ fn world_after_removal(seed: u64) -> World {
     world.remove();
     world.finish();
     assert_eq!(world.phase(), Phase::Succeeded, "seed {seed}");
-    world.assert_plugin_gone();
+    assert_plugin_gone(&world);
     world
 }
 
@@ -40,13 +44,18 @@ fn undoing_a_removal_restores_the_plugin_and_then_its_entities() {
         // One artifact holds the copies of both entities.
         assert_eq!(world.state.saved_entities().len(), 1);
         world.undo();
-        world.run_chaos_with_interventions(CHAOS_ROUNDS, MIN_NODES, &mut ActionCounts::new());
+        run_chaos_with_interventions(
+            &mut world,
+            CHAOS_ROUNDS,
+            MIN_NODES,
+            &mut ActionCounts::new(),
+        );
         world.finish();
         *final_phases.entry(world.phase().as_str()).or_default() += 1;
         match world.phase() {
             Phase::Succeeded => {
-                world.assert_converged("1.0.0");
-                world.assert_entities_restored();
+                assert_converged(&world, "1.0.0");
+                assert_entities_restored(&world);
                 // The install, the removal and the undo.
                 assert_eq!(world.history().len(), 3);
                 assert!(
@@ -60,7 +69,7 @@ fn undoing_a_removal_restores_the_plugin_and_then_its_entities() {
             // Aborted, or a node failed, before anything was re-created: the undo can be tried
             // again.
             _ => {
-                world.assert_plugin_gone();
+                assert_plugin_gone(&world);
                 assert_eq!(world.history().last().unwrap().entities.len(), 2);
             }
         }
@@ -74,14 +83,14 @@ fn an_undo_cannot_be_aborted_once_it_re_creates_entities() {
     let mut world = world_after_removal(3);
     world.undo();
     world.run_until("attaching", |world| world.operation().has_begun_to_attach());
-    assert_eq!(world.abort().unwrap_err(), "ATTACHING");
+    assert_eq!(abort(&mut world).unwrap_err(), "ATTACHING");
 
     // A node that joins now gets the plugin too.
     world.join();
     world.finish();
     assert_eq!(world.phase(), Phase::Succeeded);
-    world.assert_entities_restored();
-    world.assert_running_everywhere("1.0.0");
+    assert_entities_restored(&world);
+    assert_running_everywhere(&world, "1.0.0");
 }
 
 #[test]

@@ -16,7 +16,7 @@
 #[path = "world/agent.rs"]
 mod agent;
 #[path = "world/assertions.rs"]
-mod assertions;
+pub mod assertions;
 #[path = "world/faults.rs"]
 mod faults;
 #[path = "world/requests.rs"]
@@ -42,6 +42,10 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use crate::admission::PLUGIN;
+use crate::people::continue_if_paused;
+use crate::world::assertions::{
+    assert_audited, assert_files_kept, assert_leader_is_idle, assert_ready_for_entities,
+};
 use agent::{Agent, Vault};
 
 pub use agent::Route;
@@ -224,7 +228,7 @@ impl World {
                 )
             }
             Ok(_) => {
-                self.assert_audited(&before, at, &command);
+                assert_audited(self, &before, at, &command);
                 // Replay of the same command on the same state gives the same state.
                 let mut replayed = before;
                 apply(&mut replayed, at, command).unwrap();
@@ -381,7 +385,7 @@ impl World {
             if self.is_waiting_for("ENTITY_RECREATED") {
                 self.delete_entities();
             }
-            self.continue_if_paused();
+            continue_if_paused(self);
             self.run(1);
         }
         // A node that a removal skipped still has the plugin (a *leftover*). It keeps it while
@@ -398,7 +402,7 @@ impl World {
         // Let the nodes catch up that the operation went on without.
         self.run(CATCH_UP_ROUNDS);
         if self.phase().has_ended() {
-            self.assert_leader_is_idle();
+            assert_leader_is_idle(self);
         }
     }
 
@@ -435,9 +439,9 @@ impl World {
         for _ in 0..repetitions {
             agent.step(&mut self.entities, &mut self.vault, is_plugin_in_use);
         }
-        self.assert_files_kept(&node, &agent);
+        assert_files_kept(self, &node, &agent);
         if self.entities.len() > entities_before {
-            self.assert_ready_for_entities(&node, &agent);
+            assert_ready_for_entities(self, &node, &agent);
         }
 
         if !self.is_dropped(network, LOST_MESSAGE_RATE) {

@@ -9,6 +9,7 @@ use serde_json::json;
 use super::ConfigStore;
 use super::kong::{LIMIT, PLACES};
 use super::leader::ConfigCommand;
+use crate::configs::leader::plan_command;
 use crate::control::group;
 use crate::world::World;
 
@@ -25,29 +26,27 @@ impl ConfigStore {
     }
 }
 
-impl World {
-    /// Returns the number of the revision.
-    pub fn set_checked_value(&mut self, is_harmful: bool) -> u32 {
-        let limit = if is_harmful {
-            HARMFUL_LIMIT
-        } else {
-            GOOD_LIMIT
-        };
-        let command = ConfigCommand::Set(PLACES[TESTED_PLACE], LIMIT, json!(limit));
-        let plan = self.plan_command(command).unwrap();
-        let mut revision = Box::new(plan.build_revision(self.next_serial()));
-        revision.watch = Some(RevisionWatch {
-            check: TrafficCheck::Enforce,
-            scopes: [RouteScope::default()].into(),
-            ..RevisionWatch::default()
-        });
-        let number = revision.number;
-        self.config_store.plans.insert(revision.set, plan);
-        let command = Command::SetConfigs {
-            group: group(),
-            revision,
-        };
-        self.propose(self.leader, vec![command], None);
-        number
-    }
+/// Returns the number of the revision.
+pub fn set_checked_value(world: &mut World, is_harmful: bool) -> u32 {
+    let limit = if is_harmful {
+        HARMFUL_LIMIT
+    } else {
+        GOOD_LIMIT
+    };
+    let command = ConfigCommand::Set(PLACES[TESTED_PLACE], LIMIT, json!(limit));
+    let plan = plan_command(world, command).unwrap();
+    let mut revision = Box::new(plan.build_revision(world.next_serial()));
+    revision.watch = Some(RevisionWatch {
+        check: TrafficCheck::Enforce,
+        scopes: [RouteScope::default()].into(),
+        ..RevisionWatch::default()
+    });
+    let number = revision.number;
+    world.config_store.plans.insert(revision.set, plan);
+    let command = Command::SetConfigs {
+        group: group(),
+        revision,
+    };
+    world.propose(world.leader, vec![command], None);
+    number
 }

@@ -17,6 +17,8 @@ use rand::RngExt as _;
 use super::ConfigStore;
 use super::kong::Place;
 use super::leader::{ConfigCommand, Plan, Refusal};
+use crate::configs::leader::plan_command;
+use crate::configs::users::keep_draft;
 use crate::control::group;
 use crate::invariants::{CheckResult, Violation, require};
 use crate::world::World;
@@ -24,81 +26,78 @@ use crate::world::World;
 /// The chance that a user runs the overwrite for real, and not only as a dry run.
 const OVERWRITE_CHANCE: f64 = 0.5;
 
-impl World {
-    /// A user reads the status, tries each fix as a dry run, and runs one of them.
-    pub(super) fn follow_status(&mut self) -> CheckResult {
-        let is_current = self.is_drift_report_current();
-        let mut plans = Vec::new();
-        for command in self.members[self.leader].view(self.now, list_fixes) {
-            let is_restore = matches!(command, ConfigCommand::Restore(_));
-            match self.plan_command(command.clone()) {
-                Err(Refusal::Unavailable) => self.count("fix excused: no command can run now"),
-                _ if is_restore && !is_current => self.count("fix excused: drift not reported yet"),
-                Err(Refusal::Conflicts(conflicts))
-                    if !conflicts.iter().any(|one| self.can_know(one, is_current)) =>
-                {
-                    self.count("fix excused: drift not reported yet");
-                }
-                Err(refusal) => return Err(build_violation(&command, &refusal)),
-                Ok(plan) if is_restore => {
-                    require("C6", !plan.changes.is_empty(), || {
-                        format!("the status offers {command:?}, which changes nothing")
-                    })?;
-                    self.count("fix checked: restore");
-                    plans.push(plan);
-                }
-                Ok(plan) => {
-                    self.count("fix checked: undo");
-                    plans.push(plan);
-                }
+/// A user reads the status, tries each fix as a dry run, and runs one of them.
+pub(super) fn follow_status(world: &mut World) -> CheckResult {
+    let is_current = is_drift_report_current(world);
+    let mut plans = Vec::new();
+    for command in world.members[world.leader].view(world.now, list_fixes) {
+        let is_restore = matches!(command, ConfigCommand::Restore(_));
+        match plan_command(world, command.clone()) {
+            Err(Refusal::Unavailable) => world.count("fix excused: no command can run now"),
+            _ if is_restore && !is_current => world.count("fix excused: drift not reported yet"),
+            Err(Refusal::Conflicts(conflicts))
+                if !conflicts.iter().any(|one| can_know(world, one, is_current)) =>
+            {
+                world.count("fix excused: drift not reported yet");
+            }
+            Err(refusal) => return Err(build_violation(&command, &refusal)),
+            Ok(plan) if is_restore => {
+                require("C6", !plan.changes.is_empty(), || {
+                    format!("the status offers {command:?}, which changes nothing")
+                })?;
+                world.count("fix checked: restore");
+                plans.push(plan);
+            }
+            Ok(plan) => {
+                world.count("fix checked: undo");
+                plans.push(plan);
             }
         }
-        if plans.is_empty() {
-            return Ok(());
-        }
-        let plan = plans.swap_remove(self.config_rng.random_range(0..plans.len()));
-        self.run_fix(plan)
     }
+    if plans.is_empty() {
+        return Ok(());
+    }
+    let plan = plans.swap_remove(world.config_rng.random_range(0..plans.len()));
+    run_fix(world, plan)
+}
 
-    /// Repeats an undo that has just stopped at a conflict, with `--overwrite`.
-    pub(super) fn run_overwrite(&mut self, mut command: ConfigCommand) -> CheckResult {
-        if let ConfigCommand::Undo { overwrites, .. } | ConfigCommand::UndoNewest { overwrites } =
-            &mut command
-        {
-            *overwrites = true;
-        }
-        let plan = self
-            .plan_command(command.clone())
-            .map_err(|refusal| build_violation(&command, &refusal))?;
-        self.count("fix checked: overwrite");
-        if self.config_rng.random_bool(OVERWRITE_CHANCE) {
-            self.run_fix(plan)?;
-        }
-        Ok(())
+/// Repeats an undo that has just stopped at a conflict, with `--overwrite`.
+pub(super) fn run_overwrite(world: &mut World, mut command: ConfigCommand) -> CheckResult {
+    if let ConfigCommand::Undo { overwrites, .. } | ConfigCommand::UndoNewest { overwrites } =
+        &mut command
+    {
+        *overwrites = true;
     }
+    let plan = plan_command(world, command.clone())
+        .map_err(|refusal| build_violation(&command, &refusal))?;
+    world.count("fix checked: overwrite");
+    if world.config_rng.random_bool(OVERWRITE_CHANCE) {
+        run_fix(world, plan)?;
+    }
+    Ok(())
+}
 
-    fn run_fix(&mut self, mut plan: Plan) -> CheckResult {
-        plan.is_fix = true;
-        self.keep_draft(plan)
-    }
+fn run_fix(world: &mut World, mut plan: Plan) -> CheckResult {
+    plan.is_fix = true;
+    keep_draft(world, plan)
+}
 
-    /// Whether the leader has the applier's report on Kong as it is now.
-    fn is_drift_report_current(&self) -> bool {
-        let is_current = self.members[self.leader].view(self.now, |sources| {
-            let configs = &sources.state.groups.get(&group())?.configs;
-            let report = applier_report(sources.state, sources.fleet, configs)?;
-            let (applier, _) = configs.applier.as_ref()?;
-            let work = &self.nodes.get(applier)?.agent.process.as_ref()?.configs;
-            Some(work.report.as_ref() == Some(report) && work.has_compared(&self.config_store.kong))
-        });
-        is_current.unwrap_or(false)
-    }
+/// Whether the leader has the applier's report on Kong as it is now.
+fn is_drift_report_current(world: &World) -> bool {
+    let is_current = world.members[world.leader].view(world.now, |sources| {
+        let configs = &sources.state.groups.get(&group())?.configs;
+        let report = applier_report(sources.state, sources.fleet, configs)?;
+        let (applier, _) = configs.applier.as_ref()?;
+        let work = &world.nodes.get(applier)?.agent.process.as_ref()?.configs;
+        Some(work.report.as_ref() == Some(report) && work.has_compared(&world.config_store.kong))
+    });
+    is_current.unwrap_or(false)
+}
 
-    /// Whether the leader has what it needs to foresee the conflict.
-    fn can_know(&self, conflict: &Conflict, is_report_current: bool) -> bool {
-        let place = Place::of_scope(&conflict.plugin, &conflict.scope);
-        is_report_current || !self.config_store.laws.is_disturbed_since(place, 0)
-    }
+/// Whether the leader has what it needs to foresee the conflict.
+fn can_know(world: &World, conflict: &Conflict, is_report_current: bool) -> bool {
+    let place = Place::of_scope(&conflict.plugin, &conflict.scope);
+    is_report_current || !world.config_store.laws.is_disturbed_since(place, 0)
 }
 
 /// The fixes of the status that are about configurations.

@@ -382,23 +382,21 @@ impl ConfigStore {
     }
 }
 
-impl World {
-    /// Checks a write that the agent of `node` has just made.
-    pub fn check_config_write(&mut self, node: &NodeId, write: &Write) -> CheckResult {
-        self.add_trace(|| {
-            format!(
-                "{node} writes {} for revision {} (heal: {}): {:?} -> {:?}",
-                write.id, write.task.revision, write.task.heal, write.replaced, write.written
-            )
-        });
-        self.count("configuration written by an agent");
-        if write.seen != write.replaced {
-            self.count("edit lost in the gap before a write");
-        }
-        // Only its lease stops a confirmed round, and leases fail after a clock has jumped.
-        if !write.is_confirmed || self.checker.churn.can_rely_on_leases(self.now) {
-            self.config_store.check_grant(node, write)?;
-        }
-        self.config_store.check_and_record_write(node, write)
+/// Checks a write that the agent of `node` has just made.
+pub fn check_config_write(world: &mut World, node: &NodeId, write: &Write) -> CheckResult {
+    world.add_trace(|| {
+        format!(
+            "{node} writes {} for revision {} (heal: {}): {:?} -> {:?}",
+            write.id, write.task.revision, write.task.heal, write.replaced, write.written
+        )
+    });
+    world.count("configuration written by an agent");
+    if write.seen != write.replaced {
+        world.count("edit lost in the gap before a write");
     }
+    // Only its lease stops a confirmed round, and leases fail after a clock has jumped.
+    if !write.is_confirmed || world.checker.churn.can_rely_on_leases(world.now) {
+        world.config_store.check_grant(node, write)?;
+    }
+    world.config_store.check_and_record_write(node, write)
 }

@@ -146,25 +146,23 @@ impl Plan {
     }
 }
 
-impl World {
-    /// Has the leader plan the command, as a dry run does.
-    pub(super) fn plan_command(&self, command: ConfigCommand) -> Result<Plan, Refusal> {
-        let (_, answering_node) = self
-            .nodes
-            .iter()
-            .find(|(id, node)| self.serves_admin_api(id) && node.session.is_some())
-            .ok_or(Refusal::Unavailable)?;
-        self.members[self.leader].view(self.now, |sources| {
-            let record = sources.state.groups.get(&group());
-            let planner = Planner {
-                sources,
-                record: record.ok_or(Refusal::Unavailable)?,
-                store: &self.config_store,
-                machine: &answering_node.machine,
-            };
-            planner.plan(command)
-        })
-    }
+/// Has the leader plan the command, as a dry run does.
+pub(super) fn plan_command(world: &World, command: ConfigCommand) -> Result<Plan, Refusal> {
+    let (_, answering_node) = world
+        .nodes
+        .iter()
+        .find(|(id, node)| world.serves_admin_api(id) && node.session.is_some())
+        .ok_or(Refusal::Unavailable)?;
+    world.members[world.leader].view(world.now, |sources| {
+        let record = sources.state.groups.get(&group());
+        let planner = Planner {
+            sources,
+            record: record.ok_or(Refusal::Unavailable)?,
+            store: &world.config_store,
+            machine: &answering_node.machine,
+        };
+        planner.plan(command)
+    })
 }
 
 struct Planner<'a> {

@@ -33,83 +33,82 @@ const ACT_WEIGHTS: [(Act, u32); 5] = [
     (Act::DeployFile, 1),
 ];
 
-impl World {
-    pub(super) fn act_as_other_writer(&mut self) {
-        let mut places = PLACES.to_vec();
-        places.retain(|place| {
-            let plugin = place.custom_plugin();
-            plugin.is_none_or(|plugin| self.accepts_entities_of(&plugin))
-        });
-        let rng = &mut self.config_rng;
-        let place = *places.choose(rng).unwrap();
-        let (act, _) = ACT_WEIGHTS.choose_weighted(rng, |act| act.1).unwrap();
-        let present = self.config_store.kong.find(place);
-        let present = present.map(|(id, row)| (id.clone(), row.clone()));
+pub(super) fn act_as_other_writer(world: &mut World) {
+    let mut places = PLACES.to_vec();
+    places.retain(|place| {
+        let plugin = place.custom_plugin();
+        plugin.is_none_or(|plugin| world.accepts_entities_of(&plugin))
+    });
+    let rng = &mut world.config_rng;
+    let place = *places.choose(rng).unwrap();
+    let (act, _) = ACT_WEIGHTS.choose_weighted(rng, |act| act.1).unwrap();
+    let present = world.config_store.kong.find(place);
+    let present = present.map(|(id, row)| (id.clone(), row.clone()));
 
-        match (act, present) {
-            (Act::Edit, Some((id, mut row))) => {
-                edit_at_random(&mut row, rng);
-                self.count("other writer: edited");
-                self.put_by_hand(&id, row);
-            }
-            (Act::Disable, Some((id, mut row))) => {
-                row.values.insert(ENABLED, json!(false));
-                self.count("other writer: disabled");
-                self.put_by_hand(&id, row);
-            }
-            (Act::Delete, Some(_)) => {
-                self.count("other writer: deleted");
-                self.delete_by_hand(place);
-            }
-            (Act::CreateAnew, _) => {
-                self.count("other writer: created anew");
-                self.create_anew(place);
-            }
-            (Act::DeployFile, _) => {
-                self.count("other writer: deployed a file");
-                for place in places {
-                    if self.config_rng.random_bool(IN_FILE_CHANCE) {
-                        self.create_anew(place);
-                    } else {
-                        self.delete_by_hand(place);
-                    }
+    match (act, present) {
+        (Act::Edit, Some((id, mut row))) => {
+            edit_at_random(&mut row, rng);
+            world.count("other writer: edited");
+            put_by_hand(world, &id, row);
+        }
+        (Act::Disable, Some((id, mut row))) => {
+            row.values.insert(ENABLED, json!(false));
+            world.count("other writer: disabled");
+            put_by_hand(world, &id, row);
+        }
+        (Act::Delete, Some(_)) => {
+            world.count("other writer: deleted");
+            delete_by_hand(world, place);
+        }
+        (Act::CreateAnew, _) => {
+            world.count("other writer: created anew");
+            create_anew(world, place);
+        }
+        (Act::DeployFile, _) => {
+            world.count("other writer: deployed a file");
+            for place in places {
+                if world.config_rng.random_bool(IN_FILE_CHANCE) {
+                    create_anew(world, place);
+                } else {
+                    delete_by_hand(world, place);
                 }
             }
-            (Act::Edit | Act::Disable | Act::Delete, None) => {}
         }
+        (Act::Edit | Act::Disable | Act::Delete, None) => {}
     }
+}
 
-    /// Replaces the row in this place, or fills the place. The id and the values may stay.
-    fn create_anew(&mut self, place: Place) {
-        let kong = &self.config_store.kong;
-        let last_deleted = || kong.deleted.iter().rfind(|(_, row)| row.place == place);
-        let (mut id, mut row) = match kong.find(place).or_else(last_deleted) {
-            Some((id, row)) => (id.clone(), row.clone()),
-            None => (place.derive_id(), Row::with_defaults(place)),
-        };
-        if !self.config_rng.random_bool(KEEP_CHANCE) {
-            id = format!("30000000-0000-4000-8000-{:012}", self.next_serial());
-        }
-        if !self.config_rng.random_bool(KEEP_CHANCE) {
-            row = draw_row(place, &mut self.config_rng);
-        }
-        row.values.insert(TAGS, json!([]));
-        self.delete_by_hand(place);
-        self.put_by_hand(&id, row);
+/// Replaces the row in this place, or fills the place. The id and the values may stay.
+fn create_anew(world: &mut World, place: Place) {
+    let kong = &world.config_store.kong;
+    let last_deleted = || kong.deleted.iter().rfind(|(_, row)| row.place == place);
+    let (mut id, mut row) = match kong.find(place).or_else(last_deleted) {
+        Some((id, row)) => (id.clone(), row.clone()),
+        None => (place.derive_id(), Row::with_defaults(place)),
+    };
+    if !world.config_rng.random_bool(KEEP_CHANCE) {
+        id = format!("30000000-0000-4000-8000-{:012}", world.next_serial());
     }
-
-    fn put_by_hand(&mut self, id: &str, row: Row) {
-        self.add_trace(|| format!("another writer puts {id}: {row:?}"));
-        let entity = row.place.custom_plugin().map(|name| (id.to_owned(), name));
-        self.entities.extend(entity);
-        let configs = self.cluster.groups.get(&group()).map(|own| &own.configs);
-        self.config_store
-            .write_without_revision(id, Some(row), configs);
+    if !world.config_rng.random_bool(KEEP_CHANCE) {
+        row = draw_row(place, &mut world.config_rng);
     }
+    row.values.insert(TAGS, json!([]));
+    delete_by_hand(world, place);
+    put_by_hand(world, &id, row);
+}
 
-    fn delete_by_hand(&mut self, place: Place) {
-        if let Some((id, _)) = self.config_store.kong.find(place) {
-            self.delete_entity_by_hand(id.clone());
-        }
+fn put_by_hand(world: &mut World, id: &str, row: Row) {
+    world.add_trace(|| format!("another writer puts {id}: {row:?}"));
+    let entity = row.place.custom_plugin().map(|name| (id.to_owned(), name));
+    world.entities.extend(entity);
+    let configs = world.cluster.groups.get(&group()).map(|own| &own.configs);
+    world
+        .config_store
+        .write_without_revision(id, Some(row), configs);
+}
+
+fn delete_by_hand(world: &mut World, place: Place) {
+    if let Some((id, _)) = world.config_store.kong.find(place) {
+        world.delete_entity_by_hand(id.clone());
     }
 }

@@ -8,6 +8,10 @@ use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 
 use crate::agent::plugins_in_use;
+use crate::chaos::kill_and_restart_agent;
+use crate::configs::fixes::follow_status;
+use crate::configs::other_writer::act_as_other_writer;
+use crate::configs::users::{choose_healing, propose_draft, start_random_command};
 use crate::control::group;
 use crate::invariants::CheckResult;
 use crate::world::World;
@@ -58,76 +62,80 @@ const PROGRESS_WEIGHTS: [(Progress, u32); 6] = [
     (Progress::Settle, 18),
 ];
 
-impl World {
-    /// Lets a user of kctl or the other writer do one thing.
-    pub fn change_configs(&mut self) -> CheckResult {
-        let drawn = EVENT_WEIGHTS.choose_weighted(&mut self.config_rng, |event| event.1);
-        match drawn.unwrap().0 {
-            Event::StartCommand => self.start_random_command()?,
-            Event::ProposeDraft => self.propose_draft()?,
-            Event::FollowStatus => self.follow_status()?,
-            Event::OtherWriter => self.act_as_other_writer(),
-            Event::ChooseHealing => self.choose_healing(),
+/// Lets a user of kctl or the other writer do one thing.
+pub fn change_configs(world: &mut World) -> CheckResult {
+    let drawn = EVENT_WEIGHTS.choose_weighted(&mut world.config_rng, |event| event.1);
+    match drawn.unwrap().0 {
+        Event::StartCommand => start_random_command(world)?,
+        Event::ProposeDraft => propose_draft(world)?,
+        Event::FollowStatus => follow_status(world)?,
+        Event::OtherWriter => act_as_other_writer(world),
+        Event::ChooseHealing => choose_healing(world),
+    }
+    Ok(())
+}
+
+/// Runs the last phase. It begins and ends with a cluster that has converged.
+pub fn compete_for_configs(world: &mut World) -> CheckResult {
+    // The commands from the time of the faults have timed out.
+    world.config_store.drafts.clear();
+    for _ in 0..TURNS {
+        world.events += 1;
+        change_configs(world)?;
+        make_progress(world)?;
+    }
+    world.converge()
+}
+
+fn find_applier(world: &World) -> Option<NodeId> {
+    let (node, _) = world
+        .cluster
+        .groups
+        .get(&group())?
+        .configs
+        .applier
+        .clone()?;
+    world.nodes.contains_key(&node).then_some(node)
+}
+
+fn make_progress(world: &mut World) -> CheckResult {
+    let drawn = PROGRESS_WEIGHTS.choose_weighted(&mut world.config_rng, |progress| progress.1);
+    match (drawn.unwrap().0, find_applier(world)) {
+        (Progress::Commit, _) => {
+            world.run_control_plane()?;
         }
-        Ok(())
-    }
-
-    /// Runs the last phase. It begins and ends with a cluster that has converged.
-    pub fn compete_for_configs(&mut self) -> CheckResult {
-        // The commands from the time of the faults have timed out.
-        self.config_store.drafts.clear();
-        for _ in 0..TURNS {
-            self.events += 1;
-            self.change_configs()?;
-            self.make_progress()?;
-        }
-        self.converge()
-    }
-
-    fn find_applier(&self) -> Option<NodeId> {
-        let (node, _) = self.cluster.groups.get(&group())?.configs.applier.clone()?;
-        self.nodes.contains_key(&node).then_some(node)
-    }
-
-    fn make_progress(&mut self) -> CheckResult {
-        let drawn = PROGRESS_WEIGHTS.choose_weighted(&mut self.config_rng, |progress| progress.1);
-        match (drawn.unwrap().0, self.find_applier()) {
-            (Progress::Commit, _) => {
-                self.run_control_plane()?;
+        (Progress::Settle, _) => {
+            for _ in 0..SETTLING_ROUNDS {
+                world.run_round()?;
             }
-            (Progress::Settle, _) => {
-                for _ in 0..SETTLING_ROUNDS {
-                    self.run_round()?;
-                }
-            }
-            (Progress::Nothing, _) | (_, None) => {}
-            (Progress::StepApplier, Some(node)) => self.step_a_few_times(&node)?,
-            (Progress::RestartApplier, Some(node)) => self.kill_and_restart_agent(&node),
-            (Progress::ReplaceApplier, Some(node)) => self.replace_applier(&node)?,
         }
-        Ok(())
+        (Progress::Nothing, _) | (_, None) => {}
+        (Progress::StepApplier, Some(node)) => step_a_few_times(world, &node)?,
+        (Progress::RestartApplier, Some(node)) => kill_and_restart_agent(world, &node),
+        (Progress::ReplaceApplier, Some(node)) => replace_applier(world, &node)?,
     }
+    Ok(())
+}
 
-    fn step_a_few_times(&mut self, node: &NodeId) -> CheckResult {
-        for _ in 0..self.config_rng.random_range(1..=MAX_APPLIER_STEPS) {
-            self.step_agent(node)?;
-        }
-        Ok(())
+fn step_a_few_times(world: &mut World, node: &NodeId) -> CheckResult {
+    for _ in 0..world.config_rng.random_range(1..=MAX_APPLIER_STEPS) {
+        world.step_agent(node)?;
     }
+    Ok(())
+}
 
-    /// Restarts the applier's Kong. The leader gives the task to another node at once, while the
-    /// former applier still has its lease, and begins one more round with its old task.
-    fn replace_applier(&mut self, former: &NodeId) -> CheckResult {
-        self.node_mut(former).machine.kong.stop();
-        self.step_agent(former)?;
-        self.run_control_plane()?;
-        let used = plugins_in_use(&self.entities);
-        self.node_mut(former).machine.start(&used);
-        self.step_agent(former)?;
+/// Restarts the applier's Kong. The leader gives the task to another node at once, while the
+/// former applier still has its lease, and begins one more round with its old task.
+fn replace_applier(world: &mut World, former: &NodeId) -> CheckResult {
+    world.node_mut(former).machine.kong.stop();
+    world.step_agent(former)?;
+    world.run_control_plane()?;
+    let used = plugins_in_use(&world.entities);
+    world.node_mut(former).machine.start(&used);
+    world.step_agent(former)?;
 
-        if let Some(successor) = self.find_applier() {
-            self.step_a_few_times(&successor)?;
-        }
-        self.step_a_few_times(former)
+    if let Some(successor) = find_applier(world) {
+        step_a_few_times(world, &successor)?;
     }
+    step_a_few_times(world, former)
 }

@@ -16,8 +16,11 @@ use serde_json::{Value, json};
 
 use super::kong::{ENABLED, FIELDS, PLACES, Place, Row, TAGS};
 use super::leader::{ConfigCommand, Plan, Refusal};
+use crate::configs::fixes::run_overwrite;
+use crate::configs::leader::plan_command;
 use crate::control::group;
 use crate::invariants::{CheckResult, require};
+use crate::maintenance::change_group;
 use crate::world::World;
 
 /// So many users can have a draft at the same time.
@@ -102,167 +105,165 @@ impl ConfigCommand {
     }
 }
 
-impl World {
-    fn group_at_leader(&self) -> Option<&Group> {
-        self.members[self.leader].state.groups.get(&group())
-    }
+fn group_at_leader(world: &World) -> Option<&Group> {
+    world.members[world.leader].state.groups.get(&group())
+}
 
-    pub(super) fn choose_healing(&mut self) {
-        let heals = self.config_rng.random_bool(HEAL_CHANCE);
-        let record = self.group_at_leader();
-        if record.is_some_and(|record| record.configs.heal != heals) {
-            let change = GroupChange::HealConfigs(heals);
-            self.change_group(self.leader, "drift treated in another way", change);
+pub(super) fn choose_healing(world: &mut World) {
+    let heals = world.config_rng.random_bool(HEAL_CHANCE);
+    let record = group_at_leader(world);
+    if record.is_some_and(|record| record.configs.heal != heals) {
+        let change = GroupChange::HealConfigs(heals);
+        change_group(world, world.leader, "drift treated in another way", change);
+    }
+}
+
+pub(super) fn start_random_command(world: &mut World) -> CheckResult {
+    match draw_command(world) {
+        Some(command) => start_command(world, command),
+        None => Ok(()),
+    }
+}
+
+fn draw_command(world: &mut World) -> Option<ConfigCommand> {
+    let state = &world.members[world.leader].state;
+    let record = state.groups.get(&group())?;
+    let mut places = PLACES.to_vec();
+    places.retain(|place| {
+        let plugin = place.custom_plugin();
+        plugin.is_none_or(|plugin| record.plugins.contains_key(&plugin))
+            && !is_suspended(state, record, place.plugin)
+    });
+    let rng = &mut world.config_rng;
+    let place = *places.choose(rng)?;
+    let overwrites = rng.random_bool(FLAG_CHANCE);
+
+    let (verb, _) = VERB_WEIGHTS.choose_weighted(rng, |verb| verb.1).unwrap();
+    Some(match verb {
+        Verb::Set => {
+            let (field, value) = draw_assignment(rng);
+            ConfigCommand::Set(place, field, value)
         }
-    }
-
-    pub(super) fn start_random_command(&mut self) -> CheckResult {
-        match self.draw_command() {
-            Some(command) => self.start_command(command),
-            None => Ok(()),
+        Verb::Restore => ConfigCommand::Restore(place),
+        Verb::Adopt => {
+            world.config_store.kong.find(place)?;
+            ConfigCommand::Adopt(place)
         }
-    }
-
-    fn draw_command(&mut self) -> Option<ConfigCommand> {
-        let state = &self.members[self.leader].state;
-        let record = state.groups.get(&group())?;
-        let mut places = PLACES.to_vec();
-        places.retain(|place| {
-            let plugin = place.custom_plugin();
-            plugin.is_none_or(|plugin| record.plugins.contains_key(&plugin))
-                && !is_suspended(state, record, place.plugin)
-        });
-        let rng = &mut self.config_rng;
-        let place = *places.choose(rng)?;
-        let overwrites = rng.random_bool(FLAG_CHANCE);
-
-        let (verb, _) = VERB_WEIGHTS.choose_weighted(rng, |verb| verb.1).unwrap();
-        Some(match verb {
-            Verb::Set => {
-                let (field, value) = draw_assignment(rng);
-                ConfigCommand::Set(place, field, value)
-            }
-            Verb::Restore => ConfigCommand::Restore(place),
-            Verb::Adopt => {
-                self.config_store.kong.find(place)?;
-                ConfigCommand::Adopt(place)
-            }
-            Verb::Delete => {
-                let set = &self.config_store.plans[&record.configs.newest()?.set].set;
-                let mut entries = set.entries.iter();
-                let entry = entries.find(|entry| Row::of_entry(entry).place == place)?;
-                ConfigCommand::Delete(entry.id.clone()?)
-            }
-            Verb::Apply => {
-                places.retain(|other| *other == place || rng.random_bool(FLAG_CHANCE));
-                ConfigCommand::Apply {
-                    rows: places.iter().map(|place| draw_row(*place, rng)).collect(),
-                    prunes: rng.random_bool(FLAG_CHANCE),
-                    adopts: rng.random_bool(FLAG_CHANCE),
-                }
-            }
-            Verb::Undo => {
-                let revision = record.configs.revisions.choose(rng)?;
-                let change = record.change_of_revision(revision.number)?.number;
-                ConfigCommand::Undo { change, overwrites }
-            }
-            Verb::UndoNewest => ConfigCommand::UndoNewest { overwrites },
-            Verb::ReturnTo => ConfigCommand::ReturnTo(record.configs.revisions.choose(rng)?.number),
-        })
-    }
-
-    /// Plans the command, and keeps the plan as a draft.
-    fn start_command(&mut self, command: ConfigCommand) -> CheckResult {
-        self.count("plans asked for");
-        match self.plan_command(command.clone()) {
-            Ok(plan) => return self.keep_draft(plan),
-            Err(Refusal::Unavailable) => self.count("plan refused: no command can run now"),
-            Err(Refusal::Rejected(why)) => {
-                self.add_trace(|| format!("{command:?} is rejected: {why}"));
-                self.count("plan refused: other reason");
-            }
-            Err(Refusal::Conflicts(conflicts)) => {
-                self.add_trace(|| format!("{command:?} stops at {conflicts:?}"));
-                self.count("plan refused: undo conflicts");
-                return self.run_overwrite(command);
+        Verb::Delete => {
+            let set = &world.config_store.plans[&record.configs.newest()?.set].set;
+            let mut entries = set.entries.iter();
+            let entry = entries.find(|entry| Row::of_entry(entry).place == place)?;
+            ConfigCommand::Delete(entry.id.clone()?)
+        }
+        Verb::Apply => {
+            places.retain(|other| *other == place || rng.random_bool(FLAG_CHANCE));
+            ConfigCommand::Apply {
+                rows: places.iter().map(|place| draw_row(*place, rng)).collect(),
+                prunes: rng.random_bool(FLAG_CHANCE),
+                adopts: rng.random_bool(FLAG_CHANCE),
             }
         }
-        Ok(())
+        Verb::Undo => {
+            let revision = record.configs.revisions.choose(rng)?;
+            let change = record.change_of_revision(revision.number)?.number;
+            ConfigCommand::Undo { change, overwrites }
+        }
+        Verb::UndoNewest => ConfigCommand::UndoNewest { overwrites },
+        Verb::ReturnTo => ConfigCommand::ReturnTo(record.configs.revisions.choose(rng)?.number),
+    })
+}
+
+/// Plans the command, and keeps the plan as a draft.
+fn start_command(world: &mut World, command: ConfigCommand) -> CheckResult {
+    world.count("plans asked for");
+    match plan_command(world, command.clone()) {
+        Ok(plan) => return keep_draft(world, plan),
+        Err(Refusal::Unavailable) => world.count("plan refused: no command can run now"),
+        Err(Refusal::Rejected(why)) => {
+            world.add_trace(|| format!("{command:?} is rejected: {why}"));
+            world.count("plan refused: other reason");
+        }
+        Err(Refusal::Conflicts(conflicts)) => {
+            world.add_trace(|| format!("{command:?} stops at {conflicts:?}"));
+            world.count("plan refused: undo conflicts");
+            return run_overwrite(world, command);
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn keep_draft(world: &mut World, plan: Plan) -> CheckResult {
+    world.add_trace(|| {
+        format!(
+            "on revision {}, a user plans {}",
+            plan.base,
+            describe_plan(&plan)
+        )
+    });
+    check_plan_keeps_to_command(world, &plan)?;
+    if plan.has_effect && world.config_store.drafts.len() < USERS {
+        world.config_store.drafts.push(plan);
+    }
+    Ok(())
+}
+
+/// Checks that a `config set` updates only the field that it names, and an undo only the fields
+/// of its revision (C4).
+fn check_plan_keeps_to_command(world: &World, plan: &Plan) -> CheckResult {
+    let configs = &group_at_leader(world).unwrap().configs;
+    let undone = plan.reverts.and_then(|number| configs.revision(number));
+    let named: Vec<_> = match (&plan.command, undone) {
+        (ConfigCommand::Set(place, field, _), _) => vec![(*place, *field)],
+        (_, Some(undone)) => {
+            let shown = world.config_store.plans[&undone.set].shown.iter();
+            shown.map(|line| (line.place, line.field)).collect()
+        }
+        _ => return Ok(()),
+    };
+    // An update without an entry repeats an earlier revision that Kong still lacks.
+    let updates = plan.changes.iter();
+    for change in updates.filter(|own| own.action == Action::Update && own.entry.is_some()) {
+        let place = Place::of_scope(&change.plugin, &change.names);
+        for path in change.fields.iter().map(|field| field.path.as_str()) {
+            require("C4", path == TAGS || named.contains(&(place, path)), || {
+                format!("{:?} plans to change {path} of {place:?}", plan.command)
+            })?;
+        }
+    }
+    Ok(())
+}
+
+/// Proposes one of the drafts. Like the leader, it plans again if another revision has come.
+pub(super) fn propose_draft(world: &mut World) -> CheckResult {
+    let drafts = &mut world.config_store.drafts;
+    if drafts.is_empty() {
+        return Ok(());
+    }
+    let plan = drafts.remove(world.config_rng.random_range(0..drafts.len()));
+    let newest = group_at_leader(world).and_then(|own| own.configs.newest());
+    if newest.map_or(0, |revision| revision.number) != plan.base {
+        world.count("plan made again after another user's");
+        return start_command(world, plan.command);
+    }
+    let plugins = plan.changes.iter().map(|change| change.plugin.as_str());
+    let is_busy = world.members[world.leader].view(world.now, |sources| {
+        ensure_not_busy(sources, &group(), plugins).is_err()
+    });
+    if is_busy && plan.command.waits_for_operations() {
+        return Ok(());
     }
 
-    pub(super) fn keep_draft(&mut self, plan: Plan) -> CheckResult {
-        self.add_trace(|| {
-            format!(
-                "on revision {}, a user plans {}",
-                plan.base,
-                describe_plan(&plan)
-            )
-        });
-        self.check_plan_keeps_to_command(&plan)?;
-        if plan.has_effect && self.config_store.drafts.len() < USERS {
-            self.config_store.drafts.push(plan);
-        }
-        Ok(())
-    }
-
-    /// Checks that a `config set` updates only the field that it names, and an undo only the fields
-    /// of its revision (C4).
-    fn check_plan_keeps_to_command(&self, plan: &Plan) -> CheckResult {
-        let configs = &self.group_at_leader().unwrap().configs;
-        let undone = plan.reverts.and_then(|number| configs.revision(number));
-        let named: Vec<_> = match (&plan.command, undone) {
-            (ConfigCommand::Set(place, field, _), _) => vec![(*place, *field)],
-            (_, Some(undone)) => {
-                let shown = self.config_store.plans[&undone.set].shown.iter();
-                shown.map(|line| (line.place, line.field)).collect()
-            }
-            _ => return Ok(()),
-        };
-        // An update without an entry repeats an earlier revision that Kong still lacks.
-        let updates = plan.changes.iter();
-        for change in updates.filter(|own| own.action == Action::Update && own.entry.is_some()) {
-            let place = Place::of_scope(&change.plugin, &change.names);
-            for path in change.fields.iter().map(|field| field.path.as_str()) {
-                require("C4", path == TAGS || named.contains(&(place, path)), || {
-                    format!("{:?} plans to change {path} of {place:?}", plan.command)
-                })?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Proposes one of the drafts. Like the leader, it plans again if another revision has come.
-    pub(super) fn propose_draft(&mut self) -> CheckResult {
-        let drafts = &mut self.config_store.drafts;
-        if drafts.is_empty() {
-            return Ok(());
-        }
-        let plan = drafts.remove(self.config_rng.random_range(0..drafts.len()));
-        let newest = self.group_at_leader().and_then(|own| own.configs.newest());
-        if newest.map_or(0, |revision| revision.number) != plan.base {
-            self.count("plan made again after another user's");
-            return self.start_command(plan.command);
-        }
-        let plugins = plan.changes.iter().map(|change| change.plugin.as_str());
-        let is_busy = self.members[self.leader].view(self.now, |sources| {
-            ensure_not_busy(sources, &group(), plugins).is_err()
-        });
-        if is_busy && plan.command.waits_for_operations() {
-            return Ok(());
-        }
-
-        let revision = Box::new(plan.build_revision(self.next_serial()));
-        self.add_trace(|| format!("revision {} is {}", revision.number, describe_plan(&plan)));
-        self.count("configurations set");
-        self.count(plan.command.label());
-        self.config_store.plans.insert(revision.set, plan);
-        let command = Command::SetConfigs {
-            group: group(),
-            revision,
-        };
-        self.propose(self.leader, vec![command], None);
-        Ok(())
-    }
+    let revision = Box::new(plan.build_revision(world.next_serial()));
+    world.add_trace(|| format!("revision {} is {}", revision.number, describe_plan(&plan)));
+    world.count("configurations set");
+    world.count(plan.command.label());
+    world.config_store.plans.insert(revision.set, plan);
+    let command = Command::SetConfigs {
+        group: group(),
+        revision,
+    };
+    world.propose(world.leader, vec![command], None);
+    Ok(())
 }
 
 fn describe_plan(plan: &Plan) -> String {

@@ -19,6 +19,7 @@ use kctl_state::state::model::Group;
 
 use crate::admission::{PLUGIN, digest_of, empty_release};
 use crate::configs::revision;
+use crate::people::abort;
 use crate::world::{World, group, node};
 
 pub fn config_step() -> v1::ChangeStepRequest {
@@ -28,191 +29,188 @@ pub fn config_step() -> v1::ChangeStepRequest {
     }
 }
 
-impl World {
-    pub fn stored_group(&self) -> &Group {
-        &self.state.groups[&group()]
-    }
+pub fn stored_group(world: &World) -> &Group {
+    &world.state.groups[&group()]
+}
 
-    pub fn change_view(&self, number: u32) -> v1::ChangeView {
-        self.sources().change(&group(), number).unwrap()
-    }
+pub fn change_view(world: &World, number: u32) -> v1::ChangeView {
+    world.sources().change(&group(), number).unwrap()
+}
 
-    /// The next revision, which updates the field `origins` of `cors`.
-    pub fn next_revision(&self) -> ConfigRevision {
-        let newest = self.stored_group().configs.newest();
-        let number = newest.map_or(0, |newest| newest.number) + 1;
-        let edit = Edit {
-            fields: Default::default(),
-            routes: Default::default(),
-            scope: "global".into(),
-            what: "origins".into(),
-        };
-        let of_cors = PluginEdits {
-            first: vec![edit],
-            more: 0,
-        };
-        let edits = Edits {
-            by_plugin: BTreeMap::from([("cors".to_owned(), of_cors)]),
-            values: digest_of(&format!("edits {number}")),
-            variable_fields: BTreeMap::new(),
-            only_adopts: false,
-            is_repair: false,
-            kept: Vec::new(),
-            completes: Default::default(),
-            meets_drift: Default::default(),
-            has_former_edits: false,
-            lists_deleted: false,
-        };
-        ConfigRevision {
-            edits: Some(edits),
-            ..revision(number)
-        }
+/// The next revision, which updates the field `origins` of `cors`.
+pub fn next_revision(world: &World) -> ConfigRevision {
+    let newest = stored_group(world).configs.newest();
+    let number = newest.map_or(0, |newest| newest.number) + 1;
+    let edit = Edit {
+        fields: Default::default(),
+        routes: Default::default(),
+        scope: "global".into(),
+        what: "origins".into(),
+    };
+    let of_cors = PluginEdits {
+        first: vec![edit],
+        more: 0,
+    };
+    let edits = Edits {
+        by_plugin: BTreeMap::from([("cors".to_owned(), of_cors)]),
+        values: digest_of(&format!("edits {number}")),
+        variable_fields: BTreeMap::new(),
+        only_adopts: false,
+        is_repair: false,
+        kept: Vec::new(),
+        completes: Default::default(),
+        meets_drift: Default::default(),
+        has_former_edits: false,
+        lists_deleted: false,
+    };
+    ConfigRevision {
+        edits: Some(edits),
+        ..revision(number)
     }
+}
 
-    pub fn propose_revision(&mut self, revision: ConfigRevision) -> Result<(), String> {
-        self.now = self.now.plus_ms(1);
-        self.try_propose(Command::SetConfigs {
+pub fn propose_revision(world: &mut World, revision: ConfigRevision) -> Result<(), String> {
+    world.now = world.now.plus_ms(1);
+    world.try_propose(Command::SetConfigs {
+        group: group(),
+        revision: Box::new(revision),
+    })
+}
+
+pub fn write_revision(world: &mut World, revision: ConfigRevision) {
+    propose_revision(world, revision).unwrap();
+    conclude_revision(world, BTreeMap::new());
+}
+
+pub fn conclude_revision(world: &mut World, refused: BTreeMap<String, Failure>) {
+    if stored_group(world).configs.applier.is_none() {
+        let command = Command::AssignConfigApplier {
             group: group(),
-            revision: Box::new(revision),
-        })
-    }
-
-    pub fn write_revision(&mut self, revision: ConfigRevision) {
-        self.propose_revision(revision).unwrap();
-        self.conclude_revision(BTreeMap::new());
-    }
-
-    pub fn conclude_revision(&mut self, refused: BTreeMap<String, Failure>) {
-        if self.stored_group().configs.applier.is_none() {
-            let command = Command::AssignConfigApplier {
-                group: group(),
-                node: node(0),
-                replaces: None,
-            };
-            self.try_propose(command).unwrap();
-        }
-        let (_, answer) = self.stored_group().configs.applier.clone().unwrap();
-        let command = Command::ConcludeConfigs {
-            group: group(),
-            answer,
-            refused,
-            except: Default::default(),
+            node: node(0),
+            replaces: None,
         };
-        self.try_propose(command).unwrap();
+        world.try_propose(command).unwrap();
     }
+    let (_, answer) = stored_group(world).configs.applier.clone().unwrap();
+    let command = Command::ConcludeConfigs {
+        group: group(),
+        answer,
+        refused,
+        except: Default::default(),
+    };
+    world.try_propose(command).unwrap();
+}
 
-    /// Uploads the release, and returns the step that installs it.
-    pub fn upload_for_step(&mut self, version: &str) -> v1::ChangeStepRequest {
-        let release = empty_release(
-            PLUGIN.parse().unwrap(),
-            version,
-            digest_of(version),
-            self.now,
-        );
-        self.try_propose(Command::RegisterRelease { release })
-            .unwrap();
-        v1::ChangeStepRequest {
-            installs: vec![self.request().install(version)],
-            ..Default::default()
+/// Uploads the release, and returns the step that installs it.
+pub fn upload_for_step(world: &mut World, version: &str) -> v1::ChangeStepRequest {
+    let release = empty_release(
+        PLUGIN.parse().unwrap(),
+        version,
+        digest_of(version),
+        world.now,
+    );
+    world
+        .try_propose(Command::RegisterRelease { release })
+        .unwrap();
+    v1::ChangeStepRequest {
+        installs: vec![world.request().install(version)],
+        ..Default::default()
+    }
+}
+
+fn next_change_id(world: &World) -> String {
+    derive_request_id("change", "", &world.state.audit.count.to_string())
+}
+
+pub fn plan_apply(world: &World, steps: Vec<v1::ChangeStepRequest>) -> ChangePlan {
+    let request = v1::StartChangeRequest {
+        request_id: next_change_id(world),
+        intent: "intent".into(),
+        steps,
+        ..Default::default()
+    };
+    change::plan(request).unwrap()
+}
+
+pub fn plan_undo_of(world: &World, id: u32, plugins: &[&str]) -> Result<ChangePlan, Fault> {
+    let request = v1::UndoChangeRequest {
+        request_id: next_change_id(world),
+        id,
+        plugins: plugins.iter().map(ToString::to_string).collect(),
+        ..Default::default()
+    };
+    change::plan_undo(world.sources(), &request)
+}
+
+pub fn propose_change(world: &mut World, plan: &ChangePlan) -> Result<(), String> {
+    let mut change = Box::new(plan.change.clone());
+    change.requests = Some(requests_file());
+    world.try_propose(Command::StartChange {
+        group: group(),
+        change,
+        undone_parts: plan.undone_parts,
+    })
+}
+
+pub fn find_due(world: &World, number: u32) -> Option<Due> {
+    let group = stored_group(world);
+    progress::find_due(&world.state, group, group.change(number).unwrap())
+}
+
+pub fn advance_change(
+    world: &mut World,
+    change: u32,
+    step: usize,
+    failure: Option<Fault>,
+) -> Result<(), String> {
+    world.try_propose(Command::AdvanceChange {
+        group: group(),
+        change,
+        step,
+        failure,
+    })
+}
+
+pub fn revision_of_step(world: &World, plan: &ChangePlan, step: usize) -> ConfigRevision {
+    let mut revision = next_revision(world);
+    revision.request.id = change::step_id(&group(), &plan.change, step);
+    revision.reverts = plan.change.steps[step].reverts;
+    revision
+}
+
+/// Makes the step's request, but does not record its start.
+pub fn request_step(world: &mut World, plan: &ChangePlan, step: usize) {
+    let mut requests = plan.requests[step].clone();
+    let decision = match plan.change.steps[step].kind {
+        ChangeStepKind::Install => kctl_admission::install(world.sources(), &requests.installs[0]),
+        ChangeStepKind::Remove => kctl_admission::remove(world.sources(), &requests.removals[0]),
+        ChangeStepKind::Return => {
+            // These nodes have no traffic to watch.
+            requests.undos[0].policy = world.request().undo().policy;
+            kctl_admission::undo(world.sources(), &requests.undos[0])
         }
-    }
-
-    fn next_change_id(&self) -> String {
-        derive_request_id("change", "", &self.state.audit.count.to_string())
-    }
-
-    pub fn plan_apply(&self, steps: Vec<v1::ChangeStepRequest>) -> ChangePlan {
-        let request = v1::StartChangeRequest {
-            request_id: self.next_change_id(),
-            intent: "intent".into(),
-            steps,
-            ..Default::default()
-        };
-        change::plan(request).unwrap()
-    }
-
-    pub fn plan_undo_of(&self, id: u32, plugins: &[&str]) -> Result<ChangePlan, Fault> {
-        let request = v1::UndoChangeRequest {
-            request_id: self.next_change_id(),
-            id,
-            plugins: plugins.iter().map(ToString::to_string).collect(),
-            ..Default::default()
-        };
-        change::plan_undo(self.sources(), &request)
-    }
-
-    pub fn propose_change(&mut self, plan: &ChangePlan) -> Result<(), String> {
-        let mut change = Box::new(plan.change.clone());
-        change.requests = Some(requests_file());
-        self.try_propose(Command::StartChange {
-            group: group(),
-            change,
-            undone_parts: plan.undone_parts,
-        })
-    }
-
-    pub fn find_due(&self, number: u32) -> Option<Due> {
-        let group = self.stored_group();
-        progress::find_due(&self.state, group, group.change(number).unwrap())
-    }
-
-    pub fn advance_change(
-        &mut self,
-        change: u32,
-        step: usize,
-        failure: Option<Fault>,
-    ) -> Result<(), String> {
-        self.try_propose(Command::AdvanceChange {
-            group: group(),
-            change,
-            step,
-            failure,
-        })
-    }
-
-    pub fn revision_of_step(&self, plan: &ChangePlan, step: usize) -> ConfigRevision {
-        let mut revision = self.next_revision();
-        revision.request.id = change::step_id(&group(), &plan.change, step);
-        revision.reverts = plan.change.steps[step].reverts;
-        revision
-    }
-
-    /// Makes the step's request, but does not record its start.
-    pub fn request_step(&mut self, plan: &ChangePlan, step: usize) {
-        let mut requests = plan.requests[step].clone();
-        let decision = match plan.change.steps[step].kind {
-            ChangeStepKind::Install => {
-                kctl_admission::install(self.sources(), &requests.installs[0])
-            }
-            ChangeStepKind::Remove => kctl_admission::remove(self.sources(), &requests.removals[0]),
-            ChangeStepKind::Return => {
-                // These nodes have no traffic to watch.
-                requests.undos[0].policy = self.request().undo().policy;
-                kctl_admission::undo(self.sources(), &requests.undos[0])
-            }
-            ChangeStepKind::Configure | ChangeStepKind::Revert => {
-                return self.write_revision(self.revision_of_step(plan, step));
-            }
-            ChangeStepKind::Abort => return self.abort().unwrap(),
-            ChangeStepKind::Repair => unreachable!("a repair has no request"),
-        };
-        if !matches!(decision, Ok(Decision::Known(_) | Decision::Satisfied)) {
-            self.start_operation(decision);
+        ChangeStepKind::Configure | ChangeStepKind::Revert => {
+            return write_revision(world, revision_of_step(world, plan, step));
         }
+        ChangeStepKind::Abort => return abort(world).unwrap(),
+        ChangeStepKind::Repair => unreachable!("a repair has no request"),
+    };
+    if !matches!(decision, Ok(Decision::Known(_) | Decision::Satisfied)) {
+        world.start_operation(decision);
     }
+}
 
-    /// Starts the change, and runs it until it has ended. Injected faults stay.
-    pub fn run_change(&mut self, plan: &ChangePlan) {
-        self.propose_change(plan).unwrap();
-        let number = self.stored_group().changes.last().unwrap().number;
-        for step in 0..plan.requests.len() {
-            if let Due::Stop(failure) = self.find_due(number).unwrap() {
-                return self.advance_change(number, step, Some(failure)).unwrap();
-            }
-            self.request_step(plan, step);
-            self.advance_change(number, step, None).unwrap();
-            self.finish_despite_faults();
+/// Starts the change, and runs it until it has ended. Injected faults stay.
+pub fn run_change(world: &mut World, plan: &ChangePlan) {
+    propose_change(world, plan).unwrap();
+    let number = stored_group(world).changes.last().unwrap().number;
+    for step in 0..plan.requests.len() {
+        if let Due::Stop(failure) = find_due(world, number).unwrap() {
+            return advance_change(world, number, step, Some(failure)).unwrap();
         }
+        request_step(world, plan, step);
+        advance_change(world, number, step, None).unwrap();
+        world.finish_despite_faults();
     }
 }
 

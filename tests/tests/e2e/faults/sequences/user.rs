@@ -30,6 +30,7 @@ use super::releases::{write_empty_file, write_file, write_release};
 use super::script::{Command, Connections, Control, Language, Setup, Store};
 use super::websockets::Websocket;
 use super::writes::Snapshot;
+use crate::faults::sequences::user::second_writer::{execute_shared, write_by_hand};
 
 /// Only a command that waits for a client's connection reaches this timeout.
 const TIMEOUT: &str = "100s";
@@ -374,7 +375,7 @@ impl User {
             | Command::UndoAfterDeletion
             | Command::UndoAfterRecreation
             | Command::UndoAfterRecreationByHand
-            | Command::SetConcurrently => self.execute_shared(command, before),
+            | Command::SetConcurrently => execute_shared(self, command, before),
         }
     }
 
@@ -630,9 +631,9 @@ impl User {
         let mut body = json!({"name": NAME, "config": {"word": key}});
         if self.gateway.setup.store == Store::Posted {
             body["route"] = Route::ByHand.as_str().into();
-            self.write_by_hand("POST /config", |gateway| gateway.post_config(&[body]));
+            write_by_hand(self, "POST /config", |gateway| gateway.post_config(&[body]));
         } else {
-            self.write_by_hand(&format!("POST {path}"), |gateway| {
+            write_by_hand(self, &format!("POST {path}"), |gateway| {
                 create(&gateway.nodes[0], &path, body);
             });
         }

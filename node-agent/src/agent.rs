@@ -30,9 +30,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_protocol::codes::Code;
-use kctl_protocol::configs::ConfigReport;
 use kctl_protocol::name::PluginName;
-use kctl_protocol::spec::{EntityReport, Failure, NodeSpec, NodeStatus, StepWord};
+use kctl_protocol::spec::{Failure, NodeSpec, StepWord};
 use kctl_protocol::time::Timestamp;
 use kctl_reconcile::action::Action;
 use kctl_reconcile::gateway::{Gateway, KongObservation};
@@ -50,7 +49,7 @@ use crate::packages::Packages;
 use crate::traffic::Monitor;
 pub use drain::Balancer;
 use proof_cache::ProofCache;
-use publisher::Publisher;
+pub use publisher::NodeStatusPublisher;
 
 /// How often to observe Kong while nothing changes, to notice what others do to it.
 const IDLE_INTERVAL: Duration = Duration::from_millis(IDLE_INTERVAL_MS);
@@ -82,15 +81,6 @@ struct LoopState {
 }
 
 impl LoopState {
-    fn new() -> Self {
-        Self {
-            proof_cache: ProofCache::default(),
-            repairs: Repairs::default(),
-            last_action_at: Instant::now(),
-            cached_observation: None,
-        }
-    }
-
     fn take_recent_observation(&mut self) -> Option<TimedObservation> {
         self.cached_observation
             .take()
@@ -111,11 +101,7 @@ pub struct Agent {
     pub ledger: Ledger,
     /// Specs from the control plane, newest last.
     pub specs: mpsc::Receiver<NodeSpec>,
-    pub status: watch::Sender<NodeStatus>,
-    /// Progress of deleting or re-creating Kong's plugin entities; see [`crate::entities`].
-    pub entities: watch::Receiver<Vec<EntityReport>>,
-    /// The last comparison of Kong's plugin configurations with those that kctl manages.
-    pub comparisons: watch::Receiver<Option<ConfigReport>>,
+    pub publisher: NodeStatusPublisher,
     pub policy: AgentPolicy,
     /// Public keys from the node's configuration. If there are any, a release needs a signature by
     /// one.
@@ -126,8 +112,6 @@ pub struct Agent {
     pub monitor: Arc<Monitor>,
     /// Lasts while a leader answers.
     pub lease: Lease,
-    /// The directories whose free disk space the status reports.
-    pub directories: Vec<PathBuf>,
     /// Passes the spec in the ledger on to the agent's other tasks.
     pub accepted: watch::Sender<Option<NodeSpec>>,
 }
@@ -137,7 +121,7 @@ impl Agent {
     pub async fn run(self, shutdown: CancellationToken) {
         let monitor = self.monitor.clone();
         let gateway = self.gateway.clone();
-        let status = self.status.clone();
+        let status = self.publisher.status.clone();
         tokio::select! {
             biased;
             () = self.follow_specs(shutdown) => {}
@@ -148,7 +132,12 @@ impl Agent {
     /// The main loop; the module's documentation lists the steps of a turn.
     async fn follow_specs(mut self, shutdown: CancellationToken) {
         self.publish_accepted_spec();
-        let mut state = LoopState::new();
+        let mut state = LoopState {
+            proof_cache: ProofCache::default(),
+            repairs: Repairs::default(),
+            last_action_at: Instant::now(),
+            cached_observation: None,
+        };
         loop {
             self.ledger.catch_up();
             // Accept all queued specs first, so that the agent acts only on the newest.
@@ -179,7 +168,9 @@ impl Agent {
                 // The cache is empty now, so the next turn observes Kong and decides again.
                 continue;
             }
-            if let Some(action) = action {
+            if let Some(spec) = spec
+                && let Some(action) = action
+            {
                 self.act(action, spec, observed, taken_at, &mut state).await;
                 continue;
             }
@@ -196,7 +187,7 @@ impl Agent {
     async fn act(
         &mut self,
         action: Action,
-        spec: Option<&NodeSpec>,
+        spec: &NodeSpec,
         observed: NodeObservation,
         observed_at: Instant,
         state: &mut LoopState,
@@ -243,8 +234,8 @@ impl Agent {
                 Some(spec) => self.accept(spec),
                 None => return ControlFlow::Break(()),
             },
-            Ok(()) = self.entities.changed() => {}
-            Ok(()) = self.comparisons.changed() => {}
+            Ok(()) = self.publisher.entities.changed() => {}
+            Ok(()) = self.publisher.comparisons.changed() => {}
             () = tokio::time::sleep(pause) => {}
             () = wait_for_old_worker_exit(&*self.gateway, old_workers, last_action_at) => {}
         }
@@ -387,15 +378,8 @@ impl Agent {
         observed: &NodeObservation,
         current_step: Option<(&[PluginName], StepWord)>,
     ) {
-        let publisher = Publisher {
-            ledger: &self.ledger,
-            directories: &self.directories,
-            entities: &self.entities,
-            comparisons: &self.comparisons,
-            monitor: &self.monitor,
-            status: &self.status,
-        };
-        publisher.publish(spec, observed, current_step);
+        self.publisher
+            .publish(&self.ledger, &self.monitor, spec, observed, current_step);
     }
 }
 

@@ -185,16 +185,12 @@ impl Certificates {
     }
 
     /// Exchanges the join token for a certificate.
-    async fn join(&self, credentials: JoinCredentials) -> Result<(), Fault> {
-        let JoinCredentials {
-            token,
-            nonce,
-            network,
-        } = credentials;
+    async fn join(&self, with: JoinCredentials) -> Result<(), Fault> {
         let subject = Subject::Node(self.node.clone());
         // Only the certificates of members name hosts.
         let hosts = Vec::new();
-        let material = request_certificate(network, &token, &subject, hosts, nonce).await?;
+        let material =
+            request_certificate(with.network, &with.token, &subject, hosts, with.nonce).await?;
         self.save_and_use(material)
     }
 

@@ -196,14 +196,15 @@ impl<'a> Container<'a> {
     }
 
     fn start_supervisor(&self, options: &Options) -> Result<Supervisor, Fault> {
-        let Self {
-            kong,
+        let directory = &self.directory;
+        let config = &self.config;
+        Directory::write(&directory.agent_config(), self.agent_toml.as_bytes())?;
+        let agent = AgentProcess::new(
             directory,
             config,
-            ..
-        } = self;
-        Directory::write(&directory.agent_config(), self.agent_toml.as_bytes())?;
-        let agent = AgentProcess::new(directory, config, kong.moved_variables(), options.log_json)?;
+            self.kong.moved_variables(),
+            options.log_json,
+        )?;
         Supervisor::start(
             self.build_command()?,
             agent,

@@ -13,7 +13,6 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use ::kctl_kong_adapter;
 use clap::Command;
 use futures_util::future::LocalBoxFuture;
 use kctl_host::directory_lock::DirectoryLock;
@@ -23,11 +22,11 @@ use kctl_net::network::{Network, Tcp, dialer};
 use kctl_protocol::fault::Fault;
 use kctl_protocol::spec::NodeStatus;
 use kctl_protocol::time::Timestamp;
-use kctl_reconcile::gateway::{Gateway, KongObservation};
+use kctl_reconcile::gateway::Gateway;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::agent::{Agent, Balancer};
+use crate::agent::{Agent, Balancer, NodeStatusPublisher};
 use crate::certificates::Certificates;
 use crate::config::Config;
 use crate::entities::references::References;
@@ -252,12 +251,14 @@ async fn run_agent(config: Config, ports: Ports, shutdown: CancellationToken) ->
         packages,
         ledger,
         specs: specs_rx,
-        status: status_tx,
-        entities: entity_report_rx,
-        comparisons: config_report_rx,
+        publisher: NodeStatusPublisher {
+            status: status_tx,
+            entities: entity_report_rx,
+            comparisons: config_report_rx,
+            directories: config.written_directories(),
+        },
         accepted: accepted_spec_tx,
         policy: config.policy(),
-        directories: config.written_directories(),
         signers: config.signed_by.clone(),
         balancer: Balancer::new(config.hooks.clone()),
         monitor: traffic_monitor,
@@ -279,14 +280,10 @@ async fn run_agent(config: Config, ports: Ports, shutdown: CancellationToken) ->
 /// Observes Kong before the first message to the control plane, so that the first status is
 /// correct.
 async fn observe_first_status(gateway: &dyn Gateway) -> NodeStatus {
-    let KongObservation {
-        facts: kong,
-        shipped,
-        ..
-    } = gateway.observe().await;
+    let observed = gateway.observe().await;
     NodeStatus {
-        kong,
-        shipped,
+        kong: observed.facts,
+        shipped: observed.shipped,
         // Unlike older agents, this one can write plugin configurations.
         configures: true,
         ..NodeStatus::default()

@@ -70,7 +70,7 @@ pub(crate) async fn connect(
     dialer.connect(url, TIMEOUTS).await.map(build_client)
 }
 
-fn build_client(channel: Channel) -> AgentServiceClient<Channel> {
+pub(crate) fn build_client(channel: Channel) -> AgentServiceClient<Channel> {
     AgentServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE)
 }
 

@@ -225,9 +225,14 @@ impl Ledger {
 
     /// Records what has happened. On a full disk, it stays in memory until [`Self::catch_up`].
     /// `step` names the write for the tests that inject faults; see [`durable::STEPS`].
-    pub fn update(&mut self, step: &'static str, change: impl FnOnce(&mut LedgerState)) {
-        change(&mut self.record);
+    pub fn update<T>(
+        &mut self,
+        step: &'static str,
+        change: impl FnOnce(&mut LedgerState) -> T,
+    ) -> T {
+        let result = change(&mut self.record);
         self.write(step);
+        result
     }
 
     /// Records what must be on the disk before the caller goes on.

@@ -43,6 +43,7 @@ use kctl_host::durable;
 use kctl_kong::slot::{self, Note, TREE_LUA_DIR, modules_dir, read_extras, slot_path};
 use kctl_package::hash_release;
 use kctl_protocol::codes::Code;
+use kctl_protocol::digest::{Digest, FileEntry};
 use kctl_protocol::fault::Fault;
 use kctl_protocol::method::Method;
 use kctl_protocol::name::PluginName;
@@ -126,15 +127,14 @@ impl Packages {
         tempfile::tempdir_in(&dir).map_err(|e| io_failure("cannot work in", &dir, &e))
     }
 
-    /// A handle for the plugin's files in the shared LuaRocks tree at `tree`, without its extras.
-    /// Several agents may use one tree, so each names itself as `owner` by its `lua_dir`.
+    /// A handle for the plugin's files in the shared LuaRocks tree at `tree`. Several agents may
+    /// use one tree, so each names itself as `owner` by its `lua_dir`.
     fn tree<'a>(&'a self, plugin: &'a PluginName, tree: &'a Path) -> RockTree<'a> {
         RockTree {
             luarocks: &self.luarocks,
             owner: &self.root,
             tree,
             plugin,
-            extras: Vec::new(),
         }
     }
 
@@ -216,11 +216,19 @@ impl Packages {
         placement.method.is_store() && self.staged_dir(plugin, placement).join(DUMP_FILE).is_file()
     }
 
-    /// Hashes the staged files, and compares them with the release's digest.
-    fn has_digest(&self, plugin: &PluginName, placement: &Placement) -> bool {
+    /// Returns the digest of the staged files, those in the plugin's directory, and the extras.
+    fn hash_staged(
+        &self,
+        plugin: &PluginName,
+        placement: &Placement,
+    ) -> io::Result<(Digest, Vec<FileEntry>, Vec<FileEntry>)> {
         let dir = self.staged_dir(plugin, placement);
         let root = self.staged_root(plugin, placement);
-        let hashes = hash_release(&dir, plugin, &root, &self.extras(plugin, placement));
+        hash_release(&dir, plugin, &root, &self.extras(plugin, placement))
+    }
+
+    fn has_digest(&self, plugin: &PluginName, placement: &Placement) -> bool {
+        let hashes = self.hash_staged(plugin, placement);
         hashes.is_ok_and(|(digest, ..)| digest == placement.digest)
     }
 

@@ -114,6 +114,5 @@ fn copy_slot(slot: &Place, plugin_dir: &Path, staging: &Path) -> io::Result<()> 
     let copy = staging.path().join("slot");
     guarded::tree::copy(slot, &copy)?;
     make_directories(plugin_dir)?;
-    let step_for_crash_tests = "store.release";
-    rename(step_for_crash_tests, &copy, &target)
+    rename("store.release", &copy, &target)
 }

@@ -18,13 +18,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_kong::process::supervised;
-use kctl_net::network::{Dialer, MAX_MESSAGE, REDIRECT_UNLESS};
+use kctl_net::network::{Dialer, REDIRECT_UNLESS};
 use kctl_protocol::codes::{Class, Code};
 use kctl_protocol::fault::Fault;
 use kctl_protocol::level::Level;
 use kctl_protocol::proto::agent as pb;
 use kctl_protocol::proto::agent::agent_message::Body as AgentBody;
-use kctl_protocol::proto::agent::agent_service_client::AgentServiceClient;
 use kctl_protocol::proto::agent::control_message::Body as ControlBody;
 use kctl_protocol::spec::{NodeSpec, NodeStatus};
 use kctl_reconcile::ledger_state::LedgerState;
@@ -271,8 +270,7 @@ impl Session {
             return SessionEnd::Failed("closed".into());
         }
 
-        let mut member =
-            AgentServiceClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE);
+        let mut member = leader::build_client(channel.clone());
         let request = build_request(messages, unreachable_leader);
         let mut incoming = match member.session(request).await {
             Ok(response) => response.into_inner(),

@@ -97,28 +97,10 @@ fn layer(code: &Code) -> usize {
         .unwrap_or(LAYERS.len())
 }
 
-/// In the order in which the user reads findings of equal severity.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Role {
-    RootCause,
-    Consequence,
-}
-
-fn role(finding: &Finding) -> Role {
-    match finding.follows {
-        None => Role::RootCause,
-        Some(_) => Role::Consequence,
-    }
-}
-
 /// Drops duplicates, and does the three steps above. The result has errors before warnings. Within
 /// each, root causes come before consequences, and then earlier layers before later ones.
 pub fn link_and_sort(mut findings: Vec<Finding>) -> Vec<Finding> {
-    findings.sort_by(|a, b| {
-        layer(&a.code)
-            .cmp(&layer(&b.code))
-            .then_with(|| a.subject.cmp(&b.subject))
-    });
+    findings.sort_by_key(|finding| (layer(&finding.code), finding.subject.clone()));
 
     // Several checks may have found the same problem. Keep the first finding.
     let mut problems = BTreeSet::new();
@@ -134,7 +116,7 @@ pub fn link_and_sort(mut findings: Vec<Finding>) -> Vec<Finding> {
     drop_needless_repairs(&mut findings);
     drop_blocked_repairs(&mut findings);
     // The sort is stable, so the order of the layers stays within each group.
-    findings.sort_by_key(|finding| (finding.severity, role(finding)));
+    findings.sort_by_key(|finding| (finding.severity, finding.follows.is_some()));
     findings
 }
 

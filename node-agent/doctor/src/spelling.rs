@@ -2,6 +2,8 @@
 //! another letter case, or with `_` for `-`.
 #![deny(clippy::disallowed_methods)]
 
+use strsim::damerau_levenshtein;
+
 use super::facts::SimilarName;
 
 /// Common prefixes in the names of plugin rocks.
@@ -34,12 +36,7 @@ pub fn find_similar<'a>(
 
     let (_, closest) = names
         .into_iter()
-        .map(|name| {
-            (
-                strsim::damerau_levenshtein(&written, &normalize(name)),
-                name,
-            )
-        })
+        .map(|name| (damerau_levenshtein(&written, &normalize(name)), name))
         .filter(|(typos, name)| typos * CHARS_PER_TYPO <= name.len())
         .min()?;
     Some(SimilarName {

@@ -1,12 +1,6 @@
 //! The actions of the agent. [`crate::reconcile`] chooses them, and the agent's main loop executes
-//! one at a time.
-//!
-//! `wanted` is always the whole list of kctl's plugins after the change. `plugins` names those that
-//! change, each with its grant: the position in the Raft log that allowed the change.
-//!
-//! A *scratch* Kong is a second, temporary one. To *prove* a list of plugins is to check that the
-//! running Kong has loaded it. A *placement* is a release with the *method* that installed its
-//! files. Kong loads them through a *link directory*, which users know as a generation.
+//! one at a time. `wanted` is always the whole list of kctl's plugins after the change, and
+//! `plugins` are those that change.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,6 +10,10 @@ use kctl_protocol::spec::{Failure, Grant, Placement, ReleaseRef};
 
 use crate::gateway::Preflight;
 use crate::wanted::WantedPlugins;
+
+/// Plugins that change together. Each has its *grant*: the position in the Raft log that allowed
+/// the change.
+pub type Grants = BTreeMap<PluginName, Grant>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
@@ -27,13 +25,13 @@ pub enum Action {
     },
     /// Test `wanted` in a scratch Kong. All plugins that need a preflight share that Kong.
     Preflight {
-        plugins: BTreeMap<PluginName, Grant>,
+        plugins: Grants,
         wanted: WantedPlugins,
         how: Preflight,
     },
     /// Change the running Kong to `wanted` and prove that it runs it. The plugins share one reload.
     Enact {
-        plugins: BTreeMap<PluginName, Grant>,
+        plugins: Grants,
         wanted: WantedPlugins,
     },
     /// While Kong is down: test a change of one plugin, and make Kong's next start load `wanted`.
@@ -45,26 +43,25 @@ pub enum Action {
     /// Record that Kong has started with what was arranged.
     Confirm,
     /// Take the node out of its load balancer, before a reload or because its hold asks for it.
-    Drain {
-        plugins: BTreeMap<PluginName, Grant>,
-    },
+    Drain { plugins: Grants },
     /// Bring the node back into its load balancer.
     Undrain,
     /// Give up the releases of `plugins`, which harm clients, and make `wanted` the target of a
     /// rollback.
     Abandon {
-        plugins: BTreeMap<PluginName, Grant>,
+        plugins: Grants,
         wanted: WantedPlugins,
         failure: Failure,
     },
     /// Continue to restore the last proven configuration.
     RollBack,
-    /// Remove a placement of a release, by its method.
+    /// Remove a release's files, by the method that installed them.
     Delete {
         plugin: PluginName,
         placement: Placement,
     },
-    /// Delete link directories that nothing reads any more, and end their plugin servers.
+    /// Delete the directories of links to plugin files (generations) that nothing reads any more,
+    /// and end their plugin servers.
     DeleteIdleLinkDirs,
 }
 
@@ -114,7 +111,7 @@ impl fmt::Display for Action {
 }
 
 /// Joins the plugins' names with commas, for a log line.
-pub fn join_names(plugins: &BTreeMap<PluginName, Grant>) -> String {
+pub fn join_names(plugins: &Grants) -> String {
     plugins
         .keys()
         .map(PluginName::as_str)

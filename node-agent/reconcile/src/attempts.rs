@@ -22,6 +22,7 @@ use kctl_protocol::spec::{Failure, Grant, PreflightCheck, ReleaseRef};
 use kctl_protocol::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::action::Grants;
 use preflights::SharedPass;
 
 /// The pause before the first retry. It doubles with every further one.
@@ -165,7 +166,7 @@ impl Attempts {
     ///
     /// The first failure of several plugins together is not final. Any of them may be the cause, so
     /// each is tried alone next.
-    pub fn give_up(&mut self, plugins: &BTreeMap<PluginName, Grant>, failure: &Failure) -> bool {
+    pub fn give_up(&mut self, plugins: &Grants, failure: &Failure) -> bool {
         // Some plugins cannot be separated, such as two that ship the same Lua module. They share
         // the next try although they are marked `alone`, and its failure is final.
         let have_all_failed_before = plugins
@@ -184,11 +185,7 @@ impl Attempts {
 
     /// Like [`Self::give_up`], for a preflight. If Kong's message names some of the plugins, only
     /// these are tried alone next. Returns whether the failure is final.
-    pub fn record_failed_preflight(
-        &mut self,
-        plugins: &BTreeMap<PluginName, Grant>,
-        failure: &Failure,
-    ) -> bool {
+    pub fn record_failed_preflight(&mut self, plugins: &Grants, failure: &Failure) -> bool {
         // Skip those that are marked `alone` already. Marking them again would retry forever.
         let mut new_suspects = plugins.clone();
         new_suspects.retain(|plugin, grant| {
@@ -243,7 +240,7 @@ impl Attempts {
     /// Records the reports of those of `plugins` that were rehearsed.
     pub fn record_rehearsals(
         &mut self,
-        plugins: &BTreeMap<PluginName, Grant>,
+        plugins: &Grants,
         reports: &BTreeMap<PluginName, RehearsalReport>,
     ) {
         for (plugin, grant) in plugins {
@@ -258,7 +255,7 @@ impl Attempts {
     /// their preflight.
     pub fn record_failed_rehearsals(
         &mut self,
-        plugins: &BTreeMap<PluginName, Grant>,
+        plugins: &Grants,
         reports: &BTreeMap<PluginName, RehearsalReport>,
     ) {
         for (plugin, grant) in plugins {

@@ -144,19 +144,14 @@ pub fn without_spec(
     fallback: Option<&BTreeMap<PluginName, ReleaseRef>>,
     best_effort: bool,
 ) -> BootPlan {
-    let mut listed = fallback.cloned().unwrap_or_default();
+    let mut plan = BootPlan::default();
+    plan.wanted.listed = fallback.cloned().unwrap_or_default();
     let last_start_used_fallback = ledger.fallback.as_ref() == Some(&ledger.proven.listed);
     let is_last_start_superseded = fallback.is_some() && last_start_used_fallback;
     if best_effort && !is_last_start_superseded {
-        listed.extend(ledger.proven.listed.clone());
+        plan.wanted.listed.extend(ledger.proven.listed.clone());
     }
-    BootPlan {
-        wanted: WantedPlugins {
-            listed,
-            ..WantedPlugins::default()
-        },
-        notes: Vec::new(),
-    }
+    plan
 }
 
 #[cfg(test)]

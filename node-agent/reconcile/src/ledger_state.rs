@@ -12,10 +12,11 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::level::Level;
 use kctl_protocol::mutant::Mutant;
 use kctl_protocol::name::{NodeId, PluginName};
-use kctl_protocol::spec::{Failure, Grant, NodeSpec, ReleaseRef};
+use kctl_protocol::spec::{Failure, NodeSpec, ReleaseRef};
 use kctl_protocol::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::action::Grants;
 use crate::attempts::Attempts;
 use crate::next_start::NextStart;
 use crate::reconcile::DrainState;
@@ -89,13 +90,8 @@ impl LedgerState {
     /// Becomes a new installation that follows no cluster yet. It still knows which plugins on the
     /// node are kctl's.
     pub fn start_over(&mut self, nonce: String) {
-        let former = std::mem::replace(
-            self,
-            Self {
-                nonce,
-                ..Self::default()
-            },
-        );
+        let former = std::mem::take(self);
+        self.nonce = nonce;
         self.inherit(former);
     }
 
@@ -104,16 +100,16 @@ impl LedgerState {
     /// cluster has adopted or installed them.
     pub fn take_over(&mut self, former: Self) {
         self.inherit(former);
-        self.held.clear();
-        for plugin in self.proven.listed.keys() {
-            let is_in_spec = self
-                .spec
-                .as_ref()
-                .is_some_and(|spec| spec.plugins.contains_key(plugin));
-            if !is_in_spec {
-                self.held.insert(plugin.clone(), None);
-            }
+        self.hold_proven_plugins();
+        if let Some(spec) = &self.spec {
+            self.held
+                .retain(|plugin, _| !spec.plugins.contains_key(plugin));
         }
+    }
+
+    fn hold_proven_plugins(&mut self) {
+        let plugins = self.proven.listed.keys();
+        self.held = plugins.map(|plugin| (plugin.clone(), None)).collect();
     }
 
     /// Takes the fields that describe the node's plugins, and none that belong to a cluster.
@@ -125,12 +121,7 @@ impl LedgerState {
     }
 
     /// Records that the releases of `plugins` have failed, and that Kong has to return to `former`.
-    pub fn abandon(
-        &mut self,
-        plugins: &BTreeMap<PluginName, Grant>,
-        former: WantedPlugins,
-        failure: &Failure,
-    ) {
+    pub fn abandon(&mut self, plugins: &Grants, former: WantedPlugins, failure: &Failure) {
         for (plugin, grant) in plugins {
             self.attempts.fail(plugin, *grant, failure.clone());
         }
@@ -225,10 +216,7 @@ impl LedgerState {
 
     /// Holds the plugins that the node runs, and those in the first `spec` of a new epoch.
     fn hold_all_plugins(&mut self, spec: &NodeSpec) {
-        self.held.clear();
-        for plugin in self.proven.listed.keys() {
-            self.held.insert(plugin.clone(), None);
-        }
+        self.hold_proven_plugins();
         for (plugin, plugin_spec) in &spec.plugins {
             self.held
                 .insert(plugin.clone(), plugin_spec.enabled.clone());

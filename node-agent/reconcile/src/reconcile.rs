@@ -21,7 +21,7 @@
 //! A Kong that is down cannot reload. Then `Arrange` puts the change into kong.conf for the next
 //! start, and `Confirm` later records that Kong has started with it.
 //!
-//! One planner for each plugin decides that plugin's next step. This file combines the steps, so
+//! `planner.rs` decides the next step of each plugin by itself. This file combines the steps, so
 //! that plugins share preflights and reloads. Two cases are special:
 //!
 //! - *Companions* are plugins that ship the same Lua module. If that module changes, they must all
@@ -40,20 +40,17 @@ mod preflights;
 pub mod rehearsals;
 mod reload;
 
-use std::collections::BTreeMap;
-
-use kctl_protocol::name::PluginName;
-use kctl_protocol::spec::{Grant, KongState, NodeSpec, PluginSpec, Purpose};
+use kctl_protocol::spec::{KongState, NodeSpec, PluginSpec, Purpose};
 use kctl_protocol::time::Timestamp;
 
-use crate::action::Action;
+use crate::action::{Action, Grants};
 use crate::attempts::Attempts;
 use crate::gateway::Preflight;
 use companions::Choice;
 pub use companions::Conflicts;
 use drain::{must_drain_first, plan_drain, plan_undrain};
 pub use observation::{AgentPolicy, DrainState, NodeObservation, dropped_from_conf};
-use planner::{NextStep, PluginPlanner};
+pub(crate) use planner::PluginOnNode;
 use reload::{choose_reload_batch, may_reload_now, plan_reload, retain_unblocked};
 
 /// Returns the actions that are due, the most urgent first.
@@ -63,24 +60,12 @@ pub fn reconcile(
     attempts: &Attempts,
     now: Timestamp,
 ) -> Vec<Action> {
-    let must_undo_failed_reload = observed.rollback_due;
-    if must_undo_failed_reload {
-        plan_rollback(spec, observed, attempts, now)
-    } else {
-        plan_actions(spec, observed, attempts, now)
+    if !observed.rollback_due {
+        return plan_actions(spec, observed, attempts, now);
     }
-}
 
-/// Plans the return to the proven list after a failed reload.
-///
-/// If kong.conf is restored but Kong is down, Kong may be unable to start with that list too. So
-/// the actions that put a corrected release into kong.conf may run first. All others wait.
-fn plan_rollback(
-    spec: &NodeSpec,
-    observed: &NodeObservation,
-    attempts: &Attempts,
-    now: Timestamp,
-) -> Vec<Action> {
+    // Kong may be unable to start with the restored kong.conf too. So the actions that put a
+    // corrected release there may run before the rollback. All others wait.
     let mut actions = Vec::new();
     if is_down_with_proven_conf(observed) {
         actions = plan_actions(spec, observed, attempts, now);
@@ -112,8 +97,7 @@ fn plan_actions(
     // load balancer.
     if let Some(hold) = &spec.hold {
         let action = if hold.drain {
-            let no_waiting_changes = BTreeMap::new();
-            plan_drain(observed, no_waiting_changes)
+            plan_drain(observed, Grants::new())
         } else {
             plan_undrain(observed)
         };
@@ -136,8 +120,7 @@ fn plan_actions(
 /// Whether Kong now runs the list that `Arrange` put into kong.conf while it was down.
 fn has_started_with_arranged_list(observed: &NodeObservation) -> bool {
     let is_running = observed.kong.facts.state == KongState::Running;
-    let matches_proven_list = observed.proof_holds;
-    observed.next_start.is_awaited() && is_running && matches_proven_list
+    observed.next_start.is_awaited() && is_running && observed.proof_holds
 }
 
 /// Decides for each plugin, and combines the decisions into one ordered list of actions.
@@ -147,25 +130,27 @@ fn plan_plugin_actions(
     attempts: &Attempts,
     now: Timestamp,
 ) -> Vec<Action> {
-    let planners: Vec<_> = spec
+    let plugins: Vec<_> = spec
         .plugins
         .iter()
-        .map(|(plugin, plugin_spec)| PluginPlanner {
-            plugin,
-            spec: plugin_spec,
-            observed,
-            attempts,
-            now,
-        })
+        .map(|(plugin, plugin_spec)| PluginOnNode::new(plugin, plugin_spec, observed))
         .collect();
-    let DueSteps {
-        immediate_actions,
-        mut awaiting_reload,
-    } = collect_due_steps(&planners, spec, observed);
-    let mut actions = preflights::merge(immediate_actions, observed, attempts);
+    let mut actions = Vec::new();
+    let mut awaiting_reload = Vec::new();
+    for plugin in &plugins {
+        match plugin.next_action(attempts, now) {
+            Some(Action::Enact { .. }) => awaiting_reload.push(plugin),
+            Some(action) => actions.extend(with_companions(action, spec, observed)),
+            None => {}
+        }
+    }
+    retain_unblocked(&mut awaiting_reload, spec, observed);
+    // A preflight with a rehearsal is slow, so rollbacks go before it.
+    rehearsals::postpone_for_rollbacks(&mut actions, &awaiting_reload, spec);
+    let mut actions = preflights::merge(actions, observed, attempts);
 
     // A rescue gets a reload of its own, so that no other change can make it fail.
-    let is_rescue = |planner: &&PluginPlanner<'_>| spec.purpose(planner.plugin) == Purpose::Rescue;
+    let is_rescue = |plugin: &&PluginOnNode<'_>| spec.purpose(plugin.name) == Purpose::Rescue;
     let has_rescue = awaiting_reload.iter().any(is_rescue);
     if has_rescue {
         awaiting_reload.retain(is_rescue);
@@ -174,8 +159,8 @@ fn plan_plugin_actions(
     if awaiting_reload.is_empty() {
         actions.extend(plan_undrain(observed));
     } else if may_reload_now(&awaiting_reload, spec, observed, now) {
-        let batch = choose_reload_batch(&awaiting_reload, &planners, spec);
-        match plan_reload(&batch, observed) {
+        let batch = choose_reload_batch(&awaiting_reload, &plugins, spec, attempts);
+        match plan_reload(&batch, observed, attempts) {
             // Only drain for now. A later call plans the reload again.
             Action::Enact { plugins, .. } if must_drain_first(observed, has_rescue) => {
                 actions.extend(plan_drain(observed, plugins));
@@ -190,39 +175,6 @@ fn plan_plugin_actions(
 
     actions.sort_by_key(|action| rank(action, has_rescue));
     actions
-}
-
-/// The next steps of all plugins that do not have to wait.
-struct DueSteps<'a> {
-    /// The actions that need no reload.
-    immediate_actions: Vec<Action>,
-    /// The plugins that lack only a reload, which they can share.
-    awaiting_reload: Vec<&'a PluginPlanner<'a>>,
-}
-
-fn collect_due_steps<'a>(
-    planners: &'a [PluginPlanner<'a>],
-    spec: &NodeSpec,
-    observed: &NodeObservation,
-) -> DueSteps<'a> {
-    let mut immediate_actions = Vec::new();
-    let mut awaiting_reload = Vec::new();
-    for planner in planners {
-        match planner.next_step() {
-            Some(NextStep::Now(action)) => {
-                immediate_actions.extend(with_companions(*action, spec, observed));
-            }
-            Some(NextStep::Reload) => awaiting_reload.push(planner),
-            None => {}
-        }
-    }
-    retain_unblocked(&mut awaiting_reload, spec, observed);
-    // A preflight that also sends test requests (a rehearsal) is slow, so rollbacks go before it.
-    rehearsals::postpone_for_way_back(&mut immediate_actions, &awaiting_reload, spec);
-    DueSteps {
-        immediate_actions,
-        awaiting_reload,
-    }
 }
 
 /// A worker from before the last reload may still load from a directory that is otherwise unused.
@@ -269,9 +221,9 @@ fn with_companions(
 }
 
 /// The purpose of an action for these plugins: that of the least urgent one.
-pub fn purpose(plugins: &BTreeMap<PluginName, Grant>, spec: Option<&NodeSpec>) -> Purpose {
-    spec.and_then(|spec| plugins.keys().map(|plugin| spec.purpose(plugin)).min())
-        .unwrap_or_default()
+pub fn purpose(plugins: &Grants, spec: &NodeSpec) -> Purpose {
+    let purposes = plugins.keys().map(|plugin| spec.purpose(plugin));
+    purposes.min().unwrap_or_default()
 }
 
 /// How thorough a preflight the spec asks for.
@@ -281,46 +233,4 @@ pub fn preflight_level(spec: &PluginSpec) -> Preflight {
     } else {
         Preflight::Parse
     }
-}
-
-/// Whether the agent has nothing left to unload: the plugin is neither listed nor about to be
-/// loaded, or others have listed it.
-pub fn is_gone(plugin: &PluginName, spec: &PluginSpec, observed: &NodeObservation) -> bool {
-    ask_planner(plugin, spec, observed, |planner| {
-        planner.is_foreign() || planner.is_gone()
-    })
-}
-
-/// Whether the plugin is listed although this agent never added it.
-pub fn is_foreign(plugin: &PluginName, spec: &PluginSpec, observed: &NodeObservation) -> bool {
-    ask_planner(plugin, spec, observed, |planner| planner.is_foreign())
-}
-
-/// Whether the agent leaves the plugin unchanged, because the cluster was restored from a backup
-/// and its spec may be out of date.
-pub fn is_held(plugin: &PluginName, spec: &PluginSpec, observed: &NodeObservation) -> bool {
-    ask_planner(plugin, spec, observed, |planner| {
-        planner.is_held_after_restore()
-    })
-}
-
-/// Whether the spec asks for no change of the plugin, but the node differs from what was proven.
-pub fn needs_repair(plugin: &PluginName, spec: &PluginSpec, observed: &NodeObservation) -> bool {
-    ask_planner(plugin, spec, observed, |planner| planner.needs_repair())
-}
-
-/// Evaluates a predicate that depends neither on past attempts nor on the time.
-fn ask_planner(
-    plugin: &PluginName,
-    spec: &PluginSpec,
-    observed: &NodeObservation,
-    predicate: impl FnOnce(&PluginPlanner<'_>) -> bool,
-) -> bool {
-    predicate(&PluginPlanner {
-        plugin,
-        spec,
-        observed,
-        attempts: &Attempts::default(),
-        now: Timestamp(0),
-    })
 }

@@ -13,7 +13,7 @@ use kctl_protocol::spec::{Failure, Grant, KongState, NodeSpec};
 use kctl_protocol::time::Timestamp;
 
 use crate::action::Action;
-use crate::reconcile::{self, NodeObservation};
+use crate::reconcile::{NodeObservation, PluginOnNode};
 
 const MAX_RELOADS: u64 = 3;
 /// A node is cured when it has needed no repair for this long. One good observation is not enough,
@@ -117,10 +117,8 @@ fn describe_fault(
     let broken_plugin = spec
         .plugins
         .iter()
-        .find(|(plugin, desired)| reconcile::needs_repair(plugin, desired, observed));
-    let must_undo_failed_reload = observed.rollback_due;
-    let needs_repair = broken_plugin.is_some() || must_undo_failed_reload;
-    if !needs_repair {
+        .find(|(plugin, desired)| PluginOnNode::new(plugin, desired, observed).needs_repair());
+    if broken_plugin.is_none() && !observed.rollback_due {
         return None;
     }
     if let Some(failure) = proof_failure {
@@ -130,8 +128,7 @@ fn describe_fault(
         // No plugin is broken, so the failed reload is the only fault.
         return Some("the previous configuration is not restored".into());
     };
-    let were_files_changed = observed.tainted.contains(plugin);
-    Some(if were_files_changed {
+    Some(if observed.tainted.contains(plugin) {
         format!("something keeps changing the files of {plugin}")
     } else {
         format!("Kong's configuration does not stay as it should be for {plugin}")

@@ -6,11 +6,11 @@
 //! drain and undrain still brings its node back. A label such as `"ledger.drained"` names a write
 //! for the tests that inject faults.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use kctl_protocol::name::{NodeId, PluginName};
-use kctl_protocol::spec::{Failure, Grant};
+use kctl_protocol::name::NodeId;
+use kctl_protocol::spec::Failure;
+use kctl_reconcile::action::Grants;
 use kctl_reconcile::reconcile::DrainState;
 
 use super::Agent;
@@ -60,7 +60,7 @@ impl Balancer {
 impl Agent {
     /// Drains the node. If that fails, nothing is changed and the plugins keep waiting for their
     /// reload.
-    pub(super) async fn drain(&mut self, plugins: &BTreeMap<PluginName, Grant>) {
+    pub(super) async fn drain(&mut self, plugins: &Grants) {
         // Write this first: after a crash during the hook, the node may be in either state.
         let recorded = self.ledger.try_update("ledger.draining", |record| {
             record.traffic = DrainState::Unsure

@@ -14,13 +14,11 @@
 //! tests that inject faults. Its `proven` is the list that Kong runs or will start with, and so the
 //! target of a rollback. A *takeover* makes kctl manage a plugin that the user had listed.
 
-use std::collections::BTreeMap;
-
 use kctl_protocol::codes::Code;
 use kctl_protocol::name::PluginName;
-use kctl_protocol::spec::{Failure, Grant, NodeSpec, PluginSpec};
+use kctl_protocol::spec::{Failure, Grant, NodeSpec};
 use kctl_protocol::time::Timestamp;
-use kctl_reconcile::action::join_names;
+use kctl_reconcile::action::{Grants, join_names};
 use kctl_reconcile::gateway::EnactError;
 use kctl_reconcile::ledger_state::LedgerState;
 use kctl_reconcile::reconcile::NodeObservation;
@@ -32,9 +30,9 @@ impl Agent {
     /// Makes the running Kong load `wanted`, which changes `plugins`.
     pub(super) async fn enact(
         &mut self,
-        plugins: &BTreeMap<PluginName, Grant>,
+        plugins: &Grants,
         wanted: WantedPlugins,
-        spec: Option<&NodeSpec>,
+        spec: &NodeSpec,
         observed: &NodeObservation,
     ) {
         let wanted = match self.place_files(wanted, spec, observed).await {
@@ -82,7 +80,7 @@ impl Agent {
         plugin: &PluginName,
         grant: Grant,
         wanted: WantedPlugins,
-        spec: Option<&NodeSpec>,
+        spec: &NodeSpec,
         observed: &NodeObservation,
     ) {
         let wanted = match self.place_files(wanted, spec, observed).await {
@@ -116,10 +114,10 @@ impl Agent {
     /// Gives up the releases of `plugins`. The next turn of the loop rolls Kong back to `former`.
     pub(super) async fn abandon(
         &mut self,
-        plugins: &BTreeMap<PluginName, Grant>,
+        plugins: &Grants,
         former: WantedPlugins,
         failure: &Failure,
-        spec: Option<&NodeSpec>,
+        spec: &NodeSpec,
         observed: &NodeObservation,
     ) {
         match self.place_files(former, spec, observed).await {
@@ -131,7 +129,7 @@ impl Agent {
     }
 
     /// Records why the change of `plugins` did not succeed, and whether it will be retried.
-    fn record_error(&mut self, plugins: &BTreeMap<PluginName, Grant>, error: EnactError) {
+    fn record_error(&mut self, plugins: &Grants, error: EnactError) {
         match error {
             EnactError::Waiting(failure) => self.retry_all_later(plugins, &failure),
             EnactError::Refused(failure) | EnactError::RolledBack(failure) => {
@@ -142,8 +140,7 @@ impl Agent {
                 // target has releases that `arrange` wrote and no Kong has run yet. These may never
                 // load, and an endless rollback would block the next fix.
                 self.ledger.update("ledger.put-back-due", |record| {
-                    let has_untried_releases = record.next_start.is_awaited();
-                    record.rollback_due = !has_untried_releases;
+                    record.rollback_due = !record.next_start.is_awaited()
                 });
                 self.record_failed_attempt(plugins, &failure);
             }
@@ -151,10 +148,9 @@ impl Agent {
     }
 
     /// Records a failure. If several plugins failed together, each is first retried alone.
-    fn record_failed_attempt(&mut self, plugins: &BTreeMap<PluginName, Grant>, failure: &Failure) {
-        let mut is_final = false;
-        self.ledger.update("ledger.failed", |record| {
-            is_final = record.attempts.give_up(plugins, failure)
+    fn record_failed_attempt(&mut self, plugins: &Grants, failure: &Failure) {
+        let is_final = self.ledger.update("ledger.failed", |record| {
+            record.attempts.give_up(plugins, failure)
         });
         let outcome = if is_final {
             "failed"
@@ -168,9 +164,9 @@ impl Agent {
 /// Records that Kong runs `wanted` now, which completes the change of `plugins`.
 fn record_proof(
     record: &mut LedgerState,
-    plugins: &BTreeMap<PluginName, Grant>,
+    plugins: &Grants,
     wanted: WantedPlugins,
-    spec: Option<&NodeSpec>,
+    spec: &NodeSpec,
 ) {
     record.proven = wanted;
     // Kong runs, so no plugin waits for its next start any more.
@@ -181,7 +177,7 @@ fn record_proof(
         .retain(|plugin| !plugins.contains_key(plugin));
     for (plugin, grant) in plugins {
         // After the rollback of a takeover, the plugin belongs to the user again.
-        if let Some(plugin_spec) = spec_of(spec, plugin)
+        if let Some(plugin_spec) = spec.plugins.get(plugin)
             && record.takeovers.gives_back(plugin, plugin_spec)
         {
             record.managed.remove(plugin);
@@ -196,42 +192,27 @@ fn record_next_start(
     plugin: &PluginName,
     grant: Grant,
     wanted: WantedPlugins,
-    spec: Option<&NodeSpec>,
+    spec: &NodeSpec,
 ) {
     let next_start = &mut record.next_start;
     next_start.record_arranged(plugin, grant, &wanted, &mut record.attempts);
     // `wanted` may change other plugins too.
-    if let Some(spec) = spec {
-        next_start.record_arranged_changes(spec, &record.proven, &wanted, &mut record.attempts);
-    }
+    next_start.record_arranged_changes(spec, &record.proven, &wanted, &mut record.attempts);
     record.proven = wanted;
     // Kong will start with `wanted`, so the former list no longer has to be restored.
     record.rollback_due = false;
-}
-
-pub(super) fn spec_of<'a>(
-    spec: Option<&'a NodeSpec>,
-    plugin: &PluginName,
-) -> Option<&'a PluginSpec> {
-    spec?.plugins.get(plugin)
 }
 
 /// Records that the plugin is the agent's from now on, and whether it is taken over from others.
 fn record_ownership(
     record: &mut LedgerState,
     plugin: &PluginName,
-    spec: Option<&NodeSpec>,
+    spec: &NodeSpec,
     observed: &NodeObservation,
 ) {
-    let is_listed = observed
-        .kong
-        .conf_plugins
-        .iter()
-        .flatten()
-        .any(|name| name == plugin.as_str());
     let is_newly_managed = record.managed.insert(plugin.clone());
-    let is_takeover = is_newly_managed && is_listed;
-    if let Some(plugin_spec) = spec_of(spec, plugin) {
+    let is_takeover = is_newly_managed && observed.kong.is_in_conf(plugin.as_str());
+    if let Some(plugin_spec) = spec.plugins.get(plugin) {
         record
             .takeovers
             .record_change(plugin, plugin_spec, is_takeover);

@@ -6,15 +6,11 @@
 //! tests that inject faults. Kong loads plugins through a *link directory* of links to their files.
 //! A *placement* is a release together with the method that put its files on the node.
 
-use std::collections::BTreeMap;
-
 use kctl_protocol::codes::Code;
-use kctl_protocol::digest::Digest;
-use kctl_protocol::fault::Fault;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::{Failure, Grant, NodeSpec, Placement, ReleaseRef, StepWord};
 use kctl_protocol::time::Timestamp;
-use kctl_reconcile::action::Action;
+use kctl_reconcile::action::{Action, Grants};
 use kctl_reconcile::reconcile::NodeObservation;
 
 use super::{Agent, IDLE_INTERVAL, is_transient, link_dirs_in_use};
@@ -24,44 +20,36 @@ impl Agent {
     pub(super) async fn execute(
         &mut self,
         action: Action,
-        spec: Option<&NodeSpec>,
+        spec: &NodeSpec,
         observed: &NodeObservation,
     ) {
-        self.publish_first_step(&action, spec, observed);
+        if let Some((plugins, step)) = find_first_step(&action) {
+            self.publish(Some(spec), observed, Some((&plugins, step)));
+        }
         match action {
             Action::Fetch {
                 plugin,
                 grant,
                 release,
-            } => {
-                self.fetch(&plugin, grant, &release, spec, observed).await;
-            }
+            } => self.fetch(&plugin, grant, &release, spec, observed).await,
             Action::Preflight {
                 plugins,
                 wanted,
                 how,
-            } => {
-                self.preflight(&plugins, wanted, how, spec, observed).await;
-            }
+            } => self.preflight(&plugins, wanted, how, spec, observed).await,
             // Make the running Kong load `wanted`.
-            Action::Enact { plugins, wanted } => {
-                self.enact(&plugins, wanted, spec, observed).await;
-            }
+            Action::Enact { plugins, wanted } => self.enact(&plugins, wanted, spec, observed).await,
             // Kong is down, so make its next start load `wanted`.
             Action::Arrange {
                 plugin,
                 grant,
                 wanted,
-            } => {
-                self.arrange(&plugin, grant, wanted, spec, observed).await;
-            }
+            } => self.arrange(&plugin, grant, wanted, spec, observed).await,
             // Kong has started with the plugins that `Arrange` wrote while it was down.
             Action::Confirm => self
                 .ledger
                 .update("ledger.confirmed", |record| record.next_start.confirm()),
-            Action::Drain { plugins } => {
-                self.drain(&plugins).await;
-            }
+            Action::Drain { plugins } => self.drain(&plugins).await,
             Action::Undrain => self.undrain().await,
             Action::Abandon {
                 plugins,
@@ -69,11 +57,11 @@ impl Agent {
                 failure,
             } => {
                 self.abandon(&plugins, wanted, &failure, spec, observed)
-                    .await;
+                    .await
             }
             Action::RollBack => self.roll_back(spec, observed).await,
             Action::Delete { plugin, placement } => {
-                self.delete(&plugin, &placement, spec, observed).await;
+                self.delete(&plugin, &placement, spec, observed).await
             }
             Action::DeleteIdleLinkDirs => {
                 if let Err(failure) = self.delete_idle_link_dirs(observed).await {
@@ -85,45 +73,16 @@ impl Agent {
         }
     }
 
-    /// Shows in the node's status which plugins `action` works on, and what it does first.
-    fn publish_first_step(
-        &self,
-        action: &Action,
-        spec: Option<&NodeSpec>,
-        observed: &NodeObservation,
-    ) {
-        let publish_one = |plugin: &PluginName, step: StepWord| {
-            self.publish(spec, observed, Some((std::slice::from_ref(plugin), step)));
-        };
-        let publish_all = |plugins: &BTreeMap<PluginName, Grant>, step: StepWord| {
-            let names: Vec<PluginName> = plugins.keys().cloned().collect();
-            self.publish(spec, observed, Some((&names, step)));
-        };
-        match action {
-            Action::Fetch { plugin, .. } => publish_one(plugin, StepWord::Fetching),
-            Action::Preflight { plugins, .. } => publish_all(plugins, StepWord::Preflight),
-            Action::Enact { plugins, .. } => publish_all(plugins, StepWord::Linking),
-            Action::Arrange { plugin, .. } => publish_one(plugin, StepWord::Configuring),
-            Action::Drain { plugins } => publish_all(plugins, StepWord::Draining),
-            Action::Delete { plugin, .. } => publish_one(plugin, StepWord::Purging),
-            Action::Abandon { .. }
-            | Action::Confirm
-            | Action::Undrain
-            | Action::RollBack
-            | Action::DeleteIdleLinkDirs => {}
-        }
-    }
-
     /// Downloads a release, stages its files, and records the outcome.
     async fn fetch(
         &mut self,
         plugin: &PluginName,
         grant: Grant,
         release: &ReleaseRef,
-        spec: Option<&NodeSpec>,
+        spec: &NodeSpec,
         observed: &NodeObservation,
     ) {
-        if let Err(fault) = self.check_signature(spec, plugin, &release.digest) {
+        if let Err(fault) = spec.signed.check(&self.signers, plugin, &release.digest) {
             return self.fail(plugin, grant, fault.into());
         }
 
@@ -139,15 +98,11 @@ impl Agent {
             Err(fault) => Err(Failure::new(Code::FETCH_FAILED, fault.to_string())),
         };
 
-        let was_damaged = observed
-            .damaged
-            .get(plugin)
-            .is_some_and(|placements| placements.contains(&release.placement()));
         match outcome {
             Ok(()) => self.ledger.update("ledger.worked", |record| {
                 record.attempts.succeed(plugin, grant);
                 // Kong may have loaded the damaged files, so the plugin still needs a reload.
-                if was_damaged {
+                if observed.is_damaged(plugin, release) {
                     record.tainted.insert(plugin.clone());
                 }
             }),
@@ -157,26 +112,15 @@ impl Agent {
         }
     }
 
-    pub(super) fn check_signature(
-        &self,
-        spec: Option<&NodeSpec>,
-        plugin: &PluginName,
-        digest: &Digest,
-    ) -> Result<(), Fault> {
-        spec.map_or(Ok(()), |spec| {
-            spec.signed.check(&self.signers, plugin, digest)
-        })
-    }
-
     /// Deletes a release from the node, and schedules a retry if that fails.
     async fn delete(
         &mut self,
         plugin: &PluginName,
         placement: &Placement,
-        spec: Option<&NodeSpec>,
+        spec: &NodeSpec,
         observed: &NodeObservation,
     ) {
-        let plugin_spec = spec.and_then(|spec| spec.plugins.get(plugin));
+        let plugin_spec = spec.plugins.get(plugin);
         // A plugin that the spec does not name has no grant; its retries use the default.
         let grant = plugin_spec.map(|spec| spec.grant).unwrap_or_default();
         let enabled = plugin_spec.and_then(|spec| spec.enabled.as_ref());
@@ -234,9 +178,27 @@ impl Agent {
         });
     }
 
-    pub(super) fn retry_all_later(&mut self, plugins: &BTreeMap<PluginName, Grant>, why: &Failure) {
+    pub(super) fn retry_all_later(&mut self, plugins: &Grants, why: &Failure) {
         for (plugin, grant) in plugins {
             self.retry_later(plugin, *grant, why.clone());
         }
     }
+}
+
+/// The plugins that `action` works on, and what the node's status shows for them at first.
+fn find_first_step(action: &Action) -> Option<(Vec<PluginName>, StepWord)> {
+    let names = |plugins: &Grants| plugins.keys().cloned().collect();
+    Some(match action {
+        Action::Fetch { plugin, .. } => (vec![plugin.clone()], StepWord::Fetching),
+        Action::Preflight { plugins, .. } => (names(plugins), StepWord::Preflight),
+        Action::Enact { plugins, .. } => (names(plugins), StepWord::Linking),
+        Action::Arrange { plugin, .. } => (vec![plugin.clone()], StepWord::Configuring),
+        Action::Drain { plugins } => (names(plugins), StepWord::Draining),
+        Action::Delete { plugin, .. } => (vec![plugin.clone()], StepWord::Purging),
+        Action::Abandon { .. }
+        | Action::Confirm
+        | Action::Undrain
+        | Action::RollBack
+        | Action::DeleteIdleLinkDirs => return None,
+    })
 }

@@ -23,7 +23,7 @@ impl Agent {
     pub(super) async fn place_files(
         &mut self,
         mut wanted: WantedPlugins,
-        spec: Option<&NodeSpec>,
+        spec: &NodeSpec,
         observed: &NodeObservation,
     ) -> Result<WantedPlugins, EnactError> {
         self.verify_releases(&wanted, spec, observed)
@@ -48,14 +48,14 @@ impl Agent {
     fn verify_releases(
         &self,
         wanted: &WantedPlugins,
-        spec: Option<&NodeSpec>,
+        spec: &NodeSpec,
         observed: &NodeObservation,
     ) -> Result<(), Failure> {
         for (name, release) in &wanted.listed {
             // A release that Kong already runs needs no new check of its signature.
             let is_running = observed.proven.listed.get(name) == Some(release);
             if !is_running {
-                self.check_signature(spec, name, &release.digest)?;
+                spec.signed.check(&self.signers, name, &release.digest)?;
             }
             if !self.packages.verify(name, &release.placement()) {
                 let message = format!(
@@ -76,8 +76,7 @@ impl Agent {
         let before = self.ledger.record().proven.clone();
         if self.packages.replaces_loaded_files(wanted, &before) {
             let link_dir_of_copies = self.link(&before, LinkTargets::Staged)?;
-            let fault_injection_point = "ledger.kept";
-            self.ledger.try_update(fault_injection_point, |record| {
+            self.ledger.try_update("ledger.kept", |record| {
                 record.proven.link_dir = link_dir_of_copies
             })?;
         }

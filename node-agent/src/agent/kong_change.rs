@@ -4,12 +4,12 @@
 //! `before` and `wanted` are the whole lists of plugins before and after the change. `plugins` are
 //! those that change, each with the leader's *grant* (permission) for it.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kctl_protocol::name::PluginName;
-use kctl_protocol::spec::{Grant, NodeSpec, StepWord};
+use kctl_protocol::spec::{NodeSpec, StepWord};
+use kctl_reconcile::action::Grants;
 use kctl_reconcile::gateway::{EnactError, Intent};
 use kctl_reconcile::ledger_state::LedgerState;
 use kctl_reconcile::reconcile::{NodeObservation, purpose};
@@ -18,8 +18,6 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use super::Agent;
-use super::enact::spec_of;
-use super::publisher::Publisher;
 use crate::traffic::Monitor;
 
 /// How long the final check of a change, its *proof*, may go on although the change was reverted.
@@ -31,7 +29,7 @@ struct StepTracker<'a> {
     monitor: &'a Monitor,
     before: &'a WantedPlugins,
     wanted: &'a WantedPlugins,
-    spec: Option<&'a NodeSpec>,
+    spec: &'a NodeSpec,
     /// The change has failed, so the next reload loads `before`.
     is_rolling_back: AtomicBool,
     /// `None` until the proof begins.
@@ -56,7 +54,8 @@ impl StepTracker<'_> {
             let no_spec = None;
             self.monitor.announce_reload(&self.before.listed, no_spec);
         } else {
-            self.monitor.announce_reload(&self.wanted.listed, self.spec);
+            self.monitor
+                .announce_reload(&self.wanted.listed, Some(self.spec));
         }
     }
 }
@@ -68,22 +67,13 @@ impl Agent {
     /// keeps Kong from answering. So once a newer spec reverts the change, the proof is cut short.
     pub(super) async fn change_kong(
         &mut self,
-        plugins: &BTreeMap<PluginName, Grant>,
+        plugins: &Grants,
         wanted: &WantedPlugins,
         before: &WantedPlugins,
-        spec: Option<&NodeSpec>,
+        spec: &NodeSpec,
         observed: &NodeObservation,
     ) -> Result<(), EnactError> {
         let saved_state = self.ledger.record();
-        // `Self::publish` would borrow the whole agent, but `self.specs` is read meanwhile.
-        let publisher = Publisher {
-            ledger: &self.ledger,
-            directories: &self.directories,
-            entities: &self.entities,
-            comparisons: &self.comparisons,
-            monitor: &self.monitor,
-            status: &self.status,
-        };
         let names: Vec<PluginName> = plugins.keys().cloned().collect();
 
         let steps = StepTracker {
@@ -97,7 +87,13 @@ impl Agent {
         // The gateway calls this at the start of each step.
         let progress = |step: StepWord| {
             steps.record(step);
-            publisher.publish(spec, observed, Some((&names, step)));
+            self.publisher.publish(
+                &self.ledger,
+                &self.monitor,
+                Some(spec),
+                observed,
+                Some((&names, step)),
+            );
         };
 
         // This future runs beside the change, and can only ask the gateway to stop waiting. It
@@ -134,10 +130,10 @@ impl Agent {
 }
 
 /// Tells the gateway why the plugins change, and for which operations.
-fn build_intent(plugins: &BTreeMap<PluginName, Grant>, spec: Option<&NodeSpec>) -> Intent {
+fn build_intent(plugins: &Grants, spec: &NodeSpec) -> Intent {
     let operations = plugins
         .keys()
-        .filter_map(|plugin| Some((plugin.clone(), spec_of(spec, plugin)?.operation.clone())));
+        .filter_map(|plugin| Some((plugin.clone(), spec.plugins.get(plugin)?.operation.clone())));
     Intent {
         purpose: purpose(plugins, spec),
         operations: operations.collect(),
@@ -150,7 +146,7 @@ async fn wait_for_revert(
     queue: &mut mpsc::Receiver<NodeSpec>,
     received: &mut Vec<NodeSpec>,
     saved_state: &LedgerState,
-    plugins: &BTreeMap<PluginName, Grant>,
+    plugins: &Grants,
     wanted: &WantedPlugins,
 ) -> bool {
     while let Some(spec) = queue.recv().await {
@@ -167,11 +163,10 @@ async fn wait_for_revert(
 fn reverts_change(
     newer_spec: &NodeSpec,
     saved_state: &LedgerState,
-    plugins: &BTreeMap<PluginName, Grant>,
+    plugins: &Grants,
     wanted: &WantedPlugins,
 ) -> bool {
-    let is_new_and_valid = saved_state.admits(newer_spec) == Ok(true);
-    if !is_new_and_valid {
+    if saved_state.admits(newer_spec) != Ok(true) {
         return false;
     }
     plugins.keys().any(|plugin| {

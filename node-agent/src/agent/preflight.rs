@@ -11,15 +11,11 @@
 //! A preflight may include *rehearsals*, which send the same requests through the former and the
 //! new release. A newer *spec*, the node's desired state from the leader, can cancel them.
 
-use std::collections::BTreeMap;
-
 use kctl_kong::scratch::preflight;
 use kctl_protocol::codes::Code;
 use kctl_protocol::name::PluginName;
-use kctl_protocol::spec::{
-    Failure, Grant, KongState, NodeSpec, Placement, PreflightCheck, Purpose,
-};
-use kctl_reconcile::action::join_names;
+use kctl_protocol::spec::{Failure, KongState, NodeSpec, Placement, PreflightCheck, Purpose};
+use kctl_reconcile::action::{Grants, join_names};
 use kctl_reconcile::attempts::Attempts;
 use kctl_reconcile::gateway::{ConfigCheck, ConfigChecks, Preflight};
 use kctl_reconcile::reconcile::rehearsals::{self, Rehearsals};
@@ -45,15 +41,13 @@ impl Agent {
     /// `kong config parse` may be enough ([`Preflight::Parse`]), or a scratch Kong must start.
     pub(super) async fn preflight(
         &mut self,
-        plugins: &BTreeMap<PluginName, Grant>,
+        plugins: &Grants,
         mut wanted: WantedPlugins,
         how: Preflight,
-        spec: Option<&NodeSpec>,
+        spec: &NodeSpec,
         observed: &NodeObservation,
     ) {
-        let mut rehearsals = spec
-            .map(|spec| rehearsals::select(plugins, &wanted, spec, observed))
-            .unwrap_or_default();
+        let mut rehearsals = rehearsals::select(plugins, &wanted, spec, observed);
         let mut outcome = self
             .link_and_test(plugins, &mut wanted, how, &mut rehearsals, spec, observed)
             .await;
@@ -92,14 +86,9 @@ impl Agent {
 
     /// Records a failure. It may not be final if several plugins were tested together, because the
     /// faulty one is not known yet.
-    fn record_failed_preflight(
-        &mut self,
-        plugins: &BTreeMap<PluginName, Grant>,
-        failure: &Failure,
-    ) {
-        let mut is_final = false;
-        self.ledger.update(FAILURE_WRITE, |record| {
-            is_final = record.attempts.record_failed_preflight(plugins, failure);
+    fn record_failed_preflight(&mut self, plugins: &Grants, failure: &Failure) {
+        let is_final = self.ledger.update(FAILURE_WRITE, |record| {
+            record.attempts.record_failed_preflight(plugins, failure)
         });
         let outcome = if is_final {
             "failed"
@@ -112,20 +101,16 @@ impl Agent {
     /// Gives `wanted` a temporary link directory and tests it. The caller deletes the directory.
     async fn link_and_test(
         &mut self,
-        plugins: &BTreeMap<PluginName, Grant>,
+        plugins: &Grants,
         wanted: &mut WantedPlugins,
         how: Preflight,
         rehearsals: &mut Rehearsals,
-        spec: Option<&NodeSpec>,
+        spec: &NodeSpec,
         observed: &NodeObservation,
     ) -> Result<PreflightEnd, Failure> {
         wanted.link_dir = self.link(wanted, LinkTargets::Preflight)?;
-        let checks = spec
-            .map(|spec| select_config_checks(plugins, wanted, spec))
-            .unwrap_or_default();
-        if let Some(spec) = spec
-            && !rehearsals.tasks.is_empty()
-        {
+        let checks = select_config_checks(plugins, wanted, spec);
+        if !rehearsals.tasks.is_empty() {
             return self
                 .rehearse(wanted, how, &checks, rehearsals, spec, observed)
                 .await;
@@ -190,12 +175,11 @@ fn may_skip_preflight(purpose: Purpose, failure: &Failure) -> bool {
 /// The running Kong shows that they load, so they count as having passed [`Preflight::Parse`].
 fn exempt_running_releases(
     attempts: &mut Attempts,
-    plugins: &BTreeMap<PluginName, Grant>,
-    spec: Option<&NodeSpec>,
+    plugins: &Grants,
+    spec: &NodeSpec,
     observed: &NodeObservation,
 ) {
-    let kong_runs_proven_list = observed.proof_holds;
-    if !kong_runs_proven_list {
+    if !observed.proof_holds {
         return;
     }
     for (plugin, grant) in plugins {
@@ -203,8 +187,8 @@ fn exempt_running_releases(
             continue;
         };
         // While a new release is only tested, the spec still enables the former one.
-        let enabled = spec.and_then(|spec| spec.plugins.get(plugin)?.enabled.as_ref());
-        if enabled == Some(running) {
+        let plugin_spec = spec.plugins.get(plugin);
+        if plugin_spec.is_some_and(|spec| spec.enabled.as_ref() == Some(running)) {
             attempts.pass(plugin, *grant, Some(running.clone()), Preflight::Parse);
         }
     }
@@ -212,11 +196,7 @@ fn exempt_running_releases(
 
 /// Selects the plugins whose existing configurations in Kong have to fit their release in `wanted`:
 /// those for which the spec asks to test that release, unless the user gave `--force-config`.
-fn select_config_checks(
-    plugins: &BTreeMap<PluginName, Grant>,
-    wanted: &WantedPlugins,
-    spec: &NodeSpec,
-) -> ConfigChecks {
+fn select_config_checks(plugins: &Grants, wanted: &WantedPlugins, spec: &NodeSpec) -> ConfigChecks {
     let mut checks = ConfigChecks::new();
     for plugin in plugins.keys() {
         let Some(plugin_spec) = spec.plugins.get(plugin) else {

@@ -33,10 +33,6 @@ impl ProofCache {
         });
     }
 
-    fn contains(&self, proof: &Proof) -> bool {
-        self.last_proof.as_ref() == Some(proof)
-    }
-
     /// Checks that Kong still runs `proven`. Runs the full check if necessary, and caches a pass.
     pub(super) async fn check(
         &mut self,
@@ -56,7 +52,10 @@ impl ProofCache {
 
         // Keep the last proof while Kong's workers hang. Losing it would make the agent reload the
         // same releases, which cures nothing and delays a change to other releases.
-        if kong.is_unresponsive && is_proven_list_prepared && self.contains(&needed_proof) {
+        if kong.is_unresponsive
+            && is_proven_list_prepared
+            && self.last_proof.as_ref() == Some(&needed_proof)
+        {
             return Ok(());
         }
 
@@ -69,7 +68,7 @@ impl ProofCache {
             self.last_proof = None;
         }
         // The server of a plugin in Go can become unusable while master and list stay the same.
-        if kong.has_unusable_server || !self.contains(&needed_proof) {
+        if kong.has_unusable_server || self.last_proof.as_ref() != Some(&needed_proof) {
             let proof = gateway.prove_running(proven).await;
             proof.inspect_err(
                 |failure| tracing::debug!(%failure, "the earlier proof no longer holds"),

@@ -14,41 +14,41 @@ use tokio::sync::watch;
 use crate::ledger::Ledger;
 use crate::traffic::Monitor;
 
-/// Borrows single fields of the agent, so that a change can receive specs while it publishes.
-pub(super) struct Publisher<'a> {
-    pub ledger: &'a Ledger,
-    pub directories: &'a [PathBuf],
-    pub entities: &'a watch::Receiver<Vec<EntityReport>>,
-    pub comparisons: &'a watch::Receiver<Option<ConfigReport>>,
-    pub monitor: &'a Monitor,
-    pub status: &'a watch::Sender<NodeStatus>,
+#[derive(Debug)]
+pub struct NodeStatusPublisher {
+    pub status: watch::Sender<NodeStatus>,
+    /// Progress of deleting or re-creating Kong's plugin entities; see [`crate::entities`].
+    pub entities: watch::Receiver<Vec<EntityReport>>,
+    /// The last comparison of Kong's plugin configurations with those that kctl manages.
+    pub comparisons: watch::Receiver<Option<ConfigReport>>,
+    /// The directories whose free disk space the status reports.
+    pub directories: Vec<PathBuf>,
 }
 
-impl Publisher<'_> {
+impl NodeStatusPublisher {
     /// `current_step` tells which plugins the agent works on, and how.
-    pub fn publish(
+    pub(super) fn publish(
         &self,
+        ledger: &Ledger,
+        monitor: &Monitor,
         spec: Option<&NodeSpec>,
         observed: &NodeObservation,
         current_step: Option<(&[PluginName], StepWord)>,
     ) {
-        let attempts = &self.ledger.record().attempts;
+        let attempts = &ledger.record().attempts;
         let mut status = status::compose(spec, observed, attempts, current_step);
-        status.disks = disk::measure_all(self.directories);
-        status.conditions.extend(self.ledger.shortage().cloned());
+        status.disks = disk::measure_all(&self.directories);
+        status.conditions.extend(ledger.shortage().cloned());
         status.set_entity_reports(self.entities.borrow().clone());
         // This tells the leader that the agent is new enough to write plugin configurations.
         status.configures = true;
         status.configs = self.comparisons.borrow().clone();
         if let Some(report) = &status.configs
-            && let Some(task) = self
-                .ledger
-                .newest_spec()
-                .and_then(|spec| spec.configs.as_ref())
+            && let Some(task) = ledger.newest_spec().and_then(|spec| spec.configs.as_ref())
         {
             status.conditions.extend(report.conditions(task));
         }
-        self.monitor.add_to(&mut status);
+        monitor.add_to(&mut status);
 
         self.status.send_if_modified(|published| {
             let has_changed = *published != status;

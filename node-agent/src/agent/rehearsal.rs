@@ -59,12 +59,11 @@ impl Agent {
 
         let (check, new_reports) = outcome?;
         reports.extend(new_reports);
-        let failure = reports
-            .iter()
-            .find_map(|(plugin, report)| describe_failure(plugin, report));
-        match failure {
-            Some(failure) => Err(failure),
-            None => Ok(PreflightEnd::Passed(check)),
+        for (plugin, report) in reports {
+            if let Some(failure) = describe_failure(plugin, report) {
+                return Err(failure);
+            }
         }
+        Ok(PreflightEnd::Passed(check))
     }
 }

@@ -9,7 +9,7 @@ use super::{Agent, IDLE_INTERVAL};
 impl Agent {
     /// Continues a rollback. The agent may reload Kong only a limited number of times to repair it.
     /// After that (`repairs_stopped`), it only checks whether a person has finished the rollback.
-    pub(super) async fn roll_back(&mut self, spec: Option<&NodeSpec>, observed: &NodeObservation) {
+    pub(super) async fn roll_back(&mut self, spec: &NodeSpec, observed: &NodeObservation) {
         let before = self.ledger.record().proven.clone();
         let ignore_progress = |_: StepWord| {};
         let outcome = match observed.repairs_stopped {
@@ -28,9 +28,7 @@ impl Agent {
             tracing::warn!(failure = %why, "could not restore the previous configuration yet");
         }
         let why = observed.repairs_stopped.as_ref().unwrap_or(&why);
-        if let Some(spec) = spec {
-            self.record_blocked_plugins(spec, observed, why);
-        }
+        self.record_blocked_plugins(spec, observed, why);
         tokio::time::sleep(IDLE_INTERVAL).await;
     }
 

@@ -48,7 +48,7 @@ pub(super) fn check_beside_agent(config: &Config) -> Result<String, Obstacle> {
         }
     }
 
-    if !has_right_links(config, &packages, link_dir.as_deref(), &plan.wanted) {
+    if !has_right_links(config, link_dir.as_deref(), &plan.wanted) {
         return Err(not_ready(
             "kong.conf refers to another generation directory",
         ));
@@ -57,23 +57,15 @@ pub(super) fn check_beside_agent(config: &Config) -> Result<String, Obstacle> {
 }
 
 /// Whether `link_dir` links exactly the wanted releases. It is `None` if kong.conf names none.
-fn has_right_links(
-    config: &Config,
-    packages: &Packages,
-    link_dir: Option<&Path>,
-    wanted: &WantedPlugins,
-) -> bool {
-    let needs_no_links = wanted.listed.is_empty();
-    let Some(link_dir) = link_dir else {
-        return needs_no_links;
-    };
-    let is_linked = packages.links_exactly(link_dir, wanted);
+fn has_right_links(config: &Config, link_dir: Option<&Path>, wanted: &WantedPlugins) -> bool {
+    if wanted.listed.is_empty() {
+        return true;
+    }
     // While the agent moves its files to a new `lua_dir`, kong.conf may still name the former one.
-    let is_linked_in_former_dir = match &config.former_lua_dir {
-        Some(former) => Packages::read_only(former).links_exactly(link_dir, wanted),
-        None => false,
-    };
-    needs_no_links || is_linked || is_linked_in_former_dir
+    let mut lua_dirs = [&config.lua_dir].into_iter().chain(&config.former_lua_dir);
+    link_dir.is_some_and(|link_dir| {
+        lua_dirs.any(|dir| Packages::read_only(dir).links_exactly(link_dir, wanted))
+    })
 }
 
 /// The obstacle for a node that the gate cannot prepare because an agent runs.

@@ -80,13 +80,11 @@ fn print_outcome(
     options: &BootGateOptions,
 ) -> Result<(), Fault> {
     match outcome {
-        Ok(BootOutcome {
-            sentence, untested, ..
-        }) => match untested {
-            None => println!("✔ {sentence}; Kong may start"),
+        Ok(outcome) => match outcome.untested {
+            None => println!("✔ {}; Kong may start", outcome.sentence),
             Some(why) => {
                 eprintln!("⚠ the plugins were not tested: {why}");
-                println!("⚠ {sentence}; Kong may start");
+                println!("⚠ {}; Kong may start", outcome.sentence);
             }
         },
         // This failure does not show that a plugin is missing or broken, so Kong may start.

@@ -72,6 +72,10 @@ impl Files<'_> {
                 None => wanted.listed.remove(&plugin),
             };
         }
+        self.packages
+            .deploy(wanted)
+            .await
+            .map_err(super::to_fault)?;
         Ok(missing_releases)
     }
 

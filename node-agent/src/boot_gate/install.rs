@@ -12,13 +12,12 @@ use kctl_kong_adapter::Kong;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::PluginName;
-use kctl_protocol::spec::{NodeSpec, SignaturePolicy};
+use kctl_protocol::spec::NodeSpec;
 use kctl_reconcile::boot_plan;
 use kctl_reconcile::gateway::KongObservation;
 use kctl_reconcile::ledger_state::LedgerState;
 use kctl_reconcile::wanted::WantedPlugins;
 
-use super::fallback::Fallback;
 use super::files::Files;
 use super::load_test::link_and_test;
 use super::spec_lookup::{NoSpecReason, SpecLookup};
@@ -26,33 +25,6 @@ use super::{BootGateOptions, BootOutcome, NextStep, Obstacle, format_releases, t
 use crate::config::Config;
 use crate::ledger::Ledger;
 use crate::packages::Packages;
-
-/// What decides which plugins Kong starts with.
-#[derive(Clone, Copy)]
-enum Basis<'a> {
-    Spec(&'a NodeSpec),
-    Fallback(&'a Fallback),
-    /// There is neither, and `--best-effort` takes the releases of the last start.
-    LastStart,
-}
-
-impl<'a> Basis<'a> {
-    fn choose(spec: Option<&'a NodeSpec>, fallback: Option<&'a Fallback>) -> Self {
-        match (spec, fallback) {
-            (Some(spec), _) => Self::Spec(spec),
-            (None, Some(fallback)) => Self::Fallback(fallback),
-            (None, None) => Self::LastStart,
-        }
-    }
-
-    fn signatures(self) -> Option<&'a SignaturePolicy> {
-        match self {
-            Self::Spec(spec) => Some(&spec.signed),
-            Self::Fallback(fallback) => Some(&fallback.signed),
-            Self::LastStart => None,
-        }
-    }
-}
 
 /// Chooses the releases, places and tests their files, and writes kong.conf.
 pub(super) async fn install_plugins(
@@ -63,22 +35,25 @@ pub(super) async fn install_plugins(
     ledger: &mut Ledger,
     lookup: SpecLookup,
 ) -> Result<BootOutcome, Obstacle> {
-    let SpecLookup {
-        no_spec_reason,
-        mut sources,
-    } = lookup;
+    let no_spec_reason = lookup.no_spec_reason;
+    let mut sources = lookup.sources;
     let record = ledger.record();
     let spec =
         choose_spec(config, options, record, no_spec_reason.as_ref()).map_err(Obstacle::Plugin)?;
 
-    let basis = Basis::choose(spec.as_ref(), options.fallback.as_ref());
+    // The fallback chooses the plugins only if there is no spec.
+    let (used_fallback, signed) = match (&spec, &options.fallback) {
+        (Some(spec), _) => (None, Some(&spec.signed)),
+        (None, Some(fallback)) => (Some(&fallback.releases), Some(&fallback.signed)),
+        (None, None) => (None, None),
+    };
     // Even with a spec, a release that the fallback has needs no download.
     if let Some(fallback) = &options.fallback {
         sources.insert(0, Box::new(fallback.clone()));
     }
 
     let mut wanted = choose_plugins(options, spec.as_ref(), record, &observed)?;
-    // Take the names now, because `place_files` may drop unavailable releases from `wanted`.
+    // Take the names now, because `provide` may drop unavailable releases from `wanted`.
     let managed_names: Vec<PluginName> = wanted.listed.keys().cloned().collect();
 
     let packages = Packages::from_config(config)?;
@@ -87,14 +62,15 @@ pub(super) async fn install_plugins(
         options,
         sources: &sources,
         packages: &packages,
-        signed: basis.signatures(),
+        signed,
         lua_path: observed.lua_path.as_deref(),
     };
-    let missing_releases = place_files(&files, &mut wanted, &record.proven)
+    let missing_releases = files
+        .provide(&mut wanted, &record.proven)
         .await
         .map_err(Obstacle::from_file_fault)?;
 
-    let load_test = link_and_test(
+    let untested = link_and_test(
         kong,
         &packages,
         ledger,
@@ -104,7 +80,14 @@ pub(super) async fn install_plugins(
     )
     .await?;
 
-    record_ownership(ledger, managed_names, basis)?;
+    // This must precede the write of kong.conf, because the agent takes any unrecorded name in that
+    // file for the user's, and leaves it alone.
+    let recorded = ledger.try_update("ledger.managed", |record| {
+        record.managed.extend(managed_names);
+        record.takes_over = spec.is_none();
+        record.fallback = used_fallback.cloned();
+    });
+    recorded.map_err(to_fault)?;
     let has_conf_changed = match kong.configure_next_start(&wanted).await {
         Ok(has_conf_changed) => has_conf_changed,
         // Kong has started in the meantime.
@@ -113,7 +96,11 @@ pub(super) async fn install_plugins(
         }
         Err(failure) => return Err(failure.into()),
     };
-    record_next_start(ledger, &wanted, basis, config);
+    // The agent expects these plugins after Kong's start.
+    ledger.update("ledger.arranged", |record| match &spec {
+        Some(spec) => boot_plan::record_arranged(record, spec, &wanted, config.ephemeral),
+        None => record.proven = wanted.clone(),
+    });
 
     Ok(BootOutcome {
         sentence: describe_outcome(
@@ -124,8 +111,8 @@ pub(super) async fn install_plugins(
             has_conf_changed,
         ),
         is_incomplete: no_spec_reason.is_some() || !missing_releases.is_empty(),
-        is_fallback: matches!(basis, Basis::Fallback(_)),
-        untested: load_test.into_warning(),
+        is_fallback: used_fallback.is_some(),
+        untested,
         plugins: wanted,
     })
 }
@@ -197,50 +184,6 @@ fn choose_plugins(
         tracing::warn!("{note}");
     }
     Ok(plan.wanted)
-}
-
-/// Fetches and installs the files of `wanted`. Returns the unavailable releases that
-/// `--best-effort` has dropped from `wanted`, or replaced with the `former` ones.
-async fn place_files(
-    files: &Files<'_>,
-    wanted: &mut WantedPlugins,
-    former: &WantedPlugins,
-) -> Result<Vec<String>, Fault> {
-    let missing_releases = files.provide(wanted, former).await?;
-    files.packages.deploy(wanted).await.map_err(to_fault)?;
-    Ok(missing_releases)
-}
-
-/// Records the plugins as kctl's. This must precede the write of kong.conf, because the agent takes
-/// any unrecorded name in that file for the user's, and leaves it alone.
-fn record_ownership(
-    ledger: &mut Ledger,
-    names: Vec<PluginName>,
-    basis: Basis<'_>,
-) -> Result<(), Fault> {
-    let recorded = ledger.try_update("ledger.managed", |record| {
-        record.managed.extend(names);
-        // This flag makes the agent add the plugins of its first spec to `managed` too.
-        record.takes_over = !matches!(basis, Basis::Spec(_));
-        record.fallback = match basis {
-            Basis::Fallback(fallback) => Some(fallback.releases.clone()),
-            Basis::Spec(_) | Basis::LastStart => None,
-        };
-    });
-    recorded.map_err(to_fault)
-}
-
-/// Records what kong.conf lists now, so that the agent expects these plugins after Kong's start.
-fn record_next_start(
-    ledger: &mut Ledger,
-    wanted: &WantedPlugins,
-    basis: Basis<'_>,
-    config: &Config,
-) {
-    ledger.update("ledger.arranged", |record| match basis {
-        Basis::Spec(spec) => boot_plan::record_arranged(record, spec, wanted, config.ephemeral),
-        Basis::Fallback(_) | Basis::LastStart => record.proven = wanted.clone(),
-    });
 }
 
 /// Tells the user which releases Kong will start with, and what has decided that.

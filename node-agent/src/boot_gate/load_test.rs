@@ -16,27 +16,9 @@ use super::{NextStep, Obstacle, to_fault};
 use crate::ledger::Ledger;
 use crate::packages::{LinkTargets, Packages};
 
-/// The result of a test that has found no fault in the plugins.
-pub(super) enum LoadTest {
-    Passed,
-    /// The caller starts Kong next, which is the test.
-    NotNeeded,
-    CouldNotRun(Failure),
-}
-
-impl LoadTest {
-    /// Why a needed test is missing, if it is.
-    pub fn into_warning(self) -> Option<Failure> {
-        match self {
-            Self::Passed | Self::NotNeeded => None,
-            Self::CouldNotRun(why) => Some(why),
-        }
-    }
-}
-
 /// Sets `wanted.link_dir` to a directory with links to the releases, and tests that Kong loads
 /// them. Reuses `conf_link_dir`, the one in kong.conf, if it has the right links. Skips the test if
-/// the caller starts Kong next.
+/// the caller starts Kong next. Returns a warning if the test could not run.
 pub(super) async fn link_and_test(
     kong: &Kong,
     packages: &Packages,
@@ -44,7 +26,7 @@ pub(super) async fn link_and_test(
     wanted: &mut WantedPlugins,
     conf_link_dir: Option<PathBuf>,
     next_step: NextStep,
-) -> Result<LoadTest, Obstacle> {
+) -> Result<Option<Failure>, Obstacle> {
     let environment = start_environment::own();
     if next_step == NextStep::Exits {
         // A variable such as `KONG_PLUGINS` would override what kctl writes into kong.conf.
@@ -70,10 +52,7 @@ pub(super) async fn link_and_test(
     let outcome = match next_step {
         // Set up the server processes of Go plugins, but do not start them. Kong does that when it
         // asks for the plugins, so a container that runs another command starts no server.
-        NextStep::StartsKong => kong
-            .set_up_servers(wanted)
-            .await
-            .map(|()| LoadTest::NotNeeded),
+        NextStep::StartsKong => kong.set_up_servers(wanted).await.map(|()| None),
         NextStep::Exits => test_plugins(kong, wanted, &environment).await,
     };
     outcome.map_err(|failure| {
@@ -90,16 +69,16 @@ async fn test_plugins(
     kong: &Kong,
     wanted: &WantedPlugins,
     environment: &Variables,
-) -> Result<LoadTest, Failure> {
+) -> Result<Option<Failure>, Failure> {
     kong.restart_servers(wanted).await?;
-    let result = match kong.test_load(wanted, environment).await {
-        LoadVerdict::Loads => LoadTest::Passed,
-        LoadVerdict::Untested(why) => LoadTest::CouldNotRun(why),
+    let warning = match kong.test_load(wanted, environment).await {
+        LoadVerdict::Loads => None,
+        LoadVerdict::Untested(why) => Some(why),
         LoadVerdict::Rejected(failure) => return Err(failure),
     };
     // Warn if the test had to guess the user that Kong runs as.
     if let Some(doubt) = kong.identity().guess_note() {
         tracing::warn!("{doubt}");
     }
-    Ok(result)
+    Ok(warning)
 }

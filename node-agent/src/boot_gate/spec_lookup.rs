@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use kctl_host::directory_lock::DirectoryLock;
 use kctl_kong_adapter::{Kong, Limits};
-use kctl_net::network::{Dialer, Tcp};
+use kctl_net::network::Tcp;
 use kctl_net::tls::Material;
 use kctl_protocol::codes::{Class, Code};
 use kctl_protocol::fault::Fault;
@@ -28,7 +28,6 @@ use crate::certificates::Certificates;
 use crate::config::Config;
 use crate::leader::CurrentMember;
 use crate::ledger::Ledger;
-use crate::members::Members;
 use crate::packages::Packages;
 use crate::session::{Downloads, Identity, Session};
 
@@ -104,22 +103,10 @@ pub(super) async fn look_up_spec(
     ledger: &mut Ledger,
     status: NodeStatus,
 ) -> SpecLookup {
-    if config.ephemeral {
-        look_up_for_ephemeral_node(config, wait, registers, ledger, status).await
-    } else {
-        register(config, wait, ledger, status).await
+    if !config.ephemeral {
+        return register(config, wait, ledger, status).await;
     }
-}
 
-/// Asks for the spec without registering, and then tries to register too. Running operations wait
-/// for a registered node, but Kong may start even if the registration fails.
-async fn look_up_for_ephemeral_node(
-    config: &Config,
-    wait: Duration,
-    registers: bool,
-    ledger: &mut Ledger,
-    status: NodeStatus,
-) -> SpecLookup {
     // First ask without registering.
     let identity = Identity::new(config, ledger.record());
     let mut unregistered_sources = match unregistered::list_sources(config, &identity) {
@@ -137,7 +124,8 @@ async fn look_up_for_ephemeral_node(
         sources: Vec::new(),
     };
 
-    // Then try to register. A success replaces the outcome so far.
+    // Running operations wait for a registered node, but Kong may start even if this fails. A
+    // success replaces the outcome so far.
     if registers {
         let registration = register(config, wait.min(REGISTER_TIMEOUT), ledger, status).await;
         if let Some(why) = &registration.no_spec_reason {
@@ -284,7 +272,16 @@ async fn receive_spec(
         .map_err(NoSpecReason::CannotAsk)?;
     let first_member = CurrentMember::configured(&members.configured(0));
     let (current, session_member) = watch::channel(first_member);
-    add_download_sources(sources, session_member, &members, &dialer);
+    // Download from the member that the session ends up with, or else from any. Without a sender, a
+    // channel always names the same member.
+    let urls = members.all();
+    let fixed_members = urls
+        .iter()
+        .map(|url| watch::channel(CurrentMember::configured(url)).1);
+    for current in [session_member].into_iter().chain(fixed_members) {
+        let dialer = dialer.clone();
+        sources.push(Box::new(Downloads { current, dialer }));
+    }
 
     // The unused ends of these channels stand in for the agent's loop, which does not run here.
     let (rejection, last_rejection) = watch::channel(None);
@@ -325,26 +322,5 @@ async fn receive_spec(
     match rejection {
         Some(fault) => Err(NoSpecReason::Rejected(fault)),
         None => Err(NoSpecReason::Silence(wait)),
-    }
-}
-
-/// Adds the member that the session ends up with, and then every member.
-fn add_download_sources(
-    sources: &mut Vec<Box<dyn ArtifactSource>>,
-    session_member: watch::Receiver<CurrentMember>,
-    members: &Members,
-    dialer: &Dialer,
-) {
-    sources.push(Box::new(Downloads {
-        current: session_member,
-        dialer: dialer.clone(),
-    }));
-    for url in members.all() {
-        // Without a sender, this channel always names the same member.
-        let (_, fixed_member) = watch::channel(CurrentMember::configured(&url));
-        sources.push(Box::new(Downloads {
-            current: fixed_member,
-            dialer: dialer.clone(),
-        }));
     }
 }

@@ -52,10 +52,18 @@ struct SpecAnswer {
 
 /// Prepares a request, with the node's credentials, for each member that the node knows.
 pub(super) fn list_sources(config: &Config, identity: &Identity) -> Result<Vec<BootSource>, Fault> {
-    let Credentials {
-        certificates,
-        token,
-    } = choose_credentials(config, identity)?;
+    let mut certificates = Certificates::load(config)?;
+    let mut token = String::new();
+    if let Some(join_token) = certificates::read_join_token(config)? {
+        if !is_usable(&certificates, identity) {
+            certificates = trust_members_by_token(config, &join_token)?;
+        }
+        // The token must not travel in the clear.
+        let always_uses_tls = certificates.keys().material().always;
+        if always_uses_tls {
+            token = join_token.to_string();
+        }
+    }
     let (dialer, members) = certificates.dialer_and_members(config)?;
 
     let no_spec_yet = None;
@@ -76,39 +84,6 @@ pub(super) fn list_sources(config: &Config, identity: &Identity) -> Result<Vec<B
     Ok(members.all().into_iter().map(source).collect())
 }
 
-/// How the node and the members authenticate each other.
-struct Credentials {
-    certificates: Certificates,
-    /// The join token to send; empty to send none.
-    token: String,
-}
-
-fn choose_credentials(config: &Config, identity: &Identity) -> Result<Credentials, Fault> {
-    let stored = Certificates::load(config)?;
-    let Some(token) = certificates::read_join_token(config)? else {
-        return Ok(Credentials {
-            certificates: stored,
-            token: String::new(),
-        });
-    };
-    let certificates = if is_usable(&stored, identity) {
-        stored
-    } else {
-        trust_members_by_token(config, &token)?
-    };
-    // The token must not travel in the clear.
-    let always_uses_tls = certificates.keys().material().always;
-    let token = if always_uses_tls {
-        token.to_string()
-    } else {
-        String::new()
-    };
-    Ok(Credentials {
-        certificates,
-        token,
-    })
-}
-
 /// Whether there is a certificate that belongs to this installation of the agent, and is unexpired.
 fn is_usable(stored: &Certificates, identity: &Identity) -> bool {
     let keys = stored.keys();
@@ -118,8 +93,8 @@ fn is_usable(stored: &Certificates, identity: &Identity) -> bool {
     holder.is_valid_for_nonce(&identity.nonce) && keys.expired_at().is_none()
 }
 
-/// Sets up TLS without a certificate of the node. It verifies the members by the fingerprint (the
-/// *pin*) that the token contains.
+/// Sets up TLS without a certificate of the node. It verifies the members by the fingerprint that
+/// the token contains.
 fn trust_members_by_token(config: &Config, token: &Token) -> Result<Certificates, Fault> {
     let material = Material {
         pins: token.pin().into_iter().collect(),

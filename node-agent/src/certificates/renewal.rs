@@ -75,13 +75,12 @@ impl Certificates {
 
         // `fingerprint` takes the last certificate, which is that of the newest authority.
         let changes_authority = self.keys.issuer() != Some(fingerprint(trusted)?);
-        let is_old = self.is_due_by_age();
         if changes_authority {
             self.request_renewal(dialer, member).await?;
             // The leader has to see that this node has moved to the new authority.
             return Ok(AfterRenewal::Reconnect);
         }
-        if is_old {
+        if self.is_due_by_age() {
             self.request_renewal(dialer, member).await?;
         }
         Ok(AfterRenewal::KeepSession)

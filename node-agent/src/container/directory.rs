@@ -157,7 +157,7 @@ fn is_owned_by_this_user(directory: &Path) -> io::Result<bool> {
     Ok(metadata.is_dir() && metadata.uid() == rustix::process::geteuid().as_raw())
 }
 
-fn write_fault(path: &Path, error: &io::Error) -> Fault {
+pub(super) fn write_fault(path: &Path, error: &io::Error) -> Fault {
     Fault::new(
         Code::STATE_DIR,
         format!("cannot write to {}: {error}", path.display()),

@@ -15,7 +15,6 @@ use kctl_kong::logs::entry;
 use kctl_kong::logs::kong_messages::{self, quote};
 use kctl_kong::logs::subject::find_plugin_name;
 use kctl_kong::phrases;
-use kctl_kong_config::secret::KongText;
 use kctl_protocol::codes::Code;
 use kctl_protocol::proto::agent as pb;
 use kctl_reconcile::wanted::WantedPlugins;
@@ -67,21 +66,6 @@ impl Stderr {
             .filter_map(find_plugin_name)
             .collect()
     }
-
-    /// Finds the plugin that Kong's last error is about.
-    fn find_culprit(&self, plugins: &WantedPlugins) -> Option<Culprit> {
-        let message = kong_messages::extract_message(&self.0);
-        let text = message.expose();
-        let plugin = find_plugin_name(text).or_else(|| find_directive_owner(text, plugins))?;
-        Some(Culprit { plugin, message })
-    }
-}
-
-/// The plugin that made the start fail.
-struct Culprit {
-    plugin: String,
-    /// Kong's last error.
-    message: KongText,
 }
 
 /// Finds the plugin that sets the nginx directive which `message` is about, such as:
@@ -116,23 +100,21 @@ fn first_quoted(text: &str) -> Option<&str> {
 /// Reports the failure if a plugin caused it. `boot_outcome` says which plugins kctl set up before
 /// the start. If some of the group's may be missing, the container's last log line says so.
 pub(crate) async fn explain(config: &Config, boot_outcome: &BootOutcome, stderr: &Stderr) {
-    if let Some(culprit) = stderr.find_culprit(&boot_outcome.plugins) {
-        report_culprit(config, boot_outcome, stderr, culprit).await;
-    }
+    report_faulty_plugin(config, &boot_outcome.plugins, stderr).await;
     if boot_outcome.is_incomplete {
         log_missing(stderr);
     }
 }
 
-async fn report_culprit(
-    config: &Config,
-    boot_outcome: &BootOutcome,
-    stderr: &Stderr,
-    culprit: Culprit,
-) {
-    let Culprit { plugin, message } = culprit;
-    let release = boot_outcome
-        .plugins
+/// Reports the plugin that Kong's last error is about, if there is one.
+async fn report_faulty_plugin(config: &Config, plugins: &WantedPlugins, stderr: &Stderr) {
+    let message = kong_messages::extract_message(&stderr.0);
+    let text = message.expose();
+    let Some(plugin) = find_plugin_name(text).or_else(|| find_directive_owner(text, plugins))
+    else {
+        return;
+    };
+    let release = plugins
         .listed
         .iter()
         .find(|(name, _)| name.as_str() == plugin);

@@ -44,23 +44,19 @@ fn accept_and_log_outcome(
     boot_outcome: Result<BootOutcome, Fault>,
     gate: &BootGateOptions,
 ) -> Result<BootOutcome, Fault> {
-    match boot_outcome {
-        Ok(boot_outcome) => {
-            if boot_outcome.is_degraded(gate.best_effort) {
-                warn_of_degraded_start(&boot_outcome, gate);
-            } else {
-                tracing::info!("{}", boot_outcome.sentence);
-            }
-            Ok(boot_outcome)
-        }
+    let boot_outcome = match boot_outcome {
         Err(fault) if gate.best_effort => {
             tracing::warn!(hint = fault.hint, "{fault}");
-            let boot_outcome = BootOutcome::nothing();
-            warn_of_degraded_start(&boot_outcome, gate);
-            Ok(boot_outcome)
+            BootOutcome::nothing()
         }
-        Err(fault) => Err(fault),
+        outcome => outcome?,
+    };
+    if boot_outcome.is_degraded(gate.best_effort) {
+        warn_of_degraded_start(&boot_outcome, gate);
+    } else {
+        tracing::info!("{}", boot_outcome.sentence);
     }
+    Ok(boot_outcome)
 }
 
 /// Warns that the command starts from the fallback, or may lack some of the group's plugins.

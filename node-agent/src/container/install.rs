@@ -15,9 +15,8 @@ use clap::{Arg, Command, value_parser};
 use kctl_host::durable::make_directories;
 use kctl_kong::environment::Variables;
 use kctl_net::daemon::Daemon;
-use kctl_protocol::codes::Code;
-use kctl_protocol::fault::Fault;
 
+use super::directory::write_fault;
 use super::invocation::ENTRYPOINTS;
 
 /// Names a file that bash runs before every script.
@@ -58,10 +57,7 @@ pub fn main(daemon: Daemon, args: Vec<OsString>) -> ExitCode {
 
     let dir = args.get_one::<PathBuf>("dir").cloned().unwrap_or_default();
     if let Err(error) = copy_to(&dir) {
-        let fault = Fault::new(
-            Code::STATE_DIR,
-            format!("cannot write to {}: {error}", dir.display()),
-        );
+        let fault = write_fault(&dir, &error);
         eprintln!(
             "{}: {fault}\n  mount a volume there that this container's user can write to",
             daemon.name

@@ -111,12 +111,7 @@ impl Settings {
         invocation: &Invocation,
         prefix: &Path,
     ) -> Result<(String, Config), Fault> {
-        let Self {
-            mut keys,
-            join_token,
-            origin,
-            ..
-        } = self;
+        let mut keys = self.keys;
         keys.entry("state_dir")
             .or_insert(path_value(&directory.state())?);
         keys.entry("lua_dir")
@@ -128,11 +123,12 @@ impl Settings {
         }
 
         let text = keys.to_string();
-        let origin = origin
+        let origin = self
+            .origin
             .as_deref()
             .unwrap_or(Path::new("the KCTL_ variables"));
         let config = Config {
-            join_token,
+            join_token: self.join_token,
             is_supervised: true,
             ..Config::parse(&text, origin)?
         };

@@ -237,11 +237,8 @@ impl Supervisor {
         }
         // `starting` counts the workers that have not finished `init_worker` yet.
         let has_workers = !tree.workers.is_empty() || tree.starting > 0;
-        if has_workers && descendants().any(|pid| pid == tree.master.pid) {
-            Some(tree)
-        } else {
-            None
-        }
+        let is_ours = has_workers && descendants().any(|pid| pid == tree.master.pid);
+        is_ours.then_some(tree)
     }
 
     /// Kills the agent, and tells the cluster that the node leaves. Only the first call counts.

@@ -12,17 +12,17 @@ use std::hash::{DefaultHasher, Hasher as _};
 use std::path::{Path, PathBuf};
 
 use kctl_host::disk::io_failure;
-use kctl_host::guarded;
 use kctl_net::blob::Blob;
 use kctl_package::{Package, go, hash_tree};
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::name::PluginName;
-use kctl_protocol::spec::{Failure, FoundPlugin, Placement, ReleaseRef};
+use kctl_protocol::spec::{Failure, FoundPlugin, ReleaseRef};
 use kctl_reconcile::gateway::KongObservation;
 use kctl_reconcile::ledger_state::LedgerState;
 
 use super::integrity::hash_metadata;
+use super::stage::{read_files, with_version};
 use super::{Packages, path_method};
 
 /// Saves hashing the files of each discovered plugin on every turn of the agent's loop.
@@ -60,7 +60,7 @@ impl Packages {
         release: &ReleaseRef,
         kong: &KongObservation,
     ) -> FoundPlugin {
-        let is_loaded = has_loaded(kong, &plugin);
+        let is_loaded = kong.has_loaded(plugin.as_str());
         let dir = self.placed_dir(&plugin, &release.placement());
         // The status shows the version that Kong runs, so it is empty for a plugin that is not
         // loaded.
@@ -85,75 +85,47 @@ impl Packages {
     /// Packs a discovered plugin, and makes its artifact.
     ///
     /// # Errors
-    /// As [`Self::pack`] and [`build_go_artifact`].
+    /// `PATH_DIFFERS` if its files changed since, and those of [`Package::new`] and
+    /// [`build_go_artifact`].
     pub fn build_artifact(&self, found: &FoundPlugin) -> Result<(Package, Blob), Failure> {
-        // A plugin in Go is packed from the agent's own copy. That exists only if kctl has
-        // installed the plugin, in which case `placed` has the method.
-        if let Some(method) = found.placed.clone()
+        let plugin = &found.plugin;
+        // If kctl has installed the plugin, `placed` has the method, and the agent has its own
+        // copy.
+        let package = if let Some(method) = &found.placed
             && let Some(digest) = found.digest
         {
-            let placement = Placement { digest, method };
-            if self.is_in_go(&found.plugin, &placement) {
-                let dir = self.staged_dir(&found.plugin, &placement);
-                let artifact = build_go_artifact(&dir, &found.plugin, &self.staging_dir())?;
-                let mut package = Package::outline(artifact.reader())?;
-                if !found.version.is_empty() {
-                    package.version.clone_from(&found.version);
-                }
-                return Ok((package, artifact));
+            let release = ReleaseRef::new(&found.version, digest).with_method(method.clone());
+            if self.is_in_go(plugin, &release.placement()) {
+                let dir = self.staged_dir(plugin, &release.placement());
+                let artifact = build_go_artifact(&dir, plugin, &self.staging_dir())?;
+                let package = Package::outline(artifact.reader())?;
+                return Ok((with_version(package, &found.version), artifact));
             }
-        }
-
-        let package = self.pack(found)?;
+            self.repack(plugin, &release)?
+        } else {
+            pack_foreign_plugin(found)?
+        };
         let artifact = package.to_artifact().into();
         Ok((package, artifact))
     }
+}
 
-    /// Packs a discovered plugin in Lua.
-    ///
-    /// # Errors
-    /// `PATH_DIFFERS` if its files changed since, and those of [`Package::new`].
-    pub fn pack(&self, found: &FoundPlugin) -> Result<Package, Failure> {
-        // A release that kctl has installed may have modules outside the plugin's directory.
-        // `repack` includes those.
-        if let Some(method) = &found.placed
-            && let Some(digest) = found.digest
-        {
-            return self.repack(
-                &found.plugin,
-                &ReleaseRef::new(&found.version, digest).with_method(method.clone()),
-            );
-        }
-
-        let dir = Path::new(&found.dir);
-        let path_differs =
-            |why: String| Failure::new(Code::PATH_DIFFERS, format!("{}: {why}", found.dir));
-        let (digest, files) =
-            hash_tree(dir, &found.plugin).map_err(|e| path_differs(e.to_string()))?;
-        if Some(digest) != found.digest {
-            return Err(path_differs(
-                "the files have changed since they were found".into(),
-            ));
-        }
-
-        let mut contents = Vec::new();
-        for file in files {
-            let bytes =
-                guarded::read(dir.join(&file.path)).map_err(|e| path_differs(e.to_string()))?;
-            contents.push((file.path, bytes));
-        }
-        let mut package = Package::new(found.plugin.clone(), contents)?;
-        // The files may have changed between hashing and reading.
-        if package.digest() != digest {
-            return Err(path_differs(
-                "the files have changed since they were found".into(),
-            ));
-        }
-        if !found.version.is_empty() {
-            package.version.clone_from(&found.version);
-        }
-        Ok(package)
+fn pack_foreign_plugin(found: &FoundPlugin) -> Result<Package, Failure> {
+    const CHANGED: &str = "the files have changed since they were found";
+    let dir = Path::new(&found.dir);
+    let differs = |why: &str| Failure::new(Code::PATH_DIFFERS, format!("{}: {why}", found.dir));
+    let (digest, files) = hash_tree(dir, &found.plugin).map_err(|e| differs(&e.to_string()))?;
+    if Some(digest) != found.digest {
+        return Err(differs(CHANGED));
     }
+
+    let contents = read_files(dir, files).map_err(|e| differs(&e.to_string()))?;
+    let package = Package::new(found.plugin.clone(), contents)?;
+    // The files may have changed between hashing and reading.
+    if package.digest() != digest {
+        return Err(differs(CHANGED));
+    }
+    Ok(with_version(package, &found.version))
 }
 
 /// The plugins that Kong lists or has loaded, except bundled ones and those of the cluster.
@@ -192,7 +164,7 @@ fn describe_foreign_plugin(
     kong: &KongObservation,
     cache: &mut DiscoveryCache,
 ) -> FoundPlugin {
-    let is_loaded = has_loaded(kong, &plugin);
+    let is_loaded = kong.has_loaded(plugin.as_str());
     let version = loaded_version(kong, &plugin).unwrap_or_default();
     let known_dir = None;
     let dir = path_method::find(&plugin, known_dir, kong.lua_path.as_deref()).ok();
@@ -212,12 +184,6 @@ fn describe_foreign_plugin(
         external: is_external,
         set_nginx: false,
     }
-}
-
-fn has_loaded(kong: &KongObservation, plugin: &PluginName) -> bool {
-    kong.loaded
-        .as_ref()
-        .is_some_and(|versions| versions.contains_key(plugin.as_str()))
 }
 
 /// The plugin's version, if the running Kong reports one.

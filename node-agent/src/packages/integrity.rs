@@ -41,15 +41,11 @@ impl Packages {
                     .is_some_and(|placements| placements.contains(placement))
             });
 
-        let mut damaged: BTreeMap<PluginName, BTreeSet<Placement>> = BTreeMap::new();
-        for (plugin, placements) in &stored {
-            for placement in placements {
-                if !self.is_intact(plugin, placement) {
-                    damaged
-                        .entry(plugin.clone())
-                        .or_default()
-                        .insert(placement.clone());
-                }
+        let mut damaged = BTreeMap::new();
+        for (plugin, mut placements) in stored {
+            placements.retain(|placement| !self.is_intact(&plugin, placement));
+            if !placements.is_empty() {
+                damaged.insert(plugin, placements);
             }
         }
         damaged

@@ -43,15 +43,6 @@ pub enum LinkTargets {
     Preflight,
 }
 
-/// What a link directory contains. The keys are paths relative to it.
-struct Contents<'a> {
-    links: BTreeMap<String, PathBuf>,
-    /// Lua files that hide a module. A link with the same path wins.
-    stubs: &'a BTreeMap<String, String>,
-    /// A JSON file for each plugin with extras, which lists them.
-    extras_lists: BTreeMap<String, String>,
-}
-
 impl Packages {
     /// Makes the directory of links for one configuration; `None` if it lists no plugin that needs
     /// a link.
@@ -137,42 +128,33 @@ impl Packages {
         stubs: &BTreeMap<String, String>,
     ) -> Result<PathBuf, Failure> {
         let link_dir = self.root.join("gen").join(number.to_string());
-        let targets_by_path = self.plan_links(wanted, target_kind)?;
-        let mut extras_lists = BTreeMap::new();
+        let links = self.plan_links(wanted, target_kind)?;
+        // The stubs are Lua files that hide a module. A link with the same path wins.
+        let mut files = Vec::from_iter(stubs.clone());
+        files.retain(|(path, _)| !links.contains_key(path));
         for (plugin, release) in &wanted.listed {
             let extras = self.extras(plugin, &release.placement());
             if !extras.is_empty() {
-                extras_lists.insert(
-                    extras_list_path(plugin),
-                    serde_json::to_string(&extras).unwrap_or_default(),
-                );
+                let list = serde_json::to_string(&extras).unwrap_or_default();
+                files.push((extras_list_path(plugin), list));
             }
         }
-
-        let contents = Contents {
-            links: targets_by_path,
-            stubs,
-            extras_lists,
-        };
-        self.write_link_dir(&contents, &link_dir, target_kind)
+        self.write_link_dir(&links, &files, &link_dir, target_kind)
             .map_err(|e| io_failure("cannot link", &link_dir, &e))?;
         Ok(link_dir)
     }
 
-    /// Writes the contents into a temporary directory, and renames that to `link_dir` when it is
-    /// complete. The labels such as `gen.link` name the points at which tests inject faults.
+    /// Writes the links and files, by their relative paths, into a temporary directory, and renames
+    /// that to `link_dir` when it is complete. The labels such as `gen.link` name the points at
+    /// which tests inject faults.
     fn write_link_dir(
         &self,
-        contents: &Contents<'_>,
+        links: &BTreeMap<String, PathBuf>,
+        files: &[(String, String)],
         link_dir: &Path,
         target_kind: LinkTargets,
     ) -> io::Result<()> {
-        let Contents {
-            links,
-            stubs,
-            extras_lists,
-        } = contents;
-        for path in links.keys().chain(stubs.keys()).chain(extras_lists.keys()) {
+        for path in links.keys().chain(files.iter().map(|(path, _)| path)) {
             check_inside(path, links)?;
         }
 
@@ -186,8 +168,7 @@ impl Packages {
             durable::link("gen.link", &link_target, &link_path)?;
         }
 
-        let stubs = stubs.iter().filter(|(path, _)| !links.contains_key(*path));
-        for (path, content) in stubs.chain(extras_lists) {
+        for (path, content) in files {
             write_new(&draft.join(path), content.as_bytes())?;
         }
 

@@ -75,7 +75,8 @@ impl Rock {
     }
 }
 
-fn rocks_dir(tree: &Path) -> PathBuf {
+/// The directory in which LuaRocks records each installed rock.
+pub(super) fn rocks_dir(tree: &Path) -> PathBuf {
     tree.join("lib/luarocks/rocks-5.1")
 }
 
@@ -229,13 +230,8 @@ impl Luarocks {
         })
         .await?;
 
-        self.run(
-            work_dir,
-            &source,
-            tree,
-            &[command, "--deps-mode=none", &file],
-        )
-        .await?;
+        let args = [command, "--deps-mode=none", &file];
+        run_bin(&self.find()?, work_dir, &source, tree, &args).await?;
         self.ensure_installed(work_dir, tree, package).await
     }
 
@@ -247,9 +243,7 @@ impl Luarocks {
         package: &Package,
     ) -> Result<(), Failure> {
         let rock = Rock::of(&package.plugin, &package.version);
-        let rock_list = self
-            .run(work_dir, work_dir.path(), tree, &["list", "--porcelain"])
-            .await?;
+        let rock_list = self.run(work_dir, tree, &["list", "--porcelain"]).await?;
         let expected = format!("{}\t{}\tinstalled\t", rock.name, rock.version);
         if rock_list.lines().any(|line| line.starts_with(&expected)) {
             return Ok(());
@@ -273,14 +267,8 @@ impl Luarocks {
         tree: &Path,
         rock: &Rock,
     ) -> Result<(), Failure> {
-        self.run(
-            work_dir,
-            work_dir.path(),
-            tree,
-            &["remove", "--deps-mode=none", &rock.name, &rock.version],
-        )
-        .await
-        .map(drop)
+        let args = ["remove", "--deps-mode=none", &rock.name, &rock.version];
+        self.run(work_dir, tree, &args).await.map(drop)
     }
 
     /// The modules of a rock, according to the tree.
@@ -293,14 +281,8 @@ impl Luarocks {
         tree: &Path,
         rock: &Rock,
     ) -> Result<Vec<String>, Failure> {
-        let output = self
-            .run(
-                work_dir,
-                work_dir.path(),
-                tree,
-                &["show", "--porcelain", &rock.name, &rock.version],
-            )
-            .await?;
+        let args = ["show", "--porcelain", &rock.name, &rock.version];
+        let output = self.run(work_dir, tree, &args).await?;
         let names = output
             .lines()
             .filter_map(|line| line.strip_prefix("module\t")?.split('\t').next());
@@ -313,24 +295,12 @@ impl Luarocks {
     /// As [`Self::install`].
     pub async fn rebuild(&self, work_dir: &WorkDir, tree: &Path) -> Result<(), Failure> {
         let bin = self.find()?.with_file_name("luarocks-admin");
-        run_bin(
-            &bin,
-            work_dir,
-            work_dir.path(),
-            tree,
-            &["make_manifest", "--local-tree"],
-        )
-        .await
-        .map(drop)
+        let args = ["make_manifest", "--local-tree"];
+        run_bin(&bin, work_dir, work_dir.path(), tree, &args).await?;
+        Ok(())
     }
 
-    async fn run(
-        &self,
-        work_dir: &WorkDir,
-        dir: &Path,
-        tree: &Path,
-        args: &[&str],
-    ) -> Result<String, Failure> {
-        run_bin(&self.find()?, work_dir, dir, tree, args).await
+    async fn run(&self, work_dir: &WorkDir, tree: &Path, args: &[&str]) -> Result<String, Failure> {
+        run_bin(&self.find()?, work_dir, work_dir.path(), tree, args).await
     }
 }

@@ -11,7 +11,6 @@ use std::{fs, io};
 
 use kctl_host::disk::io_failure;
 use kctl_host::durable;
-use kctl_package::hash_release;
 use kctl_protocol::codes::Code;
 use kctl_protocol::method::Method;
 use kctl_protocol::name::PluginName;
@@ -50,29 +49,25 @@ impl Packages {
         let slot = self.slot(plugin, placement);
 
         match &placement.method {
-            Method::Store => self.delete_slot(&slot),
+            Method::Store => {}
             Method::Path { .. } => {
                 let found = self.staged_dir(plugin, placement);
                 tracing::info!(
                     %plugin, dir = %found.display(),
                     "left the files in place, because kctl did not install them"
                 );
-                self.delete_slot(&slot)
             }
-            Method::Luarocks { tree: Some(_), .. }
-                if self.is_needed_by_other_placement(plugin, placement) =>
-            {
-                self.delete_slot(&slot)
+            Method::Luarocks { tree, .. } => {
+                let Some(tree) = tree else {
+                    return self.remove_private_tree(plugin, &slot).await;
+                };
+                if !self.is_needed_by_other_placement(plugin, placement) {
+                    self.remove_from_shared_tree(plugin, placement, Path::new(tree))
+                        .await?;
+                }
             }
-            Method::Luarocks {
-                tree: Some(tree), ..
-            } => {
-                self.remove_from_shared_tree(plugin, placement, Path::new(tree))
-                    .await?;
-                self.delete_slot(&slot)
-            }
-            Method::Luarocks { tree: None, .. } => self.remove_private_tree(plugin, &slot).await,
         }
+        self.delete_slot(&slot)
     }
 
     /// Uninstalls the rock, and leaves a notice if files of others remain in its directory.
@@ -82,11 +77,8 @@ impl Packages {
         placement: &Placement,
         tree: &Path,
     ) -> Result<(), Failure> {
-        // The slot's copy tells which files in the tree belong to the release. Its *extras* are the
-        // modules outside the plugin's own directory.
-        let dir = self.staged_dir(plugin, placement);
-        let root = self.staged_root(plugin, placement);
-        let hashes = hash_release(&dir, plugin, &root, &self.extras(plugin, placement));
+        // The slot's copy tells which files in the tree belong to the release.
+        let hashes = self.hash_staged(plugin, placement);
         // If the copy is unreadable, any file that LuaRocks leaves behind counts as foreign, and
         // stays.
         let (files, extras) = hashes
@@ -113,11 +105,7 @@ impl Packages {
     async fn remove_private_tree(&self, plugin: &PluginName, slot: &Path) -> Result<(), Failure> {
         let trash = self.create_staging_dir()?;
         let tree = trash.path().join("tree");
-        match durable::rename("store.delete", slot, &tree) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => {}
-            other => other.map_err(|e| io_failure("cannot delete", slot, &e))?,
-        }
-        self.sync_and_prune_parent(slot);
+        move_slot_away(slot, &tree).map_err(|e| io_failure("cannot delete", slot, &e))?;
 
         // `--method luarocks` promises that LuaRocks removes what it has installed. It cannot if it
         // runs as another user, because the agent owns this tree. Closing `trash` deletes the rest.
@@ -142,25 +130,25 @@ impl Packages {
     pub(super) fn delete_slot(&self, slot: &Path) -> Result<(), Failure> {
         let delete = || -> io::Result<()> {
             let trash = tempfile::tempdir_in(self.root.join("trash"))?;
-            match durable::rename("store.delete", slot, &trash.path().join("release")) {
-                Err(e) if e.kind() == io::ErrorKind::NotFound => {}
-                other => other?,
-            }
-            self.sync_and_prune_parent(slot);
+            move_slot_away(slot, &trash.path().join("release"))?;
             trash.close()
         };
         delete().map_err(|e| io_failure("cannot delete", slot, &e))
     }
+}
 
-    /// Makes the removal of a slot durable, and deletes the directory above it if that is empty.
-    fn sync_and_prune_parent(&self, slot: &Path) {
-        let Some(parent) = slot.parent() else {
-            return;
-        };
+/// Renames the slot durably, and deletes the directory above it if that is empty then.
+fn move_slot_away(slot: &Path, target: &Path) -> io::Result<()> {
+    match durable::rename("store.delete", slot, target) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => {}
+        other => other?,
+    }
+    if let Some(parent) = slot.parent() {
         if let Err(error) = durable::sync_directory(parent) {
             tracing::debug!(%error, "could not sync the parent of a deleted slot");
         }
         // This succeeds only if no other release of the plugin is left.
         let _others_remain = fs::remove_dir(parent);
     }
+    Ok(())
 }

@@ -28,7 +28,7 @@ use kctl_host::durable;
 use kctl_host::guarded::{self, Place};
 use kctl_kong::slot::Note;
 use kctl_net::blob::Blob;
-use kctl_package::{Package, hash_release, native};
+use kctl_package::{Package, native};
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::FileEntry;
 use kctl_protocol::fault::Fault;
@@ -37,7 +37,6 @@ use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::{Architecture, Failure, ReleaseRef, Runtime};
 use kctl_reconcile::wanted::WantedPlugins;
 
-use super::tree::RockTree;
 use super::{Packages, path_method};
 
 /// Disk space of a file besides its bytes, rounded up: its last block and its name.
@@ -141,22 +140,17 @@ impl Packages {
         lua_path: Option<&str>,
     ) -> Result<Note, Failure> {
         let plugin = &package.plugin;
-        let extras = extra_paths(package);
         // Files that kctl unpacks itself are written later, by `finish_slot`.
         let mut note = Note {
             method: release.method.clone(),
             found: None,
-            extras: extras.clone(),
+            extras: extra_paths(package),
         };
 
         match &release.method {
             Method::Luarocks { tree: None, make } => {
                 self.install_privately(draft, package, *make).await?;
-                let tree = RockTree {
-                    extras,
-                    ..self.tree(plugin, draft)
-                };
-                if !tree.has_release(&release.digest) {
+                if !self.tree(plugin, draft).has_release(package) {
                     let message = format!(
                         "the files that LuaRocks installed differ from {plugin} {}",
                         release.version
@@ -169,10 +163,7 @@ impl Packages {
                 ..
             } => {
                 let work_dir = self.create_work_dir_for_tree(Path::new(tree_dir))?;
-                let tree = RockTree {
-                    extras,
-                    ..self.tree(plugin, Path::new(tree_dir))
-                };
+                let tree = self.tree(plugin, Path::new(tree_dir));
                 // Only check that deploying will be possible.
                 tree.check(&work_dir, package).await?;
             }
@@ -194,8 +185,7 @@ impl Packages {
         make: bool,
     ) -> Result<(), Failure> {
         let work_dir = self.create_private_work_dir()?;
-        let runs_as_other_user = work_dir.rights.drops_root();
-        if !runs_as_other_user {
+        if !work_dir.rights.drops_root() {
             return self.luarocks.install(&work_dir, tree, package, make).await;
         }
         // LuaRocks runs as another user, who must not write to the slot. So copy its result there.
@@ -219,10 +209,7 @@ impl Packages {
             };
             let work_dir = self.create_work_dir_for_tree(tree_dir)?;
             let package = self.repack(plugin, release)?;
-            let tree = RockTree {
-                extras: extra_paths(&package),
-                ..self.tree(plugin, tree_dir)
-            };
+            let tree = self.tree(plugin, tree_dir);
             tree.deploy(&work_dir, &package, release.method.uses_make())
                 .await?;
         }
@@ -239,12 +226,7 @@ impl Packages {
         let plugin_dir = self.staged_dir(plugin, &placement);
         let lua_root = self.staged_root(plugin, &placement);
         let files_changed = |why: String| Failure::at_path(Code::FILES_CHANGED, &plugin_dir, why);
-        let hashes = hash_release(
-            &plugin_dir,
-            plugin,
-            &lua_root,
-            &self.extras(plugin, &placement),
-        );
+        let hashes = self.hash_staged(plugin, &placement);
         let (digest, files, extras) = hashes.map_err(|e| files_changed(e.to_string()))?;
         if digest != release.digest {
             return Err(files_changed(format!(
@@ -256,13 +238,17 @@ impl Packages {
         let files = read_files(&plugin_dir, files).map_err(|e| files_changed(e.to_string()))?;
         let extras = read_files(&lua_root, extras).map_err(|e| files_changed(e.to_string()))?;
         let package = Package::new(plugin.clone(), files).and_then(|p| p.with_extras(extras));
-        let mut package = package.map_err(|e| files_changed(e.message))?;
-        let is_version_known = !release.version.is_empty();
-        if is_version_known {
-            package.version.clone_from(&release.version);
-        }
-        Ok(package)
+        let package = package.map_err(|e| files_changed(e.message))?;
+        Ok(with_version(package, &release.version))
     }
+}
+
+/// An empty `version` is unknown, so the package keeps its own.
+pub(super) fn with_version(mut package: Package, version: &str) -> Package {
+    if !version.is_empty() {
+        version.clone_into(&mut package.version);
+    }
+    package
 }
 
 /// Reads the artifact without its executables, and checks that it is the expected release.
@@ -390,7 +376,7 @@ pub(super) fn extra_paths(package: &Package) -> Vec<String> {
 }
 
 /// Reads files below `root`. Returns each relative path with its content.
-fn read_files(root: &Path, files: Vec<FileEntry>) -> io::Result<Vec<(String, Vec<u8>)>> {
+pub(super) fn read_files(root: &Path, files: Vec<FileEntry>) -> io::Result<Vec<(String, Vec<u8>)>> {
     files
         .into_iter()
         .map(|file| Ok((file.path.clone(), guarded::read(root.join(file.path))?)))

@@ -34,6 +34,7 @@ use kctl_protocol::spec::Failure;
 use serde::{Deserialize, Serialize};
 
 use super::luarocks::{Luarocks, Rock, installed_rocks, is_cleanly_installed};
+use super::stage::extra_paths;
 use super::work_dir::WorkDir;
 
 /// What kctl installed of one plugin in a tree.
@@ -65,8 +66,6 @@ pub(super) struct RockTree<'a> {
     pub owner: &'a Path,
     pub tree: &'a Path,
     pub plugin: &'a PluginName,
-    /// Modules of the release beside the plugin's own directory.
-    pub extras: Vec<String>,
 }
 
 impl RockTree<'_> {
@@ -98,23 +97,21 @@ impl RockTree<'_> {
             .map_err(|e| io_failure("cannot write", &path, &e))
     }
 
-    /// The plugin's own directory in the tree.
-    pub fn dir(&self) -> PathBuf {
-        self.tree
-            .join(TREE_LUA_DIR)
-            .join("kong/plugins")
-            .join(self.plugin.as_str())
+    fn lua_root(&self) -> PathBuf {
+        self.tree.join(TREE_LUA_DIR)
     }
 
-    /// Whether the plugin's files in the tree have this digest.
-    pub fn has_release(&self, digest: &Digest) -> bool {
-        let hashes = hash_release(
-            &self.dir(),
-            self.plugin,
-            &self.tree.join(TREE_LUA_DIR),
-            &self.extras,
-        );
-        hashes.is_ok_and(|(actual, ..)| actual == *digest)
+    /// The plugin's own directory in the tree.
+    pub fn dir(&self) -> PathBuf {
+        self.lua_root()
+            .join(format!("kong/plugins/{}", self.plugin))
+    }
+
+    /// Whether the plugin's files in the tree are exactly those of `package`.
+    pub fn has_release(&self, package: &Package) -> bool {
+        let extras = extra_paths(package);
+        let hashes = hash_release(&self.dir(), self.plugin, &self.lua_root(), &extras);
+        hashes.is_ok_and(|(digest, ..)| digest == package.digest())
     }
 
     /// Whether kctl installed the release in the tree for this agent.
@@ -145,9 +142,7 @@ impl RockTree<'_> {
         package: &Package,
         make: bool,
     ) -> Result<(), Failure> {
-        let digest = package.digest();
-        let rock = Rock::of(self.plugin, &package.version);
-        if self.is_ours(&digest) && self.is_installed(&rock, &digest) {
+        if self.is_ours(&package.digest()) && self.is_installed(package) {
             return Ok(());
         }
 
@@ -156,7 +151,7 @@ impl RockTree<'_> {
         let _lock = self.lock(work_dir).await?;
         self.ensure_no_foreign_files(work_dir, package).await?;
         let old_claim = self.read_claim();
-        if !self.is_installed(&rock, &digest) {
+        if !self.is_installed(package) {
             return self.install(work_dir, package, old_claim, make).await;
         }
         if old_claim.is_none() {
@@ -168,8 +163,9 @@ impl RockTree<'_> {
     }
 
     /// Whether both LuaRocks's records and the files show exactly this release.
-    fn is_installed(&self, rock: &Rock, digest: &Digest) -> bool {
-        is_cleanly_installed(self.tree, rock) && self.has_release(digest)
+    fn is_installed(&self, package: &Package) -> bool {
+        let rock = Rock::of(self.plugin, &package.version);
+        is_cleanly_installed(self.tree, &rock) && self.has_release(package)
     }
 
     /// Claims the release, lets LuaRocks install it, and verifies the files. The caller holds the
@@ -203,7 +199,7 @@ impl RockTree<'_> {
         self.luarocks
             .install(work_dir, self.tree, package, make)
             .await?;
-        self.sync_files(work_dir)?;
+        self.sync_files(work_dir, package)?;
         if resumes_killed_install {
             self.delete_backups(work_dir, package);
         }
@@ -212,7 +208,7 @@ impl RockTree<'_> {
 
         // The former releases are gone, so narrow the claim to the new one.
         let final_claim = Claim {
-            extras: self.extras.iter().cloned().collect(),
+            extras: BTreeSet::from_iter(extra_paths(package)),
             former: BTreeSet::new(),
             ..interim_claim
         };
@@ -221,7 +217,7 @@ impl RockTree<'_> {
 
     /// Fails unless the plugin's files in the tree are exactly those of `package`.
     fn verify_files(&self, package: &Package) -> Result<(), Failure> {
-        if self.has_release(&package.digest()) {
+        if self.has_release(package) {
             return Ok(());
         }
         let message = format!(
@@ -241,7 +237,7 @@ impl RockTree<'_> {
             version: package.version.clone(),
             digest: package.digest(),
             owners: BTreeSet::from([self.owner.to_path_buf()]),
-            extras: self.extras.iter().cloned().collect(),
+            extras: BTreeSet::from_iter(extra_paths(package)),
             former: BTreeSet::new(),
         };
         if let Some(old_claim) = old_claim {
@@ -254,14 +250,14 @@ impl RockTree<'_> {
     }
 
     /// Syncs the files that LuaRocks has installed.
-    fn sync_files(&self, work_dir: &WorkDir) -> Result<(), Failure> {
+    fn sync_files(&self, work_dir: &WorkDir, package: &Package) -> Result<(), Failure> {
         let dir = self.dir();
         work_dir
             .rights
             .act(|| disk::sync_all(&dir))
             .map_err(|e| io_failure("cannot sync", &dir, &e))?;
-        for extra in &self.extras {
-            let path = self.tree.join(TREE_LUA_DIR).join(extra);
+        for extra in extra_paths(package) {
+            let path = self.lua_root().join(extra);
             let file = work_dir
                 .rights
                 .open(&path)
@@ -317,7 +313,7 @@ impl RockTree<'_> {
         }
 
         // Delete the claim last, so that a retry after a failure still treats the files as kctl's.
-        work_dir.prune(&self.dir(), &self.tree.join(TREE_LUA_DIR));
+        work_dir.prune(&self.dir(), &self.lua_root());
         self.delete_claim(work_dir)?;
         Ok(foreign_files)
     }

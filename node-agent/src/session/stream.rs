@@ -225,15 +225,11 @@ impl<'a> OpenStream<'a> {
     /// Renews the node's certificate if that is due. Ends the stream if the agent must reconnect to
     /// present the new one.
     async fn renew_certificate(&self) -> Result<(), SessionEnd> {
-        let Session {
-            certificates,
-            dialer,
-            current,
-            ..
-        } = self.session;
-        let member = current.borrow().grpc.clone();
-        match certificates
-            .renew(&self.trusted_authorities, dialer, &member)
+        let session = self.session;
+        let member = session.current.borrow().grpc.clone();
+        match session
+            .certificates
+            .renew(&self.trusted_authorities, &session.dialer, &member)
             .await
         {
             Ok(AfterRenewal::Reconnect) => Err(SessionEnd::Closed),

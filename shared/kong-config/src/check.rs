@@ -24,13 +24,12 @@ pub struct Finding {
 
 /// Unknown fields, values of a wrong type, and old names that contradict the new ones.
 pub fn check(schema: &Schema, config: &Map<String, Value>) -> Vec<Finding> {
-    let mut checker = Checker {
-        findings: Vec::new(),
-    };
+    let mut checker = Checker::default();
     checker.check_record(&schema.config, config, "config");
     checker.findings
 }
 
+#[derive(Default)]
 struct Checker {
     findings: Vec<Finding>,
 }

@@ -31,6 +31,7 @@ pub(crate) use diff::diff;
 pub(crate) use entity::comparable_form;
 pub use entity::{TAG, has_tag};
 pub use id::{derived_id, named_id};
+pub(crate) use live::RowIndex;
 pub use live::{Row, live_scope};
 
 use crate::PackedJson;
@@ -110,12 +111,12 @@ pub struct Change {
 
 /// Finds the changes that give Kong the wanted entries. The order of the entries does not matter.
 pub fn compare(input: &Input) -> Comparison {
-    let live = live::Entities::new(input.live);
+    let live = RowIndex::new(input.live);
     let objects = Index::new(input.objects);
     let mut result = Comparison::default();
     let entries = matching::resolve_entries(input, &objects, &mut result.problems);
-    let matches = matching::match_entities(input, &live, entries, &mut result.problems);
-    let matches = matching::reject_taken_instance_names(&live, matches, &mut result.problems);
+    let mut matches = matching::match_entities(input, &live, entries, &mut result.problems);
+    matching::reject_taken_instance_names(&live, &mut matches, &mut result.problems);
 
     let builder = change::ChangeBuilder::new(input, &objects);
     for pair in &matches.all {

@@ -45,7 +45,7 @@ use self::known::HEADER_FIELDS;
 use self::lines::LineTree;
 use self::nested::{Entities, PluginNode};
 use self::node::Node;
-use self::problem::{DeckProblems, FILE_INVALID, FileLine};
+use self::problem::{DeckProblems, FileLine, NO_PATH};
 use crate::Entry;
 use crate::scope::DeclaredObject;
 
@@ -220,13 +220,7 @@ fn read_entries(
         // A file could exhaust the memory with a long tag that thousands of plugins inherit.
         let cost = budget::weight(inherited_bytes(plugin_node, header));
         if let Err(error) = budget.charge_copies(cost) {
-            problems.add(
-                FILE_INVALID,
-                plugin_node.node.at,
-                &plugin_node.path,
-                error.message,
-                error.hint,
-            );
+            problems.add_fatal(plugin_node.node.at, &plugin_node.path, error);
             break;
         }
         let (entry, lines) = plugin::read(plugin_node, header, budget, problems);
@@ -256,27 +250,17 @@ fn parse_file(
     budget: &mut Budget,
     problems: &mut DeckProblems,
 ) -> Option<Node> {
-    let root_path = "";
     let text = match text::decode(bytes) {
         Ok(text) => text,
-        Err(text::DecodeError {
-            line,
-            message,
-            hint,
-        }) => {
-            problems.add(
-                FILE_INVALID,
-                FileLine { file, line },
-                root_path,
-                message,
-                hint,
-            );
+        Err(error) => {
+            let line = error.line;
+            problems.add_to_line(FileLine { file, line }, error.message, error.hint);
             return None;
         }
     };
     let rendered = template::render(file, text, env, problems);
     let root = yaml::parse(file, &rendered, budget, problems)?;
     // This call only reports a root that is no map.
-    field::read_map(&root, root_path, problems);
+    field::read_map(&root, NO_PATH, problems);
     Some(root)
 }

@@ -41,6 +41,21 @@ pub struct Entry {
 }
 
 impl Entry {
+    /// A configuration with all defaults.
+    pub(crate) fn new(plugin: String, scope: Scope) -> Self {
+        Self {
+            name: plugin,
+            id: None,
+            scope,
+            instance_name: None,
+            config: PackedJson::default(),
+            enabled: true,
+            protocols: None,
+            tags: BTreeSet::new(),
+            ordering: None,
+            unknown_fields: None,
+        }
+    }
     /// The unknown fields to write. Other tools manage them, so an `existing` entity decides.
     pub(crate) fn choose_unknown_fields(
         &self,

@@ -29,9 +29,13 @@ pub struct Write {
 
 /// The requests that make `changes`, all from one comparison without problems.
 pub fn order(changes: &[Change]) -> Vec<Write> {
+    let mut freed_by = HashMap::new();
+    for (index, change) in changes.iter().enumerate() {
+        freed_by.extend(list_freed_keys(change).into_iter().map(|key| (key, index)));
+    }
     let mut sorter = Sorter {
         changes,
-        freed_keys: FreedKeys::new(changes),
+        freed_by,
         state: vec![State::Unvisited; changes.len()],
         writes: Vec::with_capacity(changes.len()),
     };
@@ -45,14 +49,31 @@ pub fn order(changes: &[Change]) -> Vec<Write> {
     sorter.writes
 }
 
-/// For each unique key that is being freed: the position of the change that frees it.
-struct FreedKeys<'a> {
-    /// By instance name: the update or deletion that removes it from its entity.
-    names: HashMap<&'a str, usize>,
-    /// By id: the deletion.
-    ids: HashMap<&'a str, usize>,
-    /// By plugin and scope: the deletion.
-    scopes: HashMap<(&'a str, &'a Scope), usize>,
+/// What Kong allows only one entity to have.
+#[derive(PartialEq, Eq, Hash)]
+enum UniqueKey<'a> {
+    InstanceName(&'a str),
+    Id(&'a str),
+    PluginAndScope(&'a str, &'a Scope),
+}
+
+/// The keys of the change's entity, if that has this instance name.
+fn list_keys<'a>(change: &'a Change, instance_name: Option<&'a str>) -> Vec<UniqueKey<'a>> {
+    let mut keys = Vec::from_iter(instance_name.map(UniqueKey::InstanceName));
+    keys.push(UniqueKey::Id(&change.id));
+    keys.push(UniqueKey::PluginAndScope(&change.plugin, &change.scope));
+    keys
+}
+
+fn list_freed_keys(change: &Change) -> Vec<UniqueKey<'_>> {
+    let old_name = change.old_instance_name.as_deref();
+    if change.action == Action::Delete {
+        list_keys(change, old_name)
+    } else if change.instance_name.as_deref() == old_name {
+        Vec::new()
+    } else {
+        Vec::from_iter(old_name.map(UniqueKey::InstanceName))
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -68,37 +89,14 @@ enum State {
 /// Sorts the changes topologically into `writes`. `state` has one element for each change.
 struct Sorter<'a> {
     changes: &'a [Change],
-    freed_keys: FreedKeys<'a>,
+    /// The position of the change that frees each key.
+    freed_by: HashMap<UniqueKey<'a>, usize>,
     state: Vec<State>,
     writes: Vec<Write>,
 }
 
-impl<'a> FreedKeys<'a> {
-    fn new(changes: &'a [Change]) -> Self {
-        let mut freed_keys = Self {
-            names: HashMap::new(),
-            ids: HashMap::new(),
-            scopes: HashMap::new(),
-        };
-        for (index, change) in changes.iter().enumerate() {
-            if let Some(name) = &change.old_instance_name
-                && (change.action == Action::Delete || change.instance_name.as_ref() != Some(name))
-            {
-                freed_keys.names.insert(name, index);
-            }
-            if change.action == Action::Delete {
-                freed_keys.ids.insert(&change.id, index);
-                freed_keys
-                    .scopes
-                    .insert((&change.plugin, &change.scope), index);
-            }
-        }
-        freed_keys
-    }
-}
-
 impl Sorter<'_> {
-    /// Writes a change after its *blockers*: the changes that free the id, scope or name it takes.
+    /// Writes a change after the changes that block it: those that free the keys which it takes.
     ///
     /// A deletion has no blockers, and at most one update blocks a change, through the instance
     /// name. So the blocking updates form a chain, which is written from its end.
@@ -126,33 +124,23 @@ impl Sorter<'_> {
 
     /// Writes the deletions that block a change. Returns the update that still blocks it, if any.
     fn write_blocking_deletions(&mut self, index: usize) -> Option<usize> {
+        let changes = self.changes;
+        let change = &changes[index];
+        if change.action == Action::Delete {
+            return None;
+        }
         let mut blocking_update = None;
-        for blocker in self.find_blockers(index) {
-            if self.changes[blocker].action == Action::Delete {
+        for key in list_keys(change, change.instance_name.as_deref()) {
+            let Some(&blocker) = self.freed_by.get(&key) else {
+                continue;
+            };
+            if changes[blocker].action == Action::Delete {
                 self.write(blocker);
             } else {
                 blocking_update = Some(blocker);
             }
         }
         blocking_update
-    }
-
-    /// The positions of the changes that free the instance name, id or scope that a change takes.
-    fn find_blockers(&self, index: usize) -> Vec<usize> {
-        let change = &self.changes[index];
-        if change.action == Action::Delete {
-            return Vec::new();
-        }
-        let name = change
-            .instance_name
-            .as_ref()
-            .and_then(|name| self.freed_keys.names.get(name.as_str()));
-        let id = self.freed_keys.ids.get(change.id.as_str());
-        let scope = self
-            .freed_keys
-            .scopes
-            .get(&(change.plugin.as_str(), &change.scope));
-        [name, id, scope].into_iter().flatten().copied().collect()
     }
 
     /// Appends the request for a change, unless it is already written.

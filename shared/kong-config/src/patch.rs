@@ -38,18 +38,7 @@ pub fn parse_value(text: &str) -> Value {
 impl Patch {
     /// A new configuration for the patch's plugin and scope, with all defaults.
     pub fn build_empty_entry(&self) -> Entry {
-        Entry {
-            name: self.plugin.clone(),
-            id: None,
-            scope: self.scope.clone(),
-            instance_name: None,
-            config: Default::default(),
-            enabled: true,
-            protocols: None,
-            tags: Default::default(),
-            ordering: None,
-            unknown_fields: None,
-        }
+        Entry::new(self.plugin.clone(), self.scope.clone())
     }
 
     /// Returns `entry` with the patch's values. Fields that the patch does not name are kept.

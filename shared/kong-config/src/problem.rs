@@ -51,6 +51,11 @@ impl EntryProblem {
         }
     }
 
+    pub(crate) fn with_other(mut self, other: usize) -> Self {
+        self.other = Some(other);
+        self
+    }
+
     pub(crate) fn sort_key(&self) -> (usize, Option<usize>, &str) {
         (
             self.entry,

@@ -46,6 +46,10 @@ impl ScopeKind {
         }
     }
 
+    pub(crate) fn from_field(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.as_str() == name)
+    }
+
     /// The message for a `reference` that means no object of this kind.
     pub fn describe_unknown(self, reference: &str) -> String {
         format!("Kong has no {} `{reference}`", self.display_name())

@@ -92,7 +92,7 @@ pub fn plan(set: &ConfigSet, kong: &KongSnapshot, duty: &Duty) -> Writes {
     let (comparison, unusable) = set.compare_with(kong, &duty.suspended);
 
     let is_in_revision = |id: &str| duty.writes_revision && set.changed.contains(id);
-    let mut findings = drift::Findings::new(&set, kong, &live);
+    let mut findings = drift::Findings::new(&set, &live);
     for (position, problem) in unusable {
         let entry = &set.entries[position];
         let id = entry.id.clone().unwrap_or_default();

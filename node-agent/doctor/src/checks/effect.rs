@@ -206,12 +206,7 @@ fn report_plugin_override(facts: &Facts, difference: &Difference) -> Option<Find
 }
 
 fn report_other_overrides(facts: &Facts, difference: &Difference) -> Option<Finding> {
-    let keys = difference
-        .contradicted
-        .iter()
-        .cloned()
-        .collect::<Vec<_>>()
-        .join(", ");
+    let keys = Vec::from_iter(difference.contradicted.clone()).join(", ");
     if keys.is_empty() {
         return None;
     }

@@ -15,6 +15,7 @@ use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::{Grant, PreflightCheck, ReleaseRef};
 
 use super::{Attempt, Attempts};
+use crate::action::Grants;
 use crate::gateway::Preflight;
 use crate::wanted::WantedPlugins;
 
@@ -110,7 +111,7 @@ impl Attempts {
     /// Records that a scratch Kong loaded `wanted`, which changes `plugins`.
     pub fn record_passed_preflight(
         &mut self,
-        plugins: &BTreeMap<PluginName, Grant>,
+        plugins: &Grants,
         wanted: &WantedPlugins,
         level: Preflight,
     ) {
@@ -184,7 +185,7 @@ impl Attempts {
     /// may differ from the requested level, for example if the node lacks the memory to start Kong.
     pub fn record_check(
         &mut self,
-        plugins: &BTreeMap<PluginName, Grant>,
+        plugins: &Grants,
         wanted: &WantedPlugins,
         check: PreflightCheck,
     ) {

@@ -79,6 +79,20 @@ pub struct KongObservation {
     pub warnings: Vec<Failure>,
 }
 
+impl KongObservation {
+    /// False if it is unknown what Kong has loaded.
+    pub fn has_loaded(&self, plugin: &str) -> bool {
+        let loaded = self.loaded.as_ref();
+        loaded.is_some_and(|loaded| loaded.contains_key(plugin))
+    }
+
+    /// Whether `plugins` in kong.conf has this name.
+    pub fn is_in_conf(&self, name: &str) -> bool {
+        let mut names = self.conf_plugins.iter().flatten();
+        names.any(|listed| listed == name)
+    }
+}
+
 /// Observes the running Kong.
 #[async_trait]
 pub trait Runtime: Send + Sync {

@@ -57,16 +57,17 @@ pub(super) fn add(
                 continue;
             };
 
-            match find_change(other_spec, &present, choice) {
-                Change::Stay => continue,
-                Change::Disable => wanted.change(&other, None),
-                Change::To(release) => {
-                    if !observed.has_stored(&other, release) {
-                        return None;
-                    }
-                    wanted.change(&other, Some(release));
+            let release = choose_release(other_spec, &present, choice);
+            if let Some(release) = release {
+                // The spec offers no other release, so the conflict remains.
+                if release.is_same_as(&present) {
+                    continue;
+                }
+                if !observed.has_stored(&other, release) {
+                    return None;
                 }
             }
+            wanted.change(&other, release);
             changed.insert(other.clone());
             to_visit.push(other);
         }
@@ -74,28 +75,16 @@ pub(super) fn add(
     Some(changed)
 }
 
-/// What happens to a companion.
-enum Change<'a> {
-    To(&'a ReleaseRef),
-    Disable,
-    /// The spec offers no other release, so the conflict remains.
-    Stay,
-}
-
-/// Finds how the spec lets a companion get away from its `present` release.
-fn find_change<'a>(spec: &'a PluginSpec, present: &ReleaseRef, choice: Choice) -> Change<'a> {
-    let Some(enabled) = &spec.enabled else {
-        return Change::Disable;
-    };
-    if !enabled.is_same_as(present) {
-        return Change::To(enabled);
+/// The release for a companion, if possible another than the `present` one. `None` disables it.
+fn choose_release<'a>(
+    spec: &'a PluginSpec,
+    present: &ReleaseRef,
+    choice: Choice,
+) -> Option<&'a ReleaseRef> {
+    let enabled = spec.enabled.as_ref()?;
+    if choice == Choice::Staged && enabled.is_same_as(present) {
+        let other = spec.staged.iter().find(|other| !other.is_same_as(present));
+        return other.or(Some(enabled));
     }
-    match choice {
-        Choice::Enabled => Change::Stay,
-        Choice::Staged => spec
-            .staged
-            .iter()
-            .find(|release| !release.is_same_as(present))
-            .map_or(Change::Stay, Change::To),
-    }
+    Some(enabled)
 }

@@ -3,13 +3,8 @@
 //!
 //! A *rescue* is the rollback of a change that harms clients.
 
-use std::collections::BTreeMap;
-
-use kctl_protocol::name::PluginName;
-use kctl_protocol::spec::Grant;
-
 use super::{DrainState, NodeObservation};
-use crate::action::Action;
+use crate::action::{Action, Grants};
 
 /// Whether the node still has to leave its load balancer before a reload. A rescue goes on if the
 /// hook for that has failed.
@@ -19,10 +14,7 @@ pub(super) fn must_drain_first(observed: &NodeObservation, has_rescue: bool) -> 
 }
 
 /// Plans to take the node out of its load balancer. `plugins` are the changes that wait for that.
-pub(super) fn plan_drain(
-    observed: &NodeObservation,
-    plugins: BTreeMap<PluginName, Grant>,
-) -> Option<Action> {
+pub(super) fn plan_drain(observed: &NodeObservation, plugins: Grants) -> Option<Action> {
     is_hook_due(observed, DrainState::Out).then_some(Action::Drain { plugins })
 }
 

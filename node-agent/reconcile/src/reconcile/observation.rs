@@ -68,6 +68,10 @@ pub struct NodeObservation {
 }
 
 impl NodeObservation {
+    pub fn is_damaged(&self, plugin: &PluginName, release: &ReleaseRef) -> bool {
+        let damaged = self.damaged.get(plugin);
+        damaged.is_some_and(|damaged| damaged.contains(&release.placement()))
+    }
     pub(super) fn has_stored(&self, plugin: &PluginName, release: &ReleaseRef) -> bool {
         self.stored
             .get(plugin)
@@ -134,11 +138,11 @@ fn is_missing_in_conf(
     observed: &NodeObservation,
 ) -> bool {
     let kong = &observed.kong;
-    let Some(names) = &kong.conf_plugins else {
+    if kong.conf_plugins.is_none() {
         return false;
-    };
+    }
     let has_link_dir = kong.conf_link_dir == observed.proven.link_dir;
-    let has_name = names.iter().any(|name| name == plugin.as_str());
+    let has_name = kong.is_in_conf(plugin.as_str());
     let has_nginx_settings = kong.conf_nginx.as_ref().is_none_or(|nginx| {
         release
             .applied_nginx_settings()

@@ -35,97 +35,76 @@ use crate::attempts::Attempts;
 use crate::gateway::Preflight;
 use crate::wanted::WantedPlugins;
 
-/// The next step for one plugin.
-pub(super) enum NextStep {
-    /// An action that needs no reload.
-    Now(Box<Action>),
-    /// Only the reload is missing. The caller combines it with those of other plugins.
-    Reload,
+/// One plugin: what its spec asks for, and what the node has.
+pub(crate) struct PluginOnNode<'a> {
+    pub name: &'a PluginName,
+    pub spec: &'a PluginSpec,
+    pub observed: &'a NodeObservation,
 }
 
-impl NextStep {
-    fn now(action: Action) -> Self {
-        Self::Now(Box::new(action))
-    }
-}
-
-/// The inputs for the decision about one plugin.
-pub(super) struct PluginPlanner<'a> {
-    pub(super) plugin: &'a PluginName,
-    pub(super) spec: &'a PluginSpec,
-    pub(super) observed: &'a NodeObservation,
-    pub(super) attempts: &'a Attempts,
-    pub(super) now: Timestamp,
-}
-
-impl PluginPlanner<'_> {
-    /// Returns `None` if the plugin needs nothing, or has to wait.
-    pub(super) fn next_step(&self) -> Option<NextStep> {
-        if self.is_held_after_restore() {
-            // The cluster was restored from a backup, so its spec may be out of date.
-            // A running operation may still fetch and test a release, which does not affect Kong.
-            let has_operation = !self.spec.operation.is_empty();
-            let may_stage = has_operation && self.may_try();
-            return if may_stage { self.plan_staging() } else { None };
+impl<'a> PluginOnNode<'a> {
+    pub fn new(name: &'a PluginName, spec: &'a PluginSpec, observed: &'a NodeObservation) -> Self {
+        Self {
+            name,
+            spec,
+            observed,
         }
-        self.plan_change()
-            .or_else(|| self.plan_delete().map(NextStep::now))
     }
 
-    /// The next step towards the wanted files and list.
-    fn plan_change(&self) -> Option<NextStep> {
-        if !self.may_try() {
+    /// Returns `None` if the plugin needs nothing, or has to wait.
+    pub(super) fn next_action(&self, attempts: &Attempts, now: Timestamp) -> Option<Action> {
+        if attempts.is_pausing(self.name, self.spec.grant, now) {
             return None;
         }
-        self.plan_staging()
+        if self.is_held_after_restore() {
+            // The cluster was restored from a backup, so its spec may be out of date. A running
+            // operation may still fetch and test a release, which does not affect Kong.
+            if self.spec.operation.is_empty() || self.has_failed(attempts) {
+                return None;
+            }
+            return self.plan_staging(attempts);
+        }
+        if self.has_failed(attempts) {
+            return self.plan_delete();
+        }
+        self.plan_staging(attempts)
             .or_else(|| self.plan_arrange())
-            .or_else(|| self.plan_reload())
+            .or_else(|| self.plan_reload(attempts))
+            .or_else(|| self.plan_delete())
     }
 
-    /// False after a final failure, and during the pause before a retry.
-    fn may_try(&self) -> bool {
-        self.attempts
-            .may_try(self.plugin, self.spec.grant, self.now)
+    fn has_failed(&self, attempts: &Attempts) -> bool {
+        attempts.failure(self.name, self.spec.grant).is_some()
     }
 
     /// Fetches missing files and runs the preflight that the spec asks for.
-    fn plan_staging(&self) -> Option<NextStep> {
-        let plugin = self.plugin;
+    fn plan_staging(&self, attempts: &Attempts) -> Option<Action> {
         let grant = self.spec.grant;
-        let missing_release = self.spec.staged.iter().find(|release| {
-            !self.observed.has_stored(plugin, release) || self.must_restore_files(release)
-        });
-        if let Some(release) = missing_release {
-            let release = release.clone();
-            return Some(NextStep::now(Action::Fetch {
-                plugin: plugin.clone(),
+        let mut releases = self.spec.staged.iter();
+        if let Some(release) = releases.find(|release| self.must_fetch(release)) {
+            return Some(Action::Fetch {
+                plugin: self.name.clone(),
                 grant,
-                release,
-            }));
+                release: release.clone(),
+            });
         }
 
         let release = self.spec.preflight.as_ref()?;
         let level = preflight_level(self.spec);
         // A pass under an earlier grant does not count: the configurations may have changed since.
-        if self
-            .attempts
-            .has_passed_under_grant(plugin, grant, release, level)
-        {
+        if attempts.has_passed_under_grant(self.name, grant, release, level) {
             return None;
         }
-        Some(NextStep::now(self.preflight_action(Some(release), level)))
+        Some(self.preflight_action(Some(release), level))
     }
 
     /// Changes the release for the next start of a Kong that is down.
-    fn plan_arrange(&self) -> Option<NextStep> {
-        if !self.must_arrange() {
-            return None;
-        }
-        Some(NextStep::now(Action::Arrange {
-            plugin: self.plugin.clone(),
+    fn plan_arrange(&self) -> Option<Action> {
+        self.must_arrange().then(|| Action::Arrange {
+            plugin: self.name.clone(),
             grant: self.spec.grant,
             wanted: self.proven_list_with(self.spec.enabled.as_ref()),
-        }))
+        })
     }
 
     fn must_arrange(&self) -> bool {
@@ -133,22 +112,18 @@ impl PluginPlanner<'_> {
         if observed.kong.facts.state != KongState::Down || self.is_foreign() {
             return false;
         }
-        let is_arranged = observed.next_start.awaits(self.plugin);
+        let is_arranged = observed.next_start.awaits(self.name);
         if self.spec.enabled.is_none() {
             // While Kong is down, a plugin is removed only if it was arranged and Kong has never
             // prepared it. Any other removal waits until a running Kong can confirm it.
-            return is_arranged && !self.is_named_in(&observed.kong.prepared_plugins);
-        }
-        let is_new_release = !self.is_enabled_release_proven();
-        if is_new_release {
-            return true;
+            return is_arranged && !self.is_prepared();
         }
         let was_undone_by_others = is_arranged && self.is_dropped_from_conf();
-        was_undone_by_others && observed.policy.heal
+        !self.proven_list_matches_spec() || (was_undone_by_others && observed.policy.heal)
     }
 
     /// Asks for a reload if the running Kong differs from the spec, or first for its preflight.
-    fn plan_reload(&self) -> Option<NextStep> {
+    fn plan_reload(&self, attempts: &Attempts) -> Option<Action> {
         let is_running = self.observed.kong.facts.state == KongState::Running;
         if !is_running || self.is_as_wanted() {
             return None;
@@ -157,15 +132,18 @@ impl PluginPlanner<'_> {
             return None;
         }
 
-        if self.needs_preflight() {
-            let preflight = self.preflight_action(self.spec.enabled.as_ref(), Preflight::Parse);
-            return Some(NextStep::now(preflight));
+        let enabled = self.spec.enabled.as_ref();
+        if self.needs_preflight(attempts) {
+            return Some(self.preflight_action(enabled, Preflight::Parse));
         }
-        Some(NextStep::Reload)
+        Some(Action::Enact {
+            plugins: [(self.name.clone(), self.spec.grant)].into(),
+            wanted: self.proven_list_with(enabled),
+        })
     }
 
-    /// A *repair* brings a node that has drifted back to its proven list. After several reloads
-    /// that have not helped, the agent stops reloading Kong for repairs.
+    /// A repair brings a node that has drifted back to its proven list. After several reloads that
+    /// have not helped, the agent stops reloading Kong for repairs.
     fn is_repair_blocked(&self) -> bool {
         if self.observed.repairs_stopped.is_none() {
             return false;
@@ -175,9 +153,9 @@ impl PluginPlanner<'_> {
     }
 
     /// Whether the change still has to be tested before the running Kong gets it.
-    fn needs_preflight(&self) -> bool {
+    fn needs_preflight(&self, attempts: &Attempts) -> bool {
         // An arranged release was tested when it was arranged.
-        if self.observed.next_start.awaits(self.plugin) && self.is_enabled_release_proven() {
+        if self.observed.next_start.awaits(self.name) && self.is_enabled_release_proven() {
             return false;
         }
         // Kong returns to the user's own copy, which it ran before kctl took the plugin over.
@@ -185,59 +163,50 @@ impl PluginPlanner<'_> {
             return false;
         }
         let enabled = self.spec.enabled.as_ref();
-        !self
-            .attempts
-            .has_passed(self.plugin, enabled, Preflight::Parse)
+        !attempts.has_passed(self.name, enabled, Preflight::Parse)
     }
 
     /// Whether Kong still runs the right files, so that restoring kong.conf repairs the node.
     fn only_conf_differs(&self) -> bool {
         let observed = self.observed;
-        let runs_proven_list = observed.proof_holds;
-        runs_proven_list && observed.tainted.is_empty() && self.is_dropped_from_conf()
+        observed.proof_holds && observed.tainted.is_empty() && self.is_dropped_from_conf()
     }
 
     /// Whether Kong has configurations of the plugin, kong.conf lacks it, and it is ready to be
     /// added. Kong rejects any `plugins` setting that lacks a configured plugin.
-    pub(super) fn is_required_but_unlisted(&self) -> bool {
+    pub(super) fn is_in_use_but_unlisted(&self, attempts: &Attempts) -> bool {
         let kong = &self.observed.kong;
         let has_configurations = kong
             .enabled_in_cluster
             .as_ref()
-            .is_some_and(|used| used.contains(self.plugin.as_str()));
-        let is_unlisted = self.spec.enabled.is_some() && !self.is_named_in(&kong.conf_plugins);
-        has_configurations && is_unlisted && self.is_ready_for_reload()
+            .is_some_and(|used| used.contains(self.name.as_str()));
+        let is_unlisted = self.spec.enabled.is_some() && !kong.is_in_conf(self.name.as_str());
+        has_configurations && is_unlisted && self.is_ready_for_reload(attempts)
     }
 
     /// Whether only the reload is missing. A pause between retries does not count as an obstacle.
-    fn is_ready_for_reload(&self) -> bool {
-        let has_failed = self
-            .attempts
-            .failure(self.plugin, self.spec.grant)
-            .is_some();
+    fn is_ready_for_reload(&self, attempts: &Attempts) -> bool {
         !self.is_held_after_restore()
-            && !has_failed
-            && self.plan_staging().is_none()
-            && matches!(self.plan_reload(), Some(NextStep::Reload))
+            && !self.has_failed(attempts)
+            && self.plan_staging(attempts).is_none()
+            && matches!(self.plan_reload(attempts), Some(Action::Enact { .. }))
     }
 
     fn preflight_action(&self, release: Option<&ReleaseRef>, how: Preflight) -> Action {
-        let plugins = [(self.plugin.clone(), self.spec.grant)].into();
         Action::Preflight {
-            plugins,
+            plugins: [(self.name.clone(), self.spec.grant)].into(),
             wanted: self.proven_list_with(release),
             how,
         }
     }
 
-    /// Whether others changed the release's files and the agent should restore them.
-    fn must_restore_files(&self, release: &ReleaseRef) -> bool {
-        let damaged = self.observed.damaged.get(self.plugin);
+    /// Whether the release's files are missing, or were changed and should be restored.
+    fn must_fetch(&self, release: &ReleaseRef) -> bool {
+        let observed = self.observed;
         // With method `path`, others own the files.
-        let owns_files = !matches!(release.method, Method::Path { .. });
-        owns_files
-            && self.observed.policy.heal
-            && damaged.is_some_and(|placements| placements.contains(&release.placement()))
+        let may_restore = observed.policy.heal && !matches!(release.method, Method::Path { .. });
+        !observed.has_stored(self.name, release)
+            || (may_restore && observed.is_damaged(self.name, release))
     }
 
     /// The last proven configuration with only this plugin changed, so that a failure is attributed
@@ -246,7 +215,7 @@ impl PluginPlanner<'_> {
         let mut wanted = self.observed.proven.clone();
         // The changed list will get a new directory of links to its releases.
         wanted.link_dir = None;
-        wanted.change(self.plugin, release);
+        wanted.change(self.name, release);
         wanted
     }
 
@@ -254,12 +223,6 @@ impl PluginPlanner<'_> {
     /// this one. `None` while the node lacks the files of one of them.
     pub(super) fn companions(&self, spec: &NodeSpec) -> Option<BTreeSet<PluginName>> {
         let mut wanted = self.proven_list_with(self.spec.enabled.as_ref());
-        companions::add(
-            &mut wanted,
-            self.plugin,
-            Choice::Enabled,
-            spec,
-            self.observed,
-        )
+        companions::add(&mut wanted, self.name, Choice::Enabled, spec, self.observed)
     }
 }

@@ -5,22 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use kctl_protocol::name::PluginName;
-use kctl_protocol::spec::{Grant, KongState};
+use kctl_protocol::spec::KongState;
 
 use super::NodeObservation;
-use crate::action::Action;
+use crate::action::{Action, Grants};
 use crate::attempts::Attempts;
 use crate::gateway::Preflight;
 use crate::wanted::WantedPlugins;
-
-/// A preflight before merging.
-struct SinglePreflight {
-    /// The plugins that change, each with the leader's permission for that.
-    plugins: BTreeMap<PluginName, Grant>,
-    /// The whole list to test.
-    wanted: WantedPlugins,
-}
 
 /// Merges the preflights among `actions` that are equally thorough. The merged preflights come
 /// last in the result; all other actions keep their order.
@@ -37,40 +28,32 @@ pub(super) fn merge(
     }
 
     let mut merged_actions = Vec::new();
-    let mut by_thoroughness: BTreeMap<Preflight, Vec<SinglePreflight>> = BTreeMap::new();
+    let mut by_level: BTreeMap<Preflight, Vec<(Grants, WantedPlugins)>> = BTreeMap::new();
     for action in actions {
         match action {
             Action::Preflight {
                 plugins,
                 wanted,
-                how: thoroughness,
+                how,
             } if may_share(&plugins, attempts) => {
-                by_thoroughness
-                    .entry(thoroughness)
-                    .or_default()
-                    .push(SinglePreflight { plugins, wanted });
+                by_level.entry(how).or_default().push((plugins, wanted))
             }
             action => merged_actions.push(action),
         }
     }
 
-    for (thoroughness, group) in by_thoroughness {
-        let wanted = merge_lists(&group, &observed.proven);
-        let plugins = group
-            .into_iter()
-            .flat_map(|preflight| preflight.plugins)
-            .collect();
+    for (how, group) in by_level {
         merged_actions.push(Action::Preflight {
-            plugins,
-            wanted,
-            how: thoroughness,
+            wanted: merge_lists(&group, &observed.proven),
+            plugins: group.into_iter().flat_map(|(plugins, _)| plugins).collect(),
+            how,
         });
     }
     merged_actions
 }
 
 /// After a shared preflight or reload has failed, its plugins go alone, to find the faulty one.
-fn may_share(plugins: &BTreeMap<PluginName, Grant>, attempts: &Attempts) -> bool {
+fn may_share(plugins: &Grants, attempts: &Attempts) -> bool {
     plugins
         .iter()
         .all(|(plugin, grant)| !attempts.must_go_alone(plugin, *grant))
@@ -80,13 +63,13 @@ fn may_share(plugins: &BTreeMap<PluginName, Grant>, attempts: &Attempts) -> bool
 ///
 /// In a list, `listed` has the release of each plugin to load, and `unlisted` the plugins to
 /// remove. `change` sets a plugin's release, or removes the plugin if the release is `None`.
-fn merge_lists(group: &[SinglePreflight], proven: &WantedPlugins) -> WantedPlugins {
+fn merge_lists(group: &[(Grants, WantedPlugins)], proven: &WantedPlugins) -> WantedPlugins {
     let mut merged = proven.clone();
     // The changed list will get a new directory of links to its releases.
     merged.link_dir = None;
 
     // A preflight may also change other plugins that share a module with its own.
-    for SinglePreflight { wanted, .. } in group {
+    for (_, wanted) in group {
         for plugin in wanted.listed.keys().chain(&wanted.unlisted) {
             let release = wanted.listed.get(plugin);
             if release != proven.listed.get(plugin) {
@@ -95,7 +78,7 @@ fn merge_lists(group: &[SinglePreflight], proven: &WantedPlugins) -> WantedPlugi
         }
     }
     // This comes last, so that a plugin's own preflight decides its release.
-    for SinglePreflight { plugins, wanted } in group {
+    for (plugins, wanted) in group {
         for plugin in plugins.keys() {
             merged.change(plugin, wanted.listed.get(plugin));
         }

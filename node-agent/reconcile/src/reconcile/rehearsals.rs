@@ -14,11 +14,11 @@ use std::collections::BTreeMap;
 use kctl_protocol::method::Method;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::rehearsal::{RehearsalReport, RehearsalTask};
-use kctl_protocol::spec::{Grant, KongState, NodeSpec, ReleaseRef};
+use kctl_protocol::spec::{KongState, NodeSpec, ReleaseRef};
 
 use super::NodeObservation;
-use super::planner::PluginPlanner;
-use crate::action::Action;
+use super::planner::PluginOnNode;
+use crate::action::{Action, Grants};
 use crate::wanted::WantedPlugins;
 
 /// The rehearsals of one preflight.
@@ -33,7 +33,7 @@ pub struct Rehearsals {
 /// Selects the rehearsals for one preflight. `wanted` is the whole list that it tests, and
 /// `changing_plugins` are the ones that change in it.
 pub fn select(
-    changing_plugins: &BTreeMap<PluginName, Grant>,
+    changing_plugins: &Grants,
     wanted: &WantedPlugins,
     spec: &NodeSpec,
     observed: &NodeObservation,
@@ -94,15 +94,11 @@ fn has_lost_files(
     // has replaced the former files.
     let is_overwritten =
         matches!(former.method, Method::Path { .. }) && former.method == release.method;
-    let is_damaged = observed
-        .damaged
-        .get(plugin)
-        .is_some_and(|damaged_copies| damaged_copies.contains(&former.placement()));
-    is_overwritten || is_damaged
+    is_overwritten || observed.is_damaged(plugin, former)
 }
 
-/// Whether `newer` ends the `tasks` that began under `spec`: it withdraws one of them, begins a way
-/// back, or adds a plugin with which they have to start over.
+/// Whether `newer` ends the `tasks` that began under `spec`: it withdraws one of them, begins a
+/// rollback, or adds a plugin with which they have to start over.
 pub fn must_cancel(
     tasks: &BTreeMap<PluginName, RehearsalTask>,
     spec: &NodeSpec,
@@ -115,11 +111,11 @@ pub fn must_cancel(
     let is_withdrawn = tasks
         .keys()
         .any(|plugin| has_new_grant(plugin) || !newer.rehearsals.contains_key(plugin));
-    let begins_way_back = newer
+    let begins_rollback = newer
         .purposes
         .iter()
         .any(|(plugin, purpose)| purpose.goes_back() && has_new_grant(plugin));
-    is_withdrawn || begins_way_back || adds_test(spec, newer)
+    is_withdrawn || begins_rollback || adds_test(spec, newer)
 }
 
 /// Whether `newer` asks for another rehearsal or preflight. The plugins of a batch reach the node
@@ -135,20 +131,20 @@ fn adds_test(spec: &NodeSpec, newer: &NodeSpec) -> bool {
     adds_rehearsal || adds_preflight
 }
 
-/// Drops the preflights with a rehearsal from `actions`, while work for a way back is due.
-pub(super) fn postpone_for_way_back(
+/// Drops the preflights with a rehearsal from `actions`, while work for a rollback is due.
+pub(super) fn postpone_for_rollbacks(
     actions: &mut Vec<Action>,
-    awaiting_reload: &[&PluginPlanner<'_>],
+    awaiting_reload: &[&PluginOnNode<'_>],
     spec: &NodeSpec,
 ) {
-    // A rehearsal could delay the preflight or the reload of a way back. It cannot delay a
+    // A rehearsal could delay the preflight or the reload of a rollback. It cannot delay a
     // download, because the agent runs those first.
-    let is_way_back_due = actions
+    let is_rollback_due = actions
         .iter()
         .flat_map(plugins_under_test)
-        .chain(awaiting_reload.iter().map(|planner| planner.plugin))
+        .chain(awaiting_reload.iter().map(|plugin| plugin.name))
         .any(|plugin| spec.purpose(plugin).goes_back());
-    if is_way_back_due {
+    if is_rollback_due {
         actions.retain(|action| {
             !plugins_under_test(action).any(|plugin| spec.rehearsals.contains_key(plugin))
         });

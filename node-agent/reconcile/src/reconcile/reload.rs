@@ -7,31 +7,32 @@
 //! *Companions* are plugins that ship the same Lua module. If that module changes, they must all
 //! change in one reload. A *grant* identifies the leader's permission for one plugin's change.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use kctl_protocol::spec::NodeSpec;
 use kctl_protocol::time::Timestamp;
 
-use super::planner::PluginPlanner;
+use super::planner::PluginOnNode;
 use super::{NodeObservation, old_workers};
-use crate::action::Action;
+use crate::action::{Action, Grants};
+use crate::attempts::Attempts;
 
 /// Drops the plugins that must wait for the workers of earlier reloads to exit. Then drops those
 /// with a companion that is not ready for the reload.
 pub(super) fn retain_unblocked(
-    awaiting_reload: &mut Vec<&PluginPlanner<'_>>,
+    awaiting_reload: &mut Vec<&PluginOnNode<'_>>,
     spec: &NodeSpec,
     observed: &NodeObservation,
 ) {
     awaiting_reload
-        .retain(|planner| old_workers::find_obstacle(planner.plugin, spec, observed).is_none());
+        .retain(|plugin| old_workers::find_obstacle(plugin.name, spec, observed).is_none());
     let ready_plugins: BTreeSet<_> = awaiting_reload
         .iter()
-        .map(|planner| planner.plugin.clone())
+        .map(|plugin| plugin.name.clone())
         .collect();
-    awaiting_reload.retain(|planner| {
+    awaiting_reload.retain(|plugin| {
         // The companions are `None` while the node lacks the files of one of them.
-        planner
+        plugin
             .companions(spec)
             .is_some_and(|companions| companions.is_subset(&ready_plugins))
     });
@@ -40,7 +41,7 @@ pub(super) fn retain_unblocked(
 /// Whether the interval since the last reload has passed. The return to a former release does not
 /// wait for it.
 pub(super) fn may_reload_now(
-    awaiting_reload: &[&PluginPlanner<'_>],
+    awaiting_reload: &[&PluginOnNode<'_>],
     spec: &NodeSpec,
     observed: &NodeObservation,
     now: Timestamp,
@@ -51,7 +52,7 @@ pub(super) fn may_reload_now(
     let has_interval_passed = now.since(last_reload) >= observed.policy.reload_interval_ms;
     let goes_back = awaiting_reload
         .iter()
-        .any(|planner| spec.purpose(planner.plugin).goes_back());
+        .any(|plugin| spec.purpose(plugin.name).goes_back());
     has_interval_passed || goes_back
 }
 
@@ -59,57 +60,60 @@ pub(super) fn may_reload_now(
 ///
 /// - Usually the batch has all plugins that wait for a reload.
 /// - Plugins whose shared change has failed are retried one at a time, to find the cause.
-/// - A *required* plugin has configurations in Kong but is not listed. Kong rejects any list that
-///   lacks one, so they join every usual batch. After a failure, they go first and together.
+/// - Kong rejects any list that lacks a plugin which is in use. So such plugins join every usual
+///   batch. After a failure, they go first and together.
 pub(super) fn choose_reload_batch<'a>(
-    awaiting_reload: &[&'a PluginPlanner<'a>],
-    planners: &'a [PluginPlanner<'a>],
+    awaiting_reload: &[&'a PluginOnNode<'a>],
+    plugins: &'a [PluginOnNode<'a>],
     spec: &NodeSpec,
-) -> Vec<&'a PluginPlanner<'a>> {
-    let required = planners
+    attempts: &Attempts,
+) -> Vec<&'a PluginOnNode<'a>> {
+    let in_use = plugins
         .iter()
-        .filter(|planner| planner.is_required_but_unlisted());
-    let first_failed = awaiting_reload.iter().find(|planner| {
-        planner
-            .attempts
-            .must_go_alone(planner.plugin, planner.spec.grant)
-    });
+        .filter(|plugin| plugin.is_in_use_but_unlisted(attempts));
+    let first_failed = awaiting_reload
+        .iter()
+        .find(|plugin| attempts.must_go_alone(plugin.name, plugin.spec.grant));
 
-    let is_required_plugin_due = awaiting_reload
+    let is_plugin_in_use_due = awaiting_reload
         .iter()
-        .any(|planner| planner.is_required_but_unlisted());
-    let batch: Vec<&PluginPlanner<'_>> = match first_failed {
+        .any(|plugin| plugin.is_in_use_but_unlisted(attempts));
+    let batch: Vec<&PluginOnNode<'_>> = match first_failed {
         // Without them, the lone retry of a sound plugin would fail.
-        Some(_) if is_required_plugin_due => required.collect(),
-        Some(planner) => vec![*planner],
-        None => awaiting_reload.iter().copied().chain(required).collect(),
+        Some(_) if is_plugin_in_use_due => in_use.collect(),
+        Some(plugin) => vec![*plugin],
+        None => awaiting_reload.iter().copied().chain(in_use).collect(),
     };
 
     // The companions of a plugin include the plugin itself.
     let names: BTreeSet<_> = batch
         .iter()
-        .filter_map(|planner| planner.companions(spec))
+        .filter_map(|plugin| plugin.companions(spec))
         .flatten()
         .collect();
-    planners
+    plugins
         .iter()
-        .filter(|planner| names.contains(planner.plugin))
+        .filter(|plugin| names.contains(plugin.name))
         .collect()
 }
 
 /// Plans one reload for the plugins in `batch`, or the preflight that it still needs.
-pub(super) fn plan_reload(batch: &[&PluginPlanner<'_>], observed: &NodeObservation) -> Action {
-    let mut grants = BTreeMap::new();
+pub(super) fn plan_reload(
+    batch: &[&PluginOnNode<'_>],
+    observed: &NodeObservation,
+    attempts: &Attempts,
+) -> Action {
+    let mut grants = Grants::new();
     let mut wanted = observed.proven.clone();
     // Each list has its own directory of links to the plugins' files. The new list has none yet.
     wanted.link_dir = None;
-    for planner in batch {
-        grants.insert(planner.plugin.clone(), planner.spec.grant);
-        wanted.change(planner.plugin, planner.spec.enabled.as_ref());
+    for plugin in batch {
+        grants.insert(plugin.name.clone(), plugin.spec.grant);
+        wanted.change(plugin.name, plugin.spec.enabled.as_ref());
         // kctl had replaced the user's own copy of the plugin, and that is being rolled back. So
         // take the name off those to remove from kong.conf, and Kong loads the user's copy again.
-        if planner.returns_to_users_copy() {
-            wanted.unlisted.remove(planner.plugin);
+        if plugin.returns_to_users_copy() {
+            wanted.unlisted.remove(plugin.name);
         }
     }
 
@@ -117,11 +121,7 @@ pub(super) fn plan_reload(batch: &[&PluginPlanner<'_>], observed: &NodeObservati
     // this reload lacks one of them, test again, as thoroughly as any plugin of the batch needs.
     let preflight = batch
         .iter()
-        .filter_map(|planner| {
-            planner
-                .attempts
-                .find_preflight_to_repeat(planner.plugin, &wanted)
-        })
+        .filter_map(|plugin| attempts.find_preflight_to_repeat(plugin.name, &wanted))
         .max();
     match preflight {
         Some(how) => Action::Preflight {

@@ -71,17 +71,8 @@ fn check_used_are_in_conf(
 /// Whether Kong has loaded a plugin that its prepared list does not name. Then `bundled` must have
 /// brought it, although kctl does not know it as a bundled plugin.
 fn is_unknown_bundled_plugin(name: &str, kong: &KongObservation, prepared: Option<&Names>) -> bool {
-    let lists_bundled = kong
-        .conf_plugins
-        .iter()
-        .flatten()
-        .any(|entry| entry == "bundled");
-    let is_loaded = kong
-        .loaded
-        .as_ref()
-        .is_some_and(|loaded| loaded.contains_key(name));
     let is_prepared = prepared.is_some_and(|prepared| prepared.contains(name));
-    lists_bundled && is_loaded && !is_prepared
+    kong.is_in_conf("bundled") && kong.has_loaded(name) && !is_prepared
 }
 
 fn check_used_are_loaded(kong: &KongObservation) -> Option<Failure> {

@@ -21,7 +21,7 @@ use kctl_protocol::spec::{
 };
 
 use crate::attempts::Attempts;
-use crate::reconcile::{self, NodeObservation};
+use crate::reconcile::{self, NodeObservation, PluginOnNode};
 
 /// The inputs for the status of one plugin.
 pub(super) struct PluginReport<'a> {
@@ -41,9 +41,9 @@ impl PluginReport<'_> {
         let mut status = self.compose_observed();
         if let Some(step) = current_step {
             self.show_current_step(step, &mut status);
-        } else if reconcile::is_foreign(self.plugin, self.spec, self.observed) {
+        } else if self.on_node().is_foreign() {
             self.show_listed_by_others(&mut status);
-        } else if self.is_held_after_restore() {
+        } else if self.spec.operation.is_empty() && self.on_node().is_held_after_restore() {
             self.show_held_after_restore(&mut status);
         } else if status.failure.is_none() {
             let too_many_old_workers =
@@ -51,6 +51,10 @@ impl PluginReport<'_> {
             status.waiting = too_many_old_workers.or(status.waiting);
         }
         status
+    }
+
+    fn on_node(&self) -> PluginOnNode<'_> {
+        PluginOnNode::new(self.plugin, self.spec, self.observed)
     }
 
     fn show_current_step(&self, step: StepWord, status: &mut PluginStatus) {
@@ -76,12 +80,6 @@ impl PluginReport<'_> {
             let message = format!("{plugin} is in this node's `plugins`, but kctl did not add it");
             status.failure = Some(Failure::new(Code::PLUGIN_NOT_OURS, message));
         }
-    }
-
-    /// Whether the agent leaves the plugin alone because the cluster was restored from a backup.
-    fn is_held_after_restore(&self) -> bool {
-        let has_no_operation = self.spec.operation.is_empty();
-        has_no_operation && reconcile::is_held(self.plugin, self.spec, self.observed)
     }
 
     fn show_held_after_restore(&self, status: &mut PluginStatus) {
@@ -181,23 +179,18 @@ impl PluginReport<'_> {
 
     /// Whether a running Kong has the plugin loaded, or may load it at any moment.
     fn may_be_loaded(&self) -> bool {
-        if !self.is_kong_running() {
-            return false;
-        }
+        let is_loaded = self.observed.kong.has_loaded(self.plugin.as_str());
         // Until a removal is complete, any reload may load the plugin again.
-        if self.is_removal_incomplete() {
-            return true;
-        }
-        let loaded = self.observed.kong.loaded.as_ref();
-        loaded.is_some_and(|loaded| loaded.contains_key(self.plugin.as_str()))
+        self.is_kong_running() && (is_loaded || self.is_removal_incomplete())
     }
 
     fn is_removal_incomplete(&self) -> bool {
         if self.spec.enabled.is_some() {
             return false;
         }
+        let is_unloaded = self.on_node().is_foreign() || self.on_node().is_gone();
         // After a failed reload, the agent restores the former list, which may have the plugin.
-        self.observed.rollback_due || !reconcile::is_gone(self.plugin, self.spec, self.observed)
+        self.observed.rollback_due || !is_unloaded
     }
 
     /// The last proven release. It counts as loaded until Kong itself reports something else.
@@ -216,11 +209,7 @@ impl PluginReport<'_> {
 
     /// Whether a running Kong lists its plugins without this one, and no removal is half done.
     fn is_certainly_unloaded(&self) -> bool {
-        if !self.is_kong_running() || self.is_removal_incomplete() {
-            return false;
-        }
-        let loaded = self.observed.kong.loaded.as_ref();
-        loaded.is_some_and(|loaded| !loaded.contains_key(self.plugin.as_str()))
+        self.is_kong_running() && self.observed.kong.loaded.is_some() && !self.may_be_loaded()
     }
 
     /// Whether Kong runs what the spec enables: that release, or none.
@@ -265,10 +254,6 @@ impl PluginReport<'_> {
         on_disk
     }
 
-    fn is_dropped_from_conf(&self) -> bool {
-        reconcile::dropped_from_conf(self.observed).any(|plugin| plugin == self.plugin)
-    }
-
     /// Chooses the word that users see for the plugin on this node.
     fn choose_word(&self, stage: Stage) -> StepWord {
         if self.failure().is_some() {
@@ -276,8 +261,8 @@ impl PluginReport<'_> {
         }
         match stage {
             Stage::Enabled if self.runs_as_specified() => {
-                let has_drifted =
-                    self.observed.damaged.contains_key(self.plugin) || self.is_dropped_from_conf();
+                let has_drifted = self.observed.damaged.contains_key(self.plugin)
+                    || self.on_node().is_dropped_from_conf();
                 if has_drifted {
                     StepWord::Drifted
                 } else {

@@ -100,7 +100,13 @@ impl Packages {
             // Two releases of one plugin never run together.
             let of_other_plugins = releases.iter().filter(|(other, _)| *other != plugin);
             for &(other_plugin, other_placement) in of_other_plugins {
-                if self.differ_in_any(&extras, plugin, placement, other_plugin, other_placement) {
+                let mut common_extras = self.extras(other_plugin, other_placement);
+                common_extras.retain(|path| extras.contains(path));
+                let has_different_extra = common_extras.iter().any(|path| {
+                    self.extra_digest(plugin, placement, path)
+                        != self.extra_digest(other_plugin, other_placement, path)
+                });
+                if has_different_extra {
                     let one = (plugin.clone(), placement.clone());
                     let other = (other_plugin.clone(), other_placement.clone());
                     conflicts.insert([one.clone(), other.clone()]);
@@ -109,23 +115,6 @@ impl Packages {
             }
         }
         conflicts
-    }
-
-    /// Whether the other release has one of the first one's `extras` with different content.
-    fn differ_in_any(
-        &self,
-        extras: &[String],
-        plugin: &PluginName,
-        placement: &Placement,
-        other_plugin: &PluginName,
-        other_placement: &Placement,
-    ) -> bool {
-        let other_extras = self.extras(other_plugin, other_placement);
-        let mut common_extras = other_extras.iter().filter(|path| extras.contains(*path));
-        common_extras.any(|path| {
-            self.extra_digest(plugin, placement, path)
-                != self.extra_digest(other_plugin, other_placement, path)
-        })
     }
 
     fn extra_digest(

@@ -108,8 +108,7 @@ fn prepare_command(
 /// LuaRocks also loads modules from /usr/local/share/lua, which Kong's package gives to Kong's
 /// user. That user could then run code as root.
 fn may_load_foreign_code_as_root(bin: &Path, work_dir: &WorkDir) -> bool {
-    let switches_to_other_user = work_dir.rights.drops_root();
-    if switches_to_other_user {
+    if work_dir.rights.drops_root() {
         return false;
     }
     let is_controlled_by_root = |path: &Path| guarded::find_other_owner(path).is_none();

@@ -5,13 +5,13 @@
 //! release's *extras* are its modules outside `kong/plugins/<plugin>`.
 
 use kctl_host::guarded;
-use kctl_kong::slot::TREE_LUA_DIR;
 use kctl_package::Package;
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
 
 use super::{Claim, RockTree};
 use crate::packages::luarocks::{Rock, installed_rocks};
+use crate::packages::stage::extra_paths;
 use crate::packages::work_dir::WorkDir;
 
 impl RockTree<'_> {
@@ -25,9 +25,8 @@ impl RockTree<'_> {
         let wanted = Rock::of(self.plugin, &package.version);
         // Others have installed exactly this release, which kctl can use as it is. The loop must
         // run even then, because further rocks may have modules of the plugin too.
-        let can_use_foreign_rock = claim.is_none()
-            && wanted.dir(self.tree).is_dir()
-            && self.has_release(&package.digest());
+        let can_use_foreign_rock =
+            claim.is_none() && wanted.dir(self.tree).is_dir() && self.has_release(package);
 
         for rock in installed_rocks(self.tree) {
             let is_in_the_way = if rock.name == wanted.name {
@@ -49,14 +48,18 @@ impl RockTree<'_> {
             return Ok(());
         }
 
-        self.ensure_no_unclaimed_files(claim.as_ref())
+        self.ensure_no_unclaimed_files(package, claim.as_ref())
     }
 
     /// Fails if one of the release's paths exists already, and `claim` does not cover it.
-    fn ensure_no_unclaimed_files(&self, claim: Option<&Claim>) -> Result<(), Failure> {
-        for extra in &self.extras {
+    fn ensure_no_unclaimed_files(
+        &self,
+        package: &Package,
+        claim: Option<&Claim>,
+    ) -> Result<(), Failure> {
+        for extra in &extra_paths(package) {
             let is_claimed = claim.is_some_and(|claim| claim.extras.contains(extra));
-            if is_claimed || !self.tree.join(TREE_LUA_DIR).join(extra).exists() {
+            if is_claimed || !self.lua_root().join(extra).exists() {
                 continue;
             }
             let message = format!(

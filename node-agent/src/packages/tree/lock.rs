@@ -16,13 +16,12 @@ use kctl_protocol::runtime::{Poller, TimedOut};
 use kctl_protocol::spec::Failure;
 
 use super::RockTree;
+use crate::packages::luarocks::rocks_dir;
 use crate::packages::work_dir::WorkDir;
 
 /// How long to wait for the lock on the tree.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The directory inside [`TREE_RECORDS_DIR`] in which LuaRocks records each installed rock.
-const ROCKS_DIR: &str = "lib/luarocks/rocks-5.1";
 
 impl RockTree<'_> {
     /// Locks the tree, because LuaRocks before 3.10 has no lock of its own.
@@ -61,8 +60,7 @@ impl RockTree<'_> {
                     .and_then(|top| guarded::tree::hand_back(&top, rights));
             }
         }
-        for part in [TREE_LUA_DIR, ROCKS_DIR] {
-            let dir = self.tree.join(part);
+        for dir in [self.lua_root(), rocks_dir(self.tree)] {
             rights.act(|| durable::make_directories(&dir))?;
             // Only a real write also detects read-only mounts and quotas.
             rights.act(|| tempfile::tempfile_in(&dir))?;

@@ -12,7 +12,6 @@ use std::path::PathBuf;
 
 use kctl_host::disk::io_failure;
 use kctl_host::guarded;
-use kctl_kong::slot::TREE_LUA_DIR;
 use kctl_package::{Package, hash_tree};
 use kctl_protocol::digest::{Digest, FileEntry};
 use kctl_protocol::spec::Failure;
@@ -59,13 +58,10 @@ impl RockTree<'_> {
     /// Deletes the `NAME~` files after a resumed install. LuaRocks has made these backups of the
     /// files that the killed install had left.
     pub(super) fn delete_backups(&self, work_dir: &WorkDir, package: &Package) {
-        for file in &package.files {
-            let backup = self.dir().join(format!("{}~", file.entry.path));
-            let _may_be_missing = work_dir.remove_file(&backup);
-        }
-        for extra in &self.extras {
-            let backup = self.tree.join(TREE_LUA_DIR).join(format!("{extra}~"));
-            let _may_be_missing = work_dir.remove_file(&backup);
+        let files = package.files.iter().map(|file| (self.dir(), file));
+        let extras = package.extras.iter().map(|file| (self.lua_root(), file));
+        for (dir, file) in files.chain(extras) {
+            let _may_be_missing = work_dir.remove_file(&dir.join(format!("{}~", file.entry.path)));
         }
     }
 
@@ -81,8 +77,11 @@ impl RockTree<'_> {
         let prefixes: Vec<String> = versions
             .map(|version| Rock::of(self.plugin, version).versioned_prefix())
             .collect();
-        let root = self.tree.join(TREE_LUA_DIR);
-        for entry in fs::read_dir(&root).into_iter().flatten().flatten() {
+        for entry in fs::read_dir(self.lua_root())
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
             let name = entry.file_name().to_string_lossy().into_owned();
             if prefixes
                 .iter()
@@ -117,14 +116,14 @@ impl RockTree<'_> {
             work_dir
                 .remove_file(&path)
                 .map_err(|e| io_failure("cannot delete", &path, &e))?;
-            work_dir.prune(path.parent().unwrap_or(&dir), &self.tree.join(TREE_LUA_DIR));
+            work_dir.prune(path.parent().unwrap_or(&dir), &self.lua_root());
         }
         Ok(foreign_files.into_iter().map(|file| file.path).collect())
     }
 
     /// The paths of those `extras` that are unchanged.
     fn find_unchanged(&self, extras: &[FileEntry]) -> Vec<PathBuf> {
-        let root = self.tree.join(TREE_LUA_DIR);
+        let root = self.lua_root();
         let is_unchanged = |extra: &&FileEntry| {
             guarded::read(root.join(&extra.path))
                 .is_ok_and(|bytes| Digest::of(&bytes) == extra.sha256)

@@ -38,13 +38,13 @@ impl Row {
 
 /// All entities, found by id and by what makes them unique.
 #[derive(Debug)]
-pub(super) struct Entities<'a> {
+pub(crate) struct RowIndex<'a> {
     pub all: &'a [Row],
     ids: HashMap<&'a str, &'a Row>,
     scopes: HashMap<(&'a str, &'a Scope), &'a Row>,
 }
 
-impl<'a> Entities<'a> {
+impl<'a> RowIndex<'a> {
     pub fn new(all: &'a [Row]) -> Self {
         let ids = all.iter().map(|row| (row.id.as_str(), row)).collect();
         let scopes = all

@@ -16,7 +16,7 @@ use std::collections::{HashMap, HashSet};
 
 use kctl_protocol::codes::Code;
 
-use super::live::{Entities, Row};
+use super::live::{Row, RowIndex};
 use super::resolve::{ResolvedEntry, resolve};
 use super::{Input, derived_id};
 use crate::problem::EntryProblem;
@@ -106,7 +106,7 @@ pub(super) fn resolve_entries<'a>(
 /// Gives each entry its id, and finds the live entities to delete.
 pub(super) fn match_entities<'a>(
     input: &Input<'a>,
-    live: &Entities<'a>,
+    live: &RowIndex<'a>,
     entries: ResolvedEntries<'a>,
     problems: &mut Vec<EntryProblem>,
 ) -> Matches<'a> {
@@ -163,7 +163,7 @@ pub(super) fn match_entities<'a>(
 fn add_creation<'a>(
     pair: Match<'a>,
     input: &Input<'a>,
-    live: &Entities<'a>,
+    live: &RowIndex<'a>,
     matches: &mut Matches<'a>,
     problems: &mut Vec<EntryProblem>,
 ) {
@@ -188,7 +188,7 @@ fn add_creation<'a>(
 fn choose_id(
     wanted: &ResolvedEntry,
     entity_in_scope: Option<&Row>,
-    live: &Entities,
+    live: &RowIndex,
     requested_ids: &HashSet<String>,
 ) -> String {
     match (&wanted.id, entity_in_scope) {
@@ -202,55 +202,35 @@ fn choose_id(
 
 /// Drops and reports each entry whose instance name belongs to another entity or an earlier entry.
 pub(super) fn reject_taken_instance_names<'a>(
-    live: &Entities<'a>,
-    mut matches: Matches<'a>,
+    live: &RowIndex<'a>,
+    matches: &mut Matches<'a>,
     problems: &mut Vec<EntryProblem>,
-) -> Matches<'a> {
-    let code = Code::CONFIG_INSTANCE_NAME_TAKEN;
-    let holder_by_name = find_kept_instance_names(live, &matches);
+) {
+    let holder_by_name = find_kept_instance_names(live, matches);
     let mut first_by_name: HashMap<&str, usize> = HashMap::new();
-
-    let mut accepted = Vec::new();
-    for pair in matches.all {
-        let index = pair.wanted.index;
-        let entry = pair.wanted.entry;
-        let Some(name) = entry.instance_name.as_deref() else {
-            accepted.push(pair);
-            continue;
-        };
-        if let Some(id) = holder_by_name.get(name) {
-            let message =
-                format!("another configuration in Kong has the instance name `{name}` ({id})");
-            problems.push(EntryProblem::new(
-                code.clone(),
-                index,
-                "instance_name",
-                message,
-            ));
-            continue;
+    for pair in std::mem::take(&mut matches.all) {
+        let ResolvedEntry { index, entry, .. } = pair.wanted;
+        if let Some(name) = entry.instance_name.as_deref() {
+            if let Some(id) = holder_by_name.get(name) {
+                let message =
+                    format!("another configuration in Kong has the instance name `{name}` ({id})");
+                problems.push(name_taken(index, message));
+                continue;
+            }
+            let first = *first_by_name.entry(name).or_insert(index);
+            if first != index {
+                let message = format!("another entry has the instance name `{name}`");
+                problems.push(name_taken(index, message).with_other(first));
+                continue;
+            }
         }
-
-        let first = *first_by_name.entry(name).or_insert(index);
-        if first == index {
-            accepted.push(pair);
-        } else {
-            let message = format!("another entry has the instance name `{name}`");
-            problems.push(duplicate_problem(
-                code.clone(),
-                index,
-                first,
-                "instance_name",
-                message,
-            ));
-        }
+        matches.all.push(pair);
     }
-    matches.all = accepted;
-    matches
 }
 
 /// Maps the instance name of each entity that is neither deleted nor rewritten to the entity's id.
 fn find_kept_instance_names<'a>(
-    live: &'a Entities<'_>,
+    live: &'a RowIndex<'_>,
     matches: &Matches<'_>,
 ) -> HashMap<&'a str, &'a str> {
     let described_ids: HashSet<&str> = matches
@@ -289,29 +269,16 @@ fn id_not_owned(wanted: &ResolvedEntry, holder: &Row) -> EntryProblem {
 fn scope_repeated(wanted: &ResolvedEntry, first: usize) -> EntryProblem {
     let plugin = &wanted.entry.name;
     let message = format!("another entry configures `{plugin}` for the same scope");
-    duplicate_problem(
-        Code::CONFIG_SCOPE_TWICE,
-        wanted.index,
-        first,
-        WHOLE_ENTRY,
-        message,
-    )
+    EntryProblem::new(Code::CONFIG_SCOPE_TWICE, wanted.index, WHOLE_ENTRY, message)
+        .with_other(first)
 }
 
 fn id_repeated(wanted: &ResolvedEntry, first: usize) -> EntryProblem {
     let message = "another entry has the same id".to_owned();
-    duplicate_problem(Code::CONFIG_ID_TAKEN, wanted.index, first, "id", message)
+    EntryProblem::new(Code::CONFIG_ID_TAKEN, wanted.index, "id", message).with_other(first)
 }
 
-fn duplicate_problem(
-    code: Code,
-    entry: usize,
-    other: usize,
-    field: &str,
-    message: String,
-) -> EntryProblem {
-    EntryProblem {
-        other: Some(other),
-        ..EntryProblem::new(code, entry, field, message)
-    }
+fn name_taken(entry: usize, message: String) -> EntryProblem {
+    let code = Code::CONFIG_INSTANCE_NAME_TAKEN;
+    EntryProblem::new(code, entry, "instance_name", message)
 }

@@ -6,7 +6,7 @@ use super::budget::{Budget, Size, weight};
 use super::config::Converter;
 use super::known::HEADER_FIELDS;
 use super::node::Node;
-use super::problem::{DeckProblems, FILE_INVALID, FatalError, FileLine};
+use super::problem::{DeckProblems, FatalError, FileLine};
 use super::{DeckProblem, Source, read_with_roots, to_plugin_fields};
 
 /// Reads the files as [`super::read`] does. All plugins move to the top, with their shared
@@ -47,13 +47,7 @@ pub fn read_gateway(
         }
     }
     if let Err(error) = complete_children(&mut gateway, &defaults, &mut Budget::new()) {
-        problems.add(
-            FILE_INVALID,
-            defaults_at,
-            "_info.defaults",
-            error.message,
-            error.hint,
-        );
+        problems.add_fatal(defaults_at, "_info.defaults", error);
     }
     if !problems.is_empty() {
         return Err(problems.into_sorted());

@@ -8,12 +8,10 @@ use super::field;
 use super::known::{self, INFO_FIELDS};
 use super::node::Node;
 use super::problem::{
-    DeckProblems, FILE_INVALID, FILES_CONFLICT, FileLine, TAG_INVALID, UNSUPPORTED,
+    DeckProblems, FILE_INVALID, FILES_CONFLICT, FileLine, NO_PATH, TAG_INVALID, UNSUPPORTED,
 };
 use super::selection::Selection;
 
-/// The path of a field in a problem that names only a file and a line.
-const NO_PATH: &str = "";
 const VERSIONS: [&str; 3] = ["1.1", "2.1", "3.0"];
 
 #[derive(Debug, Default)]
@@ -68,13 +66,7 @@ impl<'a> Header<'a> {
         if !self.has_version && problems.is_empty() {
             let at = FileLine { file: 0, line: 1 };
             let hint = "add this line at the top if it is a decK file: _format_version: \"3.0\"";
-            problems.add(
-                FILE_INVALID,
-                at,
-                NO_PATH,
-                "no file has a _format_version",
-                hint,
-            );
+            problems.add_to_line(at, "no file has a _format_version", hint);
         }
     }
 
@@ -97,9 +89,7 @@ impl<'a> Header<'a> {
     }
 
     fn read_info(&mut self, node: &Node, problems: &mut DeckProblems) {
-        for KnownField { path, name, value } in
-            read_known_fields(node, "_info", &INFO_FIELDS, problems)
-        {
+        for (name, path, value) in read_known_fields(node, "_info", &INFO_FIELDS, problems) {
             if name == "select_tags" {
                 let tags = field::read_texts(value, &path, problems);
                 // Kong reads `,` and `/` as separators between tags. `--prune` deletes by these
@@ -168,16 +158,12 @@ impl<'a> Header<'a> {
 
     /// Reads kctl's own extension: the plugins that the configurations need.
     fn read_extension(&mut self, node: &Node, problems: &mut DeckProblems) {
-        for KnownField { path, value, .. } in
-            read_known_fields(node, "_kctl", &["plugins"], problems)
-        {
+        for (_, path, value) in read_known_fields(node, "_kctl", &["plugins"], problems) {
             self.lists_plugins = true;
             for (index, plugin) in field::read_list(value, &path, problems).iter().enumerate() {
-                self.plugins.extend(read_requirement(
-                    plugin,
-                    &format!("{path}[{index}]"),
-                    problems,
-                ));
+                let path = format!("{path}[{index}]");
+                self.plugins
+                    .extend(read_requirement(plugin, &path, problems));
             }
         }
     }
@@ -189,7 +175,7 @@ fn read_requirement(
     problems: &mut DeckProblems,
 ) -> Option<PluginRequirement> {
     let mut texts = BTreeMap::new();
-    for KnownField { path, name, value } in
+    for (name, path, value) in
         read_known_fields(plugin, path, &["name", "version", "source"], problems)
     {
         if let Some(text) = field::read_text(value, &path, problems) {
@@ -208,28 +194,18 @@ fn read_requirement(
     })
 }
 
-struct KnownField<'a> {
-    path: String,
-    name: &'a str,
-    value: &'a Node,
-}
-
-/// The known fields of a map with their paths; reports all others.
+/// The name, path and value of each known field of a map; reports all others.
 fn read_known_fields<'a>(
     node: &'a Node,
     path: &str,
     known: &[&str],
     problems: &mut DeckProblems,
-) -> Vec<KnownField<'a>> {
+) -> Vec<(&'a str, String, &'a Node)> {
     let mut fields = Vec::new();
     for (key, value) in field::read_map(node, path, problems) {
         let path = format!("{path}.{}", key.text);
         if known.contains(&key.text.as_str()) {
-            fields.push(KnownField {
-                path,
-                name: &key.text,
-                value,
-            });
+            fields.push((key.text.as_str(), path, value));
         } else {
             problems.add_unknown_field(value.at, &path, known::suggest_field(&key.text, known));
         }

@@ -4,13 +4,7 @@ use crate::scope::ScopeKind;
 
 /// The kind of scope that the entities of a list give to the plugins nested in them.
 pub(super) fn parent_kind(list: &str) -> Option<ScopeKind> {
-    match list {
-        "services" => Some(ScopeKind::Service),
-        "routes" => Some(ScopeKind::Route),
-        "consumers" => Some(ScopeKind::Consumer),
-        "consumer_groups" => Some(ScopeKind::ConsumerGroup),
-        _ => None,
-    }
+    ScopeKind::from_field(list.strip_suffix('s')?)
 }
 
 /// The field that holds the name of such an entity.

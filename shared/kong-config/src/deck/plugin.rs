@@ -3,9 +3,7 @@
 //! The entry also inherits from its surroundings: the file's `select_tags`, the entity that the
 //! plugin is nested in, and the shared configuration that `_config` names.
 
-use std::collections::BTreeSet;
-
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use super::budget::Budget;
 use super::config::{Converter, add_shared};
@@ -15,27 +13,10 @@ use super::known::{self, IGNORED_FIELDS, PLUGIN_FIELDS, UNSUPPORTED_FIELDS};
 use super::lines::LineTree;
 use super::nested::PluginNode;
 use super::node::{Key, Kind, Node};
-use super::problem::{self, DeckProblems, FIELD_INVALID, FILE_INVALID, FileLine};
+use super::problem::{self, DeckProblems, FIELD_INVALID, FileLine};
 use super::scalar::{Meaning, interpret_scalar};
 use crate::scope::{ScopeKind, by_custom_id};
 use crate::{Entry, Scope};
-
-/// A plugin's field `_config`, which names one of the `_plugin_configs`.
-struct SharedConfigRef {
-    name: String,
-    at: FileLine,
-    path: String,
-}
-
-impl SharedConfigRef {
-    fn read(node: &Node, path: String, problems: &mut DeckProblems) -> Option<Self> {
-        Some(Self {
-            name: field::read_text(node, &path, problems)?,
-            at: node.at,
-            path,
-        })
-    }
-}
 
 /// Reads a plugin into an entry. Also returns the line of each field, for later error messages.
 /// An invalid field is added to `problems`, and reading continues without it. `budget` limits how
@@ -69,12 +50,13 @@ struct PluginReader<'a> {
     lines: LineTree,
     /// The content of `config`.
     own_config: &'a [(Key, Node)],
-    shared_config: Option<SharedConfigRef>,
+    /// The value of `_config`, which names one of the `_plugin_configs`, and its line.
+    shared_config: Option<(String, FileLine)>,
 }
 
 impl<'a> PluginReader<'a> {
     fn new(plugin: &'a PluginNode<'a>, header: &Header) -> Self {
-        let mut entry = default_entry();
+        let mut entry = Entry::new(String::new(), Scope::default());
         let select_tags = header.selection.tags_of(plugin.node.at.file);
         entry.tags.extend(select_tags.cloned());
         Self {
@@ -109,7 +91,10 @@ impl<'a> PluginReader<'a> {
                 report_wrong_type("a map", node, &path, problems)
             }
             "config" => self.own_config = node.entries(),
-            "_config" => self.shared_config = SharedConfigRef::read(node, path, problems),
+            "_config" => {
+                let name = field::read_text(node, &path, problems);
+                self.shared_config = name.map(|name| (name, node.at));
+            }
             "enabled" => entry.enabled = read_enabled(node, &path, problems),
             "protocols" => entry.protocols = Some(field::read_texts(node, &path, problems)),
             "tags" => entry.tags.extend(field::read_texts(node, &path, problems)),
@@ -119,7 +104,7 @@ impl<'a> PluginReader<'a> {
                 field_lines.children = lines;
             }
             // The remaining known fields are references, such as `service`.
-            _ => match scope_kind_of_field(name) {
+            _ => match ScopeKind::from_field(name) {
                 Some(kind) => {
                     let reference = read_reference(kind, self.plugin, node, &path, problems);
                     entry.scope.set(kind, reference);
@@ -137,36 +122,41 @@ impl<'a> PluginReader<'a> {
         budget: &mut Budget,
         problems: &mut DeckProblems,
     ) {
-        let merged = match self.shared_config.take() {
-            Some(shared) => merge_shared_config(self.own_config, shared, header, budget, problems),
-            None => None,
-        };
+        let merged = self.merge_shared_config(header, budget, problems);
         let fields = merged.as_deref().unwrap_or(self.own_config);
         let path = format!("{}.config", self.plugin.path);
         let (config, config_lines) = Converter { path, problems }.convert_map(fields);
         self.entry.config = config.into();
         set_config_lines(&mut self.lines, config_lines);
     }
-}
 
-fn scope_kind_of_field(name: &str) -> Option<ScopeKind> {
-    ScopeKind::ALL
-        .into_iter()
-        .find(|kind| kind.as_str() == name)
-}
+    /// The plugin's configuration with the shared one merged in; `None` if there is none.
+    fn merge_shared_config(
+        &self,
+        header: &Header,
+        budget: &mut Budget,
+        problems: &mut DeckProblems,
+    ) -> Option<Vec<(Key, Node)>> {
+        let (name, at) = self.shared_config.as_ref()?;
+        let path = format!("{}._config", self.plugin.path);
+        let Some(shared_config) = header.configs.get(name.as_str()) else {
+            let known: Vec<&str> = header.configs.keys().copied().collect();
+            let hint = if known.is_empty() {
+                "declare it".to_owned()
+            } else {
+                known::suggest_field(name, &known)
+            };
+            let message = format!("there is no {name} in _plugin_configs");
+            problems.add(FIELD_INVALID, *at, &path, message, hint);
+            return None;
+        };
 
-fn default_entry() -> Entry {
-    Entry {
-        name: String::new(),
-        id: None,
-        scope: Scope::default(),
-        instance_name: None,
-        config: Map::new().into(),
-        enabled: true,
-        protocols: None,
-        tags: BTreeSet::new(),
-        ordering: None,
-        unknown_fields: None,
+        let mut config = self.own_config.to_vec();
+        match budget.charge_copies(shared_config.value_count) {
+            Ok(()) => add_shared(&mut config, shared_config.node.entries()),
+            Err(error) => problems.add_fatal(*at, &path, error),
+        }
+        Some(config)
     }
 }
 
@@ -198,39 +188,6 @@ fn set_config_lines(plugin: &mut LineTree, children: Vec<LineTree>) {
             children,
         }),
     }
-}
-
-/// The plugin's configuration with the shared one merged in; `None` if that does not exist.
-fn merge_shared_config(
-    own_config: &[(Key, Node)],
-    shared: SharedConfigRef,
-    header: &Header,
-    budget: &mut Budget,
-    problems: &mut DeckProblems,
-) -> Option<Vec<(Key, Node)>> {
-    let SharedConfigRef { name, at, path } = shared;
-    let Some(shared_config) = header.configs.get(name.as_str()) else {
-        let known: Vec<&str> = header.configs.keys().copied().collect();
-        let hint = if known.is_empty() {
-            "declare it".to_owned()
-        } else {
-            known::suggest_field(&name, &known)
-        };
-        problems.add(
-            FIELD_INVALID,
-            at,
-            &path,
-            format!("there is no {name} in _plugin_configs"),
-            hint,
-        );
-        return None;
-    };
-    let mut config = own_config.to_vec();
-    match budget.charge_copies(shared_config.value_count) {
-        Ok(()) => add_shared(&mut config, shared_config.node.entries()),
-        Err(error) => problems.add(FILE_INVALID, at, &path, error.message, error.hint),
-    }
-    Some(config)
 }
 
 /// Reads `enabled`. It is true for an explicit null, and after a problem.

@@ -23,6 +23,9 @@ pub const TAG_INVALID: Code = Code::CONFIG_TAG_INVALID;
 /// decK knows the field, kctl does not support it.
 pub const UNSUPPORTED: Code = Code::CONFIG_UNSUPPORTED;
 
+/// The path of a field in a problem that names only a file and a line.
+pub(super) const NO_PATH: &str = "";
+
 /// Reported at most. A file that is not a decK file at all could otherwise have a problem in every
 /// line.
 const MAX_PROBLEMS: usize = 100;
@@ -78,11 +81,15 @@ pub(crate) struct FatalError {
     pub hint: &'static str,
 }
 
+impl FatalError {
+    pub fn new(message: impl Into<String>, hint: &'static str) -> Self {
+        let message = message.into();
+        Self { message, hint }
+    }
+}
+
 pub(crate) fn fail<T>(message: &str, hint: &'static str) -> Result<T, FatalError> {
-    Err(FatalError {
-        message: message.to_owned(),
-        hint,
-    })
+    Err(FatalError::new(message, hint))
 }
 
 /// The problems found so far.
@@ -124,17 +131,23 @@ impl<'a> DeckProblems<'a> {
         hint: impl Into<String>,
     ) {
         if !self.is_full() && !self.muted_lines.contains(&at) {
-            let place = self.place(at, path);
-            self.problems.push((
-                at,
-                DeckProblem {
-                    code,
-                    place,
-                    message: message.into(),
-                    hint: hint.into(),
-                },
-            ));
+            let problem = DeckProblem {
+                code,
+                place: self.place(at, path),
+                message: message.into(),
+                hint: hint.into(),
+            };
+            self.problems.push((at, problem));
         }
+    }
+
+    /// Adds a problem of the file that belongs to no field.
+    pub fn add_to_line(&mut self, at: FileLine, message: &str, hint: &str) {
+        self.add(FILE_INVALID, at, NO_PATH, message, hint);
+    }
+
+    pub fn add_fatal(&mut self, at: FileLine, path: &str, error: FatalError) {
+        self.add(FILE_INVALID, at, path, error.message, error.hint);
     }
 
     pub fn add_unknown_field(&mut self, at: FileLine, path: &str, hint: String) {

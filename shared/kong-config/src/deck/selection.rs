@@ -10,11 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::known::HEADER_FIELDS;
 use super::node::Node;
-use super::problem::{DeckProblem, DeckProblems, FILES_CONFLICT, FileLine};
+use super::problem::{DeckProblem, DeckProblems, FILES_CONFLICT, FileLine, NO_PATH};
 
 const PATH: &str = "_info.select_tags";
-/// The path of a field in a problem that names only a file and a line.
-const NO_PATH: &str = "";
 
 #[derive(Debug, Default)]
 pub(super) struct Selection {

@@ -9,14 +9,11 @@ mod expression;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use super::problem::{DeckProblems, FileLine, TEMPLATE};
+use super::problem::{DeckProblems, FileLine, NO_PATH, TEMPLATE};
 use super::text::normalize_line_ends;
 
 /// Looks up an environment variable.
 pub(super) type Env<'a> = dyn Fn(&str) -> Option<String> + 'a;
-
-/// Problems here name no YAML field, because the YAML is not parsed yet.
-const NO_PATH: &str = "";
 
 const OPEN: &str = "${{";
 const CLOSE: &str = "}}";

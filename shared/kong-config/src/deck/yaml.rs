@@ -13,7 +13,7 @@ pub(crate) use self::anchors::{Anchors, NO_ANCHOR};
 use self::map::Map;
 use super::budget::Budget;
 use super::node::{Kind, Node};
-use super::problem::{DeckProblems, FILE_INVALID, FatalError, FileLine, fail};
+use super::problem::{DeckProblems, FatalError, FileLine, fail};
 use super::template::ExpandedText;
 
 /// Deeper values are rejected, because servers that receive them as JSON stop at 128 levels.
@@ -74,10 +74,8 @@ fn explain_syntax_error(text: &ExpandedText, line: usize, kind: &ErrorKind) -> (
     let Some(no_break_line) = reason::find_no_break_space(&text.text) else {
         return (line, reason::explain(kind));
     };
-    let error = FatalError {
-        message: "a no-break space is used instead of a space".to_owned(),
-        hint: "delete it and type a space",
-    };
+    let message = "a no-break space is used instead of a space";
+    let error = FatalError::new(message, "delete it and type a space");
     (no_break_line, error)
 }
 
@@ -88,8 +86,7 @@ fn report(error: FatalError, at: FileLine, text: &ExpandedText, problems: &mut D
     } else {
         error.hint
     };
-    let no_field_path = "";
-    problems.add(FILE_INVALID, at, no_field_path, error.message, hint);
+    problems.add_to_line(at, &error.message, hint);
 }
 
 /// A list or map whose end has not been read.
@@ -130,20 +127,12 @@ impl Loader<'_> {
                 let kind = scalar_kind(value.into_owned(), style, tag.as_deref())?;
                 self.add(Node { at, kind }, anchor_id, problems)
             }
-            Event::SequenceStart { anchor_id, tag, .. } => self.open_collection(
-                at,
-                anchor_id,
-                tag.as_deref(),
-                "seq",
-                Contents::List(Vec::new()),
-            ),
-            Event::MappingStart { anchor_id, tag, .. } => self.open_collection(
-                at,
-                anchor_id,
-                tag.as_deref(),
-                "map",
-                Contents::Map(Map::default()),
-            ),
+            Event::SequenceStart { anchor_id, tag, .. } => {
+                self.open_collection(at, anchor_id, tag.as_deref(), Contents::List(Vec::new()))
+            }
+            Event::MappingStart { anchor_id, tag, .. } => {
+                self.open_collection(at, anchor_id, tag.as_deref(), Contents::Map(Map::default()))
+            }
             Event::SequenceEnd { .. } | Event::MappingEnd { .. } => self.close_collection(problems),
             Event::Alias { anchor_id, .. } => {
                 let node = self
@@ -160,9 +149,12 @@ impl Loader<'_> {
         at: FileLine,
         anchor: usize,
         tag: Option<&Tag>,
-        expected_tag: &str,
         contents: Contents,
     ) -> Result<(), FatalError> {
+        let expected_tag = match contents {
+            Contents::List(_) => "seq",
+            Contents::Map(_) => "map",
+        };
         if tag.is_some_and(|tag| tag.core_suffix() != Some(expected_tag)) {
             return unknown_tag();
         }
@@ -176,19 +168,14 @@ impl Loader<'_> {
     }
 
     fn close_collection(&mut self, problems: &mut DeckProblems) -> Result<(), FatalError> {
-        let Some(OpenCollection {
-            at,
-            anchor,
-            contents,
-        }) = self.stack.pop()
-        else {
+        let Some(open) = self.stack.pop() else {
             return Ok(());
         };
-        let kind = match contents {
+        let kind = match open.contents {
             Contents::List(elements) => Kind::List(elements),
             Contents::Map(map) => Kind::Map(map.close(self.budget, problems)?),
         };
-        self.add(Node { at, kind }, anchor, problems)
+        self.add(Node { at: open.at, kind }, open.anchor, problems)
     }
 
     /// Adds a complete value to the list or map around it.

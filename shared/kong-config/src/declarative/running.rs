@@ -10,7 +10,7 @@ use std::fmt;
 use serde_json::{Map, Value};
 
 use super::document::parse_unquoted;
-use super::entities::{Entities, Entity, holds_entities, singular};
+use super::entities::{Entities, Entity, singular};
 use super::shorthand;
 use super::whole_config;
 use crate::canonical::{build_writable, canonicalize};
@@ -96,89 +96,57 @@ impl fmt::Display for Difference {
 /// would lose come first.
 pub fn find_differences(file: &Entities, running: &Entities, schemas: &Schemas) -> Vec<Difference> {
     // Ids cannot pair the entities: many are random, or depend on how a reference is written.
-    let mut groups: BTreeMap<String, SubjectGroup> = BTreeMap::new();
-    for entity in file
-        .iter()
-        .filter(|entity| !INTERNAL_KINDS.contains(&entity.kind))
-    {
-        let group = groups.entry(describe_subject(file, entity)).or_default();
-        group.written.push(entity);
-    }
-    for entity in running
-        .iter()
-        .filter(|entity| !INTERNAL_KINDS.contains(&entity.kind))
-    {
-        let group = groups.entry(describe_subject(running, entity)).or_default();
-        group.loaded.push(entity);
-    }
-
+    let mut unpaired = group_by_subject(running);
+    let compare = |written: &Entity, loaded: &Entity| {
+        find_difference(written, loaded, file.old_format, schemas)
+    };
     let mut differences = Vec::new();
-    for (subject, mut group) in groups {
-        group.remove_equal_pairs(file.old_format, schemas);
-        differences.extend(group.into_differences(&subject, file.old_format, schemas));
+    for (subject, mut group) in group_by_subject(file) {
+        let loaded = unpaired.entry(subject.clone()).or_default();
+        // An entity with few fields can equal several loaded ones, so it is paired last.
+        group.sort_by_key(|entity| std::cmp::Reverse(entity.fields.len()));
+        let mut unequal = Vec::new();
+        for written in group {
+            match loaded
+                .iter()
+                .position(|other| compare(written, other).is_none())
+            {
+                Some(position) => _ = loaded.swap_remove(position),
+                None => unequal.push(written),
+            }
+        }
+
+        // Each of the rest is paired with any loaded entity, and reported as changed.
+        for written in unequal {
+            let kind = match loaded.pop() {
+                Some(other) => compare(written, other),
+                // Kong hides credentials that have expired, so their absence is no difference.
+                None if can_expire(written) => None,
+                None => Some(DifferenceKind::OnlyInFile),
+            };
+            differences.extend(kind.map(|kind| Difference::new(kind, &subject, written)));
+        }
+    }
+    for (subject, group) in unpaired {
+        for loaded in group {
+            let kind = DifferenceKind::OnlyRunning;
+            differences.push(Difference::new(kind, &subject, loaded));
+        }
     }
     differences.sort_by(|a, b| a.kind.cmp(&b.kind));
     differences
 }
 
-/// The entities with one subject. There can be several on each side if they have no names.
-#[derive(Default)]
-struct SubjectGroup<'a> {
-    written: Vec<&'a Entity<'a>>,
-    loaded: Vec<&'a Entity<'a>>,
-}
-
-impl SubjectGroup<'_> {
-    /// `old_format` is true for a file whose `_format_version` is below 3.0.
-    fn remove_equal_pairs(&mut self, old_format: bool, schemas: &Schemas) {
-        // An entity with few fields can equal several loaded ones, so it is paired last.
-        self.written
-            .sort_by_key(|entity| std::cmp::Reverse(entity.fields.len()));
-        let mut unpaired = Vec::new();
-        for &written in &self.written {
-            let counterpart = self
-                .loaded
-                .iter()
-                .position(|loaded| find_difference(written, loaded, old_format, schemas).is_none());
-            if let Some(position) = counterpart {
-                self.loaded.swap_remove(position);
-            } else {
-                unpaired.push(written);
-            }
+/// Several entities can have one subject if they have no names.
+fn group_by_subject<'a>(entities: &'a Entities<'a>) -> BTreeMap<String, Vec<&'a Entity<'a>>> {
+    let mut groups: BTreeMap<String, Vec<_>> = BTreeMap::new();
+    for entity in entities.iter() {
+        if !INTERNAL_KINDS.contains(&entity.kind) {
+            let subject = describe_subject(entities, entity);
+            groups.entry(subject).or_default().push(entity);
         }
-        self.written = unpaired;
     }
-
-    /// Reports the entities that remain after [`Self::remove_equal_pairs`]. Each written entity is
-    /// paired with any loaded one and reported as changed. An entity without a partner exists on
-    /// one side only.
-    fn into_differences(
-        mut self,
-        subject: &str,
-        old_format: bool,
-        schemas: &Schemas,
-    ) -> Vec<Difference> {
-        let mut differences = Vec::new();
-        for written in self.written {
-            let kind = match self.loaded.pop() {
-                Some(loaded) => find_difference(written, loaded, old_format, schemas),
-                // Kong hides credentials that have expired, so their absence is no difference.
-                None if can_expire(written) => None,
-                None => Some(DifferenceKind::OnlyInFile),
-            };
-            if let Some(kind) = kind {
-                differences.push(Difference::new(kind, subject, written));
-            }
-        }
-        for loaded in self.loaded {
-            differences.push(Difference::new(
-                DifferenceKind::OnlyRunning,
-                subject,
-                loaded,
-            ));
-        }
-        differences
-    }
+    groups
 }
 
 fn plugin_name<'a>(entity: &Entity<'a>) -> Option<&'a str> {
@@ -269,14 +237,7 @@ fn is_for_other_release(
     // When kctl removes values that a release has no fields for, it keeps the whole configuration
     // beside `config`.
     let has_removed_values = whole_config::whole_config(plugin.fields).is_some();
-    if has_removed_values {
-        return true;
-    }
-    let Some(schema) = loaded_schema else {
-        return false;
-    };
-    let schema_violations = check(schema, config);
-    !schema_violations.is_empty()
+    has_removed_values || loaded_schema.is_some_and(|schema| !check(schema, config).is_empty())
 }
 
 /// Removes `config` from an entity's fields, because the plugin's schema applies to it.
@@ -289,21 +250,13 @@ fn take_config(fields: &mut Map<String, Value>) -> Map<String, Value> {
 
 /// The fields without references, nested entities, comments, and those that Kong sets itself.
 fn comparable_fields(entity: &Entity) -> Map<String, Value> {
-    entity
-        .fields
-        .iter()
-        .filter(|(key, value)| !is_ignored_field(entity, key, value))
-        .map(|(key, value)| (key.clone(), value.clone()))
-        .collect()
-}
-
-fn is_ignored_field(entity: &Entity, key: &str, value: &Value) -> bool {
-    let is_comment = key.starts_with('_');
-    if is_comment || AUTOMATIC_FIELDS.contains(&key) {
-        return true;
-    }
-    let is_reference = entity.parents.contains_key(key);
-    is_reference || holds_entities(key, value)
+    let mut fields = entity.own_fields();
+    fields.retain(|key, _| {
+        let is_comment = key.starts_with('_');
+        let is_reference = entity.parents.contains_key(key.as_str());
+        !is_comment && !is_reference && !AUTOMATIC_FIELDS.contains(&key.as_str())
+    });
+    fields
 }
 
 /// The fields that differ. Without a schema the defaults are unknown, so only written fields count.

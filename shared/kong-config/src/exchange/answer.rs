@@ -28,7 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_protocol::codes::Code;
 
 use super::pending::LiveConfigs;
-use super::{Answer, ConfigSet, Forecast, KongSnapshot, Question, misspelt, set};
+use super::{Answer, ConfigSet, KongSnapshot, Question, misspelt, set};
 use crate::PackedJson;
 use crate::compare::{Action, Change, Comparison, Input, compare};
 use crate::defaults;
@@ -36,9 +36,6 @@ use crate::edit::ConfigEdit;
 use crate::entry::Entry;
 use crate::problem::EntryProblem;
 use crate::scope::Index;
-
-/// [`Answer::digest`] is a hash of Kong's configurations. This module does not compute it.
-const UNKNOWN_DIGEST: u64 = 0;
 
 impl Question {
     /// Computes the answer from a snapshot of Kong, in the steps that the module describes.
@@ -68,13 +65,13 @@ impl Question {
             unwritten.clear();
         }
         let is_derived = self.request.revert.is_some() || !self.request.patches.is_empty();
-        let expansion = self.expand_request(kong);
+        let live = LiveConfigs::new(kong);
+        let expansion = self.expand_request(&live);
 
         let mut entries: Vec<&Entry> = self.request.entries.iter().collect();
         entries.extend(self.remaining_stored_entries(&index));
         // A stored entry that Kong cannot accept now must not block a request about other entries.
         let first_stored_number = self.request.entries.len();
-        let live = LiveConfigs::new(kong);
         // A comparison that is only displayed also covers the entities that kctl does not own.
         let adopts_all = self.only_shown;
         let (mut comparison, skipped) = compare_usable(
@@ -95,17 +92,17 @@ impl Question {
         for (position, stored_version) in &expansion.stored_versions {
             entries[*position] = stored_version;
         }
-        let mut set = self.build_set(&entries, &comparison, kong, &index);
+        let mut set = self.build_set(&entries, &comparison, &live);
         set.carry_over(&configs_before_fit, kong);
-        forget_orphans(&mut set, &entries, &skipped, kong);
-        set.record_edits(&comparison.changes, kong, &live);
+        forget_orphans(&mut set, &entries, &skipped, &live);
+        set.record_edits(&comparison.changes, &live);
         if !unwritten_ids.is_empty() || !set.created.is_empty() {
             set.expect_rows_of(real_kong);
         }
         let mut meets_drift = if self.only_shown {
             BTreeSet::new()
         } else {
-            overwrites::mark(&mut comparison.changes, &self.stored, &set, kong, &live)
+            overwrites::mark(&mut comparison.changes, &self.stored, &set, &live)
         };
         meets_drift.extend(expansion.conflicts.iter().map(|one| one.plugin.clone()));
         self.show_repeated_changes(&mut comparison, unwritten);
@@ -113,11 +110,7 @@ impl Question {
         Answer {
             comparison,
             set,
-            listed: Vec::new(),
             unknown_secrets: self.find_unknown_secrets(kong),
-            digest: UNKNOWN_DIGEST,
-            forecast: Forecast::default(),
-            rehearsal: None,
             conflicts: expansion.conflicts,
             meets_drift,
             follows_conflict,
@@ -126,6 +119,7 @@ impl Question {
             } else {
                 Vec::new()
             },
+            ..Answer::default()
         }
     }
 
@@ -166,8 +160,7 @@ impl Question {
         });
         // An older agent has recorded no edits, but the new ones must follow its writes.
         if self.stored.edits.is_none() {
-            self.stored
-                .record_edits(&changes, kong, &LiveConfigs::new(kong));
+            self.stored.record_edits(&changes, &LiveConfigs::new(kong));
         }
         (changes, is_place_taken || !conflicts.is_empty())
     }
@@ -451,7 +444,7 @@ fn forget_orphans(
     set: &mut ConfigSet,
     entries: &[&Entry],
     skipped: &BTreeMap<usize, EntryProblem>,
-    kong: &KongSnapshot,
+    live: &LiveConfigs<'_>,
 ) {
     let orphan_ids: BTreeSet<_> = skipped
         .iter()
@@ -459,9 +452,8 @@ fn forget_orphans(
         .map(|(number, _)| &entries[*number].id)
         .collect();
     // If the entity is still there, its object exists too, and kctl merely may not read it.
-    let live_ids: BTreeSet<_> = kong.rows.iter().map(|row| &row.id).collect();
     set.forget(|entry| {
-        let is_in_kong = entry.id.as_ref().is_some_and(|id| live_ids.contains(id));
+        let is_in_kong = entry.id.as_ref().is_some_and(|id| live.by_id(id).is_some());
         orphan_ids.contains(&entry.id) && !is_in_kong
     });
 }

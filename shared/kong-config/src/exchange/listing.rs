@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use serde_json::Value;
 
 use super::{ConfigSet, KongSnapshot, ListedConfig, Listing, State};
-use crate::compare::{Comparison, Input, Row, compare};
+use crate::compare::{Input, Row, compare};
 use crate::entry::Entry;
 use crate::export::export;
 use crate::schema::Schema;
@@ -62,54 +62,6 @@ impl<'a> Selection<'a> {
     }
 }
 
-/// Decides the [`State`] of each entity in Kong.
-struct States<'a> {
-    managed_ids: BTreeSet<&'a str>,
-    invalid_ids: BTreeSet<&'a str>,
-    drifted_ids: BTreeSet<&'a str>,
-}
-
-impl<'a> States<'a> {
-    /// `comparison` compares the `stored` entries with Kong.
-    fn new(stored: &'a ConfigSet, comparison: &'a Comparison) -> Self {
-        let managed_ids: BTreeSet<&str> = stored
-            .entries
-            .iter()
-            .filter_map(|entry| entry.id.as_deref())
-            .collect();
-        let invalid_ids: BTreeSet<&str> = comparison
-            .problems
-            .iter()
-            .filter_map(|problem| stored.entries.get(problem.entry)?.id.as_deref())
-            .collect();
-        // Drift is a change made without kctl. Losing only kctl's tag does not count: decK drops it
-        // whenever it writes the same configuration.
-        let drifted_ids: BTreeSet<&str> = comparison
-            .changes
-            .iter()
-            .filter(|change| !change.only_adds_tag())
-            .map(|change| change.id.as_str())
-            .collect();
-        Self {
-            managed_ids,
-            invalid_ids,
-            drifted_ids,
-        }
-    }
-
-    fn of(&self, id: &str) -> State {
-        if !self.managed_ids.contains(id) {
-            State::Foreign
-        } else if self.invalid_ids.contains(id) {
-            State::Invalid
-        } else if self.drifted_ids.contains(id) {
-            State::Drift
-        } else {
-            State::InSync
-        }
-    }
-}
-
 impl Listing {
     /// The options that list everything, and show secret values.
     pub const UNMASKED: Self = Self {
@@ -144,8 +96,7 @@ impl Listing {
         kong: &KongSnapshot,
         index: &Index<'_>,
     ) -> Vec<ListedConfig> {
-        let comparison = compare_stored(selection, stored, kong);
-        let states = States::new(stored, &comparison);
+        let states = find_managed_states(selection, stored, kong);
         let is_effective = match &self.request {
             Some(request) => find_effective(kong, index, request),
             None => HashMap::new(),
@@ -159,7 +110,7 @@ impl Listing {
             let id = row.id.as_str();
             configs.push(ListedConfig {
                 entry,
-                state: states.of(id),
+                state: states.get(id).copied().unwrap_or(State::Foreign),
                 effective: is_effective.get(id).copied(),
                 unknown_fields: unknown_fields::select(&row.fields.unpack())
                     .keys()
@@ -227,19 +178,19 @@ impl Listing {
     }
 }
 
-/// Compares the stored entries of the plugins that Kong has loaded.
-fn compare_stored(
+/// Compares the stored entries of the plugins that Kong has loaded. Returns the states by id.
+fn find_managed_states(
     selection: &Selection<'_>,
     stored: &ConfigSet,
     kong: &KongSnapshot,
-) -> Comparison {
+) -> HashMap<String, State> {
     let wanted = stored
         .entries
         .iter()
         .enumerate()
         .filter(|(_, entry)| selection.has_entry(entry) && kong.schemas.contains_key(&entry.name))
         .collect();
-    compare(&Input {
+    let comparison = compare(&Input {
         wanted,
         live: &kong.rows,
         schemas: &kong.schemas,
@@ -247,7 +198,24 @@ fn compare_stored(
         owned: &stored.owned,
         adopt: false,
         delete: false,
-    })
+    });
+
+    let ids = stored.ids().into_iter();
+    let mut states: HashMap<_, _> = ids.map(|id| (id, State::InSync)).collect();
+    for change in &comparison.changes {
+        // Losing only kctl's tag is no drift: decK drops it whenever it writes the configuration.
+        if !change.only_adds_tag()
+            && let Some(state) = states.get_mut(&change.id)
+        {
+            *state = State::Drift;
+        }
+    }
+    for problem in &comparison.problems {
+        if let Some(id) = &stored.entries[problem.entry].id {
+            states.insert(id.clone(), State::Invalid);
+        }
+    }
+    states
 }
 
 /// For each entity that applies to the request, by id: true if Kong uses it, false if a more

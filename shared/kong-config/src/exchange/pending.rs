@@ -3,42 +3,41 @@
 //! Others may have written since the edits were planned. Their values must stay, so an agent
 //! writes Kong's present version of a configuration with only the edited fields replaced.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ConfigSet, KongSnapshot, Listing};
 use crate::Entry;
-use crate::compare::{Action, Change, Row, TAG, has_tag};
+use crate::compare::{Action, Change, Row, RowIndex, TAG, has_tag};
 use crate::edit::{ConfigEdit, Conflict, EditKind, Settings, replay};
+use crate::schema::Schema;
 use crate::scope::{Index, Scope};
 
 /// Finds Kong's version of a configuration.
 pub(crate) struct LiveConfigs<'a> {
-    kong: &'a KongSnapshot,
+    pub kong: &'a KongSnapshot,
     pub index: Index<'a>,
-    by_id: HashMap<&'a str, &'a Row>,
-    by_scope: HashMap<(&'a str, &'a Scope), &'a Row>,
+    rows: RowIndex<'a>,
 }
 
 impl<'a> LiveConfigs<'a> {
     pub fn new(kong: &'a KongSnapshot) -> Self {
-        let rows = || kong.rows.iter();
         Self {
             kong,
             index: Index::new(&kong.objects),
-            by_id: rows().map(|row| (row.id.as_str(), row)).collect(),
-            by_scope: rows()
-                .map(|row| ((row.plugin.as_str(), &row.scope), row))
-                .collect(),
+            rows: RowIndex::new(&kong.rows),
         }
     }
 
     pub fn by_id(&self, id: &str) -> Option<&'a Row> {
-        self.by_id.get(id).copied()
+        self.rows.by_id(id)
     }
 
     pub fn by_scope(&self, plugin: &str, scope: &Scope) -> Option<&'a Row> {
-        let ids = self.index.resolve_ids(scope);
-        self.by_scope.get(&(plugin, &ids)).copied()
+        self.rows.by_scope(plugin, &self.index.resolve_ids(scope))
+    }
+
+    pub fn schema(&self, plugin: &str) -> Option<&'a Schema> {
+        self.kong.schemas.get(plugin)
     }
 
     /// The entity with the id of `edit`, or else the one in its place. An entity that one of the
@@ -69,7 +68,7 @@ impl<'a> LiveConfigs<'a> {
             Action::Delete => (EditKind::Delete, self.export(row?)?),
             Action::Create => (EditKind::Create, entry?.clone()),
             Action::Update => {
-                let schema = self.kong.schemas.get(&change.plugin);
+                let schema = self.schema(&change.plugin);
                 let before = Settings::of_entity(&row?.fields.unpack(), schema);
                 let after = Settings::of_entity(&change.body.as_ref()?.unpack(), schema);
                 (EditKind::Update(before.diff(&after)), entry?.clone())

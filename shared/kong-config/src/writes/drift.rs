@@ -9,7 +9,7 @@ use kctl_protocol::plural;
 
 use crate::compare::{Action, Change};
 use crate::exchange::pending::LiveConfigs;
-use crate::exchange::{ConfigSet, DeletedConfig, KongSnapshot};
+use crate::exchange::{ConfigSet, DeletedConfig};
 use crate::scope::Route;
 use crate::{Entry, Scope};
 
@@ -55,7 +55,6 @@ fn list_outer_fields(change: &Change) -> BTreeSet<String> {
 
 pub(super) struct Findings<'a> {
     set: &'a ConfigSet,
-    kong: &'a KongSnapshot,
     live: &'a LiveConfigs<'a>,
     drift: Vec<Drift>,
     /// The ids of the configurations that have drifted.
@@ -63,10 +62,9 @@ pub(super) struct Findings<'a> {
 }
 
 impl<'a> Findings<'a> {
-    pub fn new(set: &'a ConfigSet, kong: &'a KongSnapshot, live: &'a LiveConfigs<'a>) -> Self {
+    pub fn new(set: &'a ConfigSet, live: &'a LiveConfigs<'a>) -> Self {
         Self {
             set,
-            kong,
             live,
             drift: Vec::new(),
             ids: Vec::new(),
@@ -91,10 +89,8 @@ impl<'a> Findings<'a> {
 
     /// Adds an entry that Kong cannot have as it is, for the reason `code`.
     pub fn add_unusable(&mut self, entry: &Entry, code: &Code, text: String) {
-        let names = self
-            .live
-            .index
-            .to_portable(&self.live.index.resolve_ids(&entry.scope));
+        let index = &self.live.index;
+        let names = index.to_portable(&index.resolve_ids(&entry.scope));
         let mut drift = self.build(&entry.name, &names, text);
         if *code != Code::CONFIG_NOT_OURS {
             drift.restore.clear();
@@ -129,12 +125,12 @@ impl<'a> Findings<'a> {
             return self.drift;
         }
         let entries = self.set.index_by_id();
-        let guarded: Vec<&Scope> = (self.kong.rows.iter())
+        let guarded: Vec<&Scope> = (self.live.kong.rows.iter())
             .filter(|row| is_authentication(&row.plugin))
             .filter(|row| row.fields.to_value()["enabled"] != false)
             .map(|row| &row.scope)
             .collect();
-        let mut open_routes: Vec<&Route> = self.kong.objects.routes.iter().collect();
+        let mut open_routes: Vec<&Route> = self.live.kong.objects.routes.iter().collect();
         open_routes.retain(|route| !guarded.iter().any(|scope| covers(scope, route)));
 
         for (drift, id) in self.drift.iter_mut().zip(&self.ids) {

@@ -10,22 +10,19 @@ use std::collections::BTreeSet;
 use kctl_protocol::mutant::Mutant;
 use kctl_protocol::spec::{KongState, ReleaseRef};
 
-use super::PluginPlanner;
+use super::PluginOnNode;
 use crate::action::Action;
 use crate::reconcile::is_down_with_proven_conf;
 
-impl PluginPlanner<'_> {
+impl PluginOnNode<'_> {
     /// Plans to delete one stored release that neither the spec nor Kong needs (invariant I1 in
     /// ARCHITECTURE.md).
     pub(super) fn plan_delete(&self) -> Option<Action> {
-        let is_waiting_for_retry = self
-            .attempts
-            .is_pausing(self.plugin, self.spec.grant, self.now);
-        if is_waiting_for_retry || self.may_kong_need_old_files() {
+        if self.may_kong_need_old_files() {
             return None;
         }
 
-        let proven = self.observed.proven.listed.get(self.plugin);
+        let proven = self.observed.proven.listed.get(self.name);
         let needed: BTreeSet<_> = self
             .spec
             .staged
@@ -33,12 +30,12 @@ impl PluginPlanner<'_> {
             .chain(proven)
             .map(ReleaseRef::placement)
             .collect();
-        let stored = self.observed.stored.get(self.plugin)?;
+        let stored = self.observed.stored.get(self.name)?;
         let placement = stored
             .iter()
             .find(|placement| !needed.contains(*placement))?;
         Some(Action::Delete {
-            plugin: self.plugin.clone(),
+            plugin: self.name.clone(),
             placement: placement.clone(),
         })
     }
@@ -51,8 +48,7 @@ impl PluginPlanner<'_> {
             return true;
         }
         if self.spec.enabled.is_some() {
-            let has_switched_release = self.is_as_wanted() || self.starts_as_wanted();
-            return !has_switched_release;
+            return !self.is_as_wanted() && !self.starts_as_wanted();
         }
 
         // The spec enables no release. If the user has listed the plugin, Kong loads the user's
@@ -61,20 +57,10 @@ impl PluginPlanner<'_> {
             return false;
         }
 
-        let is_proven = self.observed.proven.listed.contains_key(self.plugin);
-        self.is_listed() || self.may_be_loaded() || is_proven
-    }
-
-    fn may_be_loaded(&self) -> bool {
-        let kong = &self.observed.kong;
-        if kong.facts.state != KongState::Running {
-            return false;
-        }
-        match &kong.loaded {
-            Some(loaded) => loaded.contains_key(self.plugin.as_str()),
-            // It is unknown what Kong has loaded.
-            None => true,
-        }
+        let may_be_loaded = kong.facts.state == KongState::Running
+            && (kong.loaded.is_none() || kong.has_loaded(self.name.as_str()));
+        let is_proven = self.observed.proven.listed.contains_key(self.name);
+        self.is_listed() || may_be_loaded || is_proven
     }
 
     /// Whether Kong is down, and would start with the release that the spec enables. Both kong.conf

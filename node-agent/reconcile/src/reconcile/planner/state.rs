@@ -10,35 +10,32 @@ use std::collections::BTreeSet;
 
 use kctl_protocol::spec::{Placement, ReleaseRef};
 
-use super::PluginPlanner;
+use super::PluginOnNode;
 use crate::reconcile::dropped_from_conf;
 
-impl PluginPlanner<'_> {
+impl PluginOnNode<'_> {
     /// Whether the node has reached the spec before, has drifted from it since, and the agent
     /// should bring it back.
     pub fn needs_repair(&self) -> bool {
         let has_drifted = self.proven_list_matches_spec() && !self.is_as_wanted();
-        if !has_drifted {
-            return false;
-        }
         // A person decides if others have listed the plugin, or if the spec comes from a backup.
         let is_left_to_person = self.is_foreign() || self.is_held_after_restore();
-        !is_left_to_person
+        has_drifted && !is_left_to_person
     }
 
     /// Whether the proven list has the plugin as the spec wants it: with that release, or not at
     /// all.
-    fn proven_list_matches_spec(&self) -> bool {
+    pub(super) fn proven_list_matches_spec(&self) -> bool {
         match self.spec.enabled {
             Some(_) => self.is_enabled_release_proven(),
-            None => !self.observed.proven.listed.contains_key(self.plugin),
+            None => !self.observed.proven.listed.contains_key(self.name),
         }
     }
 
     /// Whether the release to enable is the proven or arranged one.
     pub(super) fn is_enabled_release_proven(&self) -> bool {
         match (
-            self.observed.proven.listed.get(self.plugin),
+            self.observed.proven.listed.get(self.name),
             &self.spec.enabled,
         ) {
             (Some(proven), Some(enabled)) => proven.is_same_as(enabled),
@@ -47,8 +44,8 @@ impl PluginPlanner<'_> {
     }
 
     /// Whether others have edited kong.conf so that the next reload would drop the plugin.
-    pub(super) fn is_dropped_from_conf(&self) -> bool {
-        dropped_from_conf(self.observed).any(|plugin| plugin == self.plugin)
+    pub fn is_dropped_from_conf(&self) -> bool {
+        dropped_from_conf(self.observed).any(|plugin| plugin == self.name)
     }
 
     /// Whether Kong needs no change for this plugin.
@@ -68,7 +65,7 @@ impl PluginPlanner<'_> {
 
     /// Whether others have changed the plugin's files or kong.conf, and the agent should undo that.
     fn has_edits_to_undo(&self) -> bool {
-        let may_run_changed_files = self.observed.tainted.contains(self.plugin);
+        let may_run_changed_files = self.observed.tainted.contains(self.name);
         self.observed.policy.heal && (may_run_changed_files || self.is_dropped_from_conf())
     }
 
@@ -78,33 +75,26 @@ impl PluginPlanner<'_> {
             return false;
         }
         // This agent has never listed the plugin.
-        if !self.observed.managed.contains(self.plugin) {
+        if !self.observed.managed.contains(self.name) {
             return true;
         }
 
         // The outcome of an earlier change is unknown, so workers may have loaded the plugin.
         let kong = &self.observed.kong;
-        if kong.unproven.contains(self.plugin.as_str()) {
+        if kong.unproven.contains(self.name.as_str()) {
             return false;
         }
 
         // A worker from before the last reload may answer the Admin API with its outdated list of
         // loaded plugins. So ignore that list while such workers run.
-        if kong.facts.old_workers > 0 {
-            return true;
-        }
-        let is_reported_as_loaded = kong
-            .loaded
-            .as_ref()
-            .is_some_and(|loaded| loaded.contains_key(self.plugin.as_str()));
-        !is_reported_as_loaded
+        kong.facts.old_workers > 0 || !kong.has_loaded(self.name.as_str())
     }
 
     /// Whether this agent has listed the plugin before, and cannot tell if the workers have it
     /// loaded. Only a reload settles that.
     fn is_loaded_state_unknown(&self) -> bool {
         let kong = &self.observed.kong;
-        let is_managed = self.observed.managed.contains(self.plugin);
+        let is_managed = self.observed.managed.contains(self.name);
         // Without an Admin API, `loaded` is set only if the agent knows with which list the workers
         // started.
         let can_tell_loaded_plugins = kong.facts.has_admin_api || kong.loaded.is_some();
@@ -113,24 +103,19 @@ impl PluginPlanner<'_> {
 
     /// Whether `plugins` names the plugin, in kong.conf or in the prepared configuration.
     pub(super) fn is_listed(&self) -> bool {
-        let kong = &self.observed.kong;
-        self.is_named_in(&kong.conf_plugins) || self.is_named_in(&kong.prepared_plugins)
+        self.observed.kong.is_in_conf(self.name.as_str()) || self.is_prepared()
     }
 
-    pub(super) fn is_named_in(&self, list: &Option<Vec<String>>) -> bool {
-        list.iter()
-            .flatten()
-            .any(|name| name == self.plugin.as_str())
+    pub(super) fn is_prepared(&self) -> bool {
+        let mut names = self.observed.kong.prepared_plugins.iter().flatten();
+        names.any(|name| name == self.name.as_str())
     }
 
     /// Whether a cluster restored from a backup wants a state that the node does not have. A person
     /// decides which is right.
     pub fn is_held_after_restore(&self) -> bool {
-        let Some(enabled_at_restore) = self.observed.held.get(self.plugin) else {
-            return false;
-        };
-        // The cluster has made a new decision since it was restored.
-        if *enabled_at_restore != self.spec.enabled {
+        // Another release than at the restore is a new decision of the cluster.
+        if self.observed.held.get(self.name) != Some(&self.spec.enabled) {
             return false;
         }
         !self.proven_list_matches_spec() || !self.stored_releases_match_spec()
@@ -140,7 +125,7 @@ impl PluginPlanner<'_> {
     fn stored_releases_match_spec(&self) -> bool {
         let wanted: BTreeSet<Placement> =
             self.spec.staged.iter().map(ReleaseRef::placement).collect();
-        match self.observed.stored.get(self.plugin) {
+        match self.observed.stored.get(self.name) {
             Some(stored) => *stored == wanted,
             None => wanted.is_empty(),
         }
@@ -148,7 +133,7 @@ impl PluginPlanner<'_> {
 
     /// Whether the plugin is listed, but this agent has neither added it nor is to adopt it.
     pub fn is_foreign(&self) -> bool {
-        let is_managed = self.observed.managed.contains(self.plugin);
+        let is_managed = self.observed.managed.contains(self.name);
         let is_being_adopted = self.spec.adopt && !self.returns_to_users_copy();
         self.is_listed() && !is_managed && !is_being_adopted
     }
@@ -156,6 +141,6 @@ impl PluginPlanner<'_> {
     /// Whether the spec rolls back the operation in which kctl took the plugin over from the user.
     /// The plugin then stays listed.
     pub fn returns_to_users_copy(&self) -> bool {
-        self.observed.takeovers.gives_back(self.plugin, self.spec)
+        self.observed.takeovers.gives_back(self.name, self.spec)
     }
 }

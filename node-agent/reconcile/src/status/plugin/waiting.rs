@@ -10,7 +10,6 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::spec::{Failure, KongState, ReleaseRef};
 
 use super::PluginReport;
-use crate::reconcile;
 
 impl PluginReport<'_> {
     /// `on_disk` has the releases whose files are on the node.
@@ -44,8 +43,7 @@ impl PluginReport<'_> {
 
     /// Whether nothing is left to do, so that an earlier reason to wait is out of date.
     fn is_done(&self, on_disk: &BTreeSet<ReleaseRef>) -> bool {
-        let must_undo_failed_reload = self.observed.rollback_due;
-        if must_undo_failed_reload || self.is_drift_repair_stuck() {
+        if self.observed.rollback_due || self.is_drift_repair_stuck() {
             return false;
         }
         // A placement identifies files on the node: a release's digest, and its install method.
@@ -61,9 +59,7 @@ impl PluginReport<'_> {
             .attempts
             .repeated_wait(self.plugin, self.spec.grant)
             .is_some();
-        self.is_kong_running()
-            && keeps_waiting
-            && reconcile::needs_repair(self.plugin, self.spec, self.observed)
+        self.is_kong_running() && keeps_waiting && self.on_node().needs_repair()
     }
 
     /// Reports `AWAITS_START` if the wanted release is arranged, and Kong only has to start.
@@ -77,7 +73,7 @@ impl PluginReport<'_> {
         }
         let is_arranged = self.observed.next_start.awaits(self.plugin);
         // An edit of kong.conf may have removed the plugin again.
-        if !is_arranged || self.is_dropped_from_conf() {
+        if !is_arranged || self.on_node().is_dropped_from_conf() {
             return None;
         }
         let version = &on_node.version;

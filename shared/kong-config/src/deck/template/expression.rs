@@ -156,12 +156,6 @@ fn read_quoted(text: &str) -> Option<(Token, usize)> {
     }
 }
 
-/// One step of a pipeline: a function with its arguments, such as `indent 4`, or a single value.
-struct Command {
-    tokens: Vec<Token>,
-    is_last: bool,
-}
-
 struct Expression<'a> {
     tokens: std::vec::IntoIter<Token>,
     env: &'a Env<'a>,
@@ -174,25 +168,27 @@ impl Expression<'_> {
     fn evaluate_pipeline(&mut self, end: &Token) -> Result<Token, ExpressionError> {
         let mut piped_value = None;
         loop {
-            let mut command = self.read_command(end)?;
-            command.tokens.extend(piped_value);
-            let value = self.evaluate_command(command.tokens)?;
-            if command.is_last {
+            let mut command = Vec::new();
+            let stop = self.read_command(end, &mut command)?;
+            command.extend(piped_value);
+            let value = self.evaluate_command(command)?;
+            if stop == *end {
                 return Ok(value);
             }
             piped_value = Some(value);
         }
     }
 
-    /// Reads tokens up to a `|` or up to `end`. A part in brackets is replaced by its value.
-    fn read_command(&mut self, end: &Token) -> Result<Command, ExpressionError> {
-        let mut tokens = Vec::new();
+    /// Reads one step of a pipeline, such as `indent 4`, into `tokens`. Returns the `|` or `end`
+    /// after it. A part in brackets is replaced by its value.
+    fn read_command(
+        &mut self,
+        end: &Token,
+        tokens: &mut Vec<Token>,
+    ) -> Result<Token, ExpressionError> {
         loop {
             match self.tokens.next() {
-                Some(token) if token == Token::Pipe || token == *end => {
-                    let is_last = token == *end;
-                    return Ok(Command { tokens, is_last });
-                }
+                Some(token) if token == Token::Pipe || token == *end => return Ok(token),
                 Some(Token::OpenParen) => tokens.push(self.evaluate_pipeline(&Token::CloseParen)?),
                 None | Some(Token::CloseParen | Token::End) => {
                     let message = "the brackets of an expression do not match";

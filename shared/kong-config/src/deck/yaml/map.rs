@@ -5,11 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::deck::budget::Budget;
 use crate::deck::node::{Key, Kind, Node};
-use crate::deck::problem::{DeckProblems, FILE_INVALID, FatalError, FileLine, fail};
+use crate::deck::problem::{DeckProblems, FatalError, FileLine, fail};
 
 const MERGE: &str = "<<";
-/// These problems name only their line, not the path of a field.
-const NO_PATH: &str = "";
 
 #[derive(Default)]
 pub(super) struct Map {
@@ -44,10 +42,8 @@ impl Map {
         if !is_merge_key {
             self.entries.push((key, node));
         } else if self.merge.is_some() {
-            problems.add(
-                FILE_INVALID,
+            problems.add_to_line(
                 at,
-                NO_PATH,
                 "a map has two keys <<",
                 "write << once, with a list: [*a, *b]",
             );
@@ -82,13 +78,7 @@ impl Map {
                 let (_, first_value) = &self.entries[first];
                 let line = first_value.at.line;
                 let message = format!("the key {} is already in line {line}", key.text);
-                problems.add(
-                    FILE_INVALID,
-                    node.at,
-                    NO_PATH,
-                    message,
-                    "remove one of the two",
-                );
+                problems.add_to_line(node.at, &message, "remove one of the two");
             }
         }
         positions
@@ -126,11 +116,9 @@ impl Merge {
                         "{} stands before <<, which also sets it; decK uses the merged value",
                         key.text
                     );
-                    problems.add(
-                        FILE_INVALID,
+                    problems.add_to_line(
                         self.value.at,
-                        NO_PATH,
-                        message,
+                        &message,
                         "make << the first key of the map",
                     );
                 }

@@ -62,22 +62,14 @@ pub(crate) fn explain(kind: &ErrorKind) -> FatalError {
         ),
         E::UnexpectedCharacter { character } => {
             let message = format!("a value cannot begin with {character:?}");
-            return FatalError {
-                message,
-                hint: "put the value in quotes",
-            };
+            return FatalError::new(message, "put the value in quotes");
         }
         other => {
-            return FatalError {
-                message: format!("the file is not valid YAML: {other}"),
-                hint: "compare the line with its neighbours",
-            };
+            let message = format!("the file is not valid YAML: {other}");
+            return FatalError::new(message, "compare the line with its neighbours");
         }
     };
-    FatalError {
-        message: message.to_owned(),
-        hint,
-    }
+    FatalError::new(message, hint)
 }
 
 /// Finds a no-break space after a colon or in the indentation. Text from web pages has them, and

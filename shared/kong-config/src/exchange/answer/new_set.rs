@@ -10,12 +10,11 @@ use std::collections::{BTreeSet, HashMap};
 
 use serde_json::Value;
 
-use crate::compare::{Action, Change, Comparison, Row, TAG, has_tag};
+use crate::compare::{Action, Change, Comparison, TAG, has_tag};
 use crate::defaults::list_defaults;
 use crate::entry::Entry;
 use crate::exchange::pending::LiveConfigs;
 use crate::exchange::{ConfigSet, DeletedConfig, KongSnapshot, Listing, Question};
-use crate::scope::Index;
 use crate::secret::contains_mask;
 use crate::{PackedJson, unknown_fields};
 
@@ -31,11 +30,8 @@ impl Question {
         &self,
         entries: &[&Entry],
         comparison: &Comparison,
-        kong: &KongSnapshot,
-        index: &Index<'_>,
+        live: &LiveConfigs<'_>,
     ) -> ConfigSet {
-        let live_rows: HashMap<&str, &Row> =
-            kong.rows.iter().map(|row| (row.id.as_str(), row)).collect();
         let new_bodies: HashMap<&str, &PackedJson> = comparison
             .changes
             .iter()
@@ -46,15 +42,8 @@ impl Question {
             entries: Vec::with_capacity(entries.len()),
             ..self.stored.clone()
         };
-        if comparison
-            .changes
-            .iter()
-            .any(|change| change.action == Action::Delete)
-        {
-            set.trim_unknown_fields();
-        }
-        set.record_changes(&comparison.changes, &live_rows);
         set.record_deletions(&comparison.changes);
+        set.record_changes(&comparison.changes, live);
 
         for (position, entry) in entries.iter().enumerate() {
             let mut entry = Entry::clone(entry);
@@ -63,15 +52,19 @@ impl Question {
                 set.entries.push(entry);
                 continue;
             };
-            let live_row = live_rows.get(id.as_str()).copied();
+            let live_row = live.by_id(id);
             entry.id = Some(id.clone());
-            set.record_parents(id, &entry, index);
-            set.take_ownership(id, live_row, kong, index);
+            // The ids find the objects again after a rename.
+            if !entry.scope.is_global() {
+                let ids = live.index.resolve_ids(&entry.scope);
+                set.parents.insert(id.clone(), ids);
+            }
+            set.take_ownership(id, live);
 
             // Without a database, the ids of objects can differ from node to node, so the entry
             // must refer to them by name.
-            if kong.declarative {
-                entry.scope = index.to_portable(&entry.scope);
+            if live.kong.declarative {
+                entry.scope = live.index.to_portable(&entry.scope);
             }
 
             // The real secrets are in the body of the entry's change, or else in Kong's entity.
@@ -92,12 +85,7 @@ impl Question {
 
 impl ConfigSet {
     /// Records `changes` as the edits of this revision, and the defaults that they rely on.
-    pub(super) fn record_edits(
-        &mut self,
-        changes: &[Change],
-        kong: &KongSnapshot,
-        live: &LiveConfigs<'_>,
-    ) {
+    pub(super) fn record_edits(&mut self, changes: &[Change], live: &LiveConfigs<'_>) {
         let entries = self.index_by_id();
         let mut edits: Vec<_> = changes
             .iter()
@@ -108,12 +96,12 @@ impl ConfigSet {
         let former = self.edits.replace(edits);
         self.earlier_edits.extend(former.into_iter().flatten());
 
-        if kong.declarative {
+        if live.kong.declarative {
             return;
         }
         let plugins = self.list_named().map(|entry| entry.name.clone());
         for plugin in BTreeSet::from_iter(plugins) {
-            if let Some(schema) = kong.schemas.get(&plugin) {
+            if let Some(schema) = live.schema(&plugin) {
                 self.defaults.insert(plugin, list_defaults(schema));
             }
         }
@@ -135,29 +123,31 @@ impl ConfigSet {
     }
 
     /// Records which entities have to be written, created and deleted.
-    fn record_changes(&mut self, changes: &[Change], live_rows: &HashMap<&str, &Row>) {
-        for Change {
-            id, action, body, ..
-        } in changes
-        {
-            let live_fields = live_rows.get(id.as_str()).map(|row| &row.fields);
-            if let Some(entity) = body.as_ref().or(live_fields) {
+    fn record_changes(&mut self, changes: &[Change], live: &LiveConfigs<'_>) {
+        for change in changes {
+            let id = &change.id;
+            let live_fields = live.by_id(id).map(|row| &row.fields);
+            if let Some(entity) = change.body.as_ref().or(live_fields) {
                 self.record_unknown_fields(id, entity);
             }
             self.changed.insert(id.clone());
-            if *action == Action::Delete {
+            if change.action == Action::Delete {
                 // The set records a deletion as an id that is in `owned` but has no entry.
                 self.owned.insert(id.clone());
-            } else if !live_rows.contains_key(id.as_str()) {
+            } else if live_fields.is_none() {
                 self.created.insert(id.clone());
             }
         }
     }
 
     fn record_deletions(&mut self, changes: &[Change]) {
-        let deletions = changes
+        let mut deletions = changes
             .iter()
-            .filter(|change| change.action == Action::Delete);
+            .filter(|change| change.action == Action::Delete)
+            .peekable();
+        if deletions.peek().is_some() {
+            self.trim_unknown_fields();
+        }
         self.deleted.extend(deletions.map(|change| DeletedConfig {
             plugin: change.plugin.clone(),
             names: change.names.clone(),
@@ -186,27 +176,13 @@ impl ConfigSet {
         }
     }
 
-    /// Stores the ids of the objects that an entry refers to, to find them again after a rename.
-    fn record_parents(&mut self, id: &str, entry: &Entry, index: &Index<'_>) {
-        if !entry.scope.is_global() {
-            self.parents
-                .insert(id.to_owned(), index.resolve_ids(&entry.scope));
-        }
-    }
-
-    /// Marks an id as owned. If that adopts the existing entity `live_row`, saves a copy of the
-    /// entity, so that an undo can restore it.
-    fn take_ownership(
-        &mut self,
-        id: &str,
-        live_row: Option<&Row>,
-        kong: &KongSnapshot,
-        index: &Index<'_>,
-    ) {
+    /// Marks an id as owned. If that adopts an existing entity, saves a copy of the entity, so that
+    /// an undo can restore it.
+    fn take_ownership(&mut self, id: &str, live: &LiveConfigs<'_>) {
         let is_newly_owned = self.owned.insert(id.to_owned());
         if is_newly_owned
-            && let Some(row) = live_row
-            && let Some(original) = Listing::UNMASKED.export_row(row, kong, index)
+            && let Some(row) = live.by_id(id)
+            && let Some(original) = Listing::UNMASKED.export_row(row, live.kong, &live.index)
         {
             self.adopted.insert(id.to_owned(), original);
         }

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use crate::Entry;
 use crate::compare::{Action, Change};
 use crate::edit::Settings;
+use crate::exchange::ConfigSet;
 use crate::exchange::pending::LiveConfigs;
-use crate::exchange::{ConfigSet, KongSnapshot};
 use crate::review::overlap;
 
 /// Fills in [`Change::overwrites`]. `stored` and `new` are kctl's configurations before and after the
@@ -15,11 +15,10 @@ pub(super) fn mark(
     changes: &mut [Change],
     stored: &ConfigSet,
     new: &ConfigSet,
-    kong: &KongSnapshot,
     live: &LiveConfigs<'_>,
 ) -> BTreeSet<String> {
     let old_entries = stored.index_by_id();
-    let drift_of = |id: &str| list_drift(id, old_entries.get(id).copied(), stored, kong, live);
+    let drift_of = |id: &str| list_drift(id, old_entries.get(id).copied(), stored, live);
     let mut drifted_plugins = BTreeSet::new();
     let mut compared_ids = BTreeSet::new();
     for change in changes {
@@ -58,12 +57,11 @@ fn list_drift(
     id: &str,
     entry: Option<&Entry>,
     stored: &ConfigSet,
-    kong: &KongSnapshot,
     live: &LiveConfigs<'_>,
 ) -> Vec<String> {
     match (entry, live.by_id(id)) {
         (Some(entry), Some(row)) => {
-            let schema = kong.schemas.get(&entry.name);
+            let schema = live.schema(&entry.name);
             Settings::of(entry, schema)
                 .list_differences(&Settings::of_entity(&row.fields.unpack(), schema))
                 .iter()

@@ -12,7 +12,7 @@ use crate::check::check;
 use crate::compare::{Action, TAG};
 use crate::edit::{ConfigEdit, Conflict, Settings, force, replay};
 use crate::exchange::pending::{LiveConfigs, group_by_id};
-use crate::exchange::{KongSnapshot, Question, Revert};
+use crate::exchange::{Question, Revert};
 use crate::patch::Patch;
 use crate::problem::EntryProblem;
 use crate::schema::Schema;
@@ -27,29 +27,19 @@ pub(super) struct Expansion {
 
 impl Question {
     /// Appends Kong's versions to the request's entries, and adds the revert's deletions.
-    pub(super) fn expand_request(&mut self, kong: &KongSnapshot) -> Expansion {
+    pub(super) fn expand_request(&mut self, live: &LiveConfigs<'_>) -> Expansion {
         let mut expansion = Expansion::default();
-        if self.request.patches.is_empty() && self.request.revert.is_none() {
-            return expansion;
-        }
-        let live = LiveConfigs::new(kong);
         for patch in self.request.patches.clone() {
-            let schema = kong.schemas.get(&patch.plugin);
-            self.expand_patch(&patch, &live, schema, &mut expansion);
+            self.expand_patch(&patch, live, &mut expansion);
         }
         if let Some(revert) = self.request.revert.take() {
-            self.expand_revert(revert, &live, kong, &mut expansion);
+            self.expand_revert(revert, live, &mut expansion);
         }
         expansion
     }
 
-    fn expand_patch(
-        &mut self,
-        patch: &Patch,
-        live: &LiveConfigs<'_>,
-        schema: Option<&Schema>,
-        expansion: &mut Expansion,
-    ) {
+    fn expand_patch(&mut self, patch: &Patch, live: &LiveConfigs<'_>, expansion: &mut Expansion) {
+        let schema = live.schema(&patch.plugin);
         let position = self.request.entries.len();
         let scope = live.index.resolve_ids(&patch.scope);
         let row = live.by_scope(&patch.plugin, &patch.scope);
@@ -107,7 +97,6 @@ impl Question {
         &mut self,
         mut revert: Revert,
         live: &LiveConfigs<'_>,
-        kong: &KongSnapshot,
         expansion: &mut Expansion,
     ) {
         for edit in &mut revert.edits {
@@ -124,7 +113,7 @@ impl Question {
             if row.is_none() && is_orphan(chain, live) {
                 continue;
             }
-            let schema = kong.schemas.get(&chain[0].entry.name);
+            let schema = live.schema(&chain[0].entry.name);
             let present = row.and_then(|row| live.export(row));
             let present_id = row.map_or(*id, |row| &row.id);
             let is_foreign = row.is_some() && !self.stored.owned.contains(present_id);
@@ -143,16 +132,9 @@ impl Question {
                 .any(|conflict| conflict.field.is_empty())
                 || (!outcome.conflicts.is_empty() && !chain.iter().all(is_update));
             let stored = stored_by_id.get(present_id).copied();
-            let is_as_stored = match (stored, &present) {
-                (Some(stored), Some(present)) => {
-                    let drift = Settings::of(stored, schema)
-                        .list_differences(&Settings::of(present, schema));
-                    drift.is_empty() && present.tags.contains(TAG)
-                }
-                (stored, present) => stored.is_none() && present.is_none(),
-            };
+            let is_from_kctl = is_as_stored(present.as_ref(), stored, schema);
             for mut conflict in outcome.conflicts {
-                conflict.is_from_kctl = is_as_stored;
+                conflict.is_from_kctl = is_from_kctl;
                 expansion.conflicts.push(conflict);
             }
             if revert.overwrites {
@@ -176,7 +158,7 @@ impl Question {
             for_kong.id = Some(id);
             for_kong.tags.remove(TAG);
             // The edit may have been made under another release.
-            for_kong.fit(&kong.schemas);
+            for_kong.fit(&live.kong.schemas);
             self.stored.recall_unknown_fields(&mut for_kong);
             if let Some(mut for_set) = for_set {
                 for_set.tags.remove(TAG);
@@ -186,6 +168,15 @@ impl Question {
             self.request.entries.push(for_kong);
         }
     }
+}
+
+/// Whether no other tool has changed the configuration that Kong has at `present`.
+fn is_as_stored(present: Option<&Entry>, stored: Option<&Entry>, schema: Option<&Schema>) -> bool {
+    let (Some(present), Some(stored)) = (present, stored) else {
+        return present.is_none() && stored.is_none();
+    };
+    let drift = Settings::of(stored, schema).list_differences(&Settings::of(present, schema));
+    drift.is_empty() && present.tags.contains(TAG)
 }
 
 fn is_update(edit: &&ConfigEdit) -> bool {

@@ -263,7 +263,7 @@ impl Agent {
         let attempts = &self.ledger.record().attempts;
         reconcile(spec?, observed, attempts, time)
             .into_iter()
-            .find(|action| self.ledger.shortage().is_none() || restores_service(action))
+            .find(|action| self.ledger.disk_full().is_none() || restores_service(action))
     }
 
     /// Returns how long to sleep when no action is due. An observation costs Kong some

@@ -130,7 +130,7 @@ impl BootOutcome {
 
     /// Whether Kong starts from the fallback, or with an incomplete result that `--best-effort`
     /// accepts.
-    pub fn is_degraded(&self, best_effort: bool) -> bool {
+    pub fn may_lack_plugins(&self, best_effort: bool) -> bool {
         self.is_fallback || (best_effort && self.is_incomplete)
     }
 
@@ -168,8 +168,8 @@ pub async fn prepare_node(
         }
         lock_result => lock_result?.start(&config.node),
     };
-    if let Some(shortage) = ledger.shortage() {
-        return Err(shortage.clone().into());
+    if let Some(failure) = ledger.disk_full() {
+        return Err(failure.clone().into());
     }
     let kong = Kong::with_limits(kong_config, Limits::default());
     let observed = kong.observe().await;

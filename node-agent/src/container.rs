@@ -153,7 +153,7 @@ impl<'a> Container<'a> {
             "the command is not `kong docker-start` or `kong start` in the foreground, so no \
              agent runs"
         );
-        let may_lack_plugins = boot_outcome.is_degraded(self.gate.best_effort);
+        let may_lack_plugins = boot_outcome.may_lack_plugins(self.gate.best_effort);
         if !may_lack_plugins {
             let plugins = &boot_outcome.plugins;
             let has_broken_plugin = tokio::select! {

@@ -36,7 +36,7 @@ pub struct Ledger {
     /// The JSON that this process wrote last, to skip writes that would change nothing.
     written: Vec<u8>,
     /// Why the last write found no room.
-    shortage: Option<Failure>,
+    disk_full: Option<Failure>,
     /// The newest spec, if it found no room.
     unsaved_spec: Option<NodeSpec>,
     _lock: File,
@@ -54,7 +54,7 @@ fn corruption_fault(path: &Path, why: impl std::fmt::Display) -> Fault {
     .hint("move the agent's state directory away and register the node under a new id")
 }
 
-fn shortage_fault(shortage: Failure) -> Fault {
+fn disk_full_fault(shortage: Failure) -> Fault {
     Fault::new(shortage.code, shortage.message).hint("free some space on that file system")
 }
 
@@ -137,7 +137,7 @@ impl Ledger {
             last_link_dir_number: record.reserved_link_dirs,
             record,
             written: Vec::new(),
-            shortage: None,
+            disk_full: None,
             unsaved_spec: None,
             _lock: lock,
         })
@@ -168,7 +168,7 @@ impl Ledger {
         let has_never_started = self.record.node.is_none();
         if has_never_started {
             self.write("ledger.start");
-            self.ensure_saved().map_err(shortage_fault)?;
+            self.ensure_saved().map_err(disk_full_fault)?;
         }
         Ok(&self.record.nonce)
     }
@@ -250,41 +250,41 @@ impl Ledger {
     }
 
     /// `DISK_FULL`, while the last write has found no room.
-    pub fn shortage(&self) -> Option<&Failure> {
-        self.shortage.as_ref()
+    pub fn disk_full(&self) -> Option<&Failure> {
+        self.disk_full.as_ref()
     }
 
     fn ensure_saved(&self) -> Result<(), Failure> {
-        self.shortage.clone().map_or(Ok(()), Err)
+        self.disk_full.clone().map_or(Ok(()), Err)
     }
 
     /// Retries the writes that have found no room.
     pub fn catch_up(&mut self) {
         if let Some(spec) = self.unsaved_spec.take() {
-            let _kept_as_shortage = self.save_spec(spec);
-        } else if self.shortage.is_some() {
+            let _retried_later = self.save_spec(spec);
+        } else if self.disk_full.is_some() {
             self.write("ledger.caught-up");
         }
     }
 
     fn write(&mut self, step: &'static str) {
         let body = serde_json::to_vec(&self.record).unwrap_or_default();
-        if body == self.written && self.shortage.is_none() {
+        if body == self.written && self.disk_full.is_none() {
             return;
         }
         match durable::replace(step, &self.path, &with_checksum(&body)) {
             Ok(()) => {
                 self.written = body;
-                if self.shortage.take().is_some() {
+                if self.disk_full.take().is_some() {
                     tracing::info!("the disk has room again");
                 }
             }
             Err(error) if disk::is_full(&error) => {
                 let shortage = disk::io_failure("the agent cannot write", &self.path, &error);
-                if self.shortage.is_none() {
+                if self.disk_full.is_none() {
                     tracing::warn!(%shortage, "changes of plugins wait for free space");
                 }
-                self.shortage = Some(shortage);
+                self.disk_full = Some(shortage);
             }
             Err(error) => {
                 tracing::error!(
@@ -307,7 +307,7 @@ impl Ledger {
         if !self.admits(&spec)? {
             return Ok(false);
         }
-        self.save_spec(spec).map_err(shortage_fault)?;
+        self.save_spec(spec).map_err(disk_full_fault)?;
         Ok(true)
     }
 

@@ -61,7 +61,7 @@ pub enum ChildMessage {
     Inspected(String),
     /// The values of a rockspec, or the code and message of its error.
     Rockspec(Result<RockspecGlobals, (Code, String)>),
-    /// The checks of loading are complete. Only the search for likely typos (*slips*) follows. It
+    /// The checks of loading are complete. Only the search for likely typos follows. It
     /// runs none of the plugin's code, so if the child dies now, the plugin is not the cause.
     Judged,
     /// The last line of a complete output.

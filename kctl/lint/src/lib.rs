@@ -3,7 +3,7 @@
 //!
 //! 1. [`check`] turns a package into a [`job`], and [`child`] starts this executable again for it.
 //! 2. That process ([`isolated`]) has no files, no network, and little time and memory. It loads
-//!    the plugin as Kong would (`lua/judge.lua`), and checks the source ([`scan`], [`slips`]).
+//!    the plugin as Kong would (`lua/judge.lua`), and checks the source ([`scan`], [`typos`]).
 //! 3. [`report`] applies the [`rules`] and the user's policies, and [`show`] formats the result.
 //!
 //! A plugin can harm only its own child process; a child that dies is a finding.
@@ -26,8 +26,8 @@ mod rockspec;
 mod rules;
 mod scan;
 mod show;
-mod slips;
 mod target;
+mod typos;
 mod upgrade;
 mod values;
 

@@ -88,7 +88,7 @@ impl<'a> Sources<'a> {
         let plugin_dir = self.module_prefix().replace('.', "/");
         let mut needed = self.reachable_by(|file, require| {
             let is_own_file = file.starts_with(&plugin_dir);
-            is_unavoidable(require) && (is_own_file || !require.deferred)
+            is_unavoidable(require) && (is_own_file || !require.is_in_function)
         });
         // Only a Kong with a database loads migrations.
         needed.retain(|file| !file.starts_with(&format!("{plugin_dir}migrations")));
@@ -100,7 +100,7 @@ impl<'a> Sources<'a> {
         let mut pairs = BTreeSet::new();
         for (file, scan) in &self.scans {
             for require in &scan.requires {
-                let always_runs = is_unavoidable(require) && !require.deferred;
+                let always_runs = is_unavoidable(require) && !require.is_in_function;
                 if always_runs && let Some(module) = &require.module {
                     pairs.insert(((*file).to_owned(), module.clone()));
                 }
@@ -171,8 +171,8 @@ impl<'a> Sources<'a> {
 
         // A module of Kong is *gone* if this version lacks it. A module of the plugin is *taken* if
         // Kong has one with the same name.
-        findings.extend(self.find_gone_modules(&reachable, has_run));
-        findings.extend(self.find_taken_modules());
+        findings.extend(self.find_missing_modules(&reachable, has_run));
+        findings.extend(self.find_shadowing_modules());
         findings
     }
 
@@ -200,8 +200,8 @@ impl<'a> Sources<'a> {
             let message = "the required module is only known at run time".to_owned();
             return Some((Code::DYNAMIC_REQUIRE, message));
         };
-        // Gone modules are left to `find_gone_modules`.
-        if self.is_gone(module) || self.is_defined_in_code(module) {
+        // Gone modules are left to `find_missing_modules`.
+        if self.is_missing_in_kong(module) || self.is_defined_in_code(module) {
             return None;
         }
         self.check_module(module, require.optional, kong_includes)
@@ -294,7 +294,7 @@ impl<'a> Sources<'a> {
 
 /// Whether neither a `pcall` nor a branch guards the `require`.
 fn is_unavoidable(require: &Require) -> bool {
-    !require.optional && !require.conditional
+    !require.optional && !require.is_in_branch
 }
 
 fn check_third_party_module(

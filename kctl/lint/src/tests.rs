@@ -6,7 +6,7 @@
 mod doubt;
 mod modules;
 mod schemas;
-mod slips;
+mod typos;
 
 use std::cell::RefCell;
 use std::rc::Rc;

@@ -27,7 +27,7 @@ use repairs::{drop_blocked_repairs, drop_needless_repairs};
 /// Codes in the order in which Kong itself would hit the problems: executable, disk, configuration
 /// file, environment, database, plugin files, loading them, plugins in use, processes, their
 /// answers.
-const LAYERS: &[&[Code]] = &[
+const ORDER: &[&[Code]] = &[
     EXECUTABLE,
     PREFIX,
     CONF_FILE,
@@ -89,18 +89,18 @@ const LAYERS: &[&[Code]] = &[
     &[Code::LUA_PATH_RELATIVE],
 ];
 
-/// The position of `code` in [`LAYERS`]. Codes without a layer come last.
-fn layer(code: &Code) -> usize {
-    LAYERS
+/// The position of `code` in [`ORDER`]. Codes without a layer come last.
+fn position(code: &Code) -> usize {
+    ORDER
         .iter()
         .position(|codes| codes.contains(code))
-        .unwrap_or(LAYERS.len())
+        .unwrap_or(ORDER.len())
 }
 
 /// Drops duplicates, and does the three steps above. The result has errors before warnings. Within
 /// each, root causes come before consequences, and then earlier layers before later ones.
 pub fn link_and_sort(mut findings: Vec<Finding>) -> Vec<Finding> {
-    findings.sort_by_key(|finding| (layer(&finding.code), finding.subject.clone()));
+    findings.sort_by_key(|finding| (position(&finding.code), finding.subject.clone()));
 
     // Several checks may have found the same problem. Keep the first finding.
     let mut problems = BTreeSet::new();
@@ -155,7 +155,7 @@ mod tests {
 
     #[test]
     fn every_layer_names_a_code_once() {
-        let all: Vec<&Code> = LAYERS.iter().copied().flatten().collect();
+        let all: Vec<&Code> = ORDER.iter().copied().flatten().collect();
         let unique: std::collections::BTreeSet<_> = all.iter().collect();
         assert_eq!(unique.len(), all.len());
     }

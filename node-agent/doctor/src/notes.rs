@@ -6,7 +6,7 @@
 //! seal a rehearsal gets a note too.
 #![deny(clippy::disallowed_methods)]
 
-pub(crate) mod cure;
+pub(crate) mod log_settings;
 
 use kctl_kong::environment::variable;
 use kctl_kong::logs::access_log::{ChosenLog, NoLog};
@@ -17,7 +17,7 @@ use serde::Serialize;
 
 use crate::facts::{AccessLog, ConfSource, Facts};
 use crate::origin::{self, Origin};
-use cure::Cure;
+use log_settings::LogSettings;
 
 const NO_REQUEST_LINE: &str =
     "kctl does not see the methods of failed requests (the access log has no $request)";
@@ -84,9 +84,9 @@ fn check_access_log(facts: &Facts) -> Option<Note> {
         None => return None,
     };
 
-    let cure = choose_cure(log);
-    let keys: Vec<_> = cure.settings.keys().copied().collect();
-    let settings = cure
+    let advised = choose_settings(log);
+    let keys: Vec<_> = advised.settings.keys().copied().collect();
+    let settings = advised
         .settings
         .iter()
         .map(|(key, value)| format_setting(facts, key, value));
@@ -96,7 +96,7 @@ fn check_access_log(facts: &Facts) -> Option<Note> {
         message,
         fix: advise(facts, &keys),
         settings: settings.collect(),
-        details: cure.effects,
+        details: advised.effects,
     })
 }
 
@@ -104,9 +104,12 @@ fn check_access_log(facts: &Facts) -> Option<Note> {
 /// running settings, so it would undo that edit.
 fn has_unloaded_edit(facts: &Facts) -> bool {
     // A key is *contradicted* if Kong runs with another value than kong.conf has.
-    let differing_keys = origin::difference(facts).contradicted;
+    let differing_keys = origin::difference(facts).keys_in_file;
     let is_caused_by_edit = origin::origin(facts) == Origin::EditedConf;
-    is_caused_by_edit && cure::KEYS.iter().any(|key| differing_keys.contains(*key))
+    is_caused_by_edit
+        && log_settings::KEYS
+            .iter()
+            .any(|key| differing_keys.contains(*key))
 }
 
 fn find_blind_spots(log: &ChosenLog, has_grpc_routes: bool) -> BlindSpots {
@@ -127,28 +130,28 @@ fn find_blind_spots(log: &ChosenLog, has_grpc_routes: bool) -> BlindSpots {
 }
 
 /// Improves the present log if that is enough, and otherwise adds a second one.
-fn choose_cure(log: &AccessLog) -> Cure<'_> {
-    let mut cure = Cure::new(log);
+fn choose_settings(log: &AccessLog) -> LogSettings<'_> {
+    let mut advised = LogSettings::new(log);
     if let Ok(chosen) = &log.chosen
-        && cure.improve(chosen).is_ok()
+        && advised.improve(chosen).is_ok()
     {
-        return cure;
+        return advised;
     }
     // No setting of Kong has turned the log off, so no setting can turn it on again.
     if let Err(NoLog::Off { setting: None }) = &log.chosen {
         let first_step = "first delete `access_log off` from the proxy's server, \
                           in the nginx template or an included file";
-        cure.effects.push(first_step.into());
+        advised.effects.push(first_step.into());
     }
-    cure.add_log();
-    cure
+    advised.add_log();
+    advised
 }
 
 /// Whether the cure must set `key` as a `KONG_…` variable, and not in kong.conf. It must if a
 /// variable sets the key now. It also must if a variable defines the log's format: a kong.conf that
 /// named this format would be invalid for every command that lacks the variable.
 fn needs_variable(facts: &Facts, key: &str) -> bool {
-    is_from_environment(facts, key) || is_from_environment(facts, cure::FORMAT_KEY)
+    is_from_environment(facts, key) || is_from_environment(facts, log_settings::FORMAT_KEY)
 }
 
 fn is_from_environment(facts: &Facts, key: &str) -> bool {

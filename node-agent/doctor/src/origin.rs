@@ -33,9 +33,9 @@ pub struct Difference {
     pub plugins: bool,
     pub lua_path: bool,
     /// Keys that the file sets, but that run with another value.
-    pub contradicted: BTreeSet<String>,
+    pub keys_in_file: BTreeSet<String>,
     /// Keys that the file does not set, but that run with another value than Kong's default.
-    pub added: BTreeSet<String>,
+    pub other_keys: BTreeSet<String>,
 }
 
 impl Difference {
@@ -47,8 +47,8 @@ impl Difference {
         if self.lua_path {
             keys.push("lua_package_path".to_owned());
         }
-        keys.extend(self.contradicted.iter().cloned());
-        keys.extend(self.added.iter().cloned());
+        keys.extend(self.keys_in_file.iter().cloned());
+        keys.extend(self.other_keys.iter().cloned());
         keys
     }
 }
@@ -64,7 +64,7 @@ pub fn difference(facts: &Facts) -> Difference {
         .rendered()
         .map(|rendered| rendered.differing.clone())
         .unwrap_or_default();
-    let (contradicted, added) = differing_keys
+    let (keys_in_file, other_keys) = differing_keys
         .into_iter()
         .partition(|key| conf.values.contains_key(key));
 
@@ -75,8 +75,8 @@ pub fn difference(facts: &Facts) -> Difference {
     Difference {
         plugins: can_read_plugins && expanded(&conf.names) != expanded(&prepared.names),
         lua_path: can_read_lua_path && conf.lua_path != prepared.lua_path,
-        contradicted,
-        added,
+        keys_in_file,
+        other_keys,
     }
 }
 
@@ -114,7 +114,7 @@ fn names_other_prefix(conf: &Conf, real_prefix: &Path) -> bool {
 
 /// Guesses the cause of a difference that the visible variables do not explain.
 fn guess_origin(conf: &Conf, difference: &Difference) -> Origin {
-    let has_many_differences = difference.contradicted.len() >= OTHER_FILE_THRESHOLD;
+    let has_many_differences = difference.keys_in_file.len() >= OTHER_FILE_THRESHOLD;
     // Another file on this machine that agrees with the prepared settings.
     let better_match = conf.better_matches.first().cloned();
     // A later edit explains the difference, unless the evidence for another file is strong.
@@ -158,7 +158,7 @@ pub fn keys_from_environment(facts: &Facts) -> BTreeSet<String> {
     let mut keys: BTreeSet<String> = match origin(facts) {
         Origin::Conf | Origin::OtherConf(_) => BTreeSet::new(),
         // The edit explains the keys that the file sets. The other keys came from variables.
-        Origin::EditedConf => difference.added,
+        Origin::EditedConf => difference.other_keys,
         Origin::Environment => difference.keys().into_iter().collect(),
     };
     let has_invalid_nginx_setting = facts

@@ -65,8 +65,8 @@ impl Agent {
         let recorded = self.ledger.try_update("ledger.draining", |record| {
             record.traffic = DrainState::Unsure
         });
-        if let Err(shortage) = recorded {
-            return self.retry_all_later(plugins, &shortage);
+        if let Err(failure) = recorded {
+            return self.retry_all_later(plugins, &failure);
         }
         match self
             .balancer

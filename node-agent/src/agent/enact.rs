@@ -48,9 +48,9 @@ impl Agent {
             }
             record.last_reload = Some(Timestamp::now());
         });
-        if let Err(shortage) = recorded {
+        if let Err(failure) = recorded {
             self.restore_shared_trees(&observed.proven).await;
-            return self.retry_all_later(plugins, &shortage);
+            return self.retry_all_later(plugins, &failure);
         }
 
         // `observed.proven` has the same releases, but its link directory may be outdated: before
@@ -93,7 +93,7 @@ impl Agent {
 
         let outcome = match recorded {
             Ok(()) => self.gateway.arrange_start(&wanted, plugin).await,
-            Err(shortage) => Err(shortage),
+            Err(failure) => Err(failure),
         };
         if let Err(failure) = outcome {
             self.restore_shared_trees(&observed.proven).await;

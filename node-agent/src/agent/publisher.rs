@@ -38,7 +38,7 @@ impl NodeStatusPublisher {
         let attempts = &ledger.record().attempts;
         let mut status = status::compose(spec, observed, attempts, current_step);
         status.disks = disk::measure_all(&self.directories);
-        status.conditions.extend(ledger.shortage().cloned());
+        status.conditions.extend(ledger.disk_full().cloned());
         status.set_entity_reports(self.entities.borrow().clone());
         // This tells the leader that the agent is new enough to write plugin configurations.
         status.configures = true;

@@ -51,8 +51,8 @@ fn accept_and_log_outcome(
         }
         outcome => outcome?,
     };
-    if boot_outcome.is_degraded(gate.best_effort) {
-        warn_of_degraded_start(&boot_outcome, gate);
+    if boot_outcome.may_lack_plugins(gate.best_effort) {
+        warn_of_missing_plugins(&boot_outcome, gate);
     } else {
         tracing::info!("{}", boot_outcome.sentence);
     }
@@ -60,7 +60,7 @@ fn accept_and_log_outcome(
 }
 
 /// Warns that the command starts from the fallback, or may lack some of the group's plugins.
-fn warn_of_degraded_start(boot_outcome: &BootOutcome, gate: &BootGateOptions) {
+fn warn_of_missing_plugins(boot_outcome: &BootOutcome, gate: &BootGateOptions) {
     let how = if boot_outcome.is_fallback {
         "starting from the fallback in KCTL_FALLBACK_DIR"
     } else {

@@ -114,7 +114,7 @@ impl WorkDir {
     /// The path to pass to LuaRocks for `tree`. LuaRocks demands write access to the top of a tree
     /// and to its `bin`, which belong to root in /usr/local. So if it runs as another user, it gets
     /// a *view*: a temporary tree with links to the two directories that a plugin needs.
-    pub fn view_of(&self, tree: &Path) -> io::Result<PathBuf> {
+    pub fn tree_for_luarocks(&self, tree: &Path) -> io::Result<PathBuf> {
         let is_own_tree = tree.starts_with(self.path());
         if !self.rights.drops_root() || is_own_tree {
             return Ok(tree.to_owned());

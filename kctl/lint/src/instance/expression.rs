@@ -52,7 +52,7 @@ pub(super) type TableFields<'a> = BTreeMap<(usize, &'a str), Value<'a>>;
 
 /// Joins the literals at the start of a value, and replaces `/` by `.` as in a module name. Also
 /// returns the first piece that is no literal, or `None` if the whole value is known.
-pub(super) fn split_known_prefix<'v, 'a>(
+pub(super) fn split_literal_prefix<'v, 'a>(
     value: &'v [Piece<'a>],
 ) -> (String, Option<&'v Piece<'a>>) {
     let mut text = String::new();
@@ -204,7 +204,7 @@ impl<'a, 'f> Evaluation<'a, 'f> {
         let (&first, others) = arguments.split_first()?;
         // `require "constants"` returns a table of that file.
         if self.is(function, Piece::Loader) {
-            let (module, unknown_piece) = split_known_prefix(&self.values[first]);
+            let (module, unknown_piece) = split_literal_prefix(&self.values[first]);
             if unknown_piece.is_some() {
                 return None;
             }

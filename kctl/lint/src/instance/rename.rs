@@ -11,7 +11,7 @@
 //!
 //! [`super::reader`] supplies the argument of each `require` as a list of [`Piece`]s. For
 //! `"kong.plugins.acl." .. name`, that is a literal and an unknown piece. The literals before the
-//! first other piece are the name's *known prefix*. A `file` is an index into the package's files.
+//! first other piece are the name's *literal prefix*. A `file` is an index into the package's files.
 
 mod checks;
 mod libraries;
@@ -24,7 +24,7 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::name::PluginName;
 
 use super::chunk::{Chunk, Place};
-use super::expression::{Piece, split_known_prefix};
+use super::expression::{Piece, split_literal_prefix};
 use super::reader::{Argument, Names, read};
 use super::{Changes, edit_module, rebuild, wrap};
 
@@ -215,7 +215,7 @@ impl<'a> Renamer<'a> {
         }
 
         for (_, module) in self.required_modules() {
-            let (prefix, _) = split_known_prefix(&module.value);
+            let (prefix, _) = split_literal_prefix(&module.value);
             if self.is_plugin_module(&prefix)
                 && let Some(place) = self.find_old_name(&module.value)
             {
@@ -257,7 +257,7 @@ impl<'a> Renamer<'a> {
         self.ensure_no_computed_name_reaches(&moved)?;
         for (file, module) in self.required_modules() {
             if self.is_moved(module, &moved) {
-                let (place, edit) = self.prepend_moved_prefix(file, module);
+                let (place, edit) = self.prepend_library_prefix(file, module);
                 edits.insert(place, edit);
             }
         }
@@ -275,7 +275,7 @@ impl<'a> Renamer<'a> {
         let path = self.chunks[file].path;
         match path.strip_prefix(&format!("kong/plugins/{}/", self.old)) {
             Some(rest) => format!("kong/plugins/{}/{rest}", self.new),
-            None if moved.contains(&file) => self.moved_prefix().replace('.', "/") + path,
+            None if moved.contains(&file) => self.library_prefix().replace('.', "/") + path,
             None => path.to_owned(),
         }
     }

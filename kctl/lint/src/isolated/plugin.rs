@@ -25,7 +25,7 @@ use super::LineSink;
 use super::vm;
 use crate::job::{ChildMessage, PluginJob, RawFinding};
 use crate::scan::Sources;
-use crate::slips::{self, Facts};
+use crate::typos::{self, Facts};
 
 /// Limit for each loaded module. Plugins need some thousands.
 const MAX_INSTRUCTIONS: u64 = 20_000_000;
@@ -78,10 +78,10 @@ pub fn check(job: &PluginJob, files: Vec<Vec<u8>>, sink: LineSink) {
     }
 
     // The verdict is complete, so the parent does not blame the plugin for a later crash. Only
-    // warnings about *slips*, such as misspelt names, follow.
+    // warnings about likely typos follow.
     sink(ChildMessage::Judged);
     if let Some(Ok(facts)) = vm.facts.as_ref().map(read_facts) {
-        for finding in slips::find(job, &files, &sources, &facts, &has_run) {
+        for finding in typos::find(job, &files, &sources, &facts, &has_run) {
             sink(ChildMessage::Found(finding));
         }
     }

@@ -28,7 +28,7 @@ struct FileUsage {
 impl Sources<'_> {
     /// Whether the name belongs to Kong itself, but neither this version nor the plugin has such a
     /// module.
-    pub(super) fn is_gone(&self, module: &str) -> bool {
+    pub(super) fn is_missing_in_kong(&self, module: &str) -> bool {
         let belongs_to_kong = match plugin_of(module) {
             Some(plugin) => plugin != self.job.plugin && self.job.known.bundles(plugin),
             None => module.starts_with("kong."),
@@ -44,7 +44,7 @@ impl Sources<'_> {
 
     /// Finds requires of modules that this Kong lacks. Skips fallbacks for other versions of Kong.
     /// `reachable` has the files that the plugin requires by a constant name, on any path.
-    pub(super) fn find_gone_modules(
+    pub(super) fn find_missing_modules(
         &self,
         reachable: &BTreeSet<&str>,
         has_run: &dyn Fn(&str) -> bool,
@@ -62,7 +62,7 @@ impl Sources<'_> {
             };
             let mut reported = BTreeSet::new();
             for require in &scan.requires {
-                if let Some((rule, message)) = self.describe_gone_module(require, scan, usage)
+                if let Some((rule, message)) = self.describe_missing_module(require, scan, usage)
                     && reported.insert(message.clone())
                 {
                     findings.push(RawFinding::of_require(rule, file, require, message));
@@ -83,14 +83,14 @@ impl Sources<'_> {
 
     /// Returns the rule and the message for a `require` in the file of `scan`. `None` if its module
     /// is not gone, or if the plugin avoids the module on this version of Kong.
-    fn describe_gone_module(
+    fn describe_missing_module(
         &self,
         require: &Require,
         scan: &Scan,
         usage: FileUsage,
     ) -> Option<(Code, String)> {
         let module = require.module.as_deref()?;
-        if !self.is_gone(module) || self.is_fallback(require, module, scan) {
+        if !self.is_missing_in_kong(module) || self.is_fallback(require, module, scan) {
             return None;
         }
 
@@ -134,11 +134,11 @@ impl Sources<'_> {
     fn is_fallback(&self, require: &Require, module: &str, file: &Scan) -> bool {
         let replaces =
             |other: &str| self.job.known.has_module(other) && KnownKong::may_replace(other, module);
-        (require.optional || require.conditional) && file.modules().any(replaces)
+        (require.optional || require.is_in_branch) && file.modules().any(replaces)
     }
 
     /// Reports the packed library modules that Kong has too, with one finding for each library.
-    pub(super) fn find_taken_modules(&self) -> Vec<RawFinding> {
+    pub(super) fn find_shadowing_modules(&self) -> Vec<RawFinding> {
         let kong = self.job.kong;
         let mut libraries = BTreeSet::new();
         let mut findings = Vec::new();
@@ -165,5 +165,5 @@ impl Sources<'_> {
 /// Whether the `require` is in a branch outside any function. Loading its file then shows whether
 /// this version of Kong takes the branch.
 fn is_top_level_branch(require: &Require) -> bool {
-    require.conditional && !require.deferred
+    require.is_in_branch && !require.is_in_function
 }

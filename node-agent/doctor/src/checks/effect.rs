@@ -133,7 +133,7 @@ fn report_unprepared_changes(facts: &Facts, difference: &Difference) -> Finding 
         finding = add_names_only_in(finding, "still loaded", &prepared.names, &conf.names);
     }
     // A key is *contradicted* if the file sets it, but Kong runs with another value.
-    if difference.contradicted.is_empty() {
+    if difference.keys_in_file.is_empty() {
         finding.repair(Repair::Load)
     } else {
         // Loading the file would also change other settings, such as ports or the database.
@@ -206,7 +206,7 @@ fn report_plugin_override(facts: &Facts, difference: &Difference) -> Option<Find
 }
 
 fn report_other_overrides(facts: &Facts, difference: &Difference) -> Option<Finding> {
-    let keys = Vec::from_iter(difference.contradicted.clone()).join(", ");
+    let keys = Vec::from_iter(difference.keys_in_file.clone()).join(", ");
     if keys.is_empty() {
         return None;
     }

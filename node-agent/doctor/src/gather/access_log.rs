@@ -9,7 +9,7 @@ use kctl_kong::process::supervised;
 
 use super::{HTTP_TIMEOUT, KongLocation};
 use crate::facts::{AccessLog, Facts};
-use crate::notes::cure;
+use crate::notes::log_settings;
 
 pub fn gather(location: &KongLocation, prefix: &Path, env: &KongEnv) -> AccessLog {
     let is_supervised = location.surroundings.is_supervised();
@@ -25,7 +25,7 @@ pub fn gather(location: &KongLocation, prefix: &Path, env: &KongEnv) -> AccessLo
     // A log that may only count requests needs the same cure as none.
     let chosen = chosen.and_then(|log| log.format_problem.clone().map_or(Ok(log), Err));
 
-    let settings = cure::KEYS
+    let settings = log_settings::KEYS
         .into_iter()
         .filter_map(|key| Some((key, env.get(key)?.to_owned())));
     AccessLog {

@@ -81,7 +81,7 @@ fn prepare_command(
     // LuaRocks demands write access to the top of the tree. If it runs as another user, it gets
     // a temporary tree with links into the real one.
     let tree = work_dir
-        .view_of(tree)
+        .tree_for_luarocks(tree)
         .map_err(|e| io_failure("cannot work in", work_dir.path(), &e))?;
     let mut command = work_dir.rights.command(Path::new("/bin/sh"), dir);
     if may_load_foreign_code_as_root(bin, work_dir) {

@@ -20,7 +20,7 @@ use crate::format::HEAD_LEN;
 use crate::limits::{MAX_ARTIFACT, MAX_ENTRIES, MAX_EXECUTABLE, MAX_FILE_BYTES, MAX_UNPACKED};
 use crate::path;
 use crate::path::is_kctl_file;
-use crate::tree::{Body, Node, Tree, link_in_plugin_error, may_be_of_go_release as is_relevant};
+use crate::tree::{Body, Node, Tree, link_in_plugin_error, may_be_of_go_release};
 
 /// The name of a command-line flag that every executable of go-pdk contains. Programs in a
 /// directory that lack these bytes are ignored, and so never run.
@@ -108,11 +108,13 @@ impl GoFiles {
         if path.is_dir() {
             go_files.walk(path, "")?;
         } else if path.is_file() {
-            match read_if_relevant(path, &name)? {
+            match read_if_of_release(path, &name)? {
                 // A file that is not relevant itself may be an archive.
                 None => go_files.add_archive(path),
-                // A library is never the plugin's executable, so `add_relevant` only notes it.
-                Some(bytes) if path::is_native_library(&name) => go_files.add_relevant(name, bytes),
+                // A library is never the plugin's executable, so `add_release_file` only notes it.
+                Some(bytes) if path::is_native_library(&name) => {
+                    go_files.add_release_file(name, bytes)
+                }
                 // The user named this program, so skip the search for `GO_PDK_MARKER`. A
                 // compressed executable would hide it.
                 Some(bytes) => go_files.add_named_executable(path, name, bytes),
@@ -174,9 +176,9 @@ impl GoFiles {
     ) -> Result<(), Fault> {
         // `Path::is_file` follows links, so a link to a relevant file counts as that file.
         if disk_path.is_file()
-            && let Some(bytes) = read_if_relevant(&disk_path, &path)?
+            && let Some(bytes) = read_if_of_release(&disk_path, &path)?
         {
-            self.add_relevant(path, bytes);
+            self.add_release_file(path, bytes);
             return Ok(());
         }
 
@@ -216,8 +218,8 @@ impl GoFiles {
 
     fn add_archive_entry(&mut self, path: String, node: Node) {
         let other = match node {
-            Node::File(Body::Kept(bytes)) if is_relevant(&path, &bytes) => {
-                self.add_relevant(path, bytes);
+            Node::File(Body::Kept(bytes)) if may_be_of_go_release(&path, &bytes) => {
+                self.add_release_file(path, bytes);
                 return;
             }
             Node::File(Body::Kept(bytes)) => OtherFile::InArchive(bytes),
@@ -229,7 +231,7 @@ impl GoFiles {
     }
 
     /// Keeps kctl's own files and the executables of go-pdk. Other compiled files are only noted.
-    fn add_relevant(&mut self, path: String, bytes: Vec<u8>) {
+    fn add_release_file(&mut self, path: String, bytes: Vec<u8>) {
         let has = |marker: &[u8]| memmem::find(&bytes, marker).is_some();
         let is_library = path::is_native_library(&path);
         if is_library && has(GO_SHARED_OBJECT_MARKER) {
@@ -249,7 +251,7 @@ impl GoFiles {
 }
 
 /// Reads a file if its name or first bytes show that it is relevant.
-fn read_if_relevant(real_path: &Path, path: &str) -> Result<Option<Vec<u8>>, Fault> {
+fn read_if_of_release(real_path: &Path, path: &str) -> Result<Option<Vec<u8>>, Fault> {
     let to_fault = |error: io::Error| read_error(&error, path);
     let Ok(file) = File::open(real_path) else {
         return Ok(None);
@@ -259,7 +261,7 @@ fn read_if_relevant(real_path: &Path, path: &str) -> Result<Option<Vec<u8>>, Fau
         .take(HEAD_LEN as u64)
         .read_to_end(&mut bytes)
         .map_err(to_fault)?;
-    if !is_relevant(path, &bytes) {
+    if !may_be_of_go_release(path, &bytes) {
         return Ok(None);
     }
 

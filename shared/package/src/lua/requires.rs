@@ -22,9 +22,9 @@ pub struct Require {
     /// This call itself is in a `pcall` or `xpcall`.
     is_protected: bool,
     /// In a branch of an `if`, or after `and`.
-    pub conditional: bool,
+    pub is_in_branch: bool,
     /// In a function, so loading the file may not reach it.
-    pub deferred: bool,
+    pub is_in_function: bool,
 }
 
 /// The nodes of one call.
@@ -63,8 +63,9 @@ pub(super) fn find(program: &Program<'_>, constants: &Constants, limit: usize) -
             // `a or require "b"` can go on without the module, too.
             optional: is_protected || right_operands.of_or.contains(&node.bytes.start),
             is_protected,
-            conditional: node.context.is_in_if || right_operands.of_and.contains(&node.bytes.start),
-            deferred: node.context.is_in_function,
+            is_in_branch: node.context.is_in_if
+                || right_operands.of_and.contains(&node.bytes.start),
+            is_in_function: node.context.is_in_function,
         });
     }
     mark_tried_modules(program, &calls, &mut requires);
@@ -166,7 +167,7 @@ fn mark_tried_modules(program: &Program<'_>, calls: &[RequireCall], requires: &m
             && let Some(first_try) = first_tries.get(module)
         {
             // A function may run after a try that is further down in the file.
-            require.optional |= *first_try < index || require.deferred;
+            require.optional |= *first_try < index || require.is_in_function;
         }
     }
 }

@@ -3,7 +3,7 @@
 //! libraries are those of which the renamed plugin gets its own copy.
 //!
 //! The argument of a `require` is a list of [`Piece`]s: `"lib." .. name` has a literal and a
-//! computed piece. The leading literals are its *known prefix*. A `file` is an index into the
+//! computed piece. The leading literals are its *literal prefix*. A `file` is an index into the
 //! package's files. For each file, `chunks` has its parsed source, and `names` its expressions that
 //! name a module or a shared dictionary.
 
@@ -15,7 +15,7 @@ use kctl_protocol::fault::Fault;
 
 use super::{Files, ROOT, Renamer};
 use crate::instance::chunk::Chunk;
-use crate::instance::expression::{Piece, split_known_prefix};
+use crate::instance::expression::{Piece, split_literal_prefix};
 use crate::instance::reader::{Argument, read};
 use crate::instance::unsupported;
 
@@ -35,7 +35,7 @@ impl Renamer<'_> {
     }
 
     fn can_follow(&self, file: usize, module: &Argument<'_>) -> bool {
-        let (prefix, first_computed_piece) = split_known_prefix(&module.value);
+        let (prefix, first_computed_piece) = split_literal_prefix(&module.value);
         match first_computed_piece {
             // The whole name is known.
             None => true,
@@ -102,7 +102,7 @@ impl Renamer<'_> {
         let mut new_names = names
             .iter()
             .flat_map(|names| &names.modules)
-            .map(|module| split_known_prefix(&module.value).0);
+            .map(|module| split_literal_prefix(&module.value).0);
         // The edits add and remove no `require`, so old and new ones pair up in order.
         for (file, module) in self.required_modules() {
             if new_names.next() != Some(self.expected_name(module, moved)) {
@@ -132,15 +132,15 @@ impl Renamer<'_> {
         }
     }
 
-    /// The known prefix that an argument of `require` must have after the edits.
+    /// The literal prefix that an argument of `require` must have after the edits.
     fn expected_name(&self, module: &Argument<'_>, moved: &BTreeSet<usize>) -> String {
-        let (name, _) = split_known_prefix(&module.value);
+        let (name, _) = split_literal_prefix(&module.value);
         if self.is_plugin_module(&name) {
             let old_root = format!("{ROOT}{}", self.old);
             let new_root = format!("{ROOT}{}", self.new);
             name.replacen(&old_root, &new_root, 1)
         } else if self.is_moved(module, moved) {
-            format!("{}{name}", self.moved_prefix())
+            format!("{}{name}", self.library_prefix())
         } else {
             name
         }

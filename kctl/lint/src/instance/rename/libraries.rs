@@ -4,7 +4,7 @@
 //! the plugin. Then it *moves*: `lib.util` becomes `kong.plugins.NEW._modules.lib.util`.
 //!
 //! The argument of a `require` is a list of [`Piece`]s: `"lib." .. name` has a literal and a
-//! computed piece. The leading literals are its *known prefix*. A `file` is an index into the
+//! computed piece. The leading literals are its *literal prefix*. A `file` is an index into the
 //! package's parsed files, the `chunks`.
 
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ use kctl_protocol::fault::Fault;
 
 use super::{Edit, Edits, ROOT, Renamer};
 use crate::instance::chunk::{Place, file_of};
-use crate::instance::expression::{Piece, split_known_prefix};
+use crate::instance::expression::{Piece, split_literal_prefix};
 use crate::instance::reader::Argument;
 
 /// The directory in the instance for modules that lay beside the plugin.
@@ -50,7 +50,7 @@ impl Renamer<'_> {
 
     /// The file that an argument of `require` names, if it is a constant.
     fn find_required_file(&self, module: &Argument<'_>) -> Option<usize> {
-        let (name, computed_piece) = split_known_prefix(&module.value);
+        let (name, computed_piece) = split_literal_prefix(&module.value);
         if computed_piece.is_some() {
             return None;
         }
@@ -80,11 +80,11 @@ impl Renamer<'_> {
     /// The start of the paths that a computed name may stand for: `lib/` for `"lib." .. name`.
     /// Returns `None` if the name is a constant, or if nothing is known about its start.
     fn find_prefix_of_computed_name(&self, file: usize, module: &Argument<'_>) -> Option<String> {
-        let (known_prefix, Some(computed_piece)) = split_known_prefix(&module.value) else {
+        let (literal_prefix, Some(computed_piece)) = split_literal_prefix(&module.value) else {
             return None;
         };
-        if !known_prefix.is_empty() {
-            return Some(known_prefix.replace('.', "/"));
+        if !literal_prefix.is_empty() {
+            return Some(literal_prefix.replace('.', "/"));
         }
         // If `lib/a/b.lua` derives a name from its own, assume that it may require any module
         // below `lib`.
@@ -102,14 +102,18 @@ impl Renamer<'_> {
     }
 
     /// The start of the new name of every moved library.
-    pub(super) fn moved_prefix(&self) -> String {
+    pub(super) fn library_prefix(&self) -> String {
         format!("{ROOT}{}.{MOVED_LIBRARIES_DIR}.", self.new)
     }
 
     /// The edit with which a `require` finds a library at its new place.
-    pub(super) fn prepend_moved_prefix(&self, file: usize, module: &Argument<'_>) -> (Place, Edit) {
+    pub(super) fn prepend_library_prefix(
+        &self,
+        file: usize,
+        module: &Argument<'_>,
+    ) -> (Place, Edit) {
         let chunk = &self.chunks[file];
-        let moved_prefix = self.moved_prefix();
+        let library_prefix = self.library_prefix();
         let start = Place {
             file,
             byte: chunk.program.nodes[module.node].bytes.start,
@@ -118,8 +122,8 @@ impl Renamer<'_> {
         // `require("PREFIX." .. name)`.
         let begins_with_string = b"\"'[".contains(&chunk.source[start.byte]);
         let (place, new_text) = match module.value.first() {
-            Some(Piece::Literal(_, Some(place))) if begins_with_string => (*place, moved_prefix),
-            _ => (start, format!("\"{moved_prefix}\" .. ")),
+            Some(Piece::Literal(_, Some(place))) if begins_with_string => (*place, library_prefix),
+            _ => (start, format!("\"{library_prefix}\" .. ")),
         };
         let edit = Edit {
             bytes_to_delete: 0,

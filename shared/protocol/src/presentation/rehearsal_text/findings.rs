@@ -1,7 +1,7 @@
 //! Lists the *findings* of a rehearsal: its differences, its gaps, and the lines that did not run.
 
 use super::lines;
-use super::summary::{count_differences, is_grave_warning};
+use super::summary::{count_differences, is_harmful_warning};
 use crate::plural;
 use crate::proto::v1::{DifferenceView, RehearsalView};
 use crate::rehearsal::{DifferenceKind, Severity, describe_assumptions};
@@ -94,7 +94,7 @@ fn describe_difference(difference: &DifferenceView, previous_place: &str, detail
             return Line::new(Mark::Edit, format!("{place}: {change}{condition}{others}"));
         }
     };
-    let is_harm = mark == Mark::Failure || is_grave_warning(difference);
+    let is_harm = mark == Mark::Failure || is_harmful_warning(difference);
     let has_command = !command.is_empty() && (is_harm || detail == Detail::Full);
     Line::new(mark, message).with_details(has_command.then(|| format!("{PROMPT}{command}")))
 }

@@ -8,8 +8,8 @@ use crate::plural;
 use crate::proto::v1::{DifferenceView, OperationView, RehearsalView};
 use crate::rehearsal::{DifferenceKind, Severity, describe_assumptions};
 
-/// The kinds of grave warnings, each with its noun.
-const GRAVE_KINDS: [(DifferenceKind, &str); 3] = [
+/// The kinds of warnings of harm, each with its noun.
+const HARMFUL_KINDS: [(DifferenceKind, &str); 3] = [
     (DifferenceKind::Opened, "opening"),
     (DifferenceKind::Error, "error"),
     (DifferenceKind::Hang, "hang"),
@@ -53,7 +53,7 @@ pub(super) fn describe_result(rehearsal: &RehearsalView) -> String {
         (0, reason) => format!("not really tested, because {reason}"),
         (count, _) => {
             let differences = plural::count(count, "difference");
-            match list_grave_warnings([rehearsal]).as_slice() {
+            match list_harmful_warnings([rehearsal]).as_slice() {
                 [] => differences,
                 warnings => format!("{differences} (▲ {})", count_by_kind(warnings)),
             }
@@ -93,11 +93,11 @@ pub(super) fn count_differences(rehearsal: &RehearsalView) -> usize {
 }
 
 /// Such as `the rehearsal warns of 1 error, if the upstream answers 404 without a body`. Returns
-/// `None` without grave warnings.
+/// `None` without warnings of harm.
 pub fn describe_warnings<'a>(
     rehearsals: impl IntoIterator<Item = &'a RehearsalView>,
 ) -> Option<String> {
-    let warnings = list_grave_warnings(rehearsals);
+    let warnings = list_harmful_warnings(rehearsals);
     let assumptions = &warnings.first()?.assumptions;
     let condition = if warnings
         .iter()
@@ -113,7 +113,7 @@ pub fn describe_warnings<'a>(
     Some(format!("the rehearsal warns of {counts}{condition}"))
 }
 
-/// Continues a sentence of success with `, but the rehearsal warns of …`; empty without grave
+/// Continues a sentence of success with `, but the rehearsal warns of …`; empty without such
 /// warnings.
 pub fn qualify_success<'a>(rehearsals: impl IntoIterator<Item = &'a RehearsalView>) -> String {
     match describe_warnings(rehearsals) {
@@ -122,28 +122,30 @@ pub fn qualify_success<'a>(rehearsals: impl IntoIterator<Item = &'a RehearsalVie
     }
 }
 
-/// In the order of [`GRAVE_KINDS`].
-fn list_grave_warnings<'a>(
+/// In the order of [`HARMFUL_KINDS`].
+fn list_harmful_warnings<'a>(
     rehearsals: impl IntoIterator<Item = &'a RehearsalView>,
 ) -> Vec<&'a DifferenceView> {
     let mut warnings: Vec<_> = rehearsals
         .into_iter()
         .flat_map(|rehearsal| &rehearsal.differences)
-        .filter(|difference| is_grave_warning(difference))
+        .filter(|difference| is_harmful_warning(difference))
         .collect();
     warnings.sort_by_key(|warning| DifferenceKind::parse(&warning.kind));
     warnings
 }
 
-pub(super) fn is_grave_warning(difference: &DifferenceView) -> bool {
+pub(super) fn is_harmful_warning(difference: &DifferenceView) -> bool {
     difference.severity == Severity::Warning
-        && GRAVE_KINDS.iter().any(|(kind, _)| difference.kind == *kind)
+        && HARMFUL_KINDS
+            .iter()
+            .any(|(kind, _)| difference.kind == *kind)
 }
 
 /// Such as `2 errors and 1 hang`.
 fn count_by_kind(warnings: &[&DifferenceView]) -> String {
     let mut counts = Vec::new();
-    for (kind, noun) in GRAVE_KINDS {
+    for (kind, noun) in HARMFUL_KINDS {
         let count = warnings
             .iter()
             .filter(|warning| warning.kind == kind)

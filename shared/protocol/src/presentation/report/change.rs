@@ -96,7 +96,7 @@ impl Achievement {
         merge_lines(lines, self.operations.len() + self.revisions.len().min(1))
     }
 
-    /// Names the grave warnings of the rehearsals again, because readers stop at a ✔.
+    /// Names the warnings of harm of the rehearsals again, because readers stop at a ✔.
     fn qualify(&self) -> String {
         // A sum would count an error twice that both have found.
         match rehearsal_text::qualify_success(&self.rehearsal) {

@@ -1,4 +1,4 @@
-//! Finds the slips that Kong does not report when it loads a plugin: a near miss of a phase, of a
+//! Finds the typos that Kong does not report when it loads a plugin: a near miss of a phase, of a
 //! name in the PDK or of a field of the schema, a phase with wrong parameters, and a read of an
 //! undefined global.
 //!
@@ -215,15 +215,15 @@ fn check_member<'a>(
     else {
         return None;
     };
-    let mut slip = None;
+    let mut typo = None;
     for &table in flow.values(table) {
         match judge_member(program, flow, facts, table, name) {
             MemberVerdict::MayBeRight => return None,
             MemberVerdict::NotInLiteral => {}
-            MemberVerdict::Misspelt { rule, message } => slip = Some((rule, message)),
+            MemberVerdict::Misspelt { rule, message } => typo = Some((rule, message)),
         }
     }
-    slip.map(|(rule, message)| RawFinding::at_line(rule, node.file, node.line, message))
+    typo.map(|(rule, message)| RawFinding::at_line(rule, node.file, node.line, message))
 }
 
 /// What one of the possible tables says about the name of a member.

@@ -37,7 +37,7 @@ fn in_access(code: &str) -> String {
     format!("function H:access(c) {code} end")
 }
 
-fn assert_slip(code: &str, rule: Code, ending: &str) {
+fn assert_typo(code: &str, rule: Code, ending: &str) {
     let findings = find_warnings(code);
     let [finding] = &findings[..] else {
         panic!("{code}: {findings:#?}");
@@ -59,7 +59,7 @@ fn a_near_miss_of_a_phase_names_the_phase() {
             "rewrite?",
         ),
     ] {
-        assert_slip(code, Code::PHASE_MISSPELT, ending);
+        assert_typo(code, Code::PHASE_MISSPELT, ending);
     }
 }
 
@@ -83,7 +83,7 @@ fn a_near_miss_in_the_pdk_names_the_member() {
         ("kong.request.get_ip()", "kong.client.get_ip?"),
         ("kong.response.remove_header('a')", ".clear_header?"),
     ] {
-        assert_slip(&in_access(code), Code::PDK_MISSPELT, ending);
+        assert_typo(&in_access(code), Code::PDK_MISSPELT, ending);
     }
 }
 
@@ -119,7 +119,7 @@ fn a_near_miss_of_a_field_names_the_field() {
             "header?",
         ),
     ] {
-        assert_slip(&in_access(code), Code::FIELD_MISSPELT, ending);
+        assert_typo(&in_access(code), Code::FIELD_MISSPELT, ending);
     }
 }
 
@@ -136,7 +136,7 @@ fn an_undefined_global_is_reported_once() {
         ("for index = 1, index do end", "in scope here"),
         ("local again = function() again() end", "in scope here"),
     ] {
-        assert_slip(&in_access(code), Code::GLOBAL_UNDEFINED, ending);
+        assert_typo(&in_access(code), Code::GLOBAL_UNDEFINED, ending);
     }
 }
 
@@ -147,7 +147,7 @@ fn the_fields_in_a_misspelt_phase_are_checked() {
     assert_eq!(rules, [Code::PHASE_MISSPELT, Code::FIELD_MISSPELT]);
 }
 
-/// The slip beside each piece proves that the linter has understood the file.
+/// The typo beside each piece proves that the linter has understood the file.
 #[test]
 fn correct_code_gets_no_warning() {
     for code in [
@@ -177,7 +177,7 @@ fn correct_code_gets_no_warning() {
         "return 'a \\z\n b', 'a \\\r\n b'",
     ] {
         let code = in_access(&format!("print(missing) {code}"));
-        assert_slip(&code, Code::GLOBAL_UNDEFINED, "missing is not defined");
+        assert_typo(&code, Code::GLOBAL_UNDEFINED, "missing is not defined");
     }
 }
 
@@ -231,7 +231,7 @@ fn a_phase_with_the_configuration_in_another_parameter_is_reported() {
         ("function H:access(self, c) end", "the colon adds self"),
         ("function H:access(_, conf) end", "the colon adds self"),
     ] {
-        assert_slip(code, Code::PHASE_PARAMETERS, ending);
+        assert_typo(code, Code::PHASE_PARAMETERS, ending);
     }
 }
 

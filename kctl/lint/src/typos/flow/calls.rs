@@ -8,7 +8,7 @@
 use kctl_package::lua::{Kind, NodeId};
 
 use super::{CONFIG, Flow, METATABLE, Slot, Value};
-use crate::slips::pdk::PHASES;
+use crate::typos::pdk::PHASES;
 
 const QUEUE: &str = "kong.tools.queue";
 

@@ -43,7 +43,7 @@ const STANDARD_OUTPUT: &str = "/dev/stdout";
 /// No change of the present log's settings makes it complete.
 pub struct NeedsSecondLog;
 
-pub struct Cure<'a> {
+pub struct LogSettings<'a> {
     /// How Kong logs now.
     present: &'a AccessLog,
     /// The new values by key.
@@ -52,7 +52,7 @@ pub struct Cure<'a> {
     pub effects: Vec<String>,
 }
 
-impl<'a> Cure<'a> {
+impl<'a> LogSettings<'a> {
     pub fn new(present: &'a AccessLog) -> Self {
         Self {
             present,

@@ -7,10 +7,8 @@
 //! 3. Publish the node's status.
 //! 4. Ask [`reconcile`] for the next [`Action`] and execute it. If there is none, sleep.
 //!
-//! A *proof* is the check that the running Kong has loaded a list of plugins; the last list that
-//! passed it is the *proven* one. A *link directory* has links to the files of one such list.
-//! To *enact* a list is to reload Kong with it, and then prove it.
-//! *Old workers* are nginx workers from before a reload that still finish their requests.
+//! The *proven* list of plugins is the last one that the running Kong was seen to have loaded. A
+//! *link directory* has links to the files of one such list.
 
 mod drain;
 mod enact;

@@ -1,4 +1,4 @@
-//! The port through which the agent gets an *artifact*, the archive of a release.
+//! The port through which the agent gets an artifact, the archive of a release.
 
 use std::path::Path;
 

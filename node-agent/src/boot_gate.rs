@@ -13,8 +13,8 @@
 //! The gate signals no process, and leaves `kong prepare` to Kong's own systemd unit, which alone
 //! has Kong's environment variables. An agent that starts later needs no reload.
 //!
-//! The *ledger* is the agent's state file, and keeps the last known spec. A *member* is a server of
-//! the control plane. The *fallback* is a directory of exported plugins for a start without a spec.
+//! The *ledger* is the agent's state file, and keeps the last known spec. The *fallback* is a
+//! directory of exported plugins for a start without a spec.
 //!
 //! Beside a running agent, the boot gate only deletes stale sockets. A failure keeps Kong from
 //! starting only if a plugin would be missing or broken; see [`Obstacle`].

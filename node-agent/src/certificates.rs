@@ -1,9 +1,9 @@
 //! The certificate with which this node authenticates to the control plane.
 //!
-//! The node *joins* by exchanging a join token for its first certificate. The certificate is bound
-//! to the *nonce*, the random id of this installation of the agent. The agent renews it when it
-//! gets old, or when the cluster has a new certificate authority. Alternatively, the operator
-//! provides the certificate in the files of `[tls]`.
+//! A new node exchanges a join token for its first certificate. The certificate is bound to the
+//! nonce, the random id of this installation of the agent. The agent renews it when it gets old, or
+//! when the cluster has a new certificate authority. Alternatively, the operator provides the
+//! certificate in the files of `[tls]`.
 //!
 //! [`Material`] is the stored form of certificate, key and trusted authorities. [`Keys`] is the
 //! same in memory, shared with all connections.

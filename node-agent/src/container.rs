@@ -1,5 +1,5 @@
 //! `kctl node-agent run`: the first process of Kong's container. It gets the group's plugins (the
-//! *boot gate*), starts Kong, and keeps the agent running beside it.
+//! boot gate), starts Kong, and keeps the agent running beside it.
 //!
 //! ```text
 //! run ──▶ boot gate ──▶ a job: becomes the command
@@ -7,8 +7,8 @@
 //!                                         └──▶ agent ◀── reads the copy
 //! ```
 //!
-//! A command that runs Kong in the foreground is a *node*. Any other command, such as
-//! `kong migrations up`, is a *job*: it gets the group's plugins, but no agent.
+//! A command that runs Kong in the foreground is a node. Any other command, such as
+//! `kong migrations up`, is a job, as in Kubernetes: it gets the group's plugins, but no agent.
 //!
 //! With a *fallback* (a directory of exported plugins) or `--best-effort`, the command also starts
 //! while no member of the control plane answers. The agent joins once one does, and then treats the
@@ -153,8 +153,7 @@ impl<'a> Container<'a> {
             "the command is not `kong docker-start` or `kong start` in the foreground, so no \
              agent runs"
         );
-        let may_lack_plugins = boot_outcome.may_lack_plugins(self.gate.best_effort);
-        if !may_lack_plugins {
+        if !boot_outcome.may_lack_plugins(self.gate.best_effort) {
             let plugins = &boot_outcome.plugins;
             let has_broken_plugin = tokio::select! {
                 signal = signals.next_stop() => return Ok(signal_exit_code(signal.as_raw())),

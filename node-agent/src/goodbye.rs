@@ -1,7 +1,7 @@
 //! Tells the control plane that an ephemeral node has ended, so that nothing waits for it. A
 //! goodbye that does not arrive only costs time: the node is then forgotten for its silence.
 //!
-//! An *ephemeral* node comes and goes without a person, such as a container.
+//! An ephemeral node comes and goes without a person, such as a container.
 
 use std::time::Duration;
 

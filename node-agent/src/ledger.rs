@@ -1,11 +1,11 @@
 //! The ledger: the agent's state file, which holds a [`LedgerState`].
 //!
 //! Every write replaces the file atomically. A full disk leaves the former file intact, so the
-//! ledger notes the *shortage* and catches up later. Any other failed write ends the process,
+//! ledger keeps the change in memory and writes it later. Any other failed write ends the process,
 //! because the content of the disk is unknown after it.
 //!
-//! The *nonce* in it is the random id of this installation of the agent. The ledger also numbers
-//! the *link directories*, each of which has links to the files of one list of plugins.
+//! The nonce in it is the random id of this installation of the agent. The ledger also gives each
+//! *link directory*, which has links to the files of one list of plugins, its number.
 
 use std::fs::{self, File};
 use std::io;
@@ -54,8 +54,8 @@ fn corruption_fault(path: &Path, why: impl std::fmt::Display) -> Fault {
     .hint("move the agent's state directory away and register the node under a new id")
 }
 
-fn disk_full_fault(shortage: Failure) -> Fault {
-    Fault::new(shortage.code, shortage.message).hint("free some space on that file system")
+fn disk_full_fault(failure: Failure) -> Fault {
+    Fault::new(failure.code, failure.message).hint("free some space on that file system")
 }
 
 /// Puts the digest of `body` before it.
@@ -84,8 +84,8 @@ impl Ledger {
     /// Like [`Self::open`], but records nothing yet. A start that fails early must not count: the
     /// number of starts reveals a state directory that was restored from an old copy.
     ///
-    /// An *ephemeral* node, such as a container, may find the ledger of another node in its image.
-    /// It then becomes a new installation.
+    /// An ephemeral node, such as a container, may find the ledger of another node in its image. It
+    /// then becomes a new installation.
     ///
     /// # Errors
     /// As [`Self::open`].
@@ -501,7 +501,7 @@ mod tests {
         }
 
         // The node accepts an approved spec. But the backup may be out of date, so the plugin is
-        // *held*: the agent leaves it unchanged.
+        // held: the agent leaves it unchanged.
         let other = NodeSpec {
             epoch: 2,
             supersedes: Some(1),

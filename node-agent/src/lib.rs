@@ -1,5 +1,5 @@
 //! The agent that runs beside one Kong node. It makes the node match its *spec*, the desired state
-//! from the control plane, and *proves* the result by checking what the running Kong has loaded.
+//! from the control plane, and checks what the running Kong has loaded.
 //!
 //! This crate is the loop. [`kctl_reconcile`] decides, and [`kctl_kong_adapter`] acts on Kong.
 //!

@@ -4,14 +4,14 @@
 //!
 //! - A *placement* is a release with the method that put it on the node.
 //! - Its *slot* is the directory that the agent keeps for it.
-//! - Its *extras* are its modules outside `kong/plugins/<plugin>`.
-//! - Its *staged* files are those that the slot refers to, and its *placed* files are those that
-//!   Kong loads. The two differ only for a shared LuaRocks tree, which is filled from the slot.
+//! - Its *extra modules* (`extras`) are those outside `kong/plugins/<plugin>`.
+//! - Its *staged* files are those that the slot refers to. Kong loads these, or their copies in a
+//!   shared LuaRocks tree.
 //!
 //! ```text
 //! <lua_dir>/{store,luarocks,path}/<plugin>/…   one slot for each placement
 //! <lua_dir>/gen/<n>/                           a link directory, for one list of plugins
-//! <lua_dir>/gen/<n>/kong/plugins/<plugin>      a link to the plugin's placed files
+//! <lua_dir>/gen/<n>/kong/plugins/<plugin>      a link to the plugin's files
 //! <lua_dir>/gen/<n>/resty/foo.lua              a link to an extra
 //! <lua_dir>/run/<id>/                          the server of a release in Go
 //! <lua_dir>/staging, <lua_dir>/trash           temporary: files being placed, rehearsed or deleted

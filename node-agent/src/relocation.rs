@@ -4,8 +4,7 @@
 //! The agent copies the releases once into a directory of its own, and never writes to the former
 //! one. Kong goes on loading from there until the next change.
 //!
-//! The *Lua directory* has the plugin files, in one *slot* for each release: `METHOD/PLUGIN/SLOT`.
-//! A path is *exposed* if other users can change a directory on the way to it.
+//! `lua_dir` has the plugin files, in one *slot* for each release: `METHOD/PLUGIN/SLOT`.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -91,7 +90,7 @@ pub fn copy_releases(config: &Config, staging: &Path) -> io::Result<()> {
     )
 }
 
-/// Warns if a permanent node still works in an exposed directory.
+/// Warns if a permanent node still works below a directory that others can change.
 fn warn_if_exposed(config: &Config) {
     let exposure = find_exposure(&config.state_dir).or_else(|| find_exposure(&config.lua_dir));
     if let Some(exposure) = exposure

@@ -6,7 +6,7 @@
 //! 2. The leader answers `Welcome`. A follower names the leader, or forwards the stream to it.
 //! 3. Exchange heartbeats, statuses and specs until the stream ends (`stream.rs`).
 //!
-//! A *member* is a server of the control plane, and a *spec* is the node's desired state.
+//! A *spec* is the node's desired state.
 
 mod downloads;
 mod failure_log;

@@ -1,9 +1,9 @@
 //! Scans a plugin's source text without running it: which modules it requires, and what it may do
 //! to its node.
 //!
-//! This finds problems in code that loading does not run. A `require` is *optional* in or after a
-//! `pcall` of its module, *conditional* inside a branch, and *deferred* inside a function. A file's
-//! *key* is its path below the Lua root. `job.known` lists the modules of the target Kong.
+//! This finds problems in code that loading does not run. A `require` is `optional` in or after a
+//! `pcall` of its module. A file's `key` is its path below the Lua root. `job.known` lists the
+//! modules of the target Kong.
 
 mod versions;
 
@@ -169,8 +169,6 @@ impl<'a> Sources<'a> {
             findings.extend(check_risky_functions(file, scan));
         }
 
-        // A module of Kong is *gone* if this version lacks it. A module of the plugin is *taken* if
-        // Kong has one with the same name.
         findings.extend(self.find_missing_modules(&reachable, has_run));
         findings.extend(self.find_shadowing_modules());
         findings
@@ -200,7 +198,7 @@ impl<'a> Sources<'a> {
             let message = "the required module is only known at run time".to_owned();
             return Some((Code::DYNAMIC_REQUIRE, message));
         };
-        // Gone modules are left to `find_missing_modules`.
+        // `find_missing_modules` reports those that this Kong lacks.
         if self.is_missing_in_kong(module) || self.is_defined_in_code(module) {
             return None;
         }

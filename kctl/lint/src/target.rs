@@ -1,6 +1,6 @@
 //! The version of Kong that a plugin is checked for.
 //!
-//! A [`KnownKong`] has what kctl knows about a *line* of Kong: a major and a minor version.
+//! A [`KnownKong`] has what kctl knows about one major and minor version of Kong.
 
 use kctl_package::KnownKong;
 use kctl_protocol::codes::Code;

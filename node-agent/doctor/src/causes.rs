@@ -1,11 +1,11 @@
 //! Links the doctor's findings to their causes, so that the user reads the root cause first.
 //!
-//! 1. Sort the findings by *layer*: the order in which Kong itself would hit the problems.
+//! 1. Sort the findings in the order in which Kong itself would hit the problems.
 //! 2. Link each finding to the first earlier one that explains it. A warning that causes an error
 //!    becomes an error.
 //! 3. Drop the repairs that the repair of their cause makes needless, or that cannot succeed yet.
 //!
-//! A finding's *subject* is the plugin, key or file that it is about, and `follows` is the code of
+//! A finding's `subject` is the plugin, key or file that it is about, and `follows` is the code of
 //! its cause. Its `fix` is advice for the user, and its `repair` is what `kctl doctor --fix` does.
 #![deny(clippy::disallowed_methods)]
 
@@ -89,7 +89,7 @@ const ORDER: &[&[Code]] = &[
     &[Code::LUA_PATH_RELATIVE],
 ];
 
-/// The position of `code` in [`ORDER`]. Codes without a layer come last.
+/// The position of `code` in [`ORDER`]. Other codes come last.
 fn position(code: &Code) -> usize {
     ORDER
         .iter()
@@ -98,7 +98,7 @@ fn position(code: &Code) -> usize {
 }
 
 /// Drops duplicates, and does the three steps above. The result has errors before warnings. Within
-/// each, root causes come before consequences, and then earlier layers before later ones.
+/// each, root causes come before consequences, and then [`ORDER`] decides.
 pub fn link_and_sort(mut findings: Vec<Finding>) -> Vec<Finding> {
     findings.sort_by_key(|finding| (position(&finding.code), finding.subject.clone()));
 
@@ -115,7 +115,7 @@ pub fn link_and_sort(mut findings: Vec<Finding>) -> Vec<Finding> {
     link_to_causes(&mut findings);
     drop_needless_repairs(&mut findings);
     drop_blocked_repairs(&mut findings);
-    // The sort is stable, so the order of the layers stays within each group.
+    // The sort is stable, so Kong's order stays within each group.
     findings.sort_by_key(|finding| (finding.severity, finding.follows.is_some()));
     findings
 }
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn every_layer_names_a_code_once() {
+    fn the_order_names_each_code_once() {
         let all: Vec<&Code> = ORDER.iter().copied().flatten().collect();
         let unique: std::collections::BTreeSet<_> = all.iter().collect();
         assert_eq!(unique.len(), all.len());

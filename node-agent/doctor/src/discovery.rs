@@ -6,7 +6,7 @@
 //! For each path, the first of these counts: the user's option, the start command in the unit, the
 //! command line of a process above Kong's master, and Kong's default.
 //!
-//! The *prefix* is Kong's runtime directory. A `tree` is the processes of the running Kong, and is
+//! The prefix is Kong's runtime directory. A `tree` is the processes of the running Kong, and is
 //! `None` while Kong is down.
 
 use std::path::{Path, PathBuf};

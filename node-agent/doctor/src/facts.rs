@@ -70,7 +70,7 @@ pub struct Facts {
     pub servers: PluginServers,
     /// Bundled plugins with another copy on the user's own Lua path.
     pub shadowed_bundled_plugins: BTreeMap<String, PathBuf>,
-    /// The errors of a *scratch Kong*: a second Kong that the doctor starts in a temporary prefix,
+    /// The errors of a scratch Kong: a second Kong that the doctor starts in a temporary prefix,
     /// with the plugins of kong.conf.
     ///
     /// - `None`: the test has no result.

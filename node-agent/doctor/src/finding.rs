@@ -1,4 +1,4 @@
-//! What the doctor reports: a *finding*, with advice for the user and perhaps a *repair* that
+//! What the doctor reports: a [`Finding`], with advice for the user and perhaps a [`Repair`] that
 //! `kctl doctor --fix` can carry out.
 
 use std::path::PathBuf;

@@ -1,9 +1,9 @@
-//! Names the *blind spots* of this Kong's access log: what kctl's checks on traffic cannot see in
-//! it, such as statuses or hosts. It also gives the *cure*: the settings that remove them.
+//! Says what kctl's checks on traffic cannot see in this Kong's access log, such as statuses or
+//! hosts, and which settings would add it.
 //!
-//! Kong works without that cure, and its default log lacks hosts and times. So this is a *note*:
-//! unlike a finding, it changes no exit code, and `--fix` leaves it alone. A machine that cannot
-//! seal a rehearsal gets a note too.
+//! Kong works without these settings, and its default log lacks hosts and times. So this is a
+//! [`Note`]: unlike a finding, it changes no exit code, and `--fix` leaves it alone. A machine that
+//! cannot seal a rehearsal gets a note too.
 #![deny(clippy::disallowed_methods)]
 
 pub(crate) mod log_settings;
@@ -100,10 +100,9 @@ fn check_access_log(facts: &Facts) -> Option<Note> {
     })
 }
 
-/// Whether kong.conf has an edit of the logs that Kong has not loaded yet. A cure builds on the
+/// Whether kong.conf has an edit of the logs that Kong has not loaded yet. The advice builds on the
 /// running settings, so it would undo that edit.
 fn has_unloaded_edit(facts: &Facts) -> bool {
-    // A key is *contradicted* if Kong runs with another value than kong.conf has.
     let differing_keys = origin::difference(facts).keys_in_file;
     let is_caused_by_edit = origin::origin(facts) == Origin::EditedConf;
     is_caused_by_edit
@@ -147,7 +146,7 @@ fn choose_settings(log: &AccessLog) -> LogSettings<'_> {
     advised
 }
 
-/// Whether the cure must set `key` as a `KONG_…` variable, and not in kong.conf. It must if a
+/// Whether the user must set `key` as a `KONG_…` variable, and not in kong.conf. It must if a
 /// variable sets the key now. It also must if a variable defines the log's format: a kong.conf that
 /// named this format would be invalid for every command that lacks the variable.
 fn needs_variable(facts: &Facts, key: &str) -> bool {

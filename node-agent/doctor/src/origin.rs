@@ -58,8 +58,8 @@ pub fn difference(facts: &Facts) -> Difference {
     let (Some(conf), Some(prepared)) = (facts.conf(), facts.prepared()) else {
         return Difference::default();
     };
-    // The doctor has *rendered* the file: it ran `kong prepare` in a temporary prefix, and compared
-    // the result with the prepared settings. That covers all keys but the two below.
+    // The doctor has run `kong prepare` in a temporary prefix, and compared the result with the
+    // prepared settings. That covers all keys but the two below.
     let differing_keys = facts
         .rendered()
         .map(|rendered| rendered.differing.clone())

@@ -1,9 +1,9 @@
 //! Lists the checks that passed, for the doctor's output. A check has passed if its facts could be
 //! gathered, and no finding has one of its codes.
 //!
-//! A fact is `None` if it could not be gathered. `rendered` is the result of a trial `kong
-//! prepare`, `prepared` is the configuration in Kong's real prefix, and `root` is the answer to
-//! `GET /`. A *scratch Kong* is a temporary second Kong that tests whether the plugins load.
+//! A fact is `None` if it could not be gathered. `rendered` is the result of a trial
+//! `kong prepare`, `prepared` is the configuration in Kong's real prefix, and `root` is the answer
+//! to `GET /`. A scratch Kong is a temporary second Kong that tests whether the plugins load.
 #![deny(clippy::disallowed_methods)]
 
 use kctl_kong::admin_api::Readiness;

@@ -3,7 +3,7 @@
 //!
 //! 1. Fix permissions, pid files and processes.
 //! 2. Run migrations, if the user permits that.
-//! 3. Make all edits of kong.conf in memory, and test the result in a temporary (*scratch*) Kong.
+//! 3. Make all edits of kong.conf in memory, and test the result in a temporary (scratch) Kong.
 //! 4. Write the file and reload. If the real Kong rejects it, restore the previous file.
 //!
 //! Repairs delete nothing but a stale pid file, change no entities, and leave a stopped Kong down.

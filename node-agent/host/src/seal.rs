@@ -1,4 +1,4 @@
-//! The *seal* keeps the processes of a rehearsal from touching anything outside their scratch
+//! The seal keeps the processes of a rehearsal from touching anything outside their scratch
 //! directory. The kernel enforces it, and it needs no privileges.
 //!
 //! | Mechanism | Refuses |
@@ -6,7 +6,7 @@
 //! | seccomp (`sockets.rs`) | every socket but Unix sockets |
 //! | Landlock | writes to other files; on newer kernels also signals and Unix sockets of other programs |
 //!
-//! A *rehearsal* sends test requests through a new release in a temporary Kong. The plugin's code
+//! A rehearsal sends test requests through a new release in a temporary Kong. The plugin's code
 //! runs there with real configurations, so it must not reach real services.
 
 mod sockets;

@@ -1,15 +1,15 @@
 //! Reads what a line of the access log says about its request, by the log's `log_format`.
 //!
-//! A *slot* is a fact that kctl takes from a line, such as the status or the *target*, which is the
-//! path with its query. A *pattern* splits a line into the values of the slots, and leaves a slot
+//! A *slot* is a fact that kctl takes from a line, such as the status or HTTP's request target, the
+//! path with its query. A [`Pattern`] splits a line into the values of the slots, and leaves a slot
 //! empty if the line can be split in several ways.
 //!
 //! Each format has two patterns. Take `$status $request_uri $http_user_agent`, and the line
 //! `200 /a my agent`:
 //!
-//! - The *cautious* pattern assumes that a client can send any text. It finds the status, but no
-//!   target, which could be `/a` or `/a my`.
-//! - The pattern for a *usual* request assumes that a target has no space, and so finds `/a`.
+//! - `any_request` assumes that a client can send any text. It finds the status, but no target,
+//!   which could be `/a` or `/a my`.
+//! - `usual_request` assumes that a target has no space, and so finds `/a`.
 
 use crate::grpc;
 use crate::pattern::{Pattern, Values};
@@ -79,7 +79,7 @@ pub struct Format {
     pub has_status: bool,
     /// A format with line breaks writes several lines for each request.
     pub lines_per_request: usize,
-    /// The cautious pattern. Only it decides on statuses and times, so no client can forge them.
+    /// Only this pattern decides on statuses and times, so no client can forge them.
     any_request: Pattern,
     /// Finds the method, target and host where they stand unquoted beside other text.
     usual_request: Pattern,
@@ -186,8 +186,7 @@ impl Format {
         })
     }
 
-    /// Splits with the cautious pattern, and takes a missing target, host or method from the
-    /// pattern for a usual request.
+    /// Splits with `any_request`, and takes a missing target, host or method from `usual_request`.
     fn split<'a>(&self, line: &'a [u8]) -> Option<Values<'a>> {
         let mut values = self.any_request.split(line)?;
         if self.lacks_part_of_request(&values)

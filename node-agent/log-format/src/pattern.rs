@@ -1,15 +1,15 @@
 //! Splits a line of the access log into the values of its variables.
 //!
-//! A pattern consists of *fields*: a variable, and the literal *separator* after it. A client can
-//! put separators into its headers: in `a|500|200|b`, either number may be the status. So a
-//! backtracking search tries every way to split the line, and keeps only the values on which all
-//! ways agree.
+//! A pattern consists of [`Field`]s: a variable, and the literal text after it, its [`Separator`].
+//! A client can put separators into its headers: in `a|500|200|b`, either number may be the status.
+//! So a backtracking search tries every way to split the line, and keeps only the values on which
+//! all ways agree.
 //!
 //! nginx escapes quotation marks, tabs and line breaks in values. Such a character in a separator
 //! is an *anchor*: it can match at only one place. So usual formats allow only one way.
 //!
-//! A field's *syntax* says which values its variable can have. Its *slot*, if it has one, is where
-//! the result keeps that value; the other fields are only skipped.
+//! A field's [`Syntax`] says which values its variable can have. Its *slot*, if it has one, is
+//! where the result keeps that value; the other fields are only skipped.
 //!
 //! This file builds the pattern once for each format, and `search` applies it to each line. For
 //! `"$request" $status $http_x|$http_y`, the value of `$request` ends at an anchor, that of

@@ -3,11 +3,11 @@
 //! A *grant* is the position in the Raft log that allowed the node to change a plugin. Under one
 //! grant, a try ends in one of three ways:
 //!
-//! - It succeeds. For a preflight (the test in a scratch Kong), the release is kept as *passed*.
-//! - It has to *wait*, and is retried with exponential backoff.
-//! - It *fails*, and is not retried until a new grant arrives.
+//! - It succeeds. After a preflight, the release is kept in `passed`.
+//! - It has to wait, and is retried with exponential backoff.
+//! - It fails, and is not retried until a new grant arrives.
 //!
-//! Several plugins may share a preflight or a reload. If that fails, they are retried *alone*, to
+//! Several plugins may share a preflight or a reload. If that fails, they are retried alone, to
 //! find the faulty one.
 
 mod preflights;
@@ -75,8 +75,8 @@ struct Attempt {
     /// Which check the preflight of each release ran under this grant. The status shows it.
     #[serde(skip)]
     checks: BTreeMap<ReleaseRef, PreflightCheck>,
-    /// The result of the *rehearsal* under this grant, which compares the responses of the former
-    /// and the new release. It is stored, because it explains `failure`.
+    /// The result of the rehearsal under this grant, which compares the responses of the former and
+    /// the new release. It is stored, because it explains `failure`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     rehearsal: Option<RehearsalReport>,
     /// Why the last try has to be repeated.

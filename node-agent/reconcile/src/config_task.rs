@@ -1,8 +1,7 @@
 //! Decides which configurations a node may write for a [`ConfigTask`].
 //!
-//! The task names a *revision*: one version of the plugin configurations that kctl manages. The
-//! node writes what that revision changed. It overwrites other differences only if the task says to
-//! *heal* them.
+//! The node writes what the task's revision has changed. It overwrites other differences only if
+//! the task says to heal them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,13 +1,13 @@
 //! Decides what a node writes for an [`EntityTask`], and what it reports.
 //!
 //! An *entity* is one configuration of a plugin, as Kong stores it. The task deletes a plugin's
-//! entities for a removal, or re-creates (*attaches*) them for an undo. A *scan* lists them all.
+//! entities for a removal, or re-creates them for an undo (the step `attach`).
 //!
 //! Before the node deletes an entity, it saves a copy, and the leader records the id in the Raft
 //! log. `task.delete` has the recorded ids.
 //!
-//! The node works in *rounds*: it scans, then writes, then reports the scan. So a write shows only
-//! in the report of the next round.
+//! The node scans Kong for the entities, then writes, then reports the scan, and begins again. So a
+//! write shows only in the report after the next scan.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,8 +49,7 @@ pub fn missing_ids(task: &EntityTask, scanned_entities: &[Entity]) -> BTreeSet<S
         .collect()
 }
 
-/// Adds a scan to the report. `saved` is the digest of the copies that this round has saved, if it
-/// saved any.
+/// Adds a scan to the report. `saved` is the digest of the copies that were saved after it, if any.
 pub fn record_scan(
     report: &mut EntityReport,
     scanned_entities: Vec<Entity>,

@@ -1,9 +1,9 @@
 //! The content of the *ledger*, the agent's state file: the current spec, the last list of plugins
 //! that Kong was proven to run, and past attempts.
 //!
-//! The stored spec is also a *fence*: the agent never goes back to an older one, not even after a
-//! restart (invariant I8 in ARCHITECTURE.md). A spec's *generation* grows with every change. Its
-//! *epoch* distinguishes a cluster that was restored from a backup from the original.
+//! The agent never goes back to an older spec, not even after a restart (invariant I8 in
+//! ARCHITECTURE.md). A spec's `generation` grows with every change. Its `epoch` distinguishes a
+//! cluster that was restored from a backup from the original.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -13,7 +13,7 @@
 //! |---|---|
 //! | `Fetch` | Puts the files of a release on the node |
 //! | `Preflight` | Tests the new list in a second, temporary Kong |
-//! | `Drain` | Takes the node out of its load balancer, if the user has set a command (*hook*) |
+//! | `Drain` | Takes the node out of its load balancer, if the user has set commands in `[hooks]` |
 //! | `Enact` | Edits kong.conf, reloads Kong, and checks that it runs the new list |
 //! | `Undrain` | Brings the node back into its load balancer |
 //! | `Delete` | Removes files that nothing needs any more |
@@ -24,10 +24,10 @@
 //! `planner.rs` decides the next step of each plugin by itself. This file combines the steps, so
 //! that plugins share preflights and reloads. Two cases are special:
 //!
-//! - *Companions* are plugins that ship the same Lua module. If that module changes, they must all
-//!   change in one reload.
-//! - A *rescue* is the rollback of a change that harms clients. It comes first, and shares no
-//!   reload with other changes.
+//! - Plugins that ship the same Lua module must all change in one reload if that module changes
+//!   (`companions.rs`).
+//! - A rescue, the rollback of a change that harms clients, comes first, and shares no reload with
+//!   other changes.
 
 mod abandon;
 mod companions;

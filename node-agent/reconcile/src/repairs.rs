@@ -1,7 +1,7 @@
 //! Limits the reloads with which the agent repairs a node by itself (invariant I21 in
 //! ARCHITECTURE.md).
 //!
-//! A *repair* reloads Kong with the plugins that it has run before. Every reload can cost requests,
+//! A repair reloads Kong with the plugins that it has run before. Every reload can cost requests,
 //! so after three of them the agent stops and leaves the cause to a person. The count is reset
 //! after five minutes without a fault, and by a new *grant*: the leader's permission for a change.
 //!
@@ -204,9 +204,12 @@ mod tests {
                 self.now = self.now.plus_ms(fault.pause_ms);
                 self.observe(None);
                 self.observe(Some(Failure::new(Code::ADMIN_API_BROKEN, "500")));
-                for action in
-                    reconcile::reconcile(&self.spec, &self.observed, &self.attempts, self.now)
-                {
+                for action in crate::reconcile::reconcile(
+                    &self.spec,
+                    &self.observed,
+                    &self.attempts,
+                    self.now,
+                ) {
                     self.repairs.record_action(&action, &self.observed);
                     self.observed.kong.facts.reloads += fault.reloads_per_repair;
                 }

@@ -1,7 +1,7 @@
 //! Composes the status that the agent reports to the leader.
 //!
-//! The status has *conditions*, which are problems of the whole node, and an entry for each plugin
-//! of the spec (`plugin.rs`). The leader moves operations forward on it, so it states only what the
+//! The status has the problems of the whole node in `conditions`, and an entry for each plugin of
+//! the spec (`plugin.rs`). The leader moves operations forward on it, so it states only what the
 //! agent has observed, never what it intends.
 
 mod conditions;

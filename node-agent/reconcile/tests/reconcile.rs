@@ -10,9 +10,9 @@
 //! plugins in a scratch Kong. The *proven* list is the last one that Kong was seen to run.
 //!
 //! `Enact` reloads a running Kong, and `Arrange` edits kong.conf for one that is down. `Drain` and
-//! `Undrain` run the *hooks* that take the node out of its load balancer and bring it back.
-//! `Confirm` records that Kong has started with an arranged list. A *placement* is a release with
-//! its install method, and a plugin is *tainted* if Kong may have loaded damaged files of it.
+//! `Undrain` run the hooks that take the node out of its load balancer and bring it back. `Confirm`
+//! records that Kong has started with an arranged list. A *placement* is a release with its install
+//! method.
 //!
 //! Each seed gives one history. A failure prints its seed, and `KCTL_SEED=N` runs only that one.
 

@@ -1,8 +1,8 @@
 //! Takes the node out of its load balancer before Kong is briefly unavailable, and brings it back
 //! afterwards.
 //!
-//! The user configures a command, a *hook*, for each direction. The [`DrainState`] is kept in the
-//! field `traffic` of the *ledger*, the agent's state file. So an agent that is killed between
+//! The user configures a command for each direction, in `[hooks]`. The [`DrainState`] is kept in
+//! the field `traffic` of the *ledger*, the agent's state file. So an agent that is killed between
 //! drain and undrain still brings its node back. A label such as `"ledger.drained"` names a write
 //! for the tests that inject faults.
 

@@ -3,8 +3,8 @@
 //! - `enact` changes a running Kong.
 //! - `arrange` changes what a stopped Kong loads at its next start.
 //!
-//! A change has three steps: verify and link the files, change Kong through its adapter (the
-//! *gateway*), and record the outcome in the ledger.
+//! A change has three steps: verify and link the files, change Kong, and record the outcome in the
+//! ledger.
 //!
 //! Throughout, `wanted` is the whole list after the change, and `plugins` are those that change,
 //! each with the leader's *grant* (permission) for it. `spec` is the desired state, if the leader
@@ -12,7 +12,7 @@
 //!
 //! The *ledger* is the agent's state file; a label such as `"ledger.proven"` names a write for the
 //! tests that inject faults. Its `proven` is the list that Kong runs or will start with, and so the
-//! target of a rollback. A *takeover* makes kctl manage a plugin that the user had listed.
+//! target of a rollback.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::name::PluginName;
@@ -171,12 +171,12 @@ fn record_proof(
     record.proven = wanted;
     // Kong runs, so no plugin waits for its next start any more.
     record.next_start.confirm();
-    // A plugin is *tainted* if Kong may have loaded damaged files of it. The reload ends that.
+    // After the reload, Kong no longer runs damaged files of these plugins.
     record
         .tainted
         .retain(|plugin| !plugins.contains_key(plugin));
     for (plugin, grant) in plugins {
-        // After the rollback of a takeover, the plugin belongs to the user again.
+        // After a rollback, a plugin that kctl had taken over belongs to the user again.
         if let Some(plugin_spec) = spec.plugins.get(plugin)
             && record.takeovers.gives_back(plugin, plugin_spec)
         {

@@ -2,7 +2,7 @@
 //! Kong.
 //!
 //! Kong loads the releases through a *link directory*, which has symbolic links to their files.
-//! Some releases are installed into a *shared tree*: a LuaRocks tree that others use too.
+//! Some releases are installed into a LuaRocks tree that kctl shares with others.
 //!
 //! `wanted` is the list after the change. The *proven* list is the last one that Kong was seen to
 //! run, and the target of a rollback. The agent's state file, the *ledger*, keeps it.
@@ -103,8 +103,7 @@ impl Agent {
         wanted: &WantedPlugins,
         observed: &NodeObservation,
     ) -> Option<PathBuf> {
-        // A plugin is *tainted* if Kong may have loaded damaged files of it through an existing
-        // directory. It needs a new one.
+        // Kong may have loaded damaged files through an existing directory, so it needs a new one.
         if wanted
             .listed
             .keys()

@@ -1,5 +1,5 @@
-//! Has the *gateway*, the agent's interface to Kong, change the running Kong. Meanwhile publishes
-//! each step, and watches for a newer spec (the node's desired state) that reverts the change.
+//! Changes the running Kong. Meanwhile publishes each step, and watches for a newer spec (the
+//! node's desired state) that reverts the change.
 //!
 //! `before` and `wanted` are the whole lists of plugins before and after the change. `plugins` are
 //! those that change, each with the leader's *grant* (permission) for it.
@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use super::Agent;
 use crate::traffic::Monitor;
 
-/// How long the final check of a change, its *proof*, may go on although the change was reverted.
+/// How long the final check of a change, its proof, may go on although the change was reverted.
 const PROOF_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 /// Follows the steps of one change.
@@ -63,7 +63,7 @@ impl StepTracker<'_> {
 impl Agent {
     /// Lets the gateway change Kong, and publishes each of its steps.
     ///
-    /// The last step, the *proof*, checks that Kong runs `wanted`. It can take long if the release
+    /// The last step, the proof, checks that Kong runs `wanted`. It can take long if the release
     /// keeps Kong from answering. So once a newer spec reverts the change, the proof is cut short.
     pub(super) async fn change_kong(
         &mut self,

@@ -1,15 +1,15 @@
 //! Executes preflights: tests a list of plugins in a scratch Kong before the running Kong gets it.
 //!
-//! A *scratch* Kong is a second, temporary one. It loads the plugins through a temporary directory
-//! of links to their files. The outcome goes into the [`Attempts`] in the agent's state file, the
-//! *ledger*, from which the agent chooses its next action.
+//! That temporary Kong loads the plugins through a temporary directory of links to their files. The
+//! outcome goes into the [`Attempts`] in the agent's state file, the *ledger*, from which the agent
+//! chooses its next action.
 //!
 //! Throughout, `wanted` is the whole list to test, and `plugins` are those that change, each with
 //! the *grant* (the leader's permission) for the change. `observed.proven` is the list that Kong
 //! was last seen to run.
 //!
-//! A preflight may include *rehearsals*, which send the same requests through the former and the
-//! new release. A newer *spec*, the node's desired state from the leader, can cancel them.
+//! A preflight may include rehearsals, which send the same requests through the former and the new
+//! release. A newer *spec*, the node's desired state from the leader, can cancel them.
 
 use kctl_kong::scratch::preflight;
 use kctl_protocol::codes::Code;
@@ -165,8 +165,8 @@ impl Agent {
 
 /// Whether the change goes on although its preflight has ended with `failure`.
 ///
-/// A *rescue* rolls a harmful change back to a release that has run before. A preflight that
-/// reaches no verdict must not delay it, and the reload has its own checks.
+/// A rescue rolls a harmful change back to a release that has run before. A preflight that reaches
+/// no verdict must not delay it, and the reload has its own checks.
 fn may_skip_preflight(purpose: Purpose, failure: &Failure) -> bool {
     purpose == Purpose::Rescue && preflight::is_inconclusive(&failure.code)
 }

@@ -1,6 +1,6 @@
 //! Checks on every turn of the agent's loop that Kong still runs the proven plugins.
 //!
-//! The full check (the *proof*) costs more than a turn should. So it is repeated only if Kong's
+//! The full check (the proof) costs more than a turn should. So it is repeated only if Kong's
 //! master or the list of plugins has changed, or if the observation gives a reason for doubt.
 //!
 //! The *proven* plugins are those that Kong was last seen to run. Their *link directory* has links

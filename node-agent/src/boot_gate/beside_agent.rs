@@ -1,8 +1,8 @@
 //! Decides whether Kong may start while an agent runs on the node.
 //!
-//! The *boot gate*, the command that runs before Kong's start, must then leave the node to the
-//! agent. It only compares kong.conf and the plugin files with the desired state (the *spec*) in
-//! the agent's state file (the *ledger*).
+//! The boot gate, the command that runs before Kong's start, must then leave the node to the agent.
+//! It only compares kong.conf and the plugin files with the desired state (the *spec*) in the
+//! agent's state file (the *ledger*).
 //!
 //! kong.conf loads kctl's plugins through a *link directory*, which has symbolic links to their
 //! releases. Messages call it a generation directory.

@@ -1,5 +1,5 @@
-//! The command line and the output of `kctl node-agent sync --once`, the *boot gate*. It prepares
-//! the node's plugins before Kong starts, and its exit code tells whether Kong may start.
+//! The command line and the output of `kctl node-agent sync --once`, the boot gate. It prepares the
+//! node's plugins before Kong starts, and its exit code tells whether Kong may start.
 
 use std::ffi::OsString;
 use std::process::ExitCode;

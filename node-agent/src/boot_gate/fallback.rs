@@ -1,7 +1,7 @@
 //! The fallback: the plugins that a container starts Kong with if no member of the control plane
 //! answers. It is a directory that `kctl plugin export` has written.
 //!
-//! This module packs the exported files into *artifacts*, the archives that a member would send. So
+//! This module packs the exported files into artifacts, the archives that a member would send. So
 //! the agent installs them like downloaded ones, and later upgrades or removes them as usual. If
 //! the control plane turns out to want the same releases, Kong needs no reload.
 

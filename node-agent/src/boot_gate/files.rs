@@ -1,9 +1,8 @@
 //! The step of the boot gate that fetches files. Before Kong starts, it verifies each release that
 //! Kong will load, and downloads those that are missing or changed.
 //!
-//! The *boot gate* is the command that installs a node's plugins before Kong starts. It gets a
-//! release's archive, the *artifact*, from a *member* (a server of the control plane) or from the
-//! *fallback* (a directory of exported plugins).
+//! A release's archive comes from a member of the control plane, or from the *fallback*, a
+//! directory of exported plugins.
 
 use std::time::Duration;
 

@@ -4,8 +4,7 @@
 //! spec. An ephemeral node, such as a container, first asks without registering ([`unregistered`]),
 //! which also works while the cluster has no leader.
 //!
-//! The *spec* is the node's desired state, and the *ledger* is the agent's state file. The caller
-//! is the *boot gate*, the command that corrects a node's plugins before Kong starts.
+//! The *spec* is the node's desired state, and the *ledger* is the agent's state file.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,9 +1,8 @@
 //! Gets the desired state (the *spec*) and the plugin files for an ephemeral node, such as a
-//! container, without registering the node. The *boot gate*, the command that installs a node's
-//! plugins before Kong starts, calls this.
+//! container, without registering the node. The boot gate calls this before Kong starts.
 //!
-//! These requests write nothing to the Raft log, so any *member* (server of the control plane) can
-//! answer them, even without a leader. The join token serves in place of a certificate.
+//! These requests write nothing to the Raft log, so any member of the control plane can answer
+//! them, even without a leader. The join token serves in place of a certificate.
 
 use std::path::Path;
 use std::time::Duration;

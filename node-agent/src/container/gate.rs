@@ -1,8 +1,5 @@
-//! Runs the *boot gate* in a container: the step that gets the group's plugins before the user's
+//! Runs the boot gate in a container: the step that gets the group's plugins before the user's
 //! command starts. Logs which plugins the command gets.
-//!
-//! A start is *degraded* if the plugins come from the fallback directory instead of the control
-//! plane, or if `--best-effort` accepts that some may be missing.
 
 use kctl_protocol::fault::Fault;
 use rustix::process::Signal;

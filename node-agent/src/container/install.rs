@@ -1,8 +1,8 @@
-//! `kctl node-agent copy-to`: puts this executable and a *hook* into a volume, so that Kong's image
-//! needs no change.
+//! `kctl node-agent copy-to`: puts this executable and a start script into a volume, so that Kong's
+//! image needs no change.
 //!
-//! The hook is a bash script. If `BASH_ENV` names it, bash runs it before Kong's entrypoint, and it
-//! starts that entrypoint again under `kctl node-agent run`.
+//! That is the bash script `hook`. If `BASH_ENV` names it, bash runs it before Kong's entrypoint,
+//! and it starts that entrypoint again under `kctl node-agent run`.
 
 use std::ffi::OsString;
 use std::fs::{File, Permissions};

@@ -4,8 +4,6 @@
 //! A job keeps the plugins that it started with. A job that retries `kong start`, as `wait-for-db`
 //! in Kong's chart does, would fail forever, even after the members have returned or the plugin was
 //! replaced. So the container's first process ends it, and its next start asks the members again.
-//!
-//! A *member* is a server of the control plane.
 
 use std::process::Command;
 use std::time::{Duration, Instant};

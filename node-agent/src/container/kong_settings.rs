@@ -3,7 +3,7 @@
 //! The agent changes settings by editing kong.conf, but a variable would override its edit. So
 //! `kctl node-agent run` takes three steps:
 //!
-//! 1. It copies kong.conf, and *moves* the variables that kctl may have to change into the copy.
+//! 1. It copies kong.conf, and moves the variables that kctl may have to change into the copy.
 //! 2. It lets kctl edit the copy. The agent runs without the moved variables.
 //! 3. It starts Kong with the user's own command and file, and passes the edited values as
 //!    variables ([`KongSettings::start_variables`]).

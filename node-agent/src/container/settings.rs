@@ -4,7 +4,7 @@
 //! file. `kctl node-agent run`, the container's command, adds the paths of its own [`Directory`],
 //! and writes the result for the agent to read.
 //!
-//! Before Kong starts, the *boot gate* asks a member of the control plane for the node's plugins. A
+//! Before Kong starts, the boot gate asks a member of the control plane for the node's plugins. A
 //! *fallback* directory supplies plugins if no member answers.
 
 use std::path::{Path, PathBuf};

@@ -1,8 +1,8 @@
 //! Checks that placed files are unchanged. To avoid hashing them every second, it hashes them only
 //! if their metadata changed since the last time.
 //!
-//! A *placement* is a release with the method that put it on the node. Its *extras* are its modules
-//! outside the plugin's own directory.
+//! A *placement* is a release with the method that put it on the node. Its *extra modules* are its
+//! modules outside the plugin's own directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -1,19 +1,17 @@
 //! Link directories (`<lua_dir>/gen/N`): immutable directories of symbolic links to the files that
 //! one list of plugins loads. One of them is on Kong's Lua path. `lua_dir` is `self.root` here.
 //!
-//! It has a link for each plugin's directory, and one for each *extra*: a module that a release
-//! brings outside `kong/plugins/<plugin>`.
+//! It has a link for each plugin's directory, and one for each *extra module*: a module that a
+//! release brings outside `kong/plugins/<plugin>`.
 //!
 //! Each change creates a new link directory: changing a link under a running Kong would mix
 //! releases inside its workers.
 //!
 //! A *placement* is a release with the method that installed it. Its *staged* files are the agent's
-//! own copy; the method `path` makes no copy, and uses the files where they were found. Its
-//! *placed* files are those that Kong loads. The two differ only for a release in a shared LuaRocks
-//! tree.
+//! own copy; the method `path` makes no copy, and uses the files where they were found. Kong loads
+//! these, or their copies in a shared LuaRocks tree.
 //!
-//! A release that is used *in place* needs no link, because Kong finds it on the user's own Lua
-//! path.
+//! A release needs no link if Kong finds it on the user's own Lua path.
 
 mod extras;
 
@@ -35,7 +33,7 @@ use super::Packages;
 /// Which files the links point to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkTargets {
-    /// The placed files, which Kong should run.
+    /// The files that Kong should run: those in a shared tree, or else the staged ones.
     Placed,
     /// The staged files. They stay unchanged while LuaRocks changes a shared tree.
     Staged,

@@ -3,10 +3,9 @@
 //!
 //! Callers do not trust its exit code: they hash the files afterwards.
 //!
-//! A *rock* is a LuaRocks package, and a *tree* is a directory into which rocks are installed. The
-//! tree's `manifest` indexes all its rocks. A completely installed rock also has its own
-//! `rock_manifest`. A [`WorkDir`] is a temporary directory, with the `rights` of the user that
-//! LuaRocks runs as.
+//! LuaRocks installs rocks into a directory that it calls a tree. The tree's `manifest` indexes all
+//! its rocks. A completely installed rock also has its own `rock_manifest`. A [`WorkDir`] is a
+//! temporary directory, with the `rights` of the user that LuaRocks runs as.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod process;

@@ -2,7 +2,7 @@
 //! never changes them.
 //!
 //! A *Lua root* is a directory on Lua's search path, with the plugin in `kong/plugins/NAME`. The
-//! *extras* of a release are its modules elsewhere below that root.
+//! *extra modules* of a release are its modules elsewhere below that root.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

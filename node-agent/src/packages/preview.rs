@@ -1,4 +1,4 @@
-//! A *preview*: the node's plugin files as a change would leave them, for its rehearsal.
+//! The node's plugin files as a change would leave them, for its rehearsal.
 //!
 //! It is a second, temporary Lua directory, so releases get there with the checks of an install.
 //! The slots of the releases that stay are links to the node's own. It lies below `staging`, which

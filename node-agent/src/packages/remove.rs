@@ -3,8 +3,8 @@
 //! Every method deletes the *slot*, the agent's own directory for the placement. `luarocks` also
 //! uninstalls the rock. `path` leaves the plugin's files, because kctl did not install them.
 //!
-//! A *tree* is a directory into which LuaRocks installs. The user may name a *shared* tree.
-//! Without one, the slot itself is a *private* tree.
+//! The user may name a LuaRocks tree that kctl shares with others. Otherwise LuaRocks installs into
+//! the slot.
 
 use std::path::Path;
 use std::{fs, io};

@@ -1,11 +1,13 @@
 //! Puts a release on the node, in two steps.
 //!
-//! 1. *Staging* checks the artifact and builds the release's slot, its directory below `lua_dir`.
-//!    The slot gets its final name only when it is complete and synced. Kong cannot load it yet.
-//! 2. *Deploying* installs a staged release into a shared LuaRocks tree, if its method names one.
-//!    That happens only when the release is enabled, because the tree may be on Kong's Lua path.
+//! 1. [`Packages::stage`] checks the artifact and builds the release's slot, its directory below
+//!    `lua_dir`. The slot gets its final name only when it is complete and synced. Kong cannot load
+//!    it yet.
+//! 2. [`Packages::deploy`] installs a staged release into a shared LuaRocks tree, if its method
+//!    names one. That happens only when the release is enabled, because the tree may be on Kong's
+//!    Lua path.
 //!
-//! The release's *method* decides what the slot holds:
+//! The release's method decides what the slot holds:
 //!
 //! | Method | Content of the slot |
 //! |---|---|
@@ -14,8 +16,8 @@
 //! | `Luarocks` with a shared tree | The unpacked files, to deploy later |
 //! | `Path` | Only the location of files that the user has put on the node |
 //!
-//! A slot's *note* is its metadata file. *Extras* are a release's modules outside the plugin's own
-//! directory. A *placement* is a release's digest and method, which together identify its slot.
+//! A [`Note`] has the slot's metadata. *Extra modules* are a release's modules outside the plugin's
+//! own directory. A *placement* is a release's digest and method, which together identify its slot.
 
 use std::fs::{File, Permissions};
 use std::io::{self, Read};
@@ -79,8 +81,8 @@ impl Packages {
         self.build_slot(package, release, artifact, lua_path).await
     }
 
-    /// Builds the slot as a *draft* in a temporary directory, and renames it last, so that a crash
-    /// leaves no partial slot.
+    /// Builds the slot in a temporary directory, and renames it last, so that a crash leaves no
+    /// partial slot.
     async fn build_slot(
         &self,
         package: Package,

@@ -11,9 +11,9 @@
 //! three lock the tree. They change files through a [`WorkDir`], which acts as the user who runs
 //! LuaRocks.
 //!
-//! A release's *extras* are its modules outside `kong/plugins/<plugin>`. A LuaRocks that is killed
-//! leaves inconsistent records, backup files and displaced (renamed) directories behind. Installs
-//! and removals clean those up, with the methods in [`repair`].
+//! A release's *extra modules* are its modules outside `kong/plugins/<plugin>`. A LuaRocks that is
+//! killed leaves inconsistent records, backup files and displaced (renamed) directories behind.
+//! Installs and removals clean those up, with the methods in [`repair`].
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod foreign;

@@ -1,6 +1,6 @@
 //! Chooses the user that runs LuaRocks, and gives that user a temporary directory to work in.
 //!
-//! A *tree* is a directory into which LuaRocks installs packages, such as /usr/local.
+//! A tree is a directory into which LuaRocks installs packages, such as /usr/local.
 //!
 //! Kong's package gives LuaRocks and the system's tree to Kong's user, who can therefore replace
 //! their code. Root must not run or write such files with its own rights (invariant I26, "Rights",
@@ -113,7 +113,7 @@ impl WorkDir {
 
     /// The path to pass to LuaRocks for `tree`. LuaRocks demands write access to the top of a tree
     /// and to its `bin`, which belong to root in /usr/local. So if it runs as another user, it gets
-    /// a *view*: a temporary tree with links to the two directories that a plugin needs.
+    /// a temporary tree with links to the two directories that a plugin needs.
     pub fn tree_for_luarocks(&self, tree: &Path) -> io::Result<PathBuf> {
         let is_own_tree = tree.starts_with(self.path());
         if !self.rights.drops_root() || is_own_tree {

@@ -1,9 +1,9 @@
 //! Decides which member the agent tries next.
 //!
-//! A *member* is a server of the control plane; one of them is the leader. The agent tries them
-//! round-robin, and a follower redirects it to the leader. Behind a load balancer or a forwarded
-//! port, the agent cannot reach the leader's address. It then returns to the address that answered
-//! and names the `unreachable_leader`, so that the follower forwards the session instead.
+//! The agent tries the members of the control plane round-robin, and a follower redirects it to the
+//! leader. Behind a load balancer or a forwarded port, the agent cannot reach the leader's address.
+//! It then returns to the address that answered and names the `unreachable_leader`, so that the
+//! follower forwards the session instead.
 #![deny(clippy::disallowed_methods)]
 
 #[derive(Debug)]

@@ -1,6 +1,6 @@
 //! Plans a development cluster, and writes all its files before any process starts.
 //!
-//! Its nodes run the *stand-in*, kctl's imitation of Kong, unless the user names a real Kong.
+//! Its nodes run the stand-in, kctl's imitation of Kong, unless the user names a real Kong.
 
 use std::ffi::OsString;
 use std::fs;

@@ -147,8 +147,8 @@ pub async fn run(
     Ok(())
 }
 
-/// The executables of the *keepers*, which supervise the servers of plugins in Go. They outlive
-/// Kong and the agent, so they have to be stopped separately.
+/// The executables of the processes that supervise the servers of plugins in Go. They outlive Kong
+/// and the agent, so they have to be stopped separately.
 fn keepers(plan: &Plan) -> Vec<PathBuf> {
     let mut executables = Vec::new();
     for node in &plan.nodes {

@@ -3,7 +3,7 @@
 //! The defaults are overridden by the file, then by `KONG_*` variables, then by arguments. The
 //! result is validated, and completed with the settings that Kong derives from others.
 //!
-//! This is part of the *stand-in*, kctl's imitation of Kong. [`version::since`] asks whether it
+//! This is part of the stand-in, kctl's imitation of Kong. [`version::since`] asks whether it
 //! simulates that version of Kong or a later one.
 
 mod certificates;

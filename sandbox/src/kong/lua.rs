@@ -1,6 +1,6 @@
 //! Runs plugins in a LuaJIT for the stand-in, kctl's imitation of Kong.
 //!
-//! An [`Engine`] is one VM. It loads the *prelude* (`lua/prelude/*.lua`), which imitates `ngx`, the
+//! An [`Engine`] is one VM. It loads the prelude (`lua/prelude/*.lua`), which imitates `ngx`, the
 //! PDK and Kong's plugin loader. The prelude calls back into Rust through the [`host`] functions,
 //! which share the state in [`Host`].
 //!

@@ -1,7 +1,7 @@
 //! The state of one nginx worker of the stand-in, kctl's imitation of Kong.
 //!
 //! As in Kong, a worker serves requests from two structures that it builds from the datastore: the
-//! router, and the *plugins iterator*, which says which plugins run for a request. Timers rebuild
+//! router, and the plugins iterator, which says which plugins run for a request. Timers rebuild
 //! both, so a change of entities takes effect with a delay:
 //!
 //! - With a database, [`Node::poll_cluster_events`] notices the writes of other nodes, and

@@ -1,7 +1,7 @@
 //! Simulates how Kong uses plugin servers, the processes that run plugins in other languages.
 //!
-//! A server has a *query command*, which prints its plugins, and a *start command*, which Kong's
-//! first worker runs.
+//! A server has a query command, which prints its plugins, and a start command, which Kong's first
+//! worker runs.
 //!
 //! The protocol is the stand-in's own. For each request, it sends a line of JSON with `config` and
 //! `headers`. The server answers with a status code to end the request, or with an empty line.

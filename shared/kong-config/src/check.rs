@@ -1,8 +1,8 @@
 //! Checks a wanted configuration against the plugin's schema: names and types of its fields. Ranges
 //! and other rules are left to Kong's own validation.
 //!
-//! An *alias* is an old name of a field that Kong still accepts. A *mask* (`****`) stands for a
-//! secret value that stays as Kong has it.
+//! An [`Alias`] is an old name of a field that Kong still accepts. `****` stands for a secret value
+//! that stays as Kong has it.
 
 use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;

@@ -4,8 +4,8 @@
 //! each. Ids and instance names are attributes: the entity of the same scope keeps its id, unless
 //! the user asks for another one.
 //!
-//! An *entry* is a configuration that the user wants; a *live entity* is one that Kong has; a
-//! *scope* is the service, route, consumer or consumer group that either is limited to.
+//! An *entry* is a configuration that the user wants; an *entity* is one that Kong has; a *scope*
+//! is the service, route, consumer or consumer group that either is limited to.
 //!
 //! 1. [`resolve`] validates each entry, and turns the names in its scope into ids.
 //! 2. [`matching`] pairs entries with live entities, and finds the entities to delete.

@@ -62,7 +62,7 @@ pub struct Source<'a> {
 pub struct DeckContents {
     /// In the order of the files.
     pub entries: Vec<LocatedEntry>,
-    /// Entities in Kong with all these tags belong to these files. A *prune*, which deletes the
+    /// Entities in Kong with all these tags belong to these files. `--prune`, which deletes the
     /// entities that the files lack, touches no others.
     pub select_tags: BTreeSet<String>,
     /// Set if the files have different `select_tags`, so a prune must not use them.

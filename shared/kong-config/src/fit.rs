@@ -7,8 +7,8 @@
 //! - [`carry_over`] keeps these values when a user edits the configuration meanwhile.
 //! - [`find_losses`] lists them for the user.
 //!
-//! A *record* is an object with named fields, and its *aliases* are old names that Kong still
-//! accepts. The *canonical* form of a value has all defaults filled in and no unknown fields.
+//! A [`Record`] has named fields, and `aliases`: old names that Kong still accepts.
+//! [`canonicalize`] returns a value with all defaults filled in and no unknown fields.
 
 use serde_json::{Map, Value};
 

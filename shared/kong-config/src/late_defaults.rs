@@ -1,8 +1,8 @@
-//! Finds the defaults that a cached configuration lacks. Kong *caches* a configuration from
+//! Finds the defaults that a cached configuration lacks. Kong caches a configuration from
 //! `POST /config` or from a control plane in LMDB, where it survives a reload.
 //!
 //! Kong fills in defaults when it stores such a configuration. When it reads one, it fills in only
-//! those of required fields. So the default of a new optional field is *late*: the plugin reads
+//! those of required fields. So the default of a new optional field comes late: the plugin reads
 //! `nil` there until Kong receives its next configuration.
 
 use std::collections::BTreeSet;

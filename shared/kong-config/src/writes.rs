@@ -1,7 +1,7 @@
 //! Decides what an agent writes to Kong in one round, and what it only reports.
 //!
 //! It writes the pending edits of the revision. Every other difference from kctl's configurations
-//! is *drift*, which stays unless the agent's [`Duty`] says to repair it.
+//! is drift, which stays unless the agent's [`Duty`] says to repair it.
 
 mod drift;
 

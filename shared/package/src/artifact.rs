@@ -79,9 +79,9 @@ impl Package {
         Ok(package)
     }
 
-    /// Checks an artifact like [`Self::from_artifact`], and returns its *outline*: a package whose
-    /// executables (of a plugin in Go) have a path, size and digest, but no content. So the memory
-    /// does not grow with their size.
+    /// Checks an artifact like [`Self::from_artifact`], and returns a package whose executables (of
+    /// a plugin in Go) have a path, size and digest, but no content. So the memory does not grow
+    /// with their size.
     ///
     /// # Errors
     /// As [`Self::from_artifact`].

@@ -1,7 +1,7 @@
 //! Checks the files of a plugin before they become a release: their number, sizes and paths, and
 //! that none is compiled Lua. The same checks apply to directories, archives and artifacts.
 //!
-//! An *artifact* is the tar in which kctl stores a release, so each path must fit into a ustar
+//! An artifact is the tar in which kctl stores a release, so each path must fit into a ustar
 //! header. *Extra modules* are Lua files that a release brings outside `kong/plugins/NAME`.
 
 use std::collections::{BTreeMap, BTreeSet};

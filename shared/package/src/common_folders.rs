@@ -1,6 +1,6 @@
-//! Reads *common folders*: folders of modules beside the folders of plugins, such as
-//! `plugins/common` beside `plugins/auth`. Users' Dockerfiles copy all of `plugins` to
-//! `kong/plugins`, so the plugins require `kong.plugins.common.…`.
+//! Reads folders of common modules beside the folders of plugins, such as `plugins/common` beside
+//! `plugins/auth`. Users' Dockerfiles copy all of `plugins` to `kong/plugins`, so the plugins
+//! require `kong.plugins.common.…`.
 
 use std::fs;
 use std::path::Path;

@@ -12,8 +12,8 @@
 //! [`load`] packs such a release. This file checks its files, and reads and writes its artifact as
 //! a stream, because members and agents hold no executable in memory.
 //!
-//! The *artifact* is the release as a *canonical* tar: the same files always give the same bytes. A
-//! tar that differs from that form is rejected, with the reason [`OTHER_BYTES`].
+//! The release is stored as a tar in which the same files always give the same bytes. A tar that
+//! differs from that form is rejected, with the reason [`OTHER_BYTES`].
 
 mod data;
 mod dump;

@@ -1,6 +1,6 @@
 //! Makes the compiled libraries (`.so`) of a Lua plugin loadable, and finds those that are built
-//! for the wrong machine (*foreign*). A library is a C module for `require`, or is made for
-//! LuaJIT's FFI.
+//! for the wrong machine (foreign). A library is a C module for `require`, or is made for LuaJIT's
+//! FFI.
 //!
 //! Lua finds a C module through `lua_package_cpath`, which some of Kong's commands ignore. So each
 //! C module `a/b.so` gets a *loader* `a/b.lua`. That works wherever the release's Lua is found, and

@@ -5,8 +5,8 @@
 //! a directory, an archive or a single file. A directory or an archive with a rockspec is read like
 //! a source rock.
 //!
-//! The rock is first read into a [`Tree`] in memory. A *listing* then pairs the path at which
-//! each file is installed with its path in that tree.
+//! The rock is first read into a [`Tree`] in memory. A `Listing` then pairs the path at which each
+//! file is installed with its path in that tree.
 
 mod listing;
 

@@ -5,7 +5,7 @@
 //! so a command can start it before it knows them.
 //!
 //! Reading copies a directory or archive into a [`Tree`] in memory, and [`layout`] finds the plugin
-//! in it. Packing is in [`pack`]. A *stem* is the name of the directory, or that of the archive
+//! in it. Packing is in [`pack`]. `stem` is the name of the directory, or that of the archive
 //! without its extension.
 
 mod pack;

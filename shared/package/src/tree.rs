@@ -129,8 +129,8 @@ fn is_archive_near_top(path: &str) -> bool {
     path::is_archive(path) && path::parts(path).count() <= 2
 }
 
-/// Whether the path is below an *ignored* directory, which holds tests or vendored code.
-/// `repo/test/a.lua` is, but `test/a.lua` and `repo/kong/plugins/test/a.lua` are not.
+/// Whether the path is below a directory of tests or vendored code. `repo/test/a.lua` is, but
+/// `test/a.lua` and `repo/kong/plugins/test/a.lua` are not.
 fn is_test_or_vendored(path: &str) -> bool {
     // The outermost directory of an archive may be called anything, `test` too.
     let inner = path.split_once('/').map_or("", |(_, inner)| inner);

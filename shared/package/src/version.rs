@@ -44,7 +44,7 @@ pub(super) fn release_version(rock_version: &str) -> Option<String> {
     (is_version(version) && !matches!(plain, "scm" | "dev" | "cvs")).then(|| version.to_owned())
 }
 
-/// Splits `1.0-2` into `1.0` and `2`. `None` unless it ends in a *raised* revision: rocks begin with
+/// Splits `1.0-2` into `1.0` and `2`. `None` unless it ends in a revision above 1: rocks begin with
 /// revision 0 or 1.
 pub(super) fn split_revision(version: &str) -> Option<(&str, &str)> {
     let (plain, revision) = version.rsplit_once('-')?;

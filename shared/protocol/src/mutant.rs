@@ -4,8 +4,7 @@
 //! Only builds with debug assertions have them; in a release build [`Mutant::is_planted`] is a
 //! constant `false`.
 //!
-//! A *spec* is a node's desired state, an *entity* is a plugin configuration in Kong, and a *wave*
-//! is a set of nodes that change together. A person can *hold* a node or group to block changes.
+//! A *spec* is a node's desired state, and an *entity* is a plugin configuration in Kong.
 
 macro_rules! mutants {
     ($($(#[$doc:meta])* $name:ident,)+) => {

@@ -5,8 +5,9 @@
 //! PubGrub searches all choices. [`solve`] does no input or output: it returns what it needs to
 //! know next, and the caller fetches that and calls it again.
 //!
-//! A *root* is a plugin that the user installs. A *provided* rock is already on the nodes, so its
-//! version is fixed. A *candidate* is a version that the solver may choose.
+//! It begins at the plugins that the user installs, the `roots`. A *provided* rock is already on
+//! the nodes, so its version is fixed. For each other rock, the solver chooses among its versions,
+//! the candidates.
 //!
 //! A server can have a rock as `NAME`, and in a user's namespace as `USER/NAME`. Both install the
 //! same modules, so PubGrub sees one package `NAME` with the candidates of both.

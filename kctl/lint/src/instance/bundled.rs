@@ -2,7 +2,7 @@
 //! `--as NAME`. Kong keeps the original. So the copy uses the original's tables and API routes, and
 //! its modules where the copy has none.
 //!
-//! A *singleton* is a module that may exist only once in a Kong, such as `daos` or `api`.
+//! Modules such as `daos` and `api` are singletons: they may exist only once in a Kong.
 
 use std::collections::BTreeSet;
 

@@ -6,12 +6,12 @@
 //! 2. Collect the edits: `kong.plugins.OLD` in strings, and constants that are the old name.
 //! 3. Decide which libraries move. A library is a module outside the plugin's directory. It stays
 //!    shared between instances, unless it refers to the plugin; then the instance gets a copy,
-//!    whose name begins with the *moved prefix* `kong.plugins.NEW._modules.`.
+//!    whose name begins with `kong.plugins.NEW._modules.`.
 //! 4. Apply the edits, and read the result again to check that every `require` is as expected.
 //!
 //! [`super::reader`] supplies the argument of each `require` as a list of [`Piece`]s. For
-//! `"kong.plugins.acl." .. name`, that is a literal and an unknown piece. The literals before the
-//! first other piece are the name's *literal prefix*. A `file` is an index into the package's files.
+//! `"kong.plugins.acl." .. name`, that is a literal and an unknown piece. kctl knows only the
+//! literals at the beginning of a name. A `file` is an index into the package's files.
 
 mod checks;
 mod libraries;

@@ -1,5 +1,5 @@
 //! Sets a handler's PRIORITY or a schema's name, for `--priority` and `--as`. The latter makes an
-//! *instance*: a copy of the *original* plugin under another name.
+//! *instance*: a copy of the original plugin under another name.
 //!
 //! A module may build its table in any way. So its whole source becomes a function, and the code
 //! after it changes the result:

@@ -1,14 +1,14 @@
 //! Checks a plugin: loads its Lua in a VM that simulates Kong, and scans its source text.
 //!
 //! `lua/judge.lua` checks the plugin's and Kong's modules strictly (`KnownKong` lists Kong's), and
-//! replaces all other modules with stubs. The simulation shares Lua code with the *stand-in*,
-//! kctl's imitation of Kong for tests. So a change of `kctl_stand_in::kong::prelude` can change lint
+//! replaces all other modules with stubs. The simulation shares Lua code with the stand-in, kctl's
+//! imitation of Kong for tests. So a change of `kctl_stand_in::kong::prelude` can change lint
 //! results.
 //!
 //! The Lua scripts get one table, `host`, through which they read the job and send their results.
 //!
-//! This file runs in the linter's child process. A `sink` sends each message to the parent, and the
-//! *budget* is the number of instructions that Lua may still execute.
+//! This file runs in the linter's child process. A `sink` sends each message to the parent, and a
+//! `Budget` limits the instructions of Lua.
 
 mod host;
 

@@ -1,9 +1,9 @@
-//! The part of the linter's source scan that depends on the version of Kong. A module is *gone* if
-//! the plugin requires it from Kong, but this version lacks it. It is *taken* if the plugin brings
-//! it, but this version has one of the same name.
+//! The part of the linter's source scan that depends on the version of Kong. It finds modules that
+//! the plugin requires from Kong although this version lacks them, and modules of the plugin that
+//! would hide one of Kong's.
 //!
-//! A `require` is *optional* inside a `pcall`, *conditional* inside a branch, and *deferred* inside
-//! a function. `has_run` tells whether a file ran when the linter loaded the plugin.
+//! A `require` is `optional` inside a `pcall`. `has_run` tells whether a file ran when the linter
+//! loaded the plugin.
 //!
 //! `job.known` lists the modules and bundled plugins of this Kong.
 
@@ -81,8 +81,8 @@ impl Sources<'_> {
             .any(|require| require.module.is_none() && !require.optional)
     }
 
-    /// Returns the rule and the message for a `require` in the file of `scan`. `None` if its module
-    /// is not gone, or if the plugin avoids the module on this version of Kong.
+    /// Returns the rule and the message for a `require` in the file of `scan`. `None` if this Kong
+    /// has its module, or if the plugin avoids the module on this version of Kong.
     fn describe_missing_module(
         &self,
         require: &Require,

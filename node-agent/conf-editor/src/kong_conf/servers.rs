@@ -1,5 +1,5 @@
-//! Writes kctl's plugin servers, the processes that run plugins written in Go, into kong.conf. In
-//! this file, *own* means kctl's, as opposed to the user's.
+//! Writes kctl's plugin servers, the processes that run plugins written in Go, into kong.conf. The
+//! `own_…` functions are about kctl's servers, and not the user's.
 //!
 //! ```text
 //! pluginserver_names = kctl_hello
@@ -8,8 +8,8 @@
 //! pluginserver_kctl_hello_socket = …
 //! ```
 //!
-//! The user had a server `hello` for the same plugin, and kctl's has *replaced* it in the list.
-//! The `replaces` line lets a rollback list it again. The user's `pluginserver_hello_…` lines stay
+//! The user had a server `hello` for the same plugin, and kctl's has replaced it in the list. The
+//! `replaces` line lets a rollback list it again. The user's `pluginserver_hello_…` lines stay
 //! until the plugin is removed.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -3,7 +3,7 @@
 //! kctl puts a comment, the [`MARK`], behind a key that it adds, or behind the items that it adds
 //! to an empty key. So removing the last name can restore the original text.
 //!
-//! A *block list* has one `- name` per line, and a *flow list* is `[a, b]`.
+//! A block list has one `- name` per line, and a flow list is `[a, b]`.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

@@ -1,7 +1,7 @@
 //! Decides whether one of the doctor's findings explains another: by their codes, by the text of
 //! Kong's error, or because both are about the same plugin.
 //!
-//! A finding's *subject* is the plugin, key or file that it is about. Its `repair` is what
+//! A finding's `subject` is the plugin, key or file that it is about. Its `repair` is what
 //! `kctl doctor --fix` does.
 
 use kctl_kong::phrases;

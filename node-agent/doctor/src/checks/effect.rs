@@ -132,7 +132,6 @@ fn report_unprepared_changes(facts: &Facts, difference: &Difference) -> Finding 
         finding = add_names_only_in(finding, "not loaded yet", &conf.names, &prepared.names);
         finding = add_names_only_in(finding, "still loaded", &prepared.names, &conf.names);
     }
-    // A key is *contradicted* if the file sets it, but Kong runs with another value.
     if difference.keys_in_file.is_empty() {
         finding.repair(Repair::Load)
     } else {

@@ -1,9 +1,9 @@
 //! Checks that the node would survive a restart: the plugin list in kong.conf loads and contains
 //! every plugin in use.
 //!
-//! The main evidence is a *scratch Kong*: a second one in a temporary prefix, which was started
-//! with that list. If none could run, the check only looks for missing files. A plugin is *in use*
-//! if one of Kong's plugin entities refers to it.
+//! The main evidence is a scratch Kong: a second one in a temporary prefix, which was started with
+//! that list. If none could run, the check only looks for missing files. A plugin is in use if one
+//! of Kong's plugin entities refers to it.
 //!
 //! The [`Origin`] says where the running Kong took its settings from: this kong.conf, another file,
 //! or environment variables.

@@ -22,7 +22,7 @@ pub fn gather(location: &KongLocation, prefix: &Path, env: &KongEnv) -> AccessLo
         };
         chosen = access_log::choose_readable(prefix, |key| env.get(key), is_readable);
     }
-    // A log that may only count requests needs the same cure as none.
+    // A log that may only count requests needs the same advice as none.
     let chosen = chosen.and_then(|log| log.format_problem.clone().map_or(Ok(log), Err));
 
     let settings = log_settings::KEYS

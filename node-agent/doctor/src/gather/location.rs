@@ -1,8 +1,8 @@
 //! Tells the doctor where a node's Kong is, and which settings it starts with.
 //!
 //! The settings are kong.conf with the `KONG_…` variables that override it. A container may have
-//! only variables. In a container, `kctl node-agent run` may have started Kong, which is then
-//! called *supervised*. The doctor then reads the copy of kong.conf that the agent edits.
+//! only variables. In a container, `kctl node-agent run` may have started Kong. The doctor then
+//! reads the copy of kong.conf that the agent edits.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

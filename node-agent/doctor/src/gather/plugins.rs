@@ -138,7 +138,7 @@ fn is_missing(files: &PluginFiles) -> bool {
     files.folders_named_lua.is_empty() && files.handlers.is_empty()
 }
 
-/// Whether the plugin has loaded, in the running Kong or in the doctor's temporary *scratch* Kong.
+/// Whether the plugin has loaded, in the running Kong or in the doctor's temporary scratch Kong.
 fn is_known_to_load(facts: &Facts, name: &str) -> bool {
     let has_failed = facts
         .load_failures

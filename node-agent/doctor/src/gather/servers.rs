@@ -1,7 +1,7 @@
 //! Finds the plugin servers of a node, and checks that their commands can run and that they listen.
 //!
-//! A *plugin server* is the process of a plugin that is not in Lua. Kong runs its *query command*
-//! to learn about the plugin, and its *start command* to start it.
+//! A plugin server is the process of a plugin that is not in Lua. Kong runs its query command to
+//! learn about the plugin, and its start command to start it.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -7,9 +7,8 @@
 //!    again.
 //! 4. Parse the declarative configuration.
 //!
-//! A *prefix* is the directory of Kong's runtime files, and a *scratch* prefix is a temporary one.
-//! `kong prepare` writes all settings to `.kong_env` in it: the *prepared* configuration. A
-//! *dialect* describes what one version of Kong supports.
+//! `kong prepare` writes all settings to `.kong_env` in a prefix, here a temporary one: the
+//! *prepared* configuration. A `Dialect` describes what one version of Kong supports.
 
 mod database;
 mod plugin_list;

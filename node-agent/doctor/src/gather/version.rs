@@ -1,4 +1,4 @@
-//! Asks Kong's executable for its version, and derives its *dialect*: what that version supports.
+//! Asks Kong's executable for its version, and derives its `Dialect`: what that version supports.
 
 use kctl_conf_editor::dialect::Dialect;
 use kctl_kong::environment::Environment;

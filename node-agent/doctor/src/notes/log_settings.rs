@@ -1,9 +1,9 @@
-//! Chooses the *cure*: the settings that give the agent a complete access log.
+//! Chooses the settings that give the agent a complete access log.
 //!
-//! Other programs may parse the owner's log, so the usual cure is a second one.
+//! Other programs may parse the owner's log, so these settings usually add a second one.
 //!
 //! Kong writes the value of an `nginx_*` setting into nginx's configuration verbatim. So if a key
-//! has a value already, the cure appends a second directive to it:
+//! has a value already, it gets a second directive:
 //!
 //! ```text
 //! nginx_proxy_access_log = logs/mine.log; access_log logs/kctl_access.log kctl
@@ -23,7 +23,7 @@ const MAIN_LOG_KEY: &str = "proxy_access_log";
 const SECOND_LOG_KEY: &str = "nginx_proxy_access_log";
 /// If it is set, it replaces both other logs.
 const LOCATION_LOG_KEY: &str = "nginx_location_access_log";
-/// The settings that a cure may change.
+/// The settings that the advice may change.
 pub const KEYS: [&str; 4] = [FORMAT_KEY, MAIN_LOG_KEY, SECOND_LOG_KEY, LOCATION_LOG_KEY];
 
 const FORMAT: &str = r#"$msec $status $request_time "$upstream_status" $host "$request""#;
@@ -118,7 +118,7 @@ impl<'a> LogSettings<'a> {
 
     /// Adds a second log with all fields.
     pub fn add_log(&mut self) {
-        // An earlier cure has added this log, before Kong had gRPC routes.
+        // The user has added this log on earlier advice, before Kong had gRPC routes.
         if let Ok(log) = &self.present.chosen
             && log.name == LOG_FILE
             && let Some((key, _)) = self.find_setting(log)

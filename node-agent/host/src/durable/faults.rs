@@ -6,7 +6,7 @@
 //! affected. For that, the writing code reports each change and each sync to this module, which
 //! keeps an undo list.
 //!
-//! A *step* names a write, such as `gen.release`, and a *point* a moment in it, such as `before`.
+//! A `step` names a write, such as `gen.release`, and a `point` a moment in it, such as `before`.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};

@@ -6,8 +6,7 @@
 //! The result is a [`Place`]: an open directory and a name in it. For a process of root, the walk
 //! records two kinds of risk:
 //!
-//! - A *foreign link* is a symbolic link of another user. Root may use its target only as far as
-//!   that user could.
+//! - Root may use the target of another user's symbolic link only as far as that user could.
 //! - An [`Exposure`] is a directory in which other users can replace files.
 //!
 //! `openat2` cannot do this. It can only forbid all links, or those that leave a directory, and

@@ -4,7 +4,7 @@
 //! knows that a plugin wanted the network, in any language, and even if it logs nothing.
 //! Without an answering process, the call fails too.
 //!
-//! The filter is written by hand: the crate `seccompiler` lacks these *user notifications*, and
+//! The filter is written by hand: the crate `seccompiler` lacks these user notifications, and
 //! libseccomp would be a dependency at run time.
 #![expect(unsafe_code, reason = "rustix has no calls for seccomp")]
 

@@ -1,8 +1,8 @@
 //! Tries every way to split one line of the access log, and keeps the values on which all agree.
 //!
-//! A pattern is a list of *fields*: a variable, and the literal *separator* after it. A value may
-//! contain its separator. With `$http_a|$status|$http_b`, the line `a|500|200|b` matches in two
-//! ways. A field has a *slot* if the caller wants its value.
+//! A pattern is a list of [`Field`]s: a variable, and the literal text after it, its `separator`. A
+//! value may contain its separator. With `$http_a|$status|$http_b`, the line `a|500|200|b` matches
+//! in two ways. A field has a *slot* if the caller wants its value.
 //!
 //! An *anchor* is a character that nginx escapes in values, such as `"`. No value reaches past one.
 

@@ -1,7 +1,6 @@
 //! Remembers which releases have passed a *preflight*, the test of a list of plugins in a scratch
 //! Kong, so that the agent does not repeat it.
-//!
-//! - A preflight tests the change of one plugin *alone*, or is *shared* by several changes.
+//! - A preflight tests the change of one plugin alone, or several changes together.
 //! - It is requested at one of two levels: `Parse` loads the plugins, and `Boot` also starts Kong.
 //! - Wherever a tested release is an `Option`, `None` stands for the plugin's removal.
 //!

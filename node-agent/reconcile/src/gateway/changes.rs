@@ -1,9 +1,9 @@
 //! Tests and changes the list of plugins that a node's Kong loads.
 //!
-//! 1. A *preflight* tests the list in a temporary Kong. A *rehearsal* also sends requests through
-//!    it, to compare the new releases with the former ones.
-//! 2. The gateway edits kong.conf, runs `kong prepare`, and sends Kong's master SIGHUP (a *HUP*).
-//! 3. It *proves* the change: it verifies that Kong's workers run the wanted releases.
+//! 1. A *preflight* tests the list in a temporary Kong. A rehearsal also sends requests through it,
+//!    to compare the new releases with the former ones.
+//! 2. The gateway edits kong.conf, runs `kong prepare`, and sends Kong's master a HUP.
+//! 3. It checks that Kong's workers run the wanted releases. That is the proof.
 //!
 //! A *grant* is the control plane's permission for this node to make one change.
 

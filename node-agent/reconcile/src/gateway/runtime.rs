@@ -4,9 +4,7 @@
 //! `kong prepare` last wrote into the prefix and that the next SIGHUP loads, and what the workers
 //! run.
 //!
-//! - A *link directory* holds links to the releases that one configuration of Kong loads.
-//! - To *prove* a change means to verify that Kong's workers run the wanted releases.
-//! - *Old workers* are those from before a reload that still finish their requests.
+//! A *link directory* holds links to the releases that one configuration of Kong loads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -106,7 +104,7 @@ pub trait Runtime: Send + Sync {
     /// Number of old workers that still run. Much cheaper than [`Self::observe`].
     fn old_workers(&self) -> u32;
 
-    /// Proves that the *running* Kong matches `wanted`: all workers are younger than the prepared
+    /// Proves that the running Kong matches `wanted`: all workers are younger than the prepared
     /// configuration, `GET /` on fresh connections shows the expected names, and the files that Lua
     /// resolves match the digests. Changes nothing.
     async fn prove_running(&self, wanted: &WantedPlugins) -> Result<(), Failure>;

@@ -1,7 +1,7 @@
 //! Measures the traffic of a node's Kong, so that the leader can judge a change by it.
 //!
-//! The agent takes a *sample* at intervals: what Kong has logged since the previous one. During a
-//! change, the leader asks for *watches*, which select the routes whose responses it compares.
+//! The agent reads at intervals what Kong has logged meanwhile. For the watch of a change, the
+//! leader selects the routes whose responses it compares.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

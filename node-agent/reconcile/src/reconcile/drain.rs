@@ -1,7 +1,7 @@
 //! Decides when the node leaves its load balancer and when it returns. The agent does both by
-//! running a *hook*, a command that the user has configured.
+//! running the user's commands in `[hooks]`.
 //!
-//! A *rescue* is the rollback of a change that harms clients.
+//! A rescue is the rollback of a change that harms clients.
 
 use super::{DrainState, NodeObservation};
 use crate::action::{Action, Grants};

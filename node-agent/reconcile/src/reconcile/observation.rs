@@ -2,8 +2,7 @@
 //!
 //! The *proven* list of plugins is the last one that Kong was seen to run or, after a change while
 //! Kong was down, the one that it will start with. A *link directory* has links to the files of one
-//! such list. *Hooks* are the user's commands that take the node out of its load balancer and bring
-//! it back.
+//! such list.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,7 +60,7 @@ pub struct NodeObservation {
     /// release that the restored cluster had enabled, if any. The plugin is held until that
     /// changes.
     pub held: BTreeMap<PluginName, Option<ReleaseRef>>,
-    /// Why the agent no longer reloads Kong to *repair* it: to make it match `proven` again.
+    /// Why the agent no longer reloads Kong to make it match `proven` again.
     pub repairs_stopped: Option<Failure>,
     /// Set while a watched release fails all its requests, and no leader answers.
     pub unattended_harm: Option<Failure>,

@@ -1,4 +1,4 @@
-//! Limits a *passive* agent, which runs for a command with `--local` that must change nothing.
+//! Limits an agent that runs for a command with `--local` that must change nothing.
 
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::{NodeSpec, Purpose};

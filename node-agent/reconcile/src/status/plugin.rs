@@ -8,7 +8,7 @@
 //!
 //! `spec` is the plugin's desired state. Its *grant* identifies the leader's request, and
 //! `attempts` has the outcomes of the agent's tries for each grant. `spec.staged` has the releases
-//! whose files the node *should* have. The status answers with those that *are* on its disk.
+//! whose files the node needs, and the status has those on its disk.
 
 mod waiting;
 

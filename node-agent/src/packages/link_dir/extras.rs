@@ -1,11 +1,11 @@
-//! Plans the links for *extras*, and finds conflicts between them. An extra is a Lua module that a
-//! release brings outside `kong/plugins/<plugin>`, such as `resty/foo.lua`.
+//! Plans the links for *extra modules*, and finds conflicts between them. These are the Lua modules
+//! that a release brings outside `kong/plugins/<plugin>`, such as `resty/foo.lua`.
 //!
 //! Kong loads its plugins through one directory of symbolic links, which has only one link for
 //! each path. So two plugins may have the same extra only if its content is equal.
 //!
 //! A *placement* is a release with the method that installed it. Its *staged* files are the agent's
-//! own copy, and its *placed* files are those that Kong loads.
+//! own copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

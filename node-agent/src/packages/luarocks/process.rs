@@ -1,7 +1,7 @@
 //! Runs one LuaRocks command, with a private configuration, its own home and a time limit.
 //!
-//! A *tree* is a directory into which LuaRocks installs. A [`WorkDir`] is a temporary directory,
-//! with the `rights` of the user that LuaRocks runs as.
+//! A tree is a directory into which LuaRocks installs. A [`WorkDir`] is a temporary directory, with
+//! the `rights` of the user that LuaRocks runs as.
 
 use std::path::Path;
 use std::time::Duration;

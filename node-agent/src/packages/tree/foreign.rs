@@ -1,8 +1,8 @@
-//! Checks, before an install into a shared LuaRocks tree, that it would overwrite no *foreign*
-//! files: those that kctl did not install.
+//! Checks, before an install into a shared LuaRocks tree, that it would overwrite no files that
+//! kctl did not install.
 //!
 //! A *claim* is kctl's own file in the tree, which records what kctl has installed of a plugin. A
-//! release's *extras* are its modules outside `kong/plugins/<plugin>`.
+//! release's *extra modules* are its modules outside `kong/plugins/<plugin>`.
 
 use kctl_host::guarded;
 use kctl_package::Package;

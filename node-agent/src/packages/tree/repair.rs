@@ -1,11 +1,11 @@
 //! Cleans up what a killed LuaRocks has left in a shared tree. It runs during the next install or
 //! removal of the plugin, while the tree is locked.
 //!
-//! The tree's *records* are LuaRocks's own bookkeeping: a directory with a `rock_manifest` for each
-//! installed version of a rock, and a manifest of all rocks.
+//! LuaRocks keeps these records in the tree: a directory with a `rock_manifest` for each installed
+//! version of a rock, and a manifest of all rocks.
 //!
 //! A *claim* is kctl's own file in the tree, which records what kctl has installed of a plugin. A
-//! release's *extras* are its modules outside `kong/plugins/<plugin>`.
+//! release's *extra modules* are its modules outside `kong/plugins/<plugin>`.
 
 use std::fs;
 use std::path::PathBuf;

@@ -1,7 +1,7 @@
 //! The Admin API's endpoints for services, routes, consumers, plugins and API keys.
 //!
 //! A path names a collection (`/plugins`) or one entity (`/plugins/{key}`), possibly below a parent
-//! (`/services/{key}/plugins`). A *key* is an entity's id or its name.
+//! (`/services/{key}/plugins`). `{key}` is an entity's id or its name.
 //!
 //! This is part of kctl's imitation of Kong. Kong's errors differ between these forms of a path,
 //! and the handlers copy the differences.

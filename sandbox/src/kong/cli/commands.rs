@@ -1,7 +1,7 @@
 //! The small `kong` commands: `check`, `drain`, `health`, `prepare` and `version`.
 //!
-//! They belong to the stand-in, our imitation of Kong, and print the real Kong's texts. The
-//! *prefix* is the directory of Kong's runtime files.
+//! They belong to the stand-in, our imitation of Kong, and print the real Kong's texts. The prefix
+//! is the directory of Kong's runtime files.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

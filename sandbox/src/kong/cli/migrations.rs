@@ -1,6 +1,6 @@
 //! `kong migrations`: lists and runs the migrations of plugins, with Kong's output.
 //!
-//! `up` runs the *new* migrations. One that has a teardown is then *pending* until `finish`.
+//! `up` runs the new migrations. One that has a teardown is then pending until `finish`.
 
 use std::io;
 

@@ -1,7 +1,7 @@
 //! Tracks the migrations of plugins as Kong does. Their SQL is not run: the store has no tables.
 //!
-//! A migration is *new* until `kong migrations up` runs it. If it has a second part, the teardown,
-//! it is then *pending* until `kong migrations finish`. After that it is *executed*.
+//! A migration is new until `kong migrations up` runs it. If it has a second part, the teardown, it
+//! is then pending until `kong migrations finish`. After that it is executed.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,8 +2,8 @@
 //! `kong config parse`.
 //!
 //! kctl parses Kong's errors, so tracebacks must look like those of a real Kong. That is why the
-//! embedded Lua files run under the names and line numbers of Kong's own code. Each entry point has
-//! a *wrapper* in Lua, which catches an error and returns its message, or `nil` after a success.
+//! embedded Lua files run under the names and line numbers of Kong's own code. Each entry point is
+//! wrapped in Lua code that catches an error and returns its message, or `nil` after a success.
 
 use mlua::Function;
 

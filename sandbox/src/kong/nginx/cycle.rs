@@ -1,4 +1,4 @@
-//! A *cycle*, in nginx's terms: one loaded configuration, with its Lua VM and its open sockets.
+//! A cycle, in nginx's terms: one loaded configuration, with its Lua VM and its open sockets.
 //!
 //! The master builds a cycle at its start and at each reload, and forks its workers from it. The
 //! VM's [`Host`] is the Rust state behind its `ngx` and `kong` modules.

@@ -1,6 +1,6 @@
 //! The main loop of the simulated Kong's nginx master: handles signals and manages workers.
 //!
-//! - HUP reloads: the master loads the configuration, forks a new *worker set*, and then lets the
+//! - HUP reloads: the master loads the configuration, forks a new set of workers, and then lets the
 //!   older sets drain. If loading fails, the old workers stay.
 //! - QUIT stops after the open requests. TERM and INT stop at once.
 //! - CHLD reaps exited workers, and replaces those of the current set.

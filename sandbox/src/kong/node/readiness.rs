@@ -1,7 +1,7 @@
 //! Decides the answer of the simulated Kong's `/status/ready`.
 //!
-//! A node is ready once it has built its router and its *plugins iterator*, the table of the
-//! plugins that run for a request. The master and the workers count these builds in shared memory.
+//! A node is ready once it has built its router and its plugins iterator, the table of the plugins
+//! that run for a request. The master and the workers count these builds in shared memory.
 
 use super::Node;
 use crate::kong::db::EMPTY_HASH;

@@ -1,6 +1,6 @@
 //! Forwards a request to its service, with the changes that plugins made and Kong's headers.
 //!
-//! This is part of the *stand-in*, kctl's imitation of Kong.
+//! This is part of the stand-in, kctl's imitation of Kong.
 
 mod delay;
 mod request_headers;

@@ -2,7 +2,7 @@
 //! workers share the counters. They survive reloads and end with the master.
 //!
 //! The workers are processes, so the counters live in a fixed array of atomic cells in shared
-//! memory. Each counter takes one *slot* of that array, which also holds its name.
+//! memory. Each counter takes one slot of that array, which also holds its name.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,8 +1,8 @@
 //! The last step of a comparison: turns an entry and its live entity into a [`Change`], with the
 //! body to send to Kong and the list of fields that differ.
 //!
-//! An *entry* is a plugin configuration as the user wants it, and its *live entity* is the one in
-//! Kong. A *masked* value is a placeholder for a secret, and keeps the value that Kong has.
+//! An *entry* is a plugin configuration as the user wants it, and its *entity* is the one in Kong.
+//! `****` in place of a secret keeps the value that Kong has.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,8 @@
 //! Pairs the entries that the user wants with the live entities in Kong.
 //!
-//! An *entry* is a plugin configuration that the user wants, and a *live entity* is one that Kong
-//! has. Their *scope* is the service, route or consumer that they are limited to. kctl changes only
-//! the entities that it already manages (*owns*), unless the user lets it take over (*adopt*)
-//! others.
+//! An *entry* is a plugin configuration that the user wants, and an *entity* is one that Kong has.
+//! Their *scope* is the service, route or consumer that they are limited to. kctl changes only the
+//! entities that it already manages (`owned`), unless the user lets it adopt others.
 //!
 //! Kong allows each id, each instance name, and each plugin and scope only once. Three steps keep
 //! to that; each drops the entries that conflict, and reports them as problems:

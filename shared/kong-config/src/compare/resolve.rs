@@ -2,8 +2,8 @@
 //! service, route, consumer and consumer group to ids. It reports all problems of the entry at
 //! once.
 //!
-//! An *entry* is a plugin configuration that the user wants. Those four references are the *parts*
-//! of its *scope*, and `objects` has the services, routes and consumers that exist in Kong.
+//! An *entry* is a plugin configuration that the user wants. Those four references are its *scope*,
+//! and `objects` has the services, routes and consumers that exist in Kong.
 
 use kctl_protocol::codes::Code;
 use uuid::Uuid;

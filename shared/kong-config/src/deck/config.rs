@@ -1,6 +1,6 @@
 //! Turns the `config` of a plugin from YAML nodes into the JSON that Kong's Admin API takes.
 //!
-//! A plugin may name a *shared* configuration from `_plugin_configs`, which is merged in first.
+//! A plugin may name a shared configuration from `_plugin_configs`, which is merged in first.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
 //! Decides which `_info.select_tags` the plugins of each decK file get.
 //!
-//! A *prune* deletes the configurations that have these tags but are not in the files. decK joins
+//! `--prune` deletes the configurations that have these tags but are not in the files. decK joins
 //! the tags of all files, so one team's prune can later delete the plugins of another. Here, tags
-//! stay with their file. The exception is a *header-only* file, which has no entities: files
+//! stay with their file. The exception is a file that has only a header and no entities: files
 //! without tags inherit its tags.
 
 use std::collections::btree_map::Entry;

@@ -1,8 +1,8 @@
 //! Changes plugin configurations in a declarative file, and proves that nothing else changes.
 //!
 //! An *entry* is a configuration that kctl wants; a *row* is an element of a `plugins` list in the
-//! file. Their *parents* are the service, route, consumer or consumer group that they are limited
-//! to. To *fit* a row is to set aside the values that the plugin's schema has no fields for.
+//! file. `parents` are the service, route, consumer or consumer group that they are limited to. A
+//! row keeps only the values that fit the plugin's schema.
 //!
 //! This file decides which rows to replace, remove and add. The resulting [`Plan`] then patches the
 //! text, and verifies the result.

@@ -1,7 +1,7 @@
 //! Flattens the entities of a declarative configuration into one list.
 //!
 //! A file can attach a route to its service by nesting or by a reference. Here both become
-//! [`Entity::parents`]. A *position* is an index into the flat list.
+//! [`Entity::parents`]. A `position` is an index into the flat list.
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -1,7 +1,7 @@
 //! Compares a declarative file with the configuration that Kong runs, as `GET /config` returns it.
 //!
 //! `written` is an entity of the file, and `loaded` one of the running Kong. They are paired by
-//! their *subject*, a description such as `route pay of service billing`. Before a pair is
+//! their `subject`, a description such as `route pay of service billing`. Before a pair is
 //! compared, the written entity gets Kong's defaults and expansions.
 
 use std::collections::BTreeMap;

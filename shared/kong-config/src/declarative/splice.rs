@@ -4,8 +4,8 @@
 //! A method returns `None` if the text has a form that it cannot patch. Even a successful patch may
 //! change other values, so the caller, [`super::edit`], parses the result and verifies it.
 //!
-//! YAML has two styles of lists. A *block* list has a dash before each row, and is patched in whole
-//! lines. A *flow* list has brackets and commas, like JSON. All offsets count bytes.
+//! YAML has two styles of lists. A block list has a dash before each row, and is patched in whole
+//! lines. A flow list has brackets and commas, like JSON. All offsets count bytes.
 //!
 //! ```text
 //! plugins:                                # a block list

@@ -15,8 +15,8 @@
 //! 6. Build the new set, with its edits. It keeps the values dropped in step 1, because a later
 //!    release may have their fields again.
 //!
-//! kctl *owns* the entities that it may change or delete, and *adopts* an entity when it takes it
-//! over from another tool.
+//! kctl changes or deletes only the entities in [`ConfigSet::owned`], which include those that it
+//! has adopted from another tool.
 
 mod new_set;
 mod overwrites;

@@ -1,8 +1,8 @@
 //! Changes an agent's snapshot of Kong to look as Kong will after a planned change, so that plugin
 //! configurations can be checked in advance.
 //!
-//! The snapshot gets the schemas of the *coming* releases, which are yet to be installed, and the
-//! *objects* (services, routes and consumers) that decK is yet to create.
+//! The snapshot gets the schemas of the releases that are yet to be installed, and the *objects*
+//! (services, routes and consumers) that decK is yet to create.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,13 +1,12 @@
 //! Lists all plugin configurations: those in Kong, and those that kctl has stored but Kong lacks.
 //! Each gets a [`State`] that tells how Kong's version compares with the stored one.
 //!
-//! An *entry* is a configuration as kctl stores it; a *row* or *entity* is one that is *live* in
-//! Kong. A *scope* limits it to a service, route or consumer, whose names and ids the [`Index`]
-//! translates.
+//! An *entry* is a configuration as kctl stores it; a *row* or *entity* is one in Kong. A *scope*
+//! limits it to a service, route or consumer, whose names and ids the [`Index`] translates.
 //!
 //! A [`Listing`] holds the user's options, not the result. Its `request` describes a client's
 //! request through Kong by a scope. Of each plugin, the configuration that Kong would use for that
-//! request is marked as *effective*.
+//! request is marked as `effective`.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

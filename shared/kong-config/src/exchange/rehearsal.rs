@@ -1,5 +1,5 @@
-//! The part of a question that asks for a *rehearsal*: the agent sends the same requests through
-//! the gateway before and after the change, in temporary Kongs.
+//! The part of a question that asks for a rehearsal: the agent sends the same requests through the
+//! gateway before and after the change, in temporary Kongs.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

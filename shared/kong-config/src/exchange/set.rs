@@ -3,8 +3,7 @@
 //!
 //! - An *entry* is a configuration in the set, and an *entity* is a configuration in Kong. A
 //!   [`KongSnapshot`] has one *row* for each entity.
-//! - kctl *owns* an entity if the set lists its id. It changes and deletes only those. An *adopted*
-//!   entity is one that kctl took over from another tool.
+//! - kctl changes and deletes only the entities whose ids are in [`ConfigSet::owned`].
 //! - A *scope* names the *objects* (service, route, consumer) that a configuration is limited to.
 //!
 //! Kong may have changed since the set was stored, so every comparison starts with

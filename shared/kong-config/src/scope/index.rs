@@ -1,7 +1,7 @@
 //! Translates between the references that users write and the ids that Kong uses.
 //!
-//! An *object* is a service, route, consumer or consumer group. A *reference* is its name or id;
-//! for a consumer it may also be `custom_id=VALUE`. A [`Scope`] has at most one reference for each
+//! An *object* is a service, route, consumer or consumer group. Users refer to it by its name or
+//! id, and to a consumer also by `custom_id=VALUE`. A [`Scope`] has at most one reference for each
 //! kind of object.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};

@@ -1,7 +1,7 @@
 //! The cluster's certificate authority, which issues the certificates of members and agents.
 //!
 //! A cluster creates its own authority, or uses one that the operator provides. At a rotation, the
-//! former authority *cross-signs* the new one, so that clients which trust only a former authority
+//! former authority cross-signs the new one, so that clients which trust only a former authority
 //! still accept new certificates.
 //!
 //! After two rotations, from authority A to B to C, a member presents this chain:
@@ -11,7 +11,7 @@
 //!                     |------ Authority::cross -------|
 //! ```
 //!
-//! The cross-signatures lead a client back to the authority that it trusts, its *anchor*. The
+//! The cross-signatures lead a client back to the authority that it trusts, its trust anchor. The
 //! self-signed A, B and C are for clients that know only their anchor's hash, from a token.
 
 mod restrictions;

@@ -60,7 +60,7 @@ pub async fn request_certificate(
     nonce: String,
 ) -> Result<Material, Fault> {
     let (key, signing_request) = new_key()?;
-    // Trust only the authority whose fingerprint (*pin*) is in the token.
+    // Trust only the authority whose fingerprint is in the token.
     let pins = token.pin().into_iter().collect();
     let allow_unencrypted = false;
     let dialer = dialer(network, allow_unencrypted).with_keys(Keys::new(Material {

@@ -4,8 +4,7 @@
 //! renewal replaces them for new connections; open connections are not affected.
 //!
 //! The material has the process's private `key`, its certificate `chain`, the `trusted`
-//! authorities, and `pins`: the fingerprints of further trusted authorities. A *member* is a server
-//! of the control plane.
+//! authorities, and `pins`: the fingerprints of further trusted authorities.
 
 mod loaded;
 

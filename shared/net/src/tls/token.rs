@@ -1,7 +1,7 @@
 //! The format of the tokens that people, scripts and joining machines present.
 //!
-//! Besides its secret, a token may carry a *pin*: the hash of the cluster's certificate authority.
-//! With it, a client can verify the cluster before it sends the secret.
+//! Besides its secret, a token may carry a `pin`: the fingerprint of the cluster's certificate
+//! authority. With it, a client can verify the cluster before it sends the secret.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,5 +1,5 @@
-//! Detects extra modules that would *shadow* one of Kong's: Lua would load the plugin's copy for
-//! all code in that Kong. This is an error unless the user allows it.
+//! Detects extra modules that would shadow one of Kong's: Lua would load the plugin's copy for all
+//! code in that Kong. This is an error unless the user allows it.
 //!
 //! `kongs` are the Kongs that will load the plugin. An empty list means that they are unknown. A
 //! module then counts as Kong's only if both versions of [`IN_USE`] have it.

@@ -1,10 +1,10 @@
-//! Chooses the *data files* of a plugin in Go, which are placed beside its executable.
+//! Chooses the files that are placed beside the executable of a plugin in Go.
 //!
 //! A source may also hold keys and the leftovers of a build. So a file is packed only if the
 //! executable or the server's options name it. The others are reported as left out.
 //!
 //! The options of the plugin server come from [`SERVER_FILE`]. They have its command-line
-//! arguments, and the `files` that the author has *declared* as needed.
+//! arguments, and the `files` that the author has declared as needed.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

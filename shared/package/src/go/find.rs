@@ -1,7 +1,7 @@
 //! Finds the executables of a plugin in Go in a file, a directory or an archive, and packs them.
 //!
 //! go-pdk is Kong's library for plugins in Go. An executable that is built with it prints the
-//! plugin's name, version and schema when it is run with `-dump`. That output is the *dump*.
+//! plugin's name, version and schema when it is run with `-dump`.
 //!
 //! 1. Collect the executables that were built with go-pdk, and kctl's own files.
 //! 2. Group the executables by plugin, and choose one plugin and its data files.

@@ -33,8 +33,8 @@ pub struct ServerOptions {
     /// Data files and folders, relative to the executable. Packing adds those that it finds.
     #[serde(default)]
     pub files: Vec<String>,
-    /// `args` is an *override*: kctl has set it, for example from a running server.
-    /// The sources of the next release will lack it, so an upgrade inherits it.
+    /// kctl has set `args`, for example from a running server. The sources of the next release will
+    /// lack it, so an upgrade inherits it.
     #[serde(default)]
     keep_args: bool,
     /// `priority` is an override, for example from `--priority`.
@@ -120,7 +120,7 @@ impl ServerOptions {
         if *self == Self::of(&package) {
             return Ok(package);
         }
-        // Kong reads the priority from the *dump*, the file that describes the plugin to it.
+        // Kong reads the priority from the plugin's answer to `-dump`, which kctl keeps in a file.
         if let Some(priority) = self.priority
             && let Some(dump) = Dump::of(&package)
         {

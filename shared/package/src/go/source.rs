@@ -1,8 +1,7 @@
 //! Reads the executables, directories and archives from which a plugin in Go is packed.
 //!
-//! A file is *relevant* if it is compiled or one of kctl's own, such as kctl.toml. Those are read at
-//! once. The *others* are only listed, and [`super::data`] later picks the plugin's data files
-//! among them.
+//! Compiled files and kctl's own, such as kctl.toml, are read at once. All others are only listed,
+//! and [`super::data`] later picks the plugin's data files among them.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -109,7 +108,7 @@ impl GoFiles {
             go_files.walk(path, "")?;
         } else if path.is_file() {
             match read_if_of_release(path, &name)? {
-                // A file that is not relevant itself may be an archive.
+                // Any other file may be an archive.
                 None => go_files.add_archive(path),
                 // A library is never the plugin's executable, so `add_release_file` only notes it.
                 Some(bytes) if path::is_native_library(&name) => {
@@ -174,7 +173,7 @@ impl GoFiles {
         path: String,
         metadata: &fs::Metadata,
     ) -> Result<(), Fault> {
-        // `Path::is_file` follows links, so a link to a relevant file counts as that file.
+        // `Path::is_file` follows links, so a link to a file counts as that file.
         if disk_path.is_file()
             && let Some(bytes) = read_if_of_release(&disk_path, &path)?
         {
@@ -250,7 +249,7 @@ impl GoFiles {
     }
 }
 
-/// Reads a file if its name or first bytes show that it is relevant.
+/// Reads a file if its name or first bytes show that it may belong to the release.
 fn read_if_of_release(real_path: &Path, path: &str) -> Result<Option<Vec<u8>>, Fault> {
     let to_fault = |error: io::Error| read_error(&error, path);
     let Ok(file) = File::open(real_path) else {

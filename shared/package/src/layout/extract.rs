@@ -2,8 +2,8 @@
 //!
 //! A [`Listing`] pairs each file's installed path, such as `handler.lua`, with its path in the
 //! tree, such as `src/handler.lua`. *Extra modules* are installed with the plugin, but outside its
-//! directory. *Nearby* files get a warning unless they are packed. A *bare* plugin is in no
-//! `kong/plugins/NAME` and in no rockspec, so it has no name of its own.
+//! directory. Other files that the plugin may need get a warning unless they are packed. A *bare*
+//! plugin is in no `kong/plugins/NAME` and in no rockspec, so it has no name of its own.
 
 use std::collections::BTreeMap;
 

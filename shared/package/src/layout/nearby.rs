@@ -1,5 +1,5 @@
-//! Finds the *nearby* files of a plugin: source files that are not its own, but that it may need.
-//! The user gets a warning for those that are not packed.
+//! Finds the source files near a plugin that are not its own, but that it may need. The user gets a
+//! warning for those that are not packed.
 //!
 //! This runs after the plugin's own files were taken out of the source tree. A *bare* plugin is in
 //! no `kong/plugins/NAME`, and no rockspec lists it.

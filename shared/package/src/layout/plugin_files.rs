@@ -202,7 +202,7 @@ fn add_unlisted_lua(
         if is_listed {
             continue;
         }
-        // A *searchable* path is not hidden, and not in tests or vendored code.
+        // This leaves out hidden files, tests and vendored code.
         if search.is_searchable(&tree_path) && !is_in_nested_plugin(tree, folder, &installed_path) {
             list.push((installed_path, tree_path));
         }

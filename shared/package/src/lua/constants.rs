@@ -1,4 +1,4 @@
-//! Finds the *constants* of a program: string literals, variables that hold a constant, and `..`
+//! Finds the constants of a program: string literals, variables that hold a constant, and `..`
 //! between constants.
 //!
 //! Packing chooses files by the constants in `require`. To understand more expressions here would

@@ -1,6 +1,6 @@
 //! Finds a file's calls of `require`, and whether the file can go on without each module.
 //!
-//! A call is *protected* if `pcall` or `xpcall` catches its error. Such a call *tries* the module.
+//! A file can try a module in one of Lua's protected calls, `pcall` and `xpcall`.
 //!
 //! A [`Program`] is the parsed file, as a list of nodes. Each function has one [`Kind::Result`]
 //! node, which serves as its id: every node inside the function has it in `context.result`.

@@ -1,9 +1,9 @@
-//! Scans a file of Lua (a *chunk*) for the strings that it assigns, the modules that it requires,
-//! and its use of risky functions and `ngx.shared`. Packing takes a plugin's name, version and
-//! extra modules from this; the linter uses the rest.
+//! Scans a file of Lua (a chunk) for the strings that it assigns, the modules that it requires, and
+//! its use of risky functions and `ngx.shared`. Packing takes a plugin's name, version and extra
+//! modules from this; the linter uses the rest.
 //!
 //! The chunk is parsed into a flat list of *nodes*, and each `read_…` function recognizes one
-//! pattern at a node. A *constant* is a string literal, a variable that holds a constant, or `..`
+//! pattern at a node. A constant is a string literal, a variable that holds a constant, or `..`
 //! between constants.
 
 use std::collections::BTreeSet;

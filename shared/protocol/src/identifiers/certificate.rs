@@ -1,5 +1,5 @@
 //! What a certificate says: whom it identifies, and until when. `kctl-net` reads and issues
-//! certificates. A new machine gets its first one in exchange for a *join token*.
+//! certificates. A new machine gets its first one in exchange for a join token.
 
 use std::fmt;
 use std::str::FromStr;
@@ -25,7 +25,7 @@ pub enum Subject {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holder {
     pub subject: Subject,
-    /// Hash of the *nonce*, the random id of the agent installation that the certificate was issued
+    /// Hash of the nonce, the random id of the agent installation that the certificate was issued
     /// to. It tells two machines with one node id apart. Members and certificates from an operator
     /// have none.
     pub installation: Option<Digest>,

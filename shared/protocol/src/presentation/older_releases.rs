@@ -1,4 +1,4 @@
-//! Extracts *facts*, such as the names of plugins, from messages that were written for people.
+//! Extracts facts, such as the names of plugins, from messages that were written for people.
 //!
 //! Since 0.4.0, agents and members send such facts in fields beside the message. The fields are
 //! missing in two cases:

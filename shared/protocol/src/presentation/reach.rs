@@ -1,8 +1,8 @@
 //! Counts the nodes on which a plugin runs right now.
 //!
-//! The cluster's status counts a node once its agent has verified (*proved*) that Kong loaded the
-//! plugin. That Kong or agent may have stopped since. [`Reach`] corrects the count for display: it
-//! moves such nodes from `running` to `down` or `unknown`.
+//! The cluster's status counts a node once its agent has verified that Kong loaded the plugin. That
+//! Kong or agent may have stopped since. [`Reach`] corrects the count for display: it moves such
+//! nodes from `running` to `down` or `unknown`.
 
 use crate::node_state::NodeState;
 use crate::proto::v1::{NodePluginView, NodeView, PluginView};

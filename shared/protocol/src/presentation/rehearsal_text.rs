@@ -1,8 +1,8 @@
 //! Words the result of a rehearsal: its findings, its summary, and the failure that it causes.
 //!
-//! A *rehearsal* sends the same requests through a gateway before and after an upgrade or another
-//! change. A *difference* is a request that they treat differently, and a *gap* is a part that
-//! could not be rehearsed.
+//! A rehearsal sends the same requests through a gateway before and after an upgrade or another
+//! change. A difference is a request that they treat differently, and a *gap* is a part that could
+//! not be rehearsed.
 
 mod change;
 mod findings;

@@ -1,4 +1,4 @@
-//! The kinds and states of a *change*, which is what one command did in a group.
+//! The kinds and states of a change, which is what one command did in a group.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,8 +1,8 @@
 //! The kinds and phases of operations and their steps, as the state stores them and as views name
 //! them.
 //!
-//! An *operation* is a change of a plugin on a group of nodes. An *entity* is a configuration of
-//! the plugin in Kong, and a *scan* searches Kong for those. A plugin is *listed* if `plugins` in
+//! An operation is a change of a plugin on a group of nodes. An *entity* is a configuration of the
+//! plugin in Kong, and a scan searches Kong for those. A plugin is *listed* if `plugins` in
 //! kong.conf names it. `word_enum!` gives each variant the word that stands for it in the API.
 
 use std::cmp::Ordering;

@@ -1,4 +1,4 @@
-//! A macro for enums that appear as fixed strings (*words*) in protobuf messages and in output.
+//! A macro for enums that appear as fixed words in protobuf messages and in output.
 //!
 //! ```text
 //! word_enum! {

@@ -1,11 +1,10 @@
 //! Rejects a plugin that `--as` cannot rename from `kong.plugins.OLD` to `kong.plugins.NEW`, before
-//! the edits and after them. A *library* is a module outside the plugin's directory; the `moved`
+//! the edits and after them. A library is a module outside the plugin's directory; the `moved`
 //! libraries are those of which the renamed plugin gets its own copy.
 //!
 //! The argument of a `require` is a list of [`Piece`]s: `"lib." .. name` has a literal and a
-//! computed piece. The leading literals are its *literal prefix*. A `file` is an index into the
-//! package's files. For each file, `chunks` has its parsed source, and `names` its expressions that
-//! name a module or a shared dictionary.
+//! computed piece. A `file` is an index into the package's files. For each file, `chunks` has its
+//! parsed source, and `names` its expressions that name a module or a shared dictionary.
 
 use std::collections::BTreeSet;
 

@@ -1,11 +1,10 @@
 //! Gives an *instance*, the copy of a plugin that `--as` renames, its own copies of libraries.
 //!
-//! A *library* is a module outside the plugin's directory. Instances share it, unless it refers to
-//! the plugin. Then it *moves*: `lib.util` becomes `kong.plugins.NEW._modules.lib.util`.
+//! A library is a module outside the plugin's directory. Instances share it, unless it refers to
+//! the plugin. Then `lib.util` becomes `kong.plugins.NEW._modules.lib.util`.
 //!
 //! The argument of a `require` is a list of [`Piece`]s: `"lib." .. name` has a literal and a
-//! computed piece. The leading literals are its *literal prefix*. A `file` is an index into the
-//! package's parsed files, the `chunks`.
+//! computed piece. A `file` is an index into the package's parsed files, the `chunks`.
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,8 @@
 //! Builds `host`, the table through which the linter's Lua scripts read their job and send results.
 //!
-//! This runs in the linter's child process. A `sink` sends each message to the parent, and the
-//! *budget* is the number of instructions that Lua may still execute. A file's `key` is its path
-//! below the Lua root, and its `chunk` is the path that the user knows. The *stand-in* is kctl's
-//! imitation of Kong for tests.
+//! This runs in the linter's child process. A `sink` sends each message to the parent, and a
+//! [`Budget`] limits the instructions of Lua. A file's `key` is its path below the Lua root, and
+//! its `chunk` is the path that the user knows. The stand-in is kctl's imitation of Kong for tests.
 
 use std::collections::HashMap;
 use std::rc::Rc;

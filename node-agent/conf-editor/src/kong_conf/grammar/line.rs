@@ -6,7 +6,7 @@
 //! my-auth                 second piece
 //! ```
 //!
-//! These *pieces* form the *joined* line `plugins = bundled,my-auth`. Editors compute positions in
+//! These pieces form the *joined* line `plugins = bundled,my-auth`. Editors compute positions in
 //! the joined line, and [`Line`] maps them back to positions in the file.
 
 use std::ops::Range;

@@ -1,6 +1,6 @@
-//! Checks for a *leaked* Lua path. A `kong` command copies its shell's `LUA_PATH` into the
-//! configuration that it prepares in the prefix. These entries are not in kong.conf, so the next
-//! command from another shell drops them.
+//! Checks whether a shell's Lua path has leaked into Kong's. A `kong` command copies its shell's
+//! `LUA_PATH` into the configuration that it prepares in the prefix. These entries are not in
+//! kong.conf, so the next command from another shell drops them.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Finds plugins that are *in use*, because a configuration in Kong refers to them, but that are
+//! Finds plugins that are in use, because a configuration in Kong refers to them, but that are
 //! missing in the list of plugins. Kong does not start or reload like that.
 //!
 //! In a finding, `fix` is the advice for the user, and `repair` is what `kctl doctor --fix` does.

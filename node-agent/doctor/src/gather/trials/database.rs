@@ -1,5 +1,5 @@
 //! Checks for the doctor that Kong's database answers and has all migrations, and reads from it
-//! which plugins are in use. Kong's commands run in a temporary (*scratch*) prefix.
+//! which plugins are in use. Kong's commands run in a temporary (scratch) prefix.
 
 use std::collections::BTreeSet;
 

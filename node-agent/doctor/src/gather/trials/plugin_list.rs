@@ -1,4 +1,4 @@
-//! Finds the plugins that do not load, by starting *scratch Kongs*: second Kongs in a temporary
+//! Finds the plugins that do not load, by starting scratch Kongs: second Kongs in a temporary
 //! prefix.
 //!
 //! Kong's error names one plugin. So each trial leaves out the plugin that failed in the one

@@ -1,8 +1,8 @@
 //! Resolves a path to a [`Place`]: an open directory and a name in it.
 //!
 //! It opens one name at a time, and follows links itself. A process of root thereby learns where
-//! another user could redirect the path: at a link of that user (a *foreign* link), or in a
-//! directory that the user can change (an *exposure*).
+//! another user could redirect the path: at a link of that user, or in a directory that the user
+//! can change (an `Exposure`).
 
 use std::collections::VecDeque;
 use std::ffi::{OsStr, OsString};

@@ -3,8 +3,8 @@
 //!
 //! A plugin is *listed* if Kong's `plugins` setting names it: in kong.conf, or in the *prepared*
 //! configuration that `kong prepare` has rendered from it. The *proven* list is the last one that
-//! Kong was seen to run, and the *proof holds* while Kong still runs it. A release that is
-//! *arranged*, written into kong.conf while Kong is down, enters that list at once.
+//! Kong was seen to run, and `proof_holds` while Kong still runs it. A release that is *arranged*,
+//! written into kong.conf while Kong is down, enters that list at once.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,8 @@
 //! Creates, changes and deletes entities for the Admin API of the simulated Kong.
 //!
-//! A [`Target`] is a request to one collection, perhaps below a *parent*: `/services/a/plugins`.
-//! A *key* is the id or the name by which a path selects one entity. Kong's errors depend on the
-//! form of the path, and the handlers copy the differences.
+//! A [`Target`] is a request to one collection, perhaps below a parent: `/services/a/plugins`. A
+//! `key` is the id or the name by which a path selects one entity. Kong's errors depend on the form
+//! of the path, and the handlers copy the differences.
 //!
 //! The Lua engine's `insert`, `update` and `upsert` only validate an entity and add its defaults.
 //! [`Target::commit`] then stores it.

@@ -1,7 +1,7 @@
 //! One entity of a declarative configuration, from its text in the file to its validated form.
 //!
 //! An entity refers to others in two ways: by a field (`service: billing`), or by being nested in
-//! its *parent* (a route in the `routes` of a service).
+//! its parent (a route in the `routes` of a service).
 //!
 //! Kong validates a file in up to two passes. The first sees each entity as it is written
 //! ([`Entry::unresolved_form`]). If that fails, the second sees it with the ids of its parent and

@@ -1,7 +1,7 @@
 //! The Rust functions that the stand-in's Lua code calls during `Kong.init` and
 //! `kong config parse`.
 //!
-//! The *stand-in* is kctl's imitation of Kong. [`Host`] is the Rust state behind one Lua VM.
+//! The stand-in is kctl's imitation of Kong. [`Host`] is the Rust state behind one Lua VM.
 
 use mlua::{Lua, Result, Value as LuaValue};
 use serde_json::{Value, json};

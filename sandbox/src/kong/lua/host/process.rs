@@ -1,6 +1,6 @@
 //! The Rust functions that give the stand-in's Lua code its clock, log, timers and identity.
 //!
-//! The *stand-in* is kctl's imitation of Kong. Each function gets the Lua VM, the *host* (the Rust
+//! The stand-in is kctl's imitation of Kong. Each function gets the Lua VM, the `Host` (the Rust
 //! state behind that VM), and its arguments from Lua.
 
 use std::os::unix::fs::PermissionsExt;

@@ -2,9 +2,8 @@
 //! does this after it has compared the request with its Kong.
 //!
 //! An *entry* is a plugin configuration in the set; an *entity* or *row* is one in Kong. *Objects*
-//! are the services, routes and consumers that they refer to. kctl *owns* the entities that it may
-//! change or delete, and *adopts* an entity when it takes it over from another tool. A *mask*
-//! (`****`) in an entry stands for the secret that Kong has.
+//! are the services, routes and consumers that they refer to. `****` in an entry stands for the
+//! secret that Kong has.
 
 use std::collections::{BTreeSet, HashMap};
 

@@ -4,7 +4,7 @@
 //! build = { modules = { ["kong.plugins.auth.handler"] = "src/handler.lua" } }
 //! ```
 //!
-//! An *entry point* is a plugin's handler or schema. The *source root* is the directory that the
+//! An *entry point* is a plugin's handler or schema. `source_root` is the directory that the
 //! rockspec's paths are relative to. The path of the tree's own root is empty.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,8 +4,8 @@
 //! A problem is an error if something does not work, or will not after the next restart. All other
 //! problems are warnings. [`remedy`] words the fixes.
 //!
-//! *Skew* is a difference between versions. A *condition* is a problem or note that the leader has
-//! attached to a node or the cluster. [`Code::todo`] is the standard advice for a code.
+//! The leader attaches problems and notes to a node or the cluster as `conditions`. [`Code::todo`]
+//! is the standard advice for a code.
 
 mod node;
 mod skew;

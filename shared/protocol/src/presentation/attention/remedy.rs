@@ -1,8 +1,8 @@
 //! Words the fix for each kind of problem. Where the cluster's status has the names of plugin,
 //! group or operation, the fix is a complete command; otherwise it has placeholders in capitals.
 //!
-//! A *condition* is a problem that a node's status reports. [`Code::todo`] is the standard advice
-//! for a code, which `kctl explain` shows.
+//! A node's status reports its problems as `conditions`. [`Code::todo`] is the standard advice for
+//! a code, which `kctl explain` shows.
 
 use super::Remedy;
 use crate::codes::{Code, Topic};

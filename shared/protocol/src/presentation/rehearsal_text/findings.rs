@@ -1,4 +1,4 @@
-//! Lists the *findings* of a rehearsal: its differences, its gaps, and the lines that did not run.
+//! Lists the findings of a rehearsal: its differences, its gaps, and the lines that did not run.
 
 use super::lines;
 use super::summary::{count_differences, is_harmful_warning};

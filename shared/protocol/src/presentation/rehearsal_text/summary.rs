@@ -1,7 +1,7 @@
 //! Sums up rehearsals, for the headline and the last line of a command or a plan.
 //!
-//! A *grave* warning is an opening, an error or a hang that stops no upgrade, because it rests on
-//! an assumption or because the user has accepted it.
+//! An opening, an error or a hang is harmful, but may be only a warning that stops no upgrade,
+//! because it rests on an assumption or because the user has accepted it.
 
 use super::lines;
 use crate::plural;

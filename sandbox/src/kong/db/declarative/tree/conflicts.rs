@@ -1,7 +1,7 @@
 //! Finds duplicate entities and dangling references in a declarative configuration, after each
 //! entity has passed its schema.
 //!
-//! An [`Entry`] is one entity with its *path* in the file: `[("services", 0), ("routes", 2)]` is
+//! An [`Entry`] is one entity with its `path` in the file: `[("services", 0), ("routes", 2)]` is
 //! the third route of the first service. `errors` is a JSON tree, with Kong's shape and wording.
 
 use serde_json::{Value, json};

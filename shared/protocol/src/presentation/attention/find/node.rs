@@ -6,8 +6,8 @@
 //! 2. `conditions`: problems and notes about the node as a whole.
 //! 3. `plugins`: each has the code of its failure, which is empty without one.
 //!
-//! An *ephemeral* node, usually a container, may go away at any time. [`Code::todo`] is the
-//! standard advice for a code.
+//! An ephemeral node, usually a container, may go away at any time. [`Code::todo`] is the standard
+//! advice for a code.
 
 use super::{lacks_database, severity_of};
 use crate::codes::Code;

@@ -1,4 +1,5 @@
-//! Warns of *skew*: nodes or control-plane members that run different versions of Kong or kctl.
+//! Warns of version skew: nodes or control-plane members that run different versions of Kong or
+//! kctl.
 
 use std::collections::{BTreeMap, BTreeSet};
 

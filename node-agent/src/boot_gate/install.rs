@@ -41,7 +41,7 @@ pub(super) async fn install_plugins(
     let spec =
         choose_spec(config, options, record, no_spec_reason.as_ref()).map_err(Obstacle::Plugin)?;
 
-    // The fallback chooses the plugins only if there is no spec.
+    // The spec, or else the fallback, chooses the plugins and has their signatures.
     let (used_fallback, signed) = match (&spec, &options.fallback) {
         (Some(spec), _) => (None, Some(&spec.signed)),
         (None, Some(fallback)) => (Some(&fallback.releases), Some(&fallback.signed)),

@@ -91,13 +91,13 @@ pub fn plan(set: &ConfigSet, kong: &KongSnapshot, duty: &Duty) -> Writes {
     }
     let (comparison, unusable) = set.compare_with(kong, &duty.suspended);
 
-    let is_in_revision = |id: &str| duty.writes_revision && set.changed.contains(id);
     let mut findings = drift::Findings::new(&set, &live);
     for (position, problem) in unusable {
         let entry = &set.entries[position];
         let id = entry.id.clone().unwrap_or_default();
         let message = format!("{}: {}", entry.scope.subject(&entry.name), problem.message);
-        if is_in_revision(&id) || duty.repairs_all() || duty.refused.contains_key(&id) {
+        if duty.writes_change_of(&id, &set) || duty.repairs_all() || duty.refused.contains_key(&id)
+        {
             writes
                 .refused
                 .insert(id, Failure::new(problem.code, message));
@@ -109,7 +109,7 @@ pub fn plan(set: &ConfigSet, kong: &KongSnapshot, duty: &Duty) -> Writes {
 
     for change in comparison.changes {
         let id = &change.id;
-        let is_requested = is_in_revision(id) || Mutant::DriftOverwritten.is_planted();
+        let is_requested = set.changed.contains(id) || Mutant::DriftOverwritten.is_planted();
         let reason = if is_requested && duty.writes_revision {
             Some(Reason::Requested)
         } else {
@@ -138,26 +138,36 @@ pub fn plan(set: &ConfigSet, kong: &KongSnapshot, duty: &Duty) -> Writes {
     writes.recreated = drift::list_recreated(&set, &live);
 
     if kong.declarative {
-        let usable_ids: BTreeSet<&String> = comparison.ids.values().collect();
-        let due_ids: BTreeSet<&str> = writes.due.iter().map(|change| change.id.as_str()).collect();
-        // The file may lack what Kong has already, if the agent was killed between the two writes.
-        let mut edit = set.build_edit(kong, &duty.suspended, |entry| {
-            let id = entry.id.clone().unwrap_or_default();
-            let is_wanted = due_ids.contains(id.as_str())
-                || is_in_revision(&id)
-                || duty.repairs_all()
-                || duty.returning.contains(&entry.name);
-            is_wanted && usable_ids.contains(&id) && !writes.refused.contains_key(&id)
-        });
-        edit.delete.retain(|id| !writes.refused.contains_key(id));
-        if !duty.writes_revision && !duty.repairs_all() {
-            edit.delete.clear();
-        }
-        edit.overwrites_file = duty.repairs_all();
-        let is_empty = edit.put.is_empty() && edit.delete.is_empty() && edit.withdraw.is_empty();
-        writes.file_edit = (!is_empty).then_some(edit);
+        let usable_ids = comparison.ids.values().collect();
+        writes.file_edit = plan_file_edit(&set, kong, duty, &usable_ids, &writes);
     }
     writes
+}
+
+/// `usable_ids` are those of the entries that Kong can have.
+fn plan_file_edit(
+    set: &ConfigSet,
+    kong: &KongSnapshot,
+    duty: &Duty,
+    usable_ids: &BTreeSet<&String>,
+    writes: &Writes,
+) -> Option<Edit> {
+    let due_ids: BTreeSet<&str> = writes.due.iter().map(|change| change.id.as_str()).collect();
+    // The file may lack what Kong has already, if the agent was killed between the two writes.
+    let mut edit = set.build_edit(kong, &duty.suspended, |entry| {
+        let id = entry.id.clone().unwrap_or_default();
+        let is_wanted = due_ids.contains(id.as_str())
+            || duty.writes_change_of(&id, set)
+            || duty.repairs_all()
+            || duty.returning.contains(&entry.name);
+        is_wanted && usable_ids.contains(&id) && !writes.refused.contains_key(&id)
+    });
+    let may_delete = duty.writes_revision || duty.repairs_all();
+    edit.delete
+        .retain(|id| may_delete && !writes.refused.contains_key(id));
+    edit.overwrites_file = duty.repairs_all();
+    let is_empty = edit.put.is_empty() && edit.delete.is_empty() && edit.withdraw.is_empty();
+    (!is_empty).then_some(edit)
 }
 
 /// Fits the pending edits to Kong. A configuration with a conflict is not written at all, because
@@ -188,6 +198,10 @@ fn refuse_conflicts(
 }
 
 impl Duty {
+    fn writes_change_of(&self, id: &str, set: &ConfigSet) -> bool {
+        self.writes_revision && set.changed.contains(id)
+    }
+
     fn repairs_all(&self) -> bool {
         matches!(self.repairs, Repairs::All | Repairs::CatchUp)
     }

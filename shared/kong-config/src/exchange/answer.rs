@@ -53,19 +53,16 @@ impl Question {
             };
         }
 
-        let (mut unwritten, has_conflict) = self.find_unwritten(kong);
+        let (unwritten, has_conflict) = self.find_unwritten(kong);
         // The set no longer owns the ids that another tool has taken.
         let follows_conflict = has_conflict || !unwritten_ids.is_subset(&self.stored.owned);
-        let real_kong = kong;
-        let kong = &*match &unwritten[..] {
+        let kong_after_writes = match &unwritten[..] {
             [] => Cow::Borrowed(kong),
             changes => Cow::Owned(kong.with_changes(changes)),
         };
-        if self.request.revert.is_some() {
-            unwritten.clear();
-        }
-        let is_derived = self.request.revert.is_some() || !self.request.patches.is_empty();
-        let live = LiveConfigs::new(kong);
+        let live = LiveConfigs::new(&kong_after_writes);
+        let is_revert = self.request.revert.is_some();
+        let has_derived_entries = is_revert || !self.request.patches.is_empty();
         let expansion = self.expand_request(&live);
 
         let mut entries: Vec<&Entry> = self.request.entries.iter().collect();
@@ -78,7 +75,7 @@ impl Question {
             entries.iter().copied().enumerate().collect(),
             first_stored_number,
             &self.list_writable_ids(&live),
-            kong,
+            &kong_after_writes,
             adopts_all,
         );
         misspelt::add_suggestions(&mut comparison.problems, &self.request.entries, kong);
@@ -97,7 +94,7 @@ impl Question {
         forget_orphans(&mut set, &entries, &skipped, &live);
         set.record_edits(&comparison.changes, &live);
         if !unwritten_ids.is_empty() || !set.created.is_empty() {
-            set.expect_rows_of(real_kong);
+            set.expect_rows_of(kong);
         }
         let mut meets_drift = if self.only_shown {
             BTreeSet::new()
@@ -105,7 +102,9 @@ impl Question {
             overwrites::mark(&mut comparison.changes, &self.stored, &set, &live)
         };
         meets_drift.extend(expansion.conflicts.iter().map(|one| one.plugin.clone()));
-        self.show_repeated_changes(&mut comparison, unwritten);
+        if !is_revert {
+            self.show_repeated_changes(&mut comparison, unwritten);
+        }
 
         Answer {
             comparison,
@@ -114,7 +113,7 @@ impl Question {
             conflicts: expansion.conflicts,
             meets_drift,
             follows_conflict,
-            subjects: if is_derived {
+            subjects: if has_derived_entries {
                 self.request.list_subjects()
             } else {
                 Vec::new()

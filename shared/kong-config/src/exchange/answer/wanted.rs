@@ -102,35 +102,31 @@ impl Question {
         for edit in &mut revert.edits {
             live.follow_renames(edit);
         }
-        let chains = group_by_id(&revert.edits);
-        let edited_ids: BTreeSet<_> = chains.keys().copied().collect();
+        let edits_by_id = group_by_id(&revert.edits);
+        let edited_ids: BTreeSet<_> = edits_by_id.keys().copied().collect();
         let stored_by_id: BTreeMap<_, _> = self.stored.index_by_id();
         let mut entries = Vec::new();
         let mut taken_ids = Vec::new();
 
-        for (id, chain) in &chains {
-            let row = live.find(chain[0], &edited_ids);
-            if row.is_none() && is_orphan(chain, live) {
+        for (id, edits) in &edits_by_id {
+            let row = live.find(edits[0], &edited_ids);
+            if row.is_none() && is_orphan(edits, live) {
                 continue;
             }
-            let schema = live.schema(&chain[0].entry.name);
+            let schema = live.schema(&edits[0].entry.name);
             let present = row.and_then(|row| live.export(row));
             let present_id = row.map_or(*id, |row| &row.id);
             let is_foreign = row.is_some() && !self.stored.owned.contains(present_id);
 
-            let mut outcome = replay(chain, present.as_ref(), schema);
+            let mut outcome = replay(edits, present.as_ref(), schema);
             // Equal values do not make it the same configuration.
             if is_foreign || revert.replaced_ids.contains(*id) {
                 if outcome.conflicts.is_empty() && outcome.result == present {
                     continue;
                 }
-                outcome.conflicts = vec![Conflict::new(&chain[0].entry, &[])];
+                outcome.conflicts = vec![Conflict::new(&edits[0].entry, &[])];
             }
-            let is_blocked = outcome
-                .conflicts
-                .iter()
-                .any(|conflict| conflict.field.is_empty())
-                || (!outcome.conflicts.is_empty() && !chain.iter().all(is_update));
+            let is_blocked = blocks_whole_config(&outcome.conflicts, edits);
             let stored = stored_by_id.get(present_id).copied();
             let is_from_kctl = is_as_stored(present.as_ref(), stored, schema);
             for mut conflict in outcome.conflicts {
@@ -138,7 +134,7 @@ impl Question {
                 expansion.conflicts.push(conflict);
             }
             if revert.overwrites {
-                outcome.result = force(chain, present.as_ref().or(stored), schema);
+                outcome.result = force(edits, present.as_ref().or(stored), schema);
                 taken_ids.extend(is_foreign.then(|| present_id.to_owned()));
             } else if is_blocked {
                 continue;
@@ -149,7 +145,7 @@ impl Question {
                 self.request.delete.insert((*id).to_owned());
                 continue;
             };
-            let for_set = force(chain, stored.or(present.as_ref()), schema);
+            let for_set = force(edits, stored.or(present.as_ref()), schema);
             entries.push((present_id.to_owned(), for_kong, for_set));
         }
 
@@ -179,14 +175,18 @@ fn is_as_stored(present: Option<&Entry>, stored: Option<&Entry>, schema: Option<
     drift.is_empty() && present.tags.contains(TAG)
 }
 
-fn is_update(edit: &&ConfigEdit) -> bool {
-    edit.action() == Action::Update
+/// Only updates can be taken back in part, by leaving out the fields that conflict.
+fn blocks_whole_config(conflicts: &[Conflict], edits: &[&ConfigEdit]) -> bool {
+    let has_only_updates = edits.iter().all(|edit| edit.action() == Action::Update);
+    conflicts
+        .iter()
+        .any(|conflict| conflict.field.is_empty() || !has_only_updates)
 }
 
 /// Whether the configuration's route, service or consumer was deleted. No request can meet it, so
 /// it must not keep the rest of an undo from running.
-fn is_orphan(chain: &[&ConfigEdit], live: &LiveConfigs<'_>) -> bool {
-    let mut parts = chain
+fn is_orphan(edits: &[&ConfigEdit], live: &LiveConfigs<'_>) -> bool {
+    let mut parts = edits
         .last()
         .into_iter()
         .flat_map(|edit| edit.entry.scope.parts());

@@ -64,7 +64,7 @@ impl Changes for Kong {
     ) -> Result<PreflightCheck, Failure> {
         let preflight = self.run_preflight(wanted, mode, plugins);
         let (_, result) = tokio::join!(self.read_secrets(), preflight);
-        self.unless_stopping(result).await
+        self.node.unless_stopping(result).await
     }
 
     async fn preflight_with_rehearsal(
@@ -76,7 +76,7 @@ impl Changes for Kong {
     ) -> Result<(PreflightCheck, RehearsalReports), Failure> {
         let preflight = self.run_preflight_and_rehearsal(wanted, mode, plugins, rehearsal);
         let (_, result) = tokio::join!(self.read_secrets(), preflight);
-        self.unless_stopping(result).await
+        self.node.unless_stopping(result).await
     }
 
     fn proven_plugins(&self) -> Option<ProvenPlugins> {
@@ -110,7 +110,7 @@ impl Changes for Kong {
         plugin: &PluginName,
     ) -> Result<(), Failure> {
         // A Kong that has never started has no output of `kong prepare`.
-        let prepared = self.read_prepared().ok();
+        let prepared = self.node.read_prepared().ok();
         self.set_up_servers(wanted).await?;
 
         // A plugin that is added or upgraded needs a test and its migrations. A removal does not.
@@ -120,9 +120,10 @@ impl Changes for Kong {
 
         // Note where the error logs end now, so the proof of the next start skips older errors.
         let logs = prepared
-            .map(|prepared| prepared.error_logs(self.prefix()))
+            .map(|prepared| prepared.error_logs(self.node.prefix()))
             .unwrap_or_default();
-        self.state_file
+        self.node
+            .state_file
             .record_log_ends(ErrorLog::from_now(&logs).marks())?;
 
         self.warn_if_start_command_is_hidden()?;
@@ -138,7 +139,10 @@ impl Changes for Kong {
         progress: Progress<'_>,
     ) -> Result<(), EnactError> {
         let _change_guard = self.changes.lock().await;
-        self.detect_version().await.map_err(EnactError::Refused)?;
+        self.node
+            .detect_version()
+            .await
+            .map_err(EnactError::Refused)?;
 
         // Read three things while the old release still runs:
         // - The secrets that a failure may quote.
@@ -157,7 +161,7 @@ impl Changes for Kong {
         let result = self
             .change_plugins_locked(wanted, before, intent.purpose, progress)
             .await;
-        self.unless_stopping(result).await?;
+        self.node.unless_stopping(result).await?;
 
         self.notices.replace_dropped_values(intent, dropped_values);
         self.learn_running_schemas().await;
@@ -178,7 +182,7 @@ impl Changes for Kong {
         progress: Progress<'_>,
     ) -> Result<(), Failure> {
         let _change_guard = self.changes.lock().await;
-        self.detect_version().await?;
+        self.node.detect_version().await?;
         self.roll_back_locked(before, progress).await
     }
 
@@ -216,7 +220,7 @@ impl Kong {
             .preflight_for_next_start(wanted, plugin, Preflight::Parse)
             .await?;
         let running_processes = None;
-        let cli = self.cli(running_processes)?;
+        let cli = self.node.cli(running_processes)?;
         let (_, edited) = self.read_and_edit_conf(&self.change_for(wanted))?;
         let migration = self
             .migrate_up(&[plugin], &edited, &cli, &start.environment)

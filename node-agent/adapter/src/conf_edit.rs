@@ -32,7 +32,7 @@ impl Kong {
         conf: &ConfFile,
         change: &ConfChange,
     ) -> Result<Vec<u8>, Failure> {
-        let dialect = self.dialect();
+        let dialect = self.node.dialect();
         if !dialect.can_inject_directives()
             && let Some(setting) = change.nginx.iter().flatten().next()
         {
@@ -52,7 +52,7 @@ impl Kong {
             );
             return Err(Failure::new(Code::KONG_VERSION_UNSUPPORTED, message));
         }
-        conf.conf.edit(change, &self.managed_path)
+        conf.conf.edit(change, &self.node.managed_path)
     }
 
     /// nginx settings that kctl manages: wanted now, proven before, or in one of kctl's lines.
@@ -64,7 +64,7 @@ impl Kong {
         // kctl's lines are all nginx settings of kong.conf except those that the user wrote.
         let mut settings = &conf.conf.nginx() - &conf.conf.users_nginx();
         settings.extend(wanted.nginx());
-        if let Some(proof) = self.state_file.snapshot().proof {
+        if let Some(proof) = self.node.state_file.snapshot().proof {
             settings.extend(proof.wanted.nginx());
         }
         settings

@@ -44,22 +44,22 @@ impl Entities for Kong {
     }
 
     async fn scan_each(&self, plugins: &[&PluginName]) -> Result<Vec<Vec<Entity>>, Failure> {
-        self.detect_version().await?;
-        match self.read_declared_plugins(&self.read_prepared()?)? {
+        self.node.detect_version().await?;
+        match self.read_declared_plugins(&self.node.read_prepared()?)? {
             Some(declared) => Ok(plugins
                 .iter()
                 .map(|plugin| declared.entities_of(plugin.as_str()))
                 .collect()),
-            None => self.entities_api()?.entities_of(plugins).await,
+            None => self.node.entities_api()?.entities_of(plugins).await,
         }
     }
 
     async fn find_orderings(&self, plugin: &PluginName) -> Result<Vec<Dependent>, Failure> {
-        let dialect = self.detect_version().await?;
-        if let Some((text, place)) = self.read_declared_text(&self.read_prepared()?)? {
+        let dialect = self.node.detect_version().await?;
+        if let Some((text, place)) = self.read_declared_text(&self.node.read_prepared()?)? {
             return declarative_plugins::find_orderings(&text, &place, plugin.as_str());
         }
-        let api = self.entities_api()?;
+        let api = self.node.entities_api()?;
         // Spare a Kong without that field a second scan.
         if !dialect.version.is_enterprise() && !api.shows_ordering().await? {
             return Ok(Vec::new());
@@ -69,7 +69,7 @@ impl Entities for Kong {
 
     /// Names the place of a node's configuration, for messages; `None` if it uses a database.
     fn declarative_source(&self) -> Option<String> {
-        let prepared = self.read_prepared().ok()?;
+        let prepared = self.node.read_prepared().ok()?;
         if prepared.home() == ConfigHome::Database {
             return None;
         }
@@ -84,7 +84,7 @@ impl Entities for Kong {
         kind: &str,
         id: &str,
     ) -> Result<Option<String>, Failure> {
-        self.entities_api()?.name_of(workspace, kind, id).await
+        self.node.entities_api()?.name_of(workspace, kind, id).await
     }
 
     /// Checks that a removal can delete (*detach*) the plugin's entities, and returns the data
@@ -95,7 +95,7 @@ impl Entities for Kong {
         plugin: &PluginName,
         entities: &[Entity],
     ) -> Result<Vec<LatePlane>, Failure> {
-        let prepared = self.read_prepared()?;
+        let prepared = self.node.read_prepared()?;
         match prepared.home() {
             ConfigHome::Database => {
                 self.find_planes_with_plugin(plugin, entities, prepared.push_time())
@@ -107,16 +107,16 @@ impl Entities for Kong {
     }
 
     async fn delete_entity(&self, id: &str) -> Result<(), Failure> {
-        self.detect_version().await?;
+        self.node.detect_version().await?;
         // Just after a reload, Kong's workers could miss the event that announces a write.
         self.wait_for_event_broker().await;
-        self.entities_api()?.delete(id).await
+        self.node.entities_api()?.delete(id).await
     }
 
     async fn put_entity(&self, entity: &Entity) -> Result<(), Failure> {
-        self.detect_version().await?;
+        self.node.detect_version().await?;
         self.wait_for_event_broker().await;
-        let api = self.entities_api()?;
+        let api = self.node.entities_api()?;
         match api.put(entity).await {
             // The entity may have been saved under another release, whose schema had more fields.
             // Retry without those fields.
@@ -138,7 +138,7 @@ impl Entities for Kong {
         }
 
         // The digest covers the plugin entities that Kong exports to its data planes.
-        let entities_digest = self.entities_api()?.exported_digest().await?;
+        let entities_digest = self.node.entities_api()?.exported_digest().await?;
         let new_baselines = baselines.before_write(&planes, entities_digest);
         durable::write_json("data-planes", &self.plane_baselines_path(), &new_baselines)
     }
@@ -150,7 +150,7 @@ impl Entities for Kong {
         }
         Ok(self
             .read_plane_baselines()
-            .late(planes, self.entities_api()?.exported_digest().await?))
+            .late(planes, self.node.entities_api()?.exported_digest().await?))
     }
 }
 

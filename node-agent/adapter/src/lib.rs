@@ -17,34 +17,30 @@
 //! *proof* checks that the new workers run them. The *dialect* has the features of Kong's version.
 
 pub mod adapter_state;
-mod api_clients;
 mod changes;
 mod conf_edit;
 mod entities;
-mod installation;
+mod node;
 mod notices;
 mod runtime;
 mod secrets;
 mod traffic;
 
-use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
-use kctl_conf_editor::dialect::ReloadMethod;
-use kctl_conf_editor::kong_conf::ManagedLuaPath;
+use kctl_conf_editor::dialect::Dialect;
 use kctl_kong::conf::file;
-use kctl_kong::config::{Apply, KongConfig};
-use kctl_kong::process::{ProcessTree, supervised};
+use kctl_kong::config::KongConfig;
+use kctl_kong::identity::Identity;
 use kctl_kong::scratch::{self, preflight};
-use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
 use parking_lot::Mutex;
 
-use self::adapter_state::AdapterStateFile;
 pub use self::changes::boot_check::LoadVerdict;
 use self::changes::state::ChangeState;
 use self::entities::state::EntityState;
-use self::installation::state::InstallationState;
+use self::node::KongNode;
 use self::notices::Notices;
 use self::runtime::state::RuntimeState;
 use self::secrets::SecretState;
@@ -78,16 +74,10 @@ impl Default for Limits {
 /// The adapter for one node's Kong.
 #[derive(Debug)]
 pub struct Kong {
-    config: KongConfig,
-    limits: Limits,
-    /// What the adapter must still know after a restart of the agent.
-    state_file: AdapterStateFile,
-    /// Recognizes kctl's entries in `lua_package_path`.
-    managed_path: ManagedLuaPath,
+    node: Arc<KongNode>,
     notices: Notices,
     secrets: Mutex<SecretState>,
 
-    installation: InstallationState,
     changes: ChangeState,
     runtime: RuntimeState,
     entities: EntityState,
@@ -109,15 +99,8 @@ impl Kong {
     /// For use beside an agent that may be working on the same node: does not delete that agent's
     /// temporary files.
     pub fn without_cleanup(config: KongConfig, limits: Limits) -> Self {
-        let managed_path =
-            ManagedLuaPath::new(&config.lua_dir).with_former(config.former_lua_dir.as_deref());
-        let state_file = AdapterStateFile::open(&config.state_dir);
         Self {
-            installation: InstallationState::open(&config.state_dir),
-            config,
-            limits,
-            state_file,
-            managed_path,
+            node: Arc::new(KongNode::open(config, limits)),
             notices: Notices::default(),
             secrets: Mutex::default(),
             changes: ChangeState::default(),
@@ -127,34 +110,31 @@ impl Kong {
         }
     }
 
-    fn prefix(&self) -> &Path {
-        &self.config.prefix
+    /// The user and the variables of Kong's master.
+    pub fn identity(&self) -> Arc<Identity> {
+        self.node.identity()
     }
 
-    /// Kong's processes, or an error if it is down or stopped.
-    fn running_processes(&self) -> Result<ProcessTree, Failure> {
-        match ProcessTree::of(self.prefix()) {
-            None => Err(Failure::new(
-                Code::KONG_DOWN,
-                "Kong is not running on this node; start it",
-            )),
-            Some(tree) if tree.stopped => Err(Failure::new(
-                Code::KONG_STOPPED,
-                "Kong's master process is stopped (SIGSTOP or a debugger); resume it",
-            )),
-            Some(tree) => Ok(tree),
-        }
+    /// Runs `kong version` and nothing else, without the cache.
+    ///
+    /// # Errors
+    /// Those of running Kong; `KONG_VERSION_UNKNOWN`, `KONG_VERSION_UNSUPPORTED`.
+    pub async fn run_version(&self) -> Result<Dialect, Failure> {
+        self.node.run_version().await
     }
 
-    /// Returns `outcome`, but blocks while Kong's container shuts down. The agent must not report a
-    /// failure that the shutdown caused; see [`supervised::wait_if_stopping`].
-    async fn unless_stopping<T, E>(&self, outcome: Result<T, E>) -> Result<T, E> {
-        supervised::wait_if_stopping(self.prefix(), outcome.is_err()).await;
-        outcome
-    }
-
-    /// Whether Kong restarts to load a change.
-    fn must_restart(&self) -> bool {
-        self.config.apply == Apply::Restart || self.dialect().reload_method == ReloadMethod::Restart
+    /// Fills the caches, so that a command with `--local` starts faster. Ignores errors; they show
+    /// when the agent asks again.
+    ///
+    /// If the command changes plugins or rehearses (`for_change`), this also starts to render
+    /// Kong's settings in the background, because the change will need them.
+    pub async fn warm_up(self: &Arc<Self>, for_change: bool) {
+        let on_version = || {
+            if for_change {
+                let kong = self.clone();
+                tokio::spawn(async move { kong.render_ahead().await });
+            }
+        };
+        self.node.warm_up(on_version).await;
     }
 }

@@ -23,7 +23,7 @@ impl Runtime for Kong {
     async fn observe(&self) -> KongObservation {
         let observation = self.build_observation().await;
         supervised::wait_if_stopping(
-            self.prefix(),
+            self.node.prefix(),
             observation.trouble.is_some() || !observation.facts.ready,
         )
         .await;
@@ -35,13 +35,14 @@ impl Runtime for Kong {
     }
 
     fn old_workers(&self) -> u32 {
-        let count = ProcessTree::of(self.prefix()).map_or(0, |tree| tree.draining().count());
+        let count = ProcessTree::of(self.node.prefix()).map_or(0, |tree| tree.draining().count());
         u32::try_from(count).unwrap_or(u32::MAX)
     }
 
     async fn prove_running(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
-        self.detect_version().await?;
-        self.unless_stopping(self.prove_current_state(wanted).await)
+        self.node.detect_version().await?;
+        self.node
+            .unless_stopping(self.prove_current_state(wanted).await)
             .await
     }
 }

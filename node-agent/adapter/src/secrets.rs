@@ -42,11 +42,11 @@ impl Kong {
     pub(crate) async fn read_secrets(&self) -> Option<Reading> {
         let is_paused = self.secrets.lock().paused_until > Some(Instant::now());
         let is_in_trouble =
-            self.traffic.has_broken_workers() || self.runtime.database_outage().ongoing().is_some();
+            self.traffic.has_broken_workers() || self.node.database_outage.ongoing().is_some();
         if is_paused || is_in_trouble {
             return None;
         }
-        let result = timeout(self.limits.http, Box::pin(self.take_reading())).await;
+        let result = timeout(self.node.limits.http, Box::pin(self.take_reading())).await;
         let reading = result.ok().and_then(Result::ok);
         let pause = reading.as_ref().map_or(INTERVAL, |reading| {
             PAUSE_PER_ROW.mul_f32(reading.rows.saturating_sub(FREE_ROWS) as f32)
@@ -56,16 +56,16 @@ impl Kong {
     }
 
     async fn take_reading(&self) -> Result<Reading, Failure> {
-        let prepared = self.read_prepared_cached()?;
-        let mut variables = self.identity().likely_variables();
-        variables.extend(self.config.server_env.values().flat_map(Clone::clone));
+        let prepared = self.node.read_prepared_cached()?;
+        let mut variables = self.node.identity().likely_variables();
+        variables.extend(self.node.config.server_env.values().flat_map(Clone::clone));
         for key in prepared.keys() {
             variables.extend(prepared.get(key).map(|value| (variable(key), value.into())));
         }
         learn_variables(&variables, &[]);
 
         let marked = self.secrets.lock().marked.clone();
-        if let Some(api) = self.admin_api(&prepared) {
+        if let Some(api) = self.node.admin_api(&prepared) {
             let workspaces = api.open_workspaces().await?;
             return Reading::take(&workspaces, Some(&api), &marked, &variables).await;
         }

@@ -97,7 +97,7 @@ impl Traffic for Kong {
     }
 
     fn database_outage(&self) -> Option<Failure> {
-        self.runtime.database_outage().affecting_clients()
+        self.node.database_outage.affecting_clients()
     }
 
     async fn check_database(&self) {
@@ -106,18 +106,18 @@ impl Traffic for Kong {
 
     async fn probe(&self, probe: &Probe) -> Option<Result<(), String>> {
         let result = self.send_probe(probe).await?;
-        Some(self.unless_stopping(result).await)
+        Some(self.node.unless_stopping(result).await)
     }
 }
 
 impl Kong {
     fn read_sample(&self) -> Option<(TrafficSample, RawErrors)> {
-        let prepared = self.read_prepared_cached().ok()?;
-        let tree = ProcessTree::of(self.prefix()).filter(|tree| !tree.stopped)?;
+        let prepared = self.node.read_prepared_cached().ok()?;
+        let tree = ProcessTree::of(self.node.prefix()).filter(|tree| !tree.stopped)?;
         let sampler = &mut *self.traffic.sampler();
         let mut sample = TrafficSample {
             // Whether this Kong loads a change by a restart instead of a reload.
-            restarts: self.must_restart(),
+            restarts: self.node.must_restart(),
             config_delay_ms: prepared.config_delay_ms(),
             ..TrafficSample::default()
         };
@@ -129,7 +129,7 @@ impl Kong {
         }
         let master = tree.master.pid;
         if sampler.has_regained_access_log(master) {
-            sampler.open_logs(self.prefix(), &prepared, master);
+            sampler.open_logs(self.node.prefix(), &prepared, master);
         }
         let log_inputs =
             sampler.read_into(&mut sample, &prepared, master, &mut self.traffic.routes());
@@ -217,10 +217,10 @@ impl Kong {
             new_workers,
         );
 
-        sampler.open_logs(self.prefix(), prepared, tree.master.pid);
+        sampler.open_logs(self.node.prefix(), prepared, tree.master.pid);
         sampler.watch_servers(prepared);
         // Kong loads kctl's plugins through the links in this directory.
-        let link_dir = prepared.conf.link_dir(&self.managed_path);
+        let link_dir = prepared.conf.link_dir(&self.node.managed_path);
         sampler.modules = link_dir.as_deref().map(list_modules).unwrap_or_default();
         sampler.worker_set = Some(current);
     }
@@ -230,7 +230,7 @@ impl Kong {
     fn add_workers(&self, sample: &mut TrafficSample, raw: &RawErrors, mut tree: ProcessTree) {
         // List the workers again: one that started a moment ago may have written a log entry.
         let has_entries = raw.uncaught.len() + sample.crashes.len() + raw.logged.len() > 0;
-        if has_entries && let Some(latest) = ProcessTree::of(self.prefix()) {
+        if has_entries && let Some(latest) = ProcessTree::of(self.node.prefix()) {
             tree = latest;
         }
 
@@ -241,7 +241,7 @@ impl Kong {
             .crashes
             .retain(|crash| !sample.serving.contains(&crash.pid));
         // These are the processes that the last reload has replaced.
-        sample.predecessors = self.state_file.snapshot().replaced;
+        sample.predecessors = self.node.state_file.snapshot().replaced;
         sample.memory = sample
             .serving
             .iter()

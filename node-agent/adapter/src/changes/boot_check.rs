@@ -56,15 +56,15 @@ impl Kong {
         wanted: &WantedPlugins,
         start_variables: &Environment,
     ) -> Result<LoadVerdict, Failure> {
-        let dialect = self.detect_version().await?;
+        let dialect = self.node.detect_version().await?;
         let (conf, edited) = self.read_and_edit_conf(&self.change_for(wanted))?;
         // This Kong cannot test a list in advance, so the list is assumed to load.
         if dialect.preflight_support == PreflightSupport::None {
             return Ok(LoadVerdict::Loads);
         }
         let running_processes = None;
-        let cli = self.cli(running_processes)?;
-        let directory = self.working_dir();
+        let cli = self.node.cli(running_processes)?;
+        let directory = self.node.working_dir();
 
         let result = self
             .test_edited_conf(&cli, &conf, &edited, &directory, wanted, start_variables)

@@ -49,8 +49,9 @@ impl Kong {
     /// Tests the workers with the simplest request. Returns false if Kong has no API to ask.
     async fn fails_to_answer(&self, prepared: &KongEnv) -> bool {
         let Some(api) = self
+            .node
             .status_api(prepared)
-            .or_else(|| self.admin_api(prepared))
+            .or_else(|| self.node.admin_api(prepared))
         else {
             return false;
         };

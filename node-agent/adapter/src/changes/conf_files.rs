@@ -30,7 +30,7 @@ impl Kong {
         &self,
         change: &ConfChange,
     ) -> Result<(ConfFile, Vec<u8>), Failure> {
-        let conf = self.read_conf()?;
+        let conf = self.node.read_conf()?;
         let edited = self.apply_change(&conf, change)?;
         Ok((conf, edited))
     }
@@ -67,33 +67,34 @@ impl Kong {
         let pending = PendingEdit {
             added: new_names.difference(&old_names).cloned().collect(),
             removed: old_names.difference(&new_names).cloned().collect(),
-            master: ProcessTree::of(self.prefix()).map(|tree| tree.master),
+            master: ProcessTree::of(self.node.prefix()).map(|tree| tree.master),
         };
 
-        let backup_dir = self.config.state_dir.join("backup");
+        let backup_dir = self.node.config.state_dir.join("backup");
         // `None` if the newest backup has this text already.
         let backup_path = conf
             .plan_backup(&backup_dir)
             .map_err(|error| conf.write_failure(&error))?;
         let backup = backup_path.as_deref().map(|path| (path, &*conf.text));
         let kong_env_to_copy = self.has_prepare_command().then(|| self.prepared_path());
-        self.state_file
+        self.node
+            .state_file
             .record_intent(pending, backup, kong_env_to_copy.as_deref())
     }
 
     /// The versions that need a restart for a change are also too old to have `kong prepare`.
     fn has_prepare_command(&self) -> bool {
-        self.dialect().reload_method != ReloadMethod::Restart
+        self.node.dialect().reload_method != ReloadMethod::Restart
     }
 
     /// The file to which `kong prepare` writes the effective settings: `.kong_env` in the prefix.
     pub(super) fn prepared_path(&self) -> PathBuf {
-        KongEnv::path(self.prefix(), &self.dialect())
+        KongEnv::path(self.node.prefix(), &self.node.dialect())
     }
 
     /// The plugins that the text of a kong.conf lists.
     pub(super) fn parse_plugin_names(&self, text: &[u8]) -> Result<Vec<String>, Failure> {
-        NodeConf::parse(text, self.dialect().grammar)?.plugins()
+        NodeConf::parse(text, self.node.dialect().grammar)?.plugins()
     }
 
     /// Runs `kong prepare`, unless this Kong is too old to have the command.
@@ -106,15 +107,15 @@ impl Kong {
             return Ok(());
         }
         // Save a copy of `.kong_env`, because Kong deletes it before it writes the new one.
-        self.state_file.keep_prepared(&self.prepared_path())?;
-        let conf = self.config.conf.to_string_lossy();
-        let prefix = self.prefix().to_string_lossy();
+        self.node.state_file.keep_prepared(&self.prepared_path())?;
+        let conf = self.node.config.conf.to_string_lossy();
+        let prefix = self.node.prefix().to_string_lossy();
         fault_point("kong.prepare", "before")?;
         let output = cli
             .run(
                 &["prepare", "-c", &conf, "-p", &prefix],
                 environment,
-                self.limits.command,
+                self.node.limits.command,
             )
             .await?;
         fault_point("kong.prepare", "done")?;

@@ -38,28 +38,29 @@ impl Kong {
         {
             return Some(failure);
         }
-        self.runtime.database_outage().end();
+        self.node.database_outage.end();
         None
     }
 
     /// While workers are starting, connects to the database directly to see whether it hangs. Kong
     /// cannot be asked then: starting workers wait for the database, and answer nothing.
     pub(super) async fn find_outage_while_starting(&self) -> Option<Failure> {
-        if self.running_processes().ok()?.starting == 0 {
+        if self.node.running_processes().ok()?.starting == 0 {
             return None;
         }
         self.any_api()?.find_hanging_database().await
     }
 
     fn any_api(&self) -> Option<AdminApi> {
-        let prepared = self.read_prepared_cached().ok()?;
-        self.status_api(&prepared)
-            .or_else(|| self.admin_api(&prepared))
+        let prepared = self.node.read_prepared_cached().ok()?;
+        self.node
+            .status_api(&prepared)
+            .or_else(|| self.node.admin_api(&prepared))
     }
 
     /// As [`Self::find_outage`], but asks only if an outage is known.
     pub(crate) async fn recheck_known_outage(&self) -> Option<Failure> {
-        match self.runtime.database_outage().ongoing() {
+        match self.node.database_outage.ongoing() {
             Some(_) => self.find_outage().await,
             None => None,
         }
@@ -67,7 +68,7 @@ impl Kong {
 
     /// Records an outage, if there is one. Does not wait for workers that crash or hang.
     pub(crate) async fn look_for_outage(&self) {
-        if let Ok(prepared) = self.read_prepared_cached() {
+        if let Ok(prepared) = self.node.read_prepared_cached() {
             self.unless_unresponsive(&prepared, self.find_outage())
                 .await;
         }
@@ -130,13 +131,13 @@ impl Kong {
     }
 
     async fn is_explained_by_outage(&self, failure: &Failure, started_at: Instant) -> bool {
-        let is_kong_down = self.running_processes().is_err();
+        let is_kong_down = self.node.running_processes().is_err();
         if is_kong_down {
             return false;
         }
         self.look_for_outage().await;
         failure.code == Code::DATABASE_UNREACHABLE
-            || self.runtime.database_outage().since(started_at).is_some()
+            || self.node.database_outage.since(started_at).is_some()
     }
 }
 

@@ -62,7 +62,7 @@ impl Kong {
         if purpose == Purpose::Rescue {
             RESCUE_TIMEOUT
         } else {
-            self.limits.proof
+            self.node.limits.proof
         }
     }
 
@@ -117,7 +117,10 @@ impl Kong {
     }
 
     fn hidden_path(&self, plugin: &PluginName) -> PathBuf {
-        self.config.state_dir.join(format!("hidden-{plugin}.json"))
+        self.node
+            .config
+            .state_dir
+            .join(format!("hidden-{plugin}.json"))
     }
 
     /// Reads which fields earlier changes of the plugin have hidden, by the id of the entity.
@@ -168,11 +171,11 @@ impl Kong {
         old_schema: &Schema,
         new_schema: &Schema,
     ) -> Result<Losses, Failure> {
-        let prepared = self.read_prepared()?;
-        let api = self.admin_api(&prepared);
+        let prepared = self.node.read_prepared()?;
+        let api = self.node.admin_api(&prepared);
         let entities = match &api {
             Some(api) => api.entities(plugin).await?,
-            None => config_cache::entities(self.prefix(), &prepared, plugin.as_str()),
+            None => config_cache::entities(self.node.prefix(), &prepared, plugin.as_str()),
         };
         // An entity loses nothing if the declarative file has other values for it.
         let coming = self.find_coming_configs(&prepared, wanted).await;

@@ -123,7 +123,10 @@ impl Kong {
         // `fast_prepare` avoids `kong prepare` by replacing one Lua path in the rendered files.
         // That is valid only if no other program has edited kong.conf since the plan.
         if let Some(path_replacement) = &plan.replacement
-            && self.read_conf().is_ok_and(|conf| conf.text == plan.edited)
+            && self
+                .node
+                .read_conf()
+                .is_ok_and(|conf| conf.text == plan.edited)
             && self.fast_prepare(path_replacement)
         {
             return Ok(());

@@ -57,7 +57,7 @@ impl Kong {
             return None;
         }
         // The shortcut is only for a Kong that loads changes by a reload.
-        if self.must_restart() {
+        if self.node.must_restart() {
             return None;
         }
 
@@ -69,17 +69,17 @@ impl Kong {
     /// The link directory on the Lua path of `conf`. The slash keeps `gen/1` from matching
     /// `gen/12`.
     fn link_dir_with_slash(&self, conf: &NodeConf) -> Option<String> {
-        let link_dir = conf.link_dir(&self.managed_path)?;
+        let link_dir = conf.link_dir(&self.node.managed_path)?;
         Some(format!("{}/", link_dir.to_str()?))
     }
 
     /// Whether the prepared files come from the current kong.conf and the installed Kong.
     fn is_prefix_up_to_date(&self, conf: &ConfFile, prepared: &KongEnv) -> bool {
-        let has_unfinished_change = self.state_file.snapshot().pending.is_some();
+        let has_unfinished_change = self.node.state_file.snapshot().pending.is_some();
         if has_unfinished_change {
             return false;
         }
-        let inputs_changed_at = conf.modified.max(self.installed_at());
+        let inputs_changed_at = conf.modified.max(self.node.installed_at());
         if inputs_changed_at > prepared.modified {
             return false;
         }
@@ -93,7 +93,7 @@ impl Kong {
             return false;
         }
         // The files that the settings name, such as certificates, are inputs too.
-        prepared.has_same_files(self.prefix())
+        prepared.has_same_files(self.node.prefix())
     }
 
     /// Points the prepared files at another link directory. Returns true only if both the nginx
@@ -102,12 +102,13 @@ impl Kong {
         if !self.edit_prepared(replacement) {
             return false;
         }
-        let nginx_has_new_dir = kong_env::rendered_lua_path(self.prefix())
+        let nginx_has_new_dir = kong_env::rendered_lua_path(self.node.prefix())
             .is_some_and(|path| path.contains(&replacement.to));
         if !nginx_has_new_dir {
             return false;
         }
-        self.read_prepared()
+        self.node
+            .read_prepared()
             .is_ok_and(|prepared| prepared.lua_path().contains(&replacement.to))
     }
 
@@ -119,7 +120,7 @@ impl Kong {
     }
 
     fn rewrite_prepared_files(&self, replacement: &PathReplacement) -> io::Result<()> {
-        for path in sorted_entries(self.prefix()) {
+        for path in sorted_entries(self.node.prefix()) {
             if path
                 .file_name()
                 .is_some_and(|name| rendered::is_rendered_by_kong(&name.to_string_lossy()))

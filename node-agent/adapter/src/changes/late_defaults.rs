@@ -35,7 +35,7 @@ impl Kong {
     }
 
     pub(super) fn read_prepared_if_cached(&self) -> Option<KongEnv> {
-        let prepared = self.read_prepared().ok()?;
+        let prepared = self.node.read_prepared().ok()?;
         self.has_cached_config(&prepared).then_some(prepared)
     }
 
@@ -48,7 +48,7 @@ impl Kong {
         wanted: &WantedPlugins,
         checks: &ConfigChecks,
     ) -> Result<(), Failure> {
-        let Ok(prepared) = self.read_prepared() else {
+        let Ok(prepared) = self.node.read_prepared() else {
             return Ok(());
         };
         let is_cached = self.has_cached_config(&prepared);
@@ -115,7 +115,7 @@ impl Kong {
         let mut running_schema = schema_in(running);
         // The running copy may have been installed by hand.
         if running_schema.is_none()
-            && let Some(api) = self.admin_api(prepared)
+            && let Some(api) = self.node.admin_api(prepared)
         {
             let default_workspace = "";
             let answer = api.schema(default_workspace, plugin.as_str()).await;
@@ -141,12 +141,12 @@ impl Kong {
     async fn read_cached_configs(&self, plugin: &PluginName, prepared: &KongEnv) -> Vec<Config> {
         let read_config = |row: &Value| row["config"].as_object().cloned().unwrap_or_default();
         if self.has_cached_config(prepared)
-            && let Some(rows) = config_cache::read_stored(self.prefix(), prepared)
+            && let Some(rows) = config_cache::read_stored(self.node.prefix(), prepared)
         {
             let own_rows = rows.values().filter(|row| row["name"] == plugin.as_str());
             return own_rows.map(read_config).collect();
         }
-        if let Some(api) = self.admin_api(prepared)
+        if let Some(api) = self.node.admin_api(prepared)
             && let Some(Ok(entities)) = self
                 .unless_unresponsive(prepared, api.entities(plugin))
                 .await
@@ -165,7 +165,7 @@ impl Kong {
         let Some(prepared) = self.read_prepared_if_cached() else {
             return;
         };
-        let stored = config_cache::read_stored(self.prefix(), &prepared).unwrap_or_default();
+        let stored = config_cache::read_stored(self.node.prefix(), &prepared).unwrap_or_default();
         for (id, paths) in hidden {
             let row = stored.get(id).unwrap_or(&Value::Null);
             paths.retain(|path| {
@@ -181,7 +181,8 @@ impl Kong {
         let Some(prepared) = self.read_prepared_if_cached() else {
             return;
         };
-        let mut stored = config_cache::read_stored(self.prefix(), &prepared).unwrap_or_default();
+        let mut stored =
+            config_cache::read_stored(self.node.prefix(), &prepared).unwrap_or_default();
         for (id, row) in stored.clone() {
             stored.insert(id_of_copy(&id), row);
         }

@@ -54,7 +54,7 @@ impl Kong {
         before: &WantedPlugins,
     ) -> Vec<&'a PluginName> {
         // A release is fully migrated only while no `kong migrations finish` is outstanding.
-        let is_fully_migrated = !self.state_file.snapshot().migrating;
+        let is_fully_migrated = !self.node.state_file.snapshot().migrating;
         let mut to_migrate = Vec::new();
         for (plugin, release) in &wanted.listed {
             let running_digest = before.listed.get(plugin).map(|release| release.digest);
@@ -91,14 +91,14 @@ impl Kong {
         };
         self.changes.migration_facts().finish_failure = None;
         // `up` calls this to record that a `finish` is outstanding.
-        let record_unfinished = || self.state_file.set_migrating(true);
+        let record_unfinished = || self.node.state_file.set_migrating(true);
         migrations.up(record_unfinished).await
     }
 
     /// Runs `kong migrations finish` for the releases that Kong is verified to run. Does nothing
     /// during an edit of kong.conf, or shortly after a failed attempt.
     pub(super) async fn finish_migrations_if_due(&self) -> Result<(), Failure> {
-        let state = self.state_file.snapshot();
+        let state = self.node.state_file.snapshot();
         let failed_recently = self
             .changes
             .migration_facts()
@@ -121,7 +121,7 @@ impl Kong {
         };
         let is_finished = result?;
         if is_finished {
-            self.state_file.set_migrating(false)
+            self.node.state_file.set_migrating(false)
         } else {
             Ok(())
         }
@@ -129,17 +129,17 @@ impl Kong {
 
     /// Runs `kong migrations finish` if necessary. Returns whether nothing is left to finish.
     async fn finish(&self, running_plugins: &WantedPlugins) -> Result<bool, Failure> {
-        let conf = self.read_conf()?;
-        let prepared = self.read_prepared()?;
-        let tree = self.running_processes()?;
+        let conf = self.node.read_conf()?;
+        let prepared = self.node.read_prepared()?;
+        let tree = self.node.running_processes()?;
         // kctl's entry in the Lua path names a directory of links, one to each plugin's release.
-        if conf.conf.link_dir(&self.managed_path) != running_plugins.link_dir {
+        if conf.conf.link_dir(&self.node.managed_path) != running_plugins.link_dir {
             // Another program has edited kong.conf, so the command would migrate other releases
             // than the running ones.
             return Ok(false);
         }
 
-        let cli = self.cli(Some(&tree))?;
+        let cli = self.node.cli(Some(&tree))?;
         let environment = self
             .infer_environment(
                 &cli,
@@ -158,7 +158,7 @@ impl Kong {
 
     /// Whether `kong migrations finish` is outstanding, and has not failed on this node.
     pub fn has_migrations_to_finish(&self) -> bool {
-        self.state_file.snapshot().migrating
+        self.node.state_file.snapshot().migrating
             && self.changes.migration_facts().finish_failure.is_none()
     }
 
@@ -169,7 +169,7 @@ impl Kong {
 
     /// The warning to report while this node's migrations are not finished.
     pub fn unfinished_migrations(&self) -> Option<Failure> {
-        if !self.state_file.snapshot().migrating {
+        if !self.node.state_file.snapshot().migrating {
             return None;
         }
         let reason = match &self.changes.migration_facts().finish_failure {
@@ -192,8 +192,8 @@ impl Kong {
         cli: &'a Cli,
         environment: &Environment,
     ) -> Result<Option<Migrations<'a>>, Failure> {
-        let dialect = self.dialect();
-        let directory = self.working_dir();
+        let dialect = self.node.dialect();
+        let directory = self.node.working_dir();
         let parsed = NodeConf::parse(conf, dialect.grammar)?;
         let home = ConfigHome::from_settings(|key| {
             environment
@@ -208,7 +208,7 @@ impl Kong {
         let path = parsed.get("lua_package_path").unwrap_or_default();
         let migrations = Migrations {
             cli,
-            prefix: self.prefix(),
+            prefix: self.node.prefix(),
             conf,
             environment: resolve::with_absolute_lua_path(
                 environment,
@@ -217,7 +217,7 @@ impl Kong {
                 &directory,
             ),
             dialect,
-            limit: self.limits.command,
+            limit: self.node.limits.command,
             planned: plugins
                 .iter()
                 .map(ToString::to_string)

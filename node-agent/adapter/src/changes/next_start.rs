@@ -56,8 +56,8 @@ impl Kong {
         plugin: &PluginName,
         mode: Preflight,
     ) -> Result<TestedStart, Failure> {
-        let dialect = self.detect_version().await?;
-        let start_variables = start_environment::of_next_start(self.prefix());
+        let dialect = self.node.detect_version().await?;
+        let start_variables = start_environment::of_next_start(self.node.prefix());
         start_environment::check_no_override(&start_variables, wanted)?;
         let (conf, edited) = self.read_and_edit_conf(&self.change_for(wanted))?;
         if dialect.preflight_support == PreflightSupport::None {
@@ -69,9 +69,9 @@ impl Kong {
 
         // Plugins in Go run in server processes, which have a test of their own.
         self.test_servers(wanted, &edited).await?;
-        let settings_in_prefix = self.read_prepared().ok();
+        let settings_in_prefix = self.node.read_prepared().ok();
         let no_running_kong = None;
-        let cli = self.cli(no_running_kong)?;
+        let cli = self.node.cli(no_running_kong)?;
         let mut environment = self
             .next_start_environment(&cli, &conf, wanted, &start_variables)
             .await?;
@@ -80,7 +80,7 @@ impl Kong {
         let declarative_file = settings_in_prefix
             .as_ref()
             .and_then(|settings| self.declarative_file_path(settings));
-        let directory = self.working_dir();
+        let directory = self.node.working_dir();
         let base_runner = self.preflight_runner(&cli, &environment, &directory, mode);
         let new_text = self.fit_declarative_file(wanted)?.map(|(_, text)| text);
         let whole_list_runner = PreflightRunner {

@@ -18,7 +18,7 @@ const VALID_FOR: Duration = Duration::from_secs(10);
 impl Kong {
     /// Runs the test for the next call of [`Self::nginx_accepts`].
     pub(super) async fn test_nginx_ahead(&self, prepared: &KongEnv) {
-        let Some(tree) = ProcessTree::of(self.prefix()) else {
+        let Some(tree) = ProcessTree::of(self.node.prefix()) else {
             return;
         };
         let test = PassedTest {
@@ -40,10 +40,10 @@ impl Kong {
     }
 
     async fn test_nginx(&self, tree: &ProcessTree) -> bool {
-        let Ok(cli) = self.cli(Some(tree)) else {
+        let Ok(cli) = self.node.cli(Some(tree)) else {
             return false;
         };
-        cli.nginx_accepts(tree, self.prefix(), self.limits.command)
+        cli.nginx_accepts(tree, self.node.prefix(), self.node.limits.command)
             .await
     }
 }

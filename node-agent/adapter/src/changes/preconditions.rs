@@ -29,7 +29,7 @@ impl Kong {
         overrides::check_directives(
             conf,
             prepared,
-            &self.managed_path,
+            &self.node.managed_path,
             &self.names_that_may_differ(wanted),
         )?;
         overrides::check_nginx(conf, prepared, &self.managed_nginx_settings(conf, wanted))?;
@@ -40,10 +40,14 @@ impl Kong {
     /// of an interrupted edit by the agent.
     fn names_that_may_differ(&self, wanted: &WantedPlugins) -> BTreeSet<String> {
         let ConfChange { add, remove, .. } = self.change_for(wanted);
-        [add, remove, self.state_file.snapshot().unproven_names()]
-            .into_iter()
-            .flatten()
-            .collect()
+        [
+            add,
+            remove,
+            self.node.state_file.snapshot().unproven_names(),
+        ]
+        .into_iter()
+        .flatten()
+        .collect()
     }
 
     /// Checks the conditions outside the files for a reload with the plugins `names`: the
@@ -54,7 +58,7 @@ impl Kong {
         tree: &ProcessTree,
         names: &[String],
     ) -> Result<(), Failure> {
-        self.check_certificates(prepared).await?;
+        self.node.check_certificates(prepared).await?;
 
         let (database, in_use) = tokio::join!(
             self.check_database_by_any_api(prepared),
@@ -67,8 +71,9 @@ impl Kong {
     /// Asks the Admin API, or else the Status API. Passes if Kong has neither.
     async fn check_database_by_any_api(&self, prepared: &KongEnv) -> Result<(), Failure> {
         let api = self
+            .node
             .admin_api(prepared)
-            .or_else(|| self.status_api(prepared));
+            .or_else(|| self.node.status_api(prepared));
         match api {
             Some(api) => api.check_database().await,
             None => Ok(()),
@@ -95,7 +100,7 @@ impl Kong {
         }
 
         // Otherwise ask the Admin API, whose `GET /` lists the plugins in use.
-        let Some(api) = self.admin_api(prepared) else {
+        let Some(api) = self.node.admin_api(prepared) else {
             return Ok(());
         };
         let root = match api.root().await {
@@ -136,7 +141,7 @@ impl Kong {
         names: &[String],
     ) -> BTreeSet<String> {
         let lists_bundled = names.iter().any(|name| name == "bundled");
-        let pending_edit = self.state_file.snapshot().pending.unwrap_or_default();
+        let pending_edit = self.node.state_file.snapshot().pending.unwrap_or_default();
 
         // The Admin API calls the plugins in use "enabled".
         let mut missing = root.enabled.clone();

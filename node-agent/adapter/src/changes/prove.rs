@@ -49,7 +49,7 @@ const ROUNDING_TICKS: u64 = 2;
 impl Kong {
     /// The whole Lua path of the running Kong, with Lua's default entries.
     pub(crate) fn running_lua_path(&self, prepared: &KongEnv) -> String {
-        let rendered = kong_env::rendered_lua_path(self.prefix());
+        let rendered = kong_env::rendered_lua_path(self.node.prefix());
         let configured = rendered.as_deref().unwrap_or(prepared.lua_path());
         prepared.dialect.expand_lua_path(configured)
     }
@@ -58,8 +58,8 @@ impl Kong {
     pub(crate) fn users_lua_path(&self, prepared: &KongEnv) -> String {
         let lua_path = self.running_lua_path(prepared);
         resolve::absolute(
-            &self.managed_path.strip_from(&lua_path),
-            &self.working_dir(),
+            &self.node.managed_path.strip_from(&lua_path),
+            &self.node.working_dir(),
         )
     }
 
@@ -71,7 +71,7 @@ impl Kong {
         tree: &ProcessTree,
     ) -> Result<(), Failure> {
         // Without an Admin API, the proof rests on the processes, the files and the log.
-        let Some(api) = self.admin_api(prepared) else {
+        let Some(api) = self.node.admin_api(prepared) else {
             return Ok(());
         };
         let count = (tree.serving().count() * ANSWERS_PER_WORKER).clamp(MIN_ANSWERS, MAX_ANSWERS);
@@ -100,7 +100,7 @@ impl Kong {
         // A worker that was started with another directory runs another release, whatever its
         // version says.
         if let Some(path) = &root.lua_package_path
-            && self.managed_path.link_dir_in(path) != wanted.link_dir
+            && self.node.managed_path.link_dir_in(path) != wanted.link_dir
         {
             return not_taken(format!(
                 "the running Kong was loaded with lua_package_path {path}"
@@ -138,7 +138,7 @@ impl Kong {
             };
             resolve::check_plugin_files(
                 &path,
-                &self.working_dir(),
+                &self.node.working_dir(),
                 link_dir,
                 plugin,
                 release,

@@ -38,7 +38,7 @@ impl Kong {
         checks: &ConfigChecks,
         rehearsal: Rehearsal<'_>,
     ) -> Result<(PreflightCheck, RehearsalReports), Failure> {
-        self.detect_version().await?;
+        self.node.detect_version().await?;
         // A failed preflight cancels the rehearsal, because the change fails anyway.
         let cancel = rehearsal.cancel.child_token();
         let preflight_ended = Notify::new();
@@ -92,7 +92,7 @@ impl Kong {
         wanted: &WantedPlugins,
         rehearsal: Rehearsal<'_>,
     ) -> Result<Plan, Failure> {
-        let prepared = self.read_prepared()?;
+        let prepared = self.node.read_prepared()?;
         let mut plan = self.plan_rehearsal(&prepared, rehearsal.tasks).await?;
         let coming = Box::pin(self.merge_coming_configs(&prepared, wanted)).await?;
         rewrite_configs(&mut plan, &coming);
@@ -127,11 +127,11 @@ impl Kong {
         tasks: &Tasks,
     ) -> Result<Setup, Failure> {
         let (_, conf) = self.read_and_edit_conf(&self.change_for(plugins))?;
-        let plugins_in_use = list_plugins_in_use(plan, &self.dialect());
+        let plugins_in_use = list_plugins_in_use(plan, &self.node.dialect());
         Ok(Setup {
             conf,
             document: self.fit_document(document, plugins),
-            go_plugins: self.list_go_plugins(plugins, &self.config.lua_dir, &plugins_in_use),
+            go_plugins: self.list_go_plugins(plugins, &self.node.config.lua_dir, &plugins_in_use),
             plugins_in_use: Some(plugins_in_use),
             tested: list_tested_modules(plugins, tasks.keys()),
         })

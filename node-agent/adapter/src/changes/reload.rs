@@ -79,25 +79,25 @@ impl Kong {
         environment: &Environment,
         progress: Progress<'_>,
     ) -> Result<(), ReloadFailure> {
-        let prepared = self.read_prepared().map_err(NotSent)?;
-        let tree = self.running_processes().map_err(NotSent)?;
+        let prepared = self.node.read_prepared().map_err(NotSent)?;
+        let tree = self.node.running_processes().map_err(NotSent)?;
 
         self.check_database_before_reload(&prepared)
             .await
             .map_err(NotSent)?;
 
         // Compare with the last proof now, because `record_baseline` deletes it.
-        let unloads_a_release = self.state_file.snapshot().ends_a_release(wanted);
+        let unloads_a_release = self.node.state_file.snapshot().ends_a_release(wanted);
         let mut baseline = self
             .record_baseline(wanted, new_servers, cli, &prepared, tree)
             .await
             .map_err(NotSent)?;
 
         progress(StepWord::Reloading);
-        if self.must_restart() {
+        if self.node.must_restart() {
             baseline.restarts = true;
             // If this agent ends before Kong is up again, the next agent starts Kong.
-            self.state_file.record_restart().map_err(NotSent)?;
+            self.node.state_file.record_restart().map_err(NotSent)?;
             self.restart(cli, &prepared, environment)
                 .await
                 .map_err(Sent)?;
@@ -119,7 +119,7 @@ impl Kong {
             return Ok(());
         };
         // A restart would leave Kong down. Before Kong 3, `kong reload` has no such check.
-        if self.must_restart() || prepared.dialect.version.major_minor() < (3, 0) {
+        if self.node.must_restart() || prepared.dialect.version.major_minor() < (3, 0) {
             return Err(outage);
         }
         // During an outage, `signal_master` runs `kong reload`, which then checks the database.
@@ -157,8 +157,8 @@ impl Kong {
         prepared: &KongEnv,
         tree: ProcessTree,
     ) -> Result<ReloadBaseline, Failure> {
-        let log_ends = ErrorLog::from_now(&prepared.error_logs(self.prefix()));
-        let last_proof = self.state_file.snapshot().proof;
+        let log_ends = ErrorLog::from_now(&prepared.error_logs(self.node.prefix()));
+        let last_proof = self.node.state_file.snapshot().proof;
         let proven_link_dir = last_proof.and_then(|proof| proof.wanted.link_dir);
         // The readiness stays unknown if Kong's workers do not answer.
         let readiness = self
@@ -169,7 +169,7 @@ impl Kong {
         self.runtime.forget_readiness();
         let has_broken_workers = self.traffic.has_broken_workers();
 
-        self.state_file.record_reload(
+        self.node.state_file.record_reload(
             &tree,
             proven_link_dir,
             wanted.link_dir.clone(),
@@ -180,7 +180,7 @@ impl Kong {
             at: process::ticks_now(),
             readiness,
             // This starts at `log_ends` too, but ignores the workers that the reload replaces.
-            log: self.state_file.snapshot().log_of(&tree),
+            log: self.node.state_file.snapshot().log_of(&tree),
             tree,
             restarts: false,
             has_broken_workers,
@@ -200,7 +200,7 @@ impl Kong {
         environment: &Environment,
         tree: &ProcessTree,
     ) -> Result<(), Failure> {
-        let prefix = self.prefix().to_string_lossy();
+        let prefix = self.node.prefix().to_string_lossy();
         let mut environment = environment.clone();
         if let Some(file) = prepared.get("declarative_config") {
             // A reload without this variable would make Kong forget the file for good.
@@ -208,7 +208,7 @@ impl Kong {
         }
 
         let args = ["reload", "-p", &prefix];
-        match cli.run(&args, &environment, self.limits.command).await {
+        match cli.run(&args, &environment, self.node.limits.command).await {
             Ok(output) if output.succeeded() => Ok(()),
             Ok(output) => Err(self.explain_reload_failure(&output, tree)),
             // The command may have been stopped before or after it sent the signal. Only the
@@ -233,7 +233,7 @@ impl Kong {
             };
             return Failure::new(code, output.failure_reason());
         }
-        let does_master_still_run = ProcessTree::of(self.prefix())
+        let does_master_still_run = ProcessTree::of(self.node.prefix())
             .is_some_and(|now| now.master == tree.master && !now.is_quitting());
         if !does_master_still_run {
             return Failure::new(Code::KONG_DOWN, output.failure_reason());
@@ -243,7 +243,7 @@ impl Kong {
         // may not signal it.
         let message = format!(
             "Kong runs, but `kong reload` cannot signal its master; {} must hold {}: {}",
-            self.prefix().join("pids/nginx.pid").display(),
+            self.node.prefix().join("pids/nginx.pid").display(),
             tree.master.pid,
             output.failure_reason()
         );
@@ -272,7 +272,7 @@ impl Kong {
     }
 
     fn has_valid_pid_file(&self, tree: &ProcessTree) -> bool {
-        process::pid_file(self.prefix()).is_some_and(|(_, pid)| pid == tree.master.pid)
+        process::pid_file(self.node.prefix()).is_some_and(|(_, pid)| pid == tree.master.pid)
     }
 
     /// Whether the agent's own check of the database can replace that of `kong reload`. For an
@@ -280,12 +280,13 @@ impl Kong {
     async fn can_vouch_for_database(&self, prepared: &KongEnv, is_urgent: bool) -> bool {
         // Without one of Kong's APIs, the agent cannot watch the database, so it never vouches.
         let Some(api) = self
+            .node
             .admin_api(prepared)
-            .or_else(|| self.status_api(prepared))
+            .or_else(|| self.node.status_api(prepared))
         else {
             return false;
         };
-        if self.runtime.database_outage().ongoing().is_some() {
+        if self.node.database_outage.ongoing().is_some() {
             return false;
         }
         is_urgent || api.check_database().await.is_ok()

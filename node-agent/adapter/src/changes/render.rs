@@ -21,8 +21,8 @@ use kctl_kong::conf::effective;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::conf::rendered::NginxFiles;
 use kctl_kong::environment::Environment;
-use kctl_kong::installation::cli::{Cli, Template};
-use kctl_kong::process::{ProcessId, ProcessTree, start_command, supervised};
+use kctl_kong::installation::cli::Cli;
+use kctl_kong::process::{ProcessId, ProcessTree, supervised};
 use kctl_kong::scratch::Scratch;
 use kctl_protocol::spec::Failure;
 use kctl_reconcile::wanted::WantedPlugins;
@@ -30,21 +30,6 @@ use kctl_reconcile::wanted::WantedPlugins;
 use crate::Kong;
 
 impl Kong {
-    /// Finds the custom nginx template: in the agent's configuration, in Kong's start command, or
-    /// in the record of the last reload.
-    pub(crate) fn find_template(&self, tree: Option<&ProcessTree>) -> Option<Template> {
-        let path = self
-            .config
-            .nginx_conf
-            .clone()
-            .or_else(|| start_command::template(self.prefix(), tree))
-            .or_else(|| self.state_file.snapshot().template(tree))?;
-        Some(Template {
-            path,
-            prefix: self.prefix().to_owned(),
-        })
-    }
-
     /// Checks that a reload keeps nginx's configuration. Uses what [`Self::infer_environment`] has
     /// rendered, and runs no command.
     ///
@@ -57,16 +42,16 @@ impl Kong {
     ) -> Result<(), Failure> {
         // Skip the check when resuming an interrupted edit. It passed before that edit began, and
         // an interrupted `kong prepare` may have left incomplete files to compare with.
-        let pending_edit = self.state_file.snapshot().pending;
+        let pending_edit = self.node.state_file.snapshot().pending;
         if pending_edit.is_some_and(|edit| edit.master == Some(tree.master)) {
             return Ok(());
         }
         let advice =
             "name that file as kong.nginx_conf in the agent's configuration and restart the agent";
-        self.installation
-            .environment()
+        self.node
+            .environment
             .rendered()
-            .check(self.prefix(), cli.template_path(), advice)
+            .check(self.node.prefix(), cli.template_path(), advice)
     }
 
     /// Checks for `kctl doctor --fix` that a reload would use the same nginx template as the
@@ -76,21 +61,21 @@ impl Kong {
     /// # Errors
     /// `NGINX_CONF_DIFFERS`.
     pub async fn check_keeps_template(&self) -> Result<(), Failure> {
-        if self.detect_version().await?.reload_method != ReloadMethod::Reload {
+        if self.node.detect_version().await?.reload_method != ReloadMethod::Reload {
             return Ok(());
         }
-        let Some(tree) = ProcessTree::of(self.prefix()) else {
+        let Some(tree) = ProcessTree::of(self.node.prefix()) else {
             return Ok(());
         };
-        let Ok(prepared) = self.read_prepared() else {
+        let Ok(prepared) = self.node.read_prepared() else {
             return Ok(());
         };
         let Ok(settings) = guarded::read(self.prepared_path()) else {
             return Ok(());
         };
 
-        let cli = self.cli(Some(&tree))?;
-        let scratch = Scratch::for_nginx(self.prefix(), &cli)?;
+        let cli = self.node.cli(Some(&tree))?;
+        let scratch = Scratch::for_nginx(self.node.prefix(), &cli)?;
         // Ignore the exit status: Kong writes the files even if nginx then rejects them, which may
         // be the fault to repair.
         scratch
@@ -99,15 +84,15 @@ impl Kong {
                 &["prepare"],
                 &settings,
                 &Environment::new(),
-                self.limits.command,
+                self.node.limits.command,
             )
             .await?;
 
         // The files name the scratch prefix. For the comparison, `read` puts in the real one.
-        let real_prefix = prepared.get("prefix").map_or(self.prefix(), Path::new);
+        let real_prefix = prepared.get("prefix").map_or(self.node.prefix(), Path::new);
         let rendered = NginxFiles::read(&scratch.prefix(), real_prefix);
         rendered.main_only().check(
-            self.prefix(),
+            self.node.prefix(),
             cli.template_path(),
             "pass that file to kctl doctor as --nginx-conf",
         )
@@ -116,10 +101,10 @@ impl Kong {
     /// Fills the cache of [`Self::infer_environment`] before a change, whose plugins are not known
     /// yet. Any failure only gives `None`, because the change itself renders again and reports it.
     pub(crate) async fn render_ahead(&self) -> Option<Environment> {
-        let conf = self.read_conf().ok()?;
-        let prepared = self.read_prepared().ok()?;
-        let tree = ProcessTree::of(self.prefix())?;
-        let cli = self.cli(Some(&tree)).ok()?;
+        let conf = self.node.read_conf().ok()?;
+        let prepared = self.node.read_prepared().ok()?;
+        let tree = ProcessTree::of(self.node.prefix())?;
+        let cli = self.node.cli(Some(&tree)).ok()?;
         self.infer_environment(
             &cli,
             &conf.text,
@@ -141,7 +126,7 @@ impl Kong {
         wanted: &WantedPlugins,
         master: Option<ProcessId>,
     ) -> Result<Environment, Failure> {
-        if self.dialect().reload_method == ReloadMethod::Restart {
+        if self.node.dialect().reload_method == ReloadMethod::Restart {
             // This Kong has no command to render with. The callers already checked where plugins
             // and paths come from.
             return Ok(Environment::new());
@@ -150,13 +135,13 @@ impl Kong {
         let changing_keys = self.changing_keys(text, wanted, prepared)?;
         let renderer = effective::Renderer {
             cli,
-            prefix: self.prefix(),
-            timeout: self.limits.command,
+            prefix: self.node.prefix(),
+            timeout: self.node.limits.command,
             managed_keys: &changing_keys,
         };
         let inferred = self
-            .installation
-            .environment()
+            .node
+            .environment
             .infer(&renderer, text, prepared, master)
             .await;
         // Settings may differ because another version of Kong was installed meanwhile. Say so then.
@@ -177,8 +162,8 @@ impl Kong {
         wanted: &WantedPlugins,
         prepared: &KongEnv,
     ) -> Result<BTreeSet<String>, Failure> {
-        let new_conf = NodeConf::parse(text, self.dialect().grammar)?;
-        let old_conf = self.read_conf()?.conf;
+        let new_conf = NodeConf::parse(text, self.node.dialect().grammar)?;
+        let old_conf = self.node.read_conf()?.conf;
 
         // kctl's nginx lines before and after the edit, and the keys that change with its plugin
         // servers.
@@ -191,6 +176,7 @@ impl Kong {
 
         // The nginx settings of the releases that Kong was last proven to run, and of the new ones.
         let proven = self
+            .node
             .state_file
             .snapshot()
             .proof

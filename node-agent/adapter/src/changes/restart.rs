@@ -24,7 +24,7 @@ impl Kong {
         prepared: &KongEnv,
         tree: Option<&ProcessTree>,
     ) -> Result<(), Failure> {
-        if !self.must_restart() {
+        if !self.node.must_restart() {
             return Ok(());
         }
         // `nginx_main_env` names variables that nginx passes to its workers. The agent must know
@@ -32,7 +32,7 @@ impl Kong {
         start_environment::check_can_restart(
             tree,
             prepared.get("nginx_main_env").unwrap_or_default(),
-            &self.identity(),
+            &self.node.identity(),
         )?;
 
         let in_foreground = ["nginx_main_daemon", "nginx_daemon"]
@@ -53,11 +53,11 @@ impl Kong {
         prepared: &KongEnv,
         environment: &Environment,
     ) -> Result<(), Failure> {
-        let conf = self.config.conf.to_string_lossy();
-        let prefix = self.prefix().to_string_lossy();
+        let conf = self.node.config.conf.to_string_lossy();
+        let prefix = self.node.prefix().to_string_lossy();
         let mut args = vec!["restart", "-c", &*conf];
         // Kong before 0.9 has neither a prepared file nor `-p`: its configuration names the prefix.
-        let takes_prefix_option = self.dialect().prepared_file.is_some();
+        let takes_prefix_option = self.node.dialect().prepared_file.is_some();
         if takes_prefix_option {
             args.extend(["-p", &*prefix]);
         }
@@ -72,10 +72,10 @@ impl Kong {
         // Relative entries of Kong's Lua path start in the directory in which it is started.
         let output = cli
             .run_in(
-                &self.working_dir(),
+                &self.node.working_dir(),
                 &args,
                 &environment,
-                self.limits.command,
+                self.node.limits.command,
             )
             .await?;
         if output.succeeded() {

@@ -32,23 +32,26 @@ const MANAGED_ENTRIES_FILE: &str = "declared.json";
 
 impl Kong {
     pub(crate) fn schemas(&self) -> SchemaStore {
-        SchemaStore::new(&self.config.state_dir, self.dialect().version.to_string())
+        SchemaStore::new(
+            &self.node.config.state_dir,
+            self.node.dialect().version.to_string(),
+        )
     }
 
     /// The plugins that Kong's present workers run, according to the *proof*: the agent's record of
     /// what it has last verified. Empty without a proof for these workers.
     pub(crate) fn running_plugins(&self) -> WantedPlugins {
-        let state = self.state_file.snapshot();
-        let proof = ProcessTree::of(self.prefix()).and_then(|tree| state.proof_of(&tree));
+        let state = self.node.state_file.snapshot();
+        let proof = ProcessTree::of(self.node.prefix()).and_then(|tree| state.proof_of(&tree));
         proof.map(|proof| proof.wanted.clone()).unwrap_or_default()
     }
 
     /// Asks the running Kong for the schemas of its releases, and saves them. Ignores failures.
     pub(super) async fn learn_running_schemas(&self) {
-        let Ok(kong_settings) = self.read_prepared() else {
+        let Ok(kong_settings) = self.node.read_prepared() else {
             return;
         };
-        let Some(api) = self.admin_api(&kong_settings) else {
+        let Some(api) = self.node.admin_api(&kong_settings) else {
             return;
         };
         self.unless_unresponsive(
@@ -77,6 +80,7 @@ impl Kong {
         };
         // The schema of the release that Kong was last verified to run, even if Kong is down now.
         let running_schema = self
+            .node
             .state_file
             .snapshot()
             .proof
@@ -123,7 +127,8 @@ impl Kong {
     /// The ids of the entries that kctl has written into the declarative file. It changes no
     /// others.
     pub(crate) fn managed_entries(&self) -> BTreeSet<String> {
-        durable::read_json(&self.config.state_dir.join(MANAGED_ENTRIES_FILE)).unwrap_or_default()
+        durable::read_json(&self.node.config.state_dir.join(MANAGED_ENTRIES_FILE))
+            .unwrap_or_default()
     }
 
     /// Updates [`Self::managed_entries`] with the ids that an edit writes and deletes.
@@ -150,7 +155,11 @@ impl Kong {
         name: &str,
         content: &impl serde::Serialize,
     ) -> Result<(), Failure> {
-        durable::write_json("declarative", &self.config.state_dir.join(name), content)
+        durable::write_json(
+            "declarative",
+            &self.node.config.state_dir.join(name),
+            content,
+        )
     }
 
     /// The path and the text of the declarative file, if kctl has entries there.
@@ -162,8 +171,8 @@ impl Kong {
     }
 
     fn read_declarative_file(&self) -> Option<(PathBuf, String)> {
-        let path = self.declarative_file_path(&self.read_prepared().ok()?)?;
-        let text = read_text(&path, &self.identity().rights).ok()?;
+        let path = self.declarative_file_path(&self.node.read_prepared().ok()?)?;
+        let text = read_text(&path, &self.node.identity().rights).ok()?;
         Some((path, text))
     }
 
@@ -195,8 +204,7 @@ impl Kong {
             return Ok(None);
         }
 
-        let file =
-            DeclarativeFile::open(path, &self.identity().rights, self.installation.targets())?;
+        let file = DeclarativeFile::open(path, &self.node.identity().rights, self.node.targets)?;
         if file.text != text {
             return Err(invalid(
                 file.place(),

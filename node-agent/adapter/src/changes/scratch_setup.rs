@@ -52,7 +52,7 @@ impl Kong {
         checks: &ConfigChecks,
     ) -> Result<PreflightCheck, Failure> {
         self.notices.set_reverted_file(None);
-        self.detect_version().await?;
+        self.node.detect_version().await?;
         self.learn_running_schemas().await;
 
         let running = self.running_plugins();
@@ -109,7 +109,7 @@ impl Kong {
         mode: Preflight,
         checks: &ConfigChecks,
     ) -> Result<PreflightCheck, Failure> {
-        let prepared = match self.read_prepared() {
+        let prepared = match self.node.read_prepared() {
             Ok(prepared) if !checks.is_empty() => prepared,
             // No plugin needs its configurations tested, or there are no settings to find them by.
             _ => return self.test_in_scratch(wanted, mode, &[]).await,
@@ -177,7 +177,7 @@ impl Kong {
         }
         let is_rollback = checks.values().all(|check| check.goes_back);
         // The stricter of the requested mode and the node's configured one applies.
-        let only_parses = mode.max(self.config.preflight) == Preflight::Parse;
+        let only_parses = mode.max(self.node.config.preflight) == Preflight::Parse;
         is_rollback || only_parses
     }
 
@@ -189,14 +189,14 @@ impl Kong {
         wanted: &WantedPlugins,
         checks: &ConfigChecks,
     ) -> Result<Vec<ExistingConfigs>, Failure> {
-        let node_api = self.admin_api(prepared);
+        let node_api = self.node.admin_api(prepared);
         let names: Vec<_> = checks.keys().collect();
         let entities_by_plugin = match &node_api {
             Some(api) => api.entities_of(&names).await?,
             // A node without an Admin API may have cached its configuration on disk.
             None => names
                 .iter()
-                .map(|name| config_cache::entities(self.prefix(), prepared, name.as_str()))
+                .map(|name| config_cache::entities(self.node.prefix(), prepared, name.as_str()))
                 .collect(),
         };
 

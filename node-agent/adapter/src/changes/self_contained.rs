@@ -26,9 +26,9 @@ impl Kong {
         prepared: &KongEnv,
     ) -> bool {
         // Only the bundled plugins of the running Kong are known to load.
-        let is_kong_replaced = self.installed_at() > prepared.modified;
+        let is_kong_replaced = self.node.installed_at() > prepared.modified;
         // With `Boot`, the user asks to start a temporary Kong for every test.
-        let is_full_test_configured = self.config.preflight == Preflight::Boot;
+        let is_full_test_configured = self.node.config.preflight == Preflight::Boot;
         if is_kong_replaced || is_full_test_configured {
             return false;
         }

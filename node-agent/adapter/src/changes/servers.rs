@@ -39,7 +39,7 @@ impl Kong {
         if wanted.go_releases().next().is_none() {
             return Vec::new();
         }
-        self.choose_servers_for(wanted, ProcessTree::of(self.prefix()).as_ref())
+        self.choose_servers_for(wanted, ProcessTree::of(self.node.prefix()).as_ref())
     }
 
     /// As [`Self::choose_servers`], for Kong's processes in `tree`; `None` if Kong is down.
@@ -48,11 +48,15 @@ impl Kong {
         wanted: &WantedPlugins,
         tree: Option<&ProcessTree>,
     ) -> Vec<Server> {
-        let homes = [self.configured_homes(), Server::homes(&self.config.lua_dir)].concat();
+        let homes = [
+            self.configured_homes(),
+            Server::homes(&self.node.config.lua_dir),
+        ]
+        .concat();
         wanted
             .go_releases()
             .map(|(plugin, release)| {
-                let fallback = Server::new(&self.config.lua_dir, plugin, release.digest);
+                let fallback = Server::new(&self.node.config.lua_dir, plugin, release.digest);
                 choose_server(fallback, &homes, tree)
             })
             .collect()
@@ -61,8 +65,8 @@ impl Kong {
     /// The homes that the prepared configuration names, followed by those in kong.conf.
     fn configured_homes(&self) -> Vec<PathBuf> {
         let files = [
-            self.read_prepared().map(|prepared| prepared.conf),
-            self.read_conf().map(|file| file.conf),
+            self.node.read_prepared().map(|prepared| prepared.conf),
+            self.node.read_conf().map(|file| file.conf),
         ];
         files.iter().flatten().flat_map(homes_in).collect()
     }
@@ -74,7 +78,7 @@ impl Kong {
             .map(|server| {
                 (
                     server.plugin.to_string(),
-                    server.settings(self.dialect().version),
+                    server.settings(self.node.dialect().version),
                 )
             })
             .collect()
@@ -137,7 +141,7 @@ impl Kong {
 
     /// Creates or updates the server's home, with its user, variables and clients.
     async fn set_up_server(&self, server: &Server) -> Result<(), Failure> {
-        let tree = ProcessTree::of(self.prefix());
+        let tree = ProcessTree::of(self.node.prefix());
         // A Kong with the role `control_plane` only queries a server and never runs it, so it needs
         // no user.
         let user = match self.setting("role").map(|role| KongRole::parse(&role)) {
@@ -148,7 +152,7 @@ impl Kong {
         let server = server.clone();
         let clients = self.choose_clients(&server, tree.as_ref());
 
-        let prefix = self.prefix().to_owned();
+        let prefix = self.node.prefix().to_owned();
         run_blocking(move || {
             server.set_up(user.as_ref(), &variables, &prefix)?;
             server.record_clients(&clients)
@@ -175,10 +179,11 @@ impl Kong {
     /// The homes of servers that kong.conf does not name. They end after the last old worker.
     pub fn old_servers(&self) -> Vec<PathBuf> {
         let conf_homes = self
+            .node
             .read_conf()
             .map(|file| homes_in(&file.conf))
             .unwrap_or_default();
-        let mut homes = Server::homes(&self.config.lua_dir);
+        let mut homes = Server::homes(&self.node.config.lua_dir);
         homes.retain(|home| !conf_homes.contains(home));
         homes
     }
@@ -194,8 +199,9 @@ impl Kong {
             let Some(server) = Server::of_query(&settings.query) else {
                 continue;
             };
-            let exists_here = server.is_set_up() && server.home().starts_with(&self.config.lua_dir);
-            if exists_here && server.matches_settings(&settings, self.dialect().version) {
+            let exists_here =
+                server.is_set_up() && server.home().starts_with(&self.node.config.lua_dir);
+            if exists_here && server.matches_settings(&settings, self.node.dialect().version) {
                 releases.insert(server.digest);
             }
         }

@@ -29,18 +29,18 @@ impl Kong {
     /// prepared from the file, regardless of the running configuration.
     pub async fn reload_current_conf(&self, environment: &Environment) -> Result<(), Failure> {
         let _change_guard = self.changes.lock().await;
-        self.detect_version().await?;
-        let tree = self.running_processes()?;
-        let conf = self.read_conf()?;
-        let prepared = self.read_prepared()?;
+        self.node.detect_version().await?;
+        let tree = self.node.running_processes()?;
+        let conf = self.node.read_conf()?;
+        let prepared = self.node.read_prepared()?;
         let names = conf.conf.plugins()?;
 
         self.check_can_reload_conf(&prepared, &tree, &names).await?;
 
-        let cli = self.cli(Some(&tree))?;
+        let cli = self.node.cli(Some(&tree))?;
         // The proof expects no particular plugin, only new workers with the file's link directory.
         let wanted = WantedPlugins {
-            link_dir: conf.conf.link_dir(&self.managed_path),
+            link_dir: conf.conf.link_dir(&self.node.managed_path),
             ..WantedPlugins::default()
         };
         self.prepare(&cli, environment).await?;
@@ -87,9 +87,9 @@ impl Kong {
     /// `PREPARE_FAILED`, `KONG_NOT_FOUND`, `KONG_HANGS`.
     pub async fn prepare_prefix(&self, environment: &Environment) -> Result<(), Failure> {
         let _change_guard = self.changes.lock().await;
-        self.detect_version().await?;
-        let tree = ProcessTree::of(self.prefix());
-        let cli = self.cli(tree.as_ref())?;
+        self.node.detect_version().await?;
+        let tree = ProcessTree::of(self.node.prefix());
+        let cli = self.node.cli(tree.as_ref())?;
         self.prepare(&cli, environment).await
     }
 
@@ -98,8 +98,8 @@ impl Kong {
     /// # Errors
     /// The codes for a configuration file that cannot be read.
     pub fn read_configured_plugins(&self) -> Result<(Vec<String>, Option<PathBuf>), Failure> {
-        let conf = self.read_conf()?.conf;
-        Ok((conf.plugins()?, conf.link_dir(&self.managed_path)))
+        let conf = self.node.read_conf()?.conf;
+        Ok((conf.plugins()?, conf.link_dir(&self.node.managed_path)))
     }
 
     /// Makes kong.conf match `wanted` before Kong's next start. Returns whether the file had to
@@ -110,7 +110,7 @@ impl Kong {
     /// `KONG_RUNNING`, and the codes of the file and its editor; the file is untouched after each.
     pub async fn configure_next_start(&self, wanted: &WantedPlugins) -> Result<bool, Failure> {
         let _change_guard = self.changes.lock().await;
-        if let Some(tree) = ProcessTree::of(self.prefix()) {
+        if let Some(tree) = ProcessTree::of(self.node.prefix()) {
             let message = format!(
                 "Kong already runs (process {}); its agent makes and proves this change",
                 tree.master.pid
@@ -121,8 +121,8 @@ impl Kong {
         let bytes_beyond_headroom = 0;
         ensure_room(
             &[
-                self.config.conf.parent().unwrap_or(Path::new("/")),
-                &self.config.state_dir,
+                self.node.config.conf.parent().unwrap_or(Path::new("/")),
+                &self.node.config.state_dir,
             ],
             bytes_beyond_headroom,
         )?;

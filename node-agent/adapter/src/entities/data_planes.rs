@@ -22,14 +22,14 @@ const MAX_REPORTED: usize = 500;
 impl Kong {
     /// The data planes of this Kong; empty unless it is a control plane.
     pub(super) async fn data_planes(&self) -> Result<Vec<DataPlane>, Failure> {
-        if self.read_prepared()?.role() != KongRole::ControlPlane {
+        if self.node.read_prepared()?.role() != KongRole::ControlPlane {
             return Ok(Vec::new());
         }
-        self.entities_api()?.data_planes().await
+        self.node.entities_api()?.data_planes().await
     }
 
     pub(super) fn plane_baselines_path(&self) -> PathBuf {
-        self.config.state_dir.join("data-planes.json")
+        self.node.config.state_dir.join("data-planes.json")
     }
 
     /// Reads the record of what each data plane ran before the last write; empty without one.
@@ -54,13 +54,16 @@ impl Kong {
 
     /// Finds those of Kong's enabled plugins that its cached configuration uses.
     fn observe_plugins_in_use(&self, observation: &mut KongObservation) {
-        let Ok(settings) = self.read_prepared() else {
+        let Ok(settings) = self.node.read_prepared() else {
             return;
         };
         let Some(enabled_plugins) = &observation.prepared_plugins else {
             return;
         };
-        let mut names = self.entities.config_cache().names(self.prefix(), &settings);
+        let mut names = self
+            .entities
+            .config_cache()
+            .names(self.node.prefix(), &settings);
         names.retain(|name| enabled_plugins.contains(name));
         observation.facts.in_use = names;
     }

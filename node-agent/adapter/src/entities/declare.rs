@@ -46,6 +46,7 @@ impl Kong {
             return None;
         }
         let in_conf = self
+            .node
             .read_conf()
             .ok()
             .and_then(|file| file.conf.get("declarative_config"));
@@ -54,7 +55,7 @@ impl Kong {
         if file.starts_with('/') {
             return Some(file.into());
         }
-        Some(self.working_dir().join(file))
+        Some(self.node.working_dir().join(file))
     }
 
     /// The plugins in the declarative file, or the failure to read them; `None` without such a
@@ -90,7 +91,7 @@ impl Kong {
 
     /// The file that Kong loads at its next start.
     fn require_declarative_file(&self) -> Result<PathBuf, Failure> {
-        self.declarative_file_path(&*self.read_prepared_cached()?)
+        self.declarative_file_path(&*self.node.read_prepared_cached()?)
             .ok_or_else(|| {
                 let message = "this node has no declarative_config file, so Kong would lose the \
                 configurations at its next start";
@@ -124,8 +125,8 @@ impl Kong {
     fn open_declarative_file(&self) -> Result<DeclarativeFile, Failure> {
         DeclarativeFile::open(
             self.require_declarative_file()?,
-            &self.identity().rights,
-            self.installation.targets(),
+            &self.node.identity().rights,
+            self.node.targets,
         )
     }
 
@@ -160,6 +161,7 @@ impl Kong {
         text: &str,
     ) -> Result<BTreeMap<String, Failure>, Failure> {
         let api = self
+            .node
             .entities_api()?
             .with_extra_time(time_to_load(text.len() as u64));
         self.entities.begin_rebuild();
@@ -190,8 +192,8 @@ impl Kong {
 #[async_trait]
 impl Configurations for Kong {
     async fn configuration(&self, needs: &RequiredData) -> Result<KongSnapshot, Failure> {
-        self.detect_version().await?;
-        let declarative = self.read_prepared_cached()?.home() != ConfigHome::Database;
+        self.node.detect_version().await?;
+        let declarative = self.node.read_prepared_cached()?.home() != ConfigHome::Database;
         let snapshot = self.read_snapshot(needs).await?;
         Ok(KongSnapshot {
             declarative,
@@ -210,7 +212,7 @@ impl Configurations for Kong {
     /// A hash that changes with Kong's plugin configurations, and with its declarative file.
     async fn configuration_digest(&self) -> Result<u64, Failure> {
         let api = self.api_with_load_timeout()?;
-        if self.read_prepared_cached()?.home() == ConfigHome::Database {
+        if self.node.read_prepared_cached()?.home() == ConfigHome::Database {
             return api.configuration_digest().await;
         }
         let mut hasher = DefaultHasher::new();
@@ -219,7 +221,8 @@ impl Configurations for Kong {
             Some(version) => version.hash(&mut hasher),
             None => api.configuration_digest().await?.hash(&mut hasher),
         }
-        self.identity()
+        self.node
+            .identity()
             .rights
             .read(&self.require_declarative_file()?)
             .unwrap_or_default()
@@ -235,7 +238,7 @@ impl Configurations for Kong {
     }
 
     fn file_progress(&self) -> FileProgress {
-        durable::read_json(&self.config.state_dir.join(PROGRESS_FILE)).unwrap_or_else(|| {
+        durable::read_json(&self.node.config.state_dir.join(PROGRESS_FILE)).unwrap_or_else(|| {
             // An older agent has kept the file up to date, but has not recorded how far.
             let has_written = !self.managed_entries().is_empty();
             FileProgress {

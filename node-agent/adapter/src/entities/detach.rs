@@ -50,9 +50,9 @@ impl Kong {
                 // Remember where the path's symbolic links lead, so that a later edit notices if
                 // they were redirected. A redirection is harmless here: the file is only read, with
                 // the rights of Kong's user.
-                let _recorded = self.installation.targets().check_and_record(&file, &target);
+                let _recorded = self.node.targets.check_and_record(&file, &target);
             }
-            let text = read_text(&file, &self.identity().rights)?;
+            let text = read_text(&file, &self.node.identity().rights)?;
             return Ok(Some((text, file.display().to_string())));
         }
         if !prepared.home().is_declarative() {
@@ -67,7 +67,7 @@ impl Kong {
     /// The declarative configuration that is written into a setting instead of a file. The value in
     /// kong.conf comes first; `prepared` has the settings of the last `kong prepare`.
     pub(super) fn declared_string(&self, prepared: &KongEnv) -> Result<Option<String>, Failure> {
-        let text = self.read_conf()?.conf.get(DECLARED_STRING);
+        let text = self.node.read_conf()?.conf.get(DECLARED_STRING);
         Ok(text.or_else(|| prepared.get(DECLARED_STRING).map(str::to_owned)))
     }
 

@@ -43,12 +43,12 @@ impl Kong {
         let Ok(Some(declared)) = self.read_declared_plugins(prepared) else {
             return Ok(Rewrites::new());
         };
-        let Some(api) = self.admin_api(prepared) else {
+        let Some(api) = self.node.admin_api(prepared) else {
             return Ok(Rewrites::new());
         };
         // If Kong is down or its Admin API fails, its entities cannot be compared. Allow the reload
         // then, because it may be what repairs Kong.
-        if self.running_processes().is_err() {
+        if self.node.running_processes().is_err() {
             return Ok(Rewrites::new());
         }
         let Ok(is_file_loaded) = has_loaded(&api, &declared.text).await else {

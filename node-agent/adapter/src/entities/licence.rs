@@ -8,16 +8,16 @@ use crate::Kong;
 impl Kong {
     /// Adds the licence to the variables of a scratch Kong, if the node has it as an entity.
     pub(crate) async fn add_licence(&self, mut environment: Environment) -> Environment {
-        if self.dialect().version.is_enterprise()
-            && let Ok(prepared) = self.read_prepared()
+        if self.node.dialect().version.is_enterprise()
+            && let Ok(prepared) = self.node.read_prepared()
         {
             let declared = self.read_declared_text(&prepared).ok().flatten();
-            let identity = self.identity();
+            let identity = self.node.identity();
             let search = LicenceSearch {
-                prefix: self.prefix(),
+                prefix: self.node.prefix(),
                 prepared: &prepared,
                 identity: &identity,
-                api: self.admin_api(&prepared),
+                api: self.node.admin_api(&prepared),
                 declarative_text: declared.map(|(text, _)| text),
             };
             let reading = self.unless_unresponsive(&prepared, search.find_variables());

@@ -32,11 +32,14 @@ impl Kong {
     /// A client that has time for Kong to load the declarative file. Any request may reach the
     /// worker that is busy with that.
     pub(super) fn api_with_load_timeout(&self) -> Result<AdminApi, Failure> {
-        let file = self.declarative_file_path(&*self.read_prepared_cached()?);
+        let file = self.declarative_file_path(&*self.node.read_prepared_cached()?);
         let bytes = file
             .and_then(|path| fs::metadata(path).ok())
             .map_or(0, |metadata| metadata.len());
-        Ok(self.entities_api()?.with_extra_time(time_to_load(bytes)))
+        Ok(self
+            .node
+            .entities_api()?
+            .with_extra_time(time_to_load(bytes)))
     }
 
     /// What Kong has loaded now; `None` if nothing tells whether Kong's entities have changed.
@@ -44,7 +47,7 @@ impl Kong {
         &self,
         api: &AdminApi,
     ) -> Result<Option<LoadedVersion>, Failure> {
-        let prepared = self.read_prepared_cached()?;
+        let prepared = self.node.read_prepared_cached()?;
         // Before 3.0, Kong does not store the hash and the entities in one transaction.
         if prepared.home() == ConfigHome::Database
             || prepared.dialect.version < KongVersion::new(3, 0, 0)
@@ -52,7 +55,7 @@ impl Kong {
             return Ok(None);
         }
         // The version includes the workers, so there is none while Kong is replacing them.
-        let Some(tree) = ProcessTree::of(self.prefix()).filter(ProcessTree::is_settled) else {
+        let Some(tree) = ProcessTree::of(self.node.prefix()).filter(ProcessTree::is_settled) else {
             return Ok(None);
         };
         let workers = tree.serving().collect();
@@ -87,7 +90,7 @@ impl Kong {
 
     /// See [`super::slow_root`].
     async fn read_unversioned_root(&self, api: &AdminApi) -> Result<Root, Failure> {
-        let Some(tree) = ProcessTree::of(self.prefix()).filter(ProcessTree::is_settled) else {
+        let Some(tree) = ProcessTree::of(self.node.prefix()).filter(ProcessTree::is_settled) else {
             return api.root().await;
         };
         let workers = Vec::from_iter(tree.serving());

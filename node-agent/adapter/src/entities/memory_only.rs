@@ -61,7 +61,7 @@ impl Kong {
             .dialect
             .expand_bundled(&prepared.plugins().unwrap_or_default());
         // During an unfinished edit of the list, Kong may run the old or the new names.
-        running.extend(self.state_file.snapshot().unproven_names());
+        running.extend(self.node.state_file.snapshot().unproven_names());
         let after_reload = prepared.dialect.expand_bundled(names);
         &running - &after_reload
     }
@@ -84,7 +84,7 @@ impl Kong {
             return Ok(());
         }
 
-        let uses = match self.entities_api() {
+        let uses = match self.node.entities_api() {
             Ok(api) => api.find_uses(&dropped).await,
             Err(failure) => Err(failure),
         };
@@ -121,7 +121,10 @@ impl Kong {
         prepared: &KongEnv,
         dropped: &BTreeSet<String>,
     ) -> Result<(), Failure> {
-        let cached = self.entities.config_cache().names(self.prefix(), prepared);
+        let cached = self
+            .entities
+            .config_cache()
+            .names(self.node.prefix(), prepared);
         let still_used: BTreeSet<String> = cached.intersection(dropped).cloned().collect();
         if still_used.is_empty() {
             return Ok(());
@@ -148,7 +151,7 @@ impl Kong {
         if removed_plugins.is_empty() || !self.is_posted(prepared) {
             return Ok(());
         }
-        let Some(api) = self.admin_api(prepared) else {
+        let Some(api) = self.node.admin_api(prepared) else {
             return Ok(());
         };
 
@@ -199,7 +202,7 @@ impl Kong {
         if plugins.is_empty() {
             return None;
         }
-        let api = self.admin_api(prepared)?;
+        let api = self.node.admin_api(prepared)?;
         let mut cache = self.entities.last_scan().await;
         if let Some(scan) = cache.as_ref()
             && scan.plugins == *plugins

@@ -32,7 +32,7 @@ const REBUILDS_PER_LOAD: u32 = 10;
 impl Kong {
     /// Comes before every write, because the workers rebuild only if they get its event.
     pub(super) async fn wait_for_event_broker(&self) {
-        if let Some(tree) = ProcessTree::of(self.prefix()) {
+        if let Some(tree) = ProcessTree::of(self.node.prefix()) {
             event_broker::wait_until_connected(&tree).await;
         }
     }
@@ -45,7 +45,7 @@ impl Kong {
         }
         // The timer starts here, so the work below counts towards it.
         let earliest_event = sleep(EVENT_THROTTLE);
-        if let Some(tree) = ProcessTree::of(self.prefix()) {
+        if let Some(tree) = ProcessTree::of(self.node.prefix()) {
             let limit = MIN_LIMIT + time_to_load(text.len() as u64) / REBUILDS_PER_LOAD;
             let may_use_network = self.may_rebuild_use_network(text);
             earliest_event.await;
@@ -69,11 +69,11 @@ impl Kong {
     /// Kong calls each plugin's `configure` before it uses the rebuilt plugins. Returns `true` when
     /// in doubt.
     fn may_have_configure_handler(&self) -> bool {
-        let Ok(prepared) = self.read_prepared_cached() else {
+        let Ok(prepared) = self.node.read_prepared_cached() else {
             return true;
         };
         let lua_path = self.running_lua_path(&prepared);
-        let directory = self.working_dir();
+        let directory = self.node.working_dir();
         let mut custom_plugins = prepared.plugins().unwrap_or_default();
         custom_plugins.retain(|name| name != "bundled" && !prepared.dialect.bundles(name));
         custom_plugins.iter().any(|name| {

@@ -49,7 +49,7 @@ impl Kong {
     }
 
     async fn read_and_plan(&self, prepared: &KongEnv, tasks: &Tasks) -> Result<Plan, Failure> {
-        if let Some(api) = self.admin_api(prepared) {
+        if let Some(api) = self.node.admin_api(prepared) {
             // `GET /` is no shortcut for an unused plugin: Kong scans all plugins to answer it.
             return planner::plan(&api.open_workspaces().await?, tasks).await;
         }
@@ -61,7 +61,10 @@ impl Kong {
         prepared: &KongEnv,
         tasks: &Tasks,
     ) -> Result<Vec<Store>, Failure> {
-        let configured = self.entities.config_cache().names(self.prefix(), prepared);
+        let configured = self
+            .entities
+            .config_cache()
+            .names(self.node.prefix(), prepared);
         let is_used = tasks
             .keys()
             .any(|plugin| configured.contains(plugin.as_str()));

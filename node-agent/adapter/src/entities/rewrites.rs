@@ -92,7 +92,7 @@ impl Kong {
         let mut rewrites = Rewrites::new();
         let Some(((text, place), api)) = self
             .read_declared_text(prepared)?
-            .zip(self.admin_api(prepared))
+            .zip(self.node.admin_api(prepared))
         else {
             return Ok(rewrites);
         };
@@ -192,7 +192,7 @@ impl Kong {
     }
 
     fn ways_back_path(&self) -> PathBuf {
-        self.config.state_dir.join("rewrites.json")
+        self.node.config.state_dir.join("rewrites.json")
     }
 
     fn read_ways_back(&self) -> Vec<WayBack> {

@@ -41,7 +41,7 @@ impl Kong {
         prepared: &KongEnv,
         kinds: Vec<Kind>,
     ) -> Result<Vec<Store>, Failure> {
-        let prefix = self.prefix().to_owned();
+        let prefix = self.node.prefix().to_owned();
         let prepared = prepared.clone();
         run_blocking(move || {
             config_cache::read_workspaces(&prefix, &prepared, &kinds).ok_or_else(|| {

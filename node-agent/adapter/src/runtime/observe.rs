@@ -83,7 +83,7 @@ impl Kong {
         };
         let conf_sets_plugins = conf.is_some_and(|conf| conf.get("plugins").is_some());
 
-        let tree = ProcessTree::of(self.prefix());
+        let tree = ProcessTree::of(self.node.prefix());
         self.observe_processes(tree.as_ref(), &mut observation);
 
         let inquiry = self
@@ -116,7 +116,7 @@ impl Kong {
         tree: Option<&ProcessTree>,
         observation: &mut KongObservation,
     ) -> Inquiry {
-        let prepared = match self.read_prepared() {
+        let prepared = match self.node.read_prepared() {
             Ok(prepared) => prepared,
             Err(failure) => {
                 observation.trouble.get_or_insert(failure);
@@ -128,7 +128,7 @@ impl Kong {
         // A Kong that is down or suspended does not answer, and waiting would block the agent.
         let Some(tree) = tree.filter(|tree| !tree.stopped) else {
             // Only a running Kong can tell that its database is back, so drop any outage.
-            self.runtime.database_outage().end();
+            self.node.database_outage.end();
             return Inquiry::NotAsked;
         };
         self.observe_running(&prepared, tree, observation).await;
@@ -145,14 +145,14 @@ impl Kong {
         if tree.is_settled() {
             return tree;
         }
-        ProcessTree::of(self.prefix()).unwrap_or(tree)
+        ProcessTree::of(self.node.prefix()).unwrap_or(tree)
     }
 
     /// Records the installed Kong's dialect and libraries. Returns its version, if it is known.
     async fn observe_installation(&self, observation: &mut KongObservation) -> Option<KongVersion> {
-        let version = match self.detect_version().await {
+        let version = match self.node.detect_version().await {
             Ok(dialect) => {
-                observation.warnings = list_limitations(&dialect, self.must_restart());
+                observation.warnings = list_limitations(&dialect, self.node.must_restart());
                 observation.dialect = dialect;
                 Some(observation.dialect.version)
             }
@@ -161,7 +161,7 @@ impl Kong {
                 None
             }
         };
-        observation.shipped = self.shipped();
+        observation.shipped = self.node.shipped();
         version
     }
 
@@ -179,11 +179,11 @@ impl Kong {
     /// Records the settings of kong.conf that kctl edits. The *link directory* is kctl's entry in
     /// the Lua path, with a link to each plugin's release.
     fn try_observe_conf(&self, observation: &mut KongObservation) -> Result<NodeConf, Failure> {
-        let conf = self.read_conf()?.conf;
+        let conf = self.node.read_conf()?.conf;
         observation.conf_plugins = Some(conf.plugins()?);
         observation.conf_nginx = Some(conf.nginx());
         observation.conf_servers = self.releases_with_servers_in(&conf);
-        observation.conf_link_dir = conf.link_dir(&self.managed_path);
+        observation.conf_link_dir = conf.link_dir(&self.node.managed_path);
         Ok(conf)
     }
 
@@ -196,7 +196,7 @@ impl Kong {
             observation.facts.version = observation.dialect.version.to_string();
         }
 
-        let state = self.state_file.snapshot();
+        let state = self.node.state_file.snapshot();
         observation.stopped_by_us = tree.is_none() && state.stopped_by_us();
         observation.facts.state = match tree {
             None => KongState::Down,
@@ -210,8 +210,9 @@ impl Kong {
                 u32::try_from(tree.draining().count()).unwrap_or(u32::MAX);
             observation.unproven = state.unproven_names();
             observation.old_link_dirs = self
+                .node
                 .state_file
-                .old_link_dirs(tree, &self.config.lua_dir.join("gen"));
+                .old_link_dirs(tree, &self.node.config.lua_dir.join("gen"));
         }
     }
 
@@ -230,11 +231,14 @@ impl Kong {
             let rejection = self
                 .runtime
                 .rejections()
-                .check(self.prefix(), prepared, tree);
+                .check(self.node.prefix(), prepared, tree);
             observation.warnings.extend(rejection);
         }
         if observation.facts.posted.is_some() {
-            let rejection = self.runtime.posts().check(self.prefix(), prepared, tree);
+            let rejection = self
+                .runtime
+                .posts()
+                .check(self.node.prefix(), prepared, tree);
             observation.warnings.extend(rejection);
         }
     }
@@ -287,7 +291,7 @@ impl Kong {
             return String::new();
         };
 
-        let file = self.config.conf.display();
+        let file = self.node.config.conf.display();
         if BTreeSet::from_iter(in_file) != BTreeSet::from_iter(prepared) {
             format!("KONG_PLUGINS, or {file} before an edit that Kong has not loaded")
         } else if file_sets_it {
@@ -300,7 +304,7 @@ impl Kong {
     /// Records what the next reload would load, and the node's role and database.
     fn observe_prepared(&self, prepared: &KongEnv, observation: &mut KongObservation) {
         observation.prepared_plugins = prepared.plugins().ok();
-        observation.prepared_link_dir = prepared.conf.link_dir(&self.managed_path);
+        observation.prepared_link_dir = prepared.conf.link_dir(&self.node.managed_path);
         observation.prepared_nginx = prepared.conf.nginx();
         observation.has_plugin_servers = !plugin_servers::of(prepared).is_empty();
         observation.lua_path = Some(self.users_lua_path(prepared));
@@ -315,7 +319,7 @@ impl Kong {
         facts.rebuild_ms = prepared.rebuild_ms();
         facts.role = prepared.role();
         facts.cluster = prepared.cluster_hash();
-        facts.plane = prepared.plane_id(self.prefix());
+        facts.plane = prepared.plane_id(self.node.prefix());
         // Mark a Kong that is configured through `POST /config`. `observe_apis` adds the details.
         facts.posted = self.is_posted(prepared).then(PostedConfig::default);
     }
@@ -336,7 +340,7 @@ impl Kong {
 
     /// Reports the settings whose value in kong.conf is not the running one.
     fn observe_overridden_settings(&self, observation: &mut KongObservation) {
-        let overridden = self.installation.environment().overridden_keys();
+        let overridden = self.node.environment.overridden_keys();
         if !overridden.is_empty() {
             let keys = overridden.into_iter().collect::<Vec<_>>().join(", ");
             let message = format!(

@@ -23,8 +23,9 @@ impl Kong {
         let mut last = self.runtime.server_outages().await;
         let is_due = last.checked_at.is_none_or(|at| at.elapsed() >= INTERVAL);
         if is_due && plugin_servers::start_time_left(tree).is_zero() {
-            let directory = self.working_dir();
-            let find = || plugin_servers::find_outages(prepared, tree, self.prefix(), &directory);
+            let directory = self.node.working_dir();
+            let find =
+                || plugin_servers::find_outages(prepared, tree, self.node.prefix(), &directory);
             let mut outages = find().await;
             // A server's last words may quote a value that the agent has yet to read.
             if outages.len() > last.failures.len() && self.read_secrets().await.is_some() {

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kctl_kong::admin_api::{LastOutage, Readiness};
+use kctl_kong::admin_api::Readiness;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::{Failure, FoundServer};
 use parking_lot::{Mutex, MutexGuard};
@@ -19,7 +19,6 @@ use super::upgrade_watch::UpgradeWatch;
 pub(crate) struct RuntimeState {
     /// When Kong last said that it is ready, unless it was reloaded since.
     ready_at: Mutex<Option<Instant>>,
-    database_outage: LastOutage,
     server_outages: tokio::sync::Mutex<ServerOutages>,
     found_servers: tokio::sync::Mutex<FoundServers>,
     /// Whether another version of Kong was installed while this one runs.
@@ -56,11 +55,6 @@ pub(super) enum Priority {
 }
 
 impl RuntimeState {
-    /// The latest outage of the database that a request to Kong's APIs has met.
-    pub(crate) fn database_outage(&self) -> &LastOutage {
-        &self.database_outage
-    }
-
     /// Rewords `failure` if its cause is that another version of Kong was installed meanwhile.
     pub(crate) fn explain_by_upgrade(&self, failure: Failure) -> Failure {
         self.upgrade.lock().explain(failure)

@@ -141,7 +141,7 @@ impl Kong {
             return seen.version;
         }
         let started_after_installation =
-            process::ticks_of(self.installed_at()) <= tree.master.started;
+            process::ticks_of(self.node.installed_at()) <= tree.master.started;
         started_after_installation.then_some(on_disk)
     }
 
@@ -155,14 +155,14 @@ impl Kong {
             if self.is_changing() {
                 continue;
             }
-            let version_pause = if self.shipped().rocks.is_empty() {
+            let version_pause = if self.node.shipped().rocks.is_empty() {
                 VERSION_PAUSE_WITHOUT_ROCKS
             } else {
                 VERSION_PAUSE
             };
             if version_asked_at.elapsed() > version_pause {
                 // If this fails, the next observation reports it.
-                let _failed = self.redetect_version().await;
+                let _failed = self.node.redetect_version().await;
                 version_asked_at = Instant::now();
             }
 
@@ -211,20 +211,20 @@ impl Kong {
 
     /// A number that changes with Kong, its rocks, its configuration and the files of its plugins.
     fn hash_start_inputs(&self) -> u64 {
-        let prepared = self.read_prepared().ok();
+        let prepared = self.node.read_prepared().ok();
         let declarative_file = prepared
             .as_ref()
             .and_then(|prepared| self.declarative_file_path(prepared));
         let config_files = declarative_file
             .into_iter()
-            .chain([self.config.conf.clone()]);
+            .chain([self.node.config.conf.clone()]);
         let mut stamp = installation::stamp(config_files);
-        stamp ^= self.installation_stamp();
+        stamp ^= self.node.installation_stamp();
 
         let Some(prepared) = prepared else {
             return stamp;
         };
-        let directory = self.working_dir();
+        let directory = self.node.working_dir();
         let lua_path = self.running_lua_path(&prepared);
         for plugin in prepared
             .plugins()
@@ -242,19 +242,20 @@ impl Kong {
     /// Starts the Kong on the disk in a scratch prefix, with the unchanged kong.conf.
     async fn test_start(&self) -> Result<(), Failure> {
         // Older versions need the database, whose schema is still that of the running Kong.
-        if self.dialect().preflight_support != PreflightSupport::ParseAndBoot {
+        if self.node.dialect().preflight_support != PreflightSupport::ParseAndBoot {
             return Err(Failure::new(
                 Code::NO_PREFLIGHT,
                 "that needs Kong 1.1 or later",
             ));
         }
 
-        let tree = ProcessTree::of(self.prefix());
-        let conf = self.read_conf()?;
-        let prepared = self.read_prepared().ok();
-        let cli = self.cli(tree.as_ref())?;
+        let tree = ProcessTree::of(self.node.prefix());
+        let conf = self.node.read_conf()?;
+        let prepared = self.node.read_prepared().ok();
+        let cli = self.node.cli(tree.as_ref())?;
         let start_variables = start_environment::of(tree.as_ref());
         let running_plugins = self
+            .node
             .state_file
             .snapshot()
             .proof
@@ -266,7 +267,7 @@ impl Kong {
         let declarative_file = prepared
             .as_ref()
             .and_then(|prepared| self.declarative_file_path(prepared));
-        let directory = self.working_dir();
+        let directory = self.node.working_dir();
         let runner = PreflightRunner {
             declarative_file: declarative_file.as_deref(),
             ..self.preflight_runner(&cli, &environment, &directory, Preflight::Parse)

@@ -96,7 +96,7 @@ impl Kong {
         prepared: &KongEnv,
         tree: &ProcessTree,
     ) -> Priority {
-        if let Some(api) = self.admin_api(prepared)
+        if let Some(api) = self.node.admin_api(prepared)
             && let Some(priority) = api.priority_of(plugin.as_str()).await
         {
             return Priority::Known(priority);
@@ -126,7 +126,7 @@ impl Kong {
     /// The agent knows Kong's environment if it has read it from the running master process, or if
     /// `kctl node-agent run` has started both the agent and Kong.
     fn knows_kongs_variables(&self) -> bool {
-        self.identity().source == Source::Master || supervised::is_supervised()
+        self.node.identity().source == Source::Master || supervised::is_supervised()
     }
 
     async fn describe_server(
@@ -159,11 +159,11 @@ impl Kong {
         plugin: &PluginName,
         report: &mut FoundServer,
     ) {
-        let process = find_listener(&self.working_dir().join(&server.socket)).await;
+        let process = find_listener(&self.node.working_dir().join(&server.socket)).await;
         let directory = process
             .as_ref()
             .and_then(|process| process.cwd().ok())
-            .unwrap_or_else(|| self.working_dir());
+            .unwrap_or_else(|| self.node.working_dir());
         // A server in `/` is unlikely to depend on its directory: daemons start there by default.
         if directory != Path::new("/") {
             report.warnings.push(format!(
@@ -190,7 +190,7 @@ impl Kong {
 
     /// A warning about the variables of `process` that kctl's server would not get, if any.
     fn describe_lost_variables(&self, process: &Process, plugin: &PluginName) -> Option<String> {
-        let kept = self.pick_server_variables(plugin, &self.identity().likely_variables());
+        let kept = self.pick_server_variables(plugin, &self.node.identity().likely_variables());
         let mut lost: Vec<String> = utf8_variables(process.environ().ok()?)
             .filter(|(name, value)| kept.get(name) != Some(value))
             .map(|(name, _)| name)

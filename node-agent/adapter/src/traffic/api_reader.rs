@@ -17,6 +17,7 @@ impl Kong {
             return;
         }
         let Some(prepared) = self
+            .node
             .read_prepared_cached()
             .ok()
             .filter(|prepared| has_proxy(prepared))
@@ -24,8 +25,9 @@ impl Kong {
             return;
         };
         let Some(api) = self
+            .node
             .status_api(&prepared)
-            .or_else(|| self.admin_api(&prepared))
+            .or_else(|| self.node.admin_api(&prepared))
         else {
             return;
         };

@@ -67,6 +67,7 @@ impl Kong {
         }
 
         let reloaded_at = self
+            .node
             .state_file
             .snapshot()
             .last_reload_ticks(tree)

@@ -68,7 +68,7 @@ impl Kong {
             return;
         }
         if let Some(needed) = watch.record(sample.memory, sample.serving.len(), Timestamp::now())
-            && let Some(api) = self.admin_api(prepared)
+            && let Some(api) = self.node.admin_api(prepared)
         {
             watch.inquiry = Some(tokio::spawn(async move {
                 let count = api.count_new_entities(needed.since).await;

@@ -11,7 +11,7 @@ use crate::Kong;
 impl Kong {
     /// `None` if the node has no HTTP proxy, or no routes yet.
     pub(super) async fn send_probe(&self, probe: &Probe) -> Option<Result<(), String>> {
-        let prepared = self.read_prepared().ok()?;
+        let prepared = self.node.read_prepared().ok()?;
         if self.is_posted(&prepared) && self.awaits_config(self.readiness(&prepared).await.as_ref())
         {
             return None;
@@ -36,7 +36,7 @@ impl Kong {
         let proxy = proxy.for_host(host.map_or("", |(_, host)| host));
 
         let client = proxy
-            .client(self.limits.http, None)
+            .client(self.node.limits.http, None)
             .map_err(|failure| failure.message)?;
         let method = probe
             .method

@@ -73,8 +73,8 @@ impl Kong {
         before: &'a WantedPlugins,
         purpose: Purpose,
     ) -> Result<ChangePlan<'a>, EnactError> {
-        let tree = self.running_processes().map_err(Waiting)?;
-        let prepared = self.read_prepared().map_err(Refused)?;
+        let tree = self.node.running_processes().map_err(Waiting)?;
+        let prepared = self.node.read_prepared().map_err(Refused)?;
         let change = self.change_for(wanted);
         let (conf, edited) = self.read_and_edit_conf(&change).map_err(Refused)?;
 
@@ -113,7 +113,7 @@ impl Kong {
             .map_err(Refused)?;
 
         // Find the `KONG_*` variables with which `kong prepare` keeps all other running settings.
-        let cli = self.cli(Some(&tree)).map_err(Refused)?;
+        let cli = self.node.cli(Some(&tree)).map_err(Refused)?;
         let environment = self
             .infer_environment(&cli, &edited, &prepared, wanted, Some(tree.master))
             .await
@@ -161,6 +161,6 @@ impl Kong {
         } else {
             durable::HEADROOM
         };
-        ensure_free(&[self.prefix(), &self.config.state_dir], bytes)
+        ensure_free(&[self.node.prefix(), &self.node.config.state_dir], bytes)
     }
 }

@@ -40,8 +40,8 @@ impl Kong {
         }
 
         let change = self.rollback_change(before);
-        let prepared = self.read_prepared()?;
-        let processes = ProcessTree::of(self.prefix());
+        let prepared = self.node.read_prepared()?;
+        let processes = ProcessTree::of(self.node.prefix());
         let is_running = processes.is_some();
         let (_, restored_conf) = self.read_and_edit_conf(&change)?;
         let names = self.parse_plugin_names(&restored_conf)?;
@@ -52,7 +52,7 @@ impl Kong {
 
         // Restore the files before requiring a running Kong, so that its next start uses the former
         // configuration.
-        let cli = self.cli(processes.as_ref())?;
+        let cli = self.node.cli(processes.as_ref())?;
         let master = processes.as_ref().map(|tree| tree.master);
         let environment = self
             .infer_environment(&cli, &restored_conf, &prepared, before, master)
@@ -85,8 +85,8 @@ impl Kong {
     /// Whether the failed change may have stopped Kong in order to restart it. The rollback starts
     /// Kong only then, and not if others have stopped it.
     fn may_be_down_from_own_restart(&self) -> bool {
-        let restarts_for_every_change = self.must_restart();
-        restarts_for_every_change || self.state_file.snapshot().stopped_by_us()
+        let restarts_for_every_change = self.node.must_restart();
+        restarts_for_every_change || self.node.state_file.snapshot().stopped_by_us()
     }
 
     /// Checks that kong.conf may go back to the plugins `names`. It must keep a plugin that a
@@ -111,7 +111,7 @@ impl Kong {
         prepared: &KongEnv,
         names: &[String],
     ) -> Result<(), Failure> {
-        let tree = self.running_processes()?;
+        let tree = self.node.running_processes()?;
         self.check_posted_config_allows(prepared, names, IGNORE_ADMIN_API_5XX)
             .await?;
         // This check is skipped if the workers do not answer and the reload drops no plugin.
@@ -129,9 +129,9 @@ impl Kong {
         progress: Progress<'_>,
     ) -> Result<(), Failure> {
         progress(StepWord::Reloading);
-        let log = ErrorLog::from_now(&prepared.error_logs(self.prefix()));
+        let log = ErrorLog::from_now(&prepared.error_logs(self.node.prefix()));
         let mut baseline = ReloadBaseline::down(log);
-        self.state_file.record_restart()?;
+        self.node.state_file.record_restart()?;
         self.restart(cli, prepared, environment).await?;
         progress(StepWord::Proving);
         self.prove_reload(plugins, &mut baseline).await
@@ -148,14 +148,14 @@ impl Kong {
     async fn try_restore_files(&self, plan: &ChangePlan<'_>) -> Result<(), Failure> {
         self.write_conf_and_declarative_file(&self.rollback_change(plan.before), plan.before)?;
         self.prepare(&plan.cli, &plan.environment).await?;
-        self.state_file.clear_pending_edit()
+        self.node.state_file.clear_pending_edit()
     }
 
     /// The edit that restores `before`. The state file's `pending` record has the plugin names that
     /// the failed edit added and removed. Those are reverted too, unless that contradicts `before`.
     fn rollback_change(&self, before: &WantedPlugins) -> ConfChange {
         let mut change = self.change_for(before);
-        let pending = self.state_file.snapshot().pending.unwrap_or_default();
+        let pending = self.node.state_file.snapshot().pending.unwrap_or_default();
         for name in pending.added {
             if !change.add.contains(&name) {
                 change.remove.insert(name);

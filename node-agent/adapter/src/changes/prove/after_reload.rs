@@ -168,9 +168,9 @@ impl Kong {
         wanted: &WantedPlugins,
         baseline: &mut ReloadBaseline,
     ) -> Result<(), Failure> {
-        let mut state = ProofState::new(baseline, cpu::stretch(self.limits.proof));
+        let mut state = ProofState::new(baseline, cpu::stretch(self.node.limits.proof));
         loop {
-            let tree = self.running_processes();
+            let tree = self.node.running_processes();
             let master = tree.as_ref().unwrap_or(&baseline.tree).master.pid;
             let is_loading = tree
                 .as_ref()
@@ -236,7 +236,7 @@ impl Kong {
     /// configuration. Kong's control plane, or a tool that uses `POST /config`, may send one as
     /// soon as the change has ended.
     async fn wait_until_configurable(&self, tree: &ProcessTree) {
-        if let Ok(prepared) = self.read_prepared_cached()
+        if let Ok(prepared) = self.node.read_prepared_cached()
             && (prepared.role() == KongRole::DataPlane || self.is_posted(&prepared))
         {
             event_broker::wait_until_connected(tree).await;
@@ -272,7 +272,7 @@ impl Kong {
         let logged_errors = baseline.log.poll_of(tree.master.pid);
         match find_init_failure(&logged_errors).or_else(|| baseline.find_server_exit()) {
             Some(failure) => Err(failure),
-            None => self.state_file.record_proof(tree, wanted),
+            None => self.node.state_file.record_proof(tree, wanted),
         }
     }
 
@@ -294,7 +294,7 @@ impl Kong {
         // Check the processes first, so that polls during the handover read no configuration.
         baseline.check_handover_finished(tree)?;
 
-        let prepared = self.read_prepared()?;
+        let prepared = self.node.read_prepared()?;
         let expected = prepared
             .worker_processes()
             .unwrap_or(baseline.worker_count());
@@ -336,13 +336,9 @@ impl Kong {
                 Err(not_ready(&reason))
             }
             // No answer is a failure only if this Kong has a Status API.
-            None if self.status_api(prepared).is_some() => {
+            None if self.node.status_api(prepared).is_some() => {
                 let no_answer = Failure::new(Code::NOT_READY, "the Status API does not answer");
-                Err(self
-                    .runtime
-                    .database_outage()
-                    .ongoing()
-                    .unwrap_or(no_answer))
+                Err(self.node.database_outage.ongoing().unwrap_or(no_answer))
             }
             Some(Readiness::Ready | Readiness::Unknown) | None => Ok(()),
         }

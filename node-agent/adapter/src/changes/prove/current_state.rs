@@ -35,8 +35,8 @@ impl Kong {
     pub(crate) async fn prove_current_state(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
         let prepared = self.check_conf_and_prepared(wanted)?;
 
-        let tree = self.running_processes()?;
-        let state = self.state_file.snapshot();
+        let tree = self.node.running_processes()?;
+        let state = self.node.state_file.snapshot();
         let has_proof = state.covers(wanted, &tree);
         if has_proof {
             // The age of proven workers does not matter, but their set must be complete.
@@ -68,17 +68,17 @@ impl Kong {
         {
             return Err(not_ready(&reason));
         }
-        self.state_file.record_proof(&tree, wanted)
+        self.node.state_file.record_proof(&tree, wanted)
     }
 
     /// Checks that kong.conf and the prepared configuration match `wanted`. Returns the prepared
     /// configuration.
     fn check_conf_and_prepared(&self, wanted: &WantedPlugins) -> Result<KongEnv, Failure> {
-        let conf = self.read_conf()?;
+        let conf = self.node.read_conf()?;
         self.check_conf_matches(wanted, &conf.conf, Code::NOT_CONFIGURED, "kong.conf")?;
         check_nginx_lines(wanted, &conf.conf)?;
 
-        let prepared = self.read_prepared()?;
+        let prepared = self.node.read_prepared()?;
         // `NOT_ARMED` means that kong.conf is right, but the prepared configuration is not.
         if let Some(setting) = wanted.nginx().difference(&prepared.conf.nginx()).next() {
             return Err(Failure::new(
@@ -112,7 +112,7 @@ impl Kong {
                 // No proof names the loaded release, and this install method puts every release
                 // into the same directory. Only the time of the files can tell.
                 None if release.method.has_shared_directory() => {
-                    resolve::plugin_changed_at(&lua_path, &self.working_dir(), plugin)
+                    resolve::plugin_changed_at(&lua_path, &self.node.working_dir(), plugin)
                         .is_some_and(|changed_at| has_worker_older_than(tree, changed_at))
                 }
                 // Each release has its own directory, so no other one can have been there.
@@ -131,7 +131,7 @@ impl Kong {
     pub(crate) async fn prove_once_started(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
         // Do not wait during a database outage: a Kong that has rejected a reload for that reason
         // does not become ready by itself.
-        let grace = if self.runtime.database_outage().affecting_clients().is_some() {
+        let grace = if self.node.database_outage.affecting_clients().is_some() {
             Duration::ZERO
         } else {
             READY_GRACE
@@ -140,7 +140,7 @@ impl Kong {
         loop {
             // A master has no workers while it loads the plugins.
             let is_master_loading =
-                ProcessTree::of(self.prefix()).is_some_and(|tree| tree.workers.is_empty());
+                ProcessTree::of(self.node.prefix()).is_some_and(|tree| tree.workers.is_empty());
             match self.prove_current_state(wanted).await {
                 // Another program may have started or reloaded Kong a moment ago.
                 Err(failure) if is_transient(&failure.code, is_master_loading) => {
@@ -180,7 +180,7 @@ impl Kong {
                 format!("{conf_name} does not name the wanted plugin servers"),
             ));
         }
-        if conf.link_dir(&self.managed_path) != wanted.link_dir {
+        if conf.link_dir(&self.node.managed_path) != wanted.link_dir {
             return Err(Failure::new(
                 code,
                 format!("{conf_name} does not name the wanted directory of plugins"),

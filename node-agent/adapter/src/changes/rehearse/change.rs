@@ -39,7 +39,7 @@ impl Kong {
         proven: &ProvenPlugins,
         previewed: Option<&PreviewedPlugins>,
     ) -> Result<RehearsalReport, Obstacle> {
-        let prepared = self.read_prepared_cached()?;
+        let prepared = self.node.read_prepared_cached()?;
         let plan = Box::pin(self.plan_change_rehearsal(change)).await?;
         let plan = self.add_node_settings(plan, &prepared);
         if plan.requests.is_empty() && !self.may_break_other_plugins(&change.request, &prepared) {
@@ -49,7 +49,7 @@ impl Kong {
         self.check_can_rehearse()?;
         let sides = self.build_sides(&plan, change, proven, previewed, &prepared)?;
         // With the unedited file, the variables come from the cache that reloads also use.
-        let conf = self.read_conf()?.text;
+        let conf = self.node.read_conf()?.text;
         let command = self.find_kong_command(&conf, &proven.plugins).await?;
         let rehearser = self.build_rehearser(&command);
         let intended = change.request.intended;
@@ -76,7 +76,7 @@ impl Kong {
 
     /// Whether a plugin goes while a custom one stays or comes, which could require its modules.
     fn may_break_other_plugins(&self, request: &RehearsalRequest, prepared: &KongEnv) -> bool {
-        let dialect = self.dialect();
+        let dialect = self.node.dialect();
         let mut staying = dialect.expand_bundled(&prepared.plugins().unwrap_or_default());
         for plugin in &request.removed {
             staying.remove(plugin.as_str());

@@ -38,10 +38,10 @@ pub(super) enum Obstacle {
 
 impl Kong {
     pub(super) fn check_can_rehearse(&self) -> Result<(), Obstacle> {
-        if !self.dialect().is_3_or_later() {
+        if !self.node.dialect().is_3_or_later() {
             return Err(Obstacle::OldKong);
         }
-        if memory::available() <= self.limits.scratch_memory {
+        if memory::available() <= self.node.limits.scratch_memory {
             return Err(Obstacle::Memory);
         }
         Ok(())

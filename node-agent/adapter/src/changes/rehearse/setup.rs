@@ -40,8 +40,8 @@ pub(super) struct KongCommand {
 impl Kong {
     /// Adds the proxy's settings, and the values of Kong's variables, which reports must mask.
     pub(super) fn add_node_settings(&self, plan: Plan, prepared: &KongEnv) -> Plan {
-        let kong_variables = self.identity().likely_variables();
-        let go_plugin_variables = self.config.server_env.values().flat_map(Clone::clone);
+        let kong_variables = self.node.identity().likely_variables();
+        let go_plugin_variables = self.node.config.server_env.values().flat_map(Clone::clone);
         let variables = kong_variables.into_iter().chain(go_plugin_variables);
         let secrets = variables
             .filter(|(name, value)| may_be_secret(name, value))
@@ -65,16 +65,16 @@ impl Kong {
         conf: &[u8],
         plugins: &WantedPlugins,
     ) -> Result<KongCommand, Failure> {
-        let tree = ProcessTree::of(self.prefix());
-        let cli = self.cli(tree.as_ref())?;
+        let tree = ProcessTree::of(self.node.prefix());
+        let cli = self.node.cli(tree.as_ref())?;
         let master = tree.map(|tree| tree.master);
         let environment = self
-            .infer_environment(&cli, conf, &self.read_prepared()?, plugins, master)
+            .infer_environment(&cli, conf, &self.node.read_prepared()?, plugins, master)
             .await?;
         Ok(KongCommand {
             cli,
             environment: self.add_licence(environment).await,
-            directory: self.working_dir(),
+            directory: self.node.working_dir(),
         })
     }
 

@@ -35,10 +35,10 @@ struct SideCode<'a> {
 
 impl Kong {
     pub(in crate::changes) fn read_proven_plugins(&self) -> Option<ProvenPlugins> {
-        let prepared = self.read_prepared_cached().ok()?;
-        let proof = self.state_file.snapshot().proof;
+        let prepared = self.node.read_prepared_cached().ok()?;
+        let proof = self.node.state_file.snapshot().proof;
         let plugins = proof.map(|proof| proof.wanted).unwrap_or_default();
-        if plugins.link_dir != self.managed_path.link_dir_in(prepared.lua_path()) {
+        if plugins.link_dir != self.node.managed_path.link_dir_in(prepared.lua_path()) {
             return None;
         }
         Some(ProvenPlugins {
@@ -57,7 +57,7 @@ impl Kong {
     ) -> Result<Sides, Failure> {
         let former = SideCode {
             managed: &proven.plugins,
-            lua_dir: &self.config.lua_dir,
+            lua_dir: &self.node.config.lua_dir,
             names: BTreeSet::from_iter(prepared.plugins()?),
             lua_path: prepared.lua_path().to_owned(),
         };
@@ -83,7 +83,7 @@ impl Kong {
         for plugin in &plugins.unlisted {
             names.remove(plugin.as_str());
         }
-        let mut lua_path = self.managed_path.strip_from(&former.lua_path);
+        let mut lua_path = self.node.managed_path.strip_from(&former.lua_path);
         if let Some(link_dir) = &plugins.link_dir {
             lua_path.insert_str(0, &ManagedLuaPath::new(lua_dir).entries(link_dir)?);
         }
@@ -104,7 +104,7 @@ impl Kong {
     ) -> Result<Setup, Failure> {
         // The plan names the plugins of both sides.
         let absent = &other_side.names - &code.names;
-        let plugins_in_use = &list_plugins_in_use(plan, &self.dialect()) - &absent;
+        let plugins_in_use = &list_plugins_in_use(plan, &self.node.dialect()) - &absent;
         let tested = plan
             .coverage
             .keys()

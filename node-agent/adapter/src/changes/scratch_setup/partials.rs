@@ -26,7 +26,7 @@ impl Kong {
         if coming.is_empty() {
             return Ok(coming);
         }
-        let Some(api) = self.admin_api(prepared) else {
+        let Some(api) = self.node.admin_api(prepared) else {
             return Ok(coming);
         };
         let names: Vec<_> = wanted.listed.keys().collect();
@@ -52,7 +52,7 @@ impl Kong {
         entities: &mut [Entity],
     ) -> Result<(), Failure> {
         let mut partials = Partials::default();
-        if let Some(api) = self.admin_api(prepared) {
+        if let Some(api) = self.node.admin_api(prepared) {
             if !entities.iter().any(may_have_links) {
                 return Ok(());
             }
@@ -61,7 +61,8 @@ impl Kong {
             }
         } else {
             let kinds = [Kind::Partials, Kind::PartialLinks];
-            let Some(workspaces) = config_cache::read_workspaces(self.prefix(), prepared, &kinds)
+            let Some(workspaces) =
+                config_cache::read_workspaces(self.node.prefix(), prepared, &kinds)
             else {
                 return Ok(());
             };

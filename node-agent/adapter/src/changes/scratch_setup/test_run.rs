@@ -32,16 +32,16 @@ impl Kong {
         mode: Preflight,
         existing_configs: &[ExistingConfigs],
     ) -> Result<PreflightCheck, Failure> {
-        let dialect = self.detect_version().await?;
+        let dialect = self.node.detect_version().await?;
         let (conf, edited) = self.read_and_edit_conf(&self.change_for(wanted))?;
         if dialect.preflight_support == PreflightSupport::None {
             return Ok(PreflightCheck::Skipped);
         }
         self.test_servers(wanted, &edited).await?;
 
-        let tree = ProcessTree::of(self.prefix());
-        let prepared = self.read_prepared().ok();
-        let cli = self.cli(tree.as_ref())?;
+        let tree = ProcessTree::of(self.node.prefix());
+        let prepared = self.node.read_prepared().ok();
+        let cli = self.node.cli(tree.as_ref())?;
         let environment = match &prepared {
             Some(prepared) => {
                 self.check_reload_is_safe(wanted, &conf, prepared, tree.as_ref())
@@ -54,7 +54,7 @@ impl Kong {
         };
         let environment = self.add_licence(environment).await;
 
-        let directory = self.working_dir();
+        let directory = self.node.working_dir();
         let declarative_file = prepared
             .as_ref()
             .and_then(|prepared| self.declarative_file_path(prepared));
@@ -178,9 +178,7 @@ impl Kong {
             self.check_keeps_nginx_conf(cli, tree)?;
         }
         // Remember whether Kong gets settings from variables that the agent cannot see.
-        self.installation
-            .environment()
-            .record_visibility(&start_variables);
+        self.node.environment.record_visibility(&start_variables);
         Ok(environment)
     }
 
@@ -202,15 +200,15 @@ impl Kong {
         start_variables: &Environment,
     ) -> Result<Environment, Failure> {
         let start_variables = &cli.identity.without_root_variables(start_variables);
-        let Ok(prepared) = self.read_prepared() else {
+        let Ok(prepared) = self.node.read_prepared() else {
             return Ok(start_variables.clone());
         };
         let edited = self.apply_change(conf, &self.change_for(wanted))?;
         let managed_keys = self.changing_keys(&edited, wanted, &prepared)?;
         let renderer = effective::Renderer {
             cli,
-            prefix: self.prefix(),
-            timeout: self.limits.command,
+            prefix: self.node.prefix(),
+            timeout: self.node.limits.command,
             managed_keys: &managed_keys,
         };
         let (mut differing_keys, _) = renderer.render(&edited, start_variables, &prepared).await?;
@@ -231,7 +229,7 @@ impl Kong {
         directory: &'a Path,
         mode: Preflight,
     ) -> PreflightRunner<'a> {
-        let stricter_mode = mode.max(self.config.preflight);
+        let stricter_mode = mode.max(self.node.config.preflight);
         PreflightRunner::new(
             self.launcher(cli, environment, directory),
             stricter_mode.into(),
@@ -247,12 +245,12 @@ impl Kong {
     ) -> Launcher<'a> {
         Launcher {
             cli,
-            dialect: self.dialect(),
-            prefix: self.prefix(),
+            dialect: self.node.dialect(),
+            prefix: self.node.prefix(),
             working_dir,
             environment,
-            timeout: self.limits.command,
-            required_memory: self.limits.scratch_memory,
+            timeout: self.node.limits.command,
+            required_memory: self.node.limits.scratch_memory,
         }
     }
 }

@@ -58,10 +58,10 @@ impl Kong {
     /// Checks that no server of the user has the same plugin, because Kong would use only one of
     /// them. `edited` is the kong.conf that Kong is about to load.
     async fn check_no_rival(&self, server: &Server, edited: &[u8]) -> Result<(), Failure> {
-        let dialect = self.dialect();
+        let dialect = self.node.dialect();
         let plugin = server.plugin.as_str();
         let conf = NodeConf::parse(edited, dialect.grammar)?;
-        let tree = ProcessTree::of(self.prefix());
+        let tree = ProcessTree::of(self.node.prefix());
         for other in plugin_servers::configured(|key| conf.get(key), dialect.version) {
             let is_managed_by_kctl = settings::is_own(&other.name);
             if is_managed_by_kctl {
@@ -71,7 +71,7 @@ impl Kong {
                 continue;
             };
             let description = self
-                .query_plugin(&query, plugin, tree.as_ref(), self.limits.command)
+                .query_plugin(&query, plugin, tree.as_ref(), self.node.limits.command)
                 .await?;
             if description.is_some() {
                 let message = format!(
@@ -101,10 +101,15 @@ impl Kong {
         let args = Vec::from_iter(args.iter().map(String::as_str));
         let cli = Cli {
             bin: program.into(),
-            ..self.cli(tree)?
+            ..self.node.cli(tree)?
         };
         let output = cli
-            .run_in(&self.working_dir(), &args, &cli.identity.variables, limit)
+            .run_in(
+                &self.node.working_dir(),
+                &args,
+                &cli.identity.variables,
+                limit,
+            )
             .await?;
         Ok(find_in_dump(output.stdout.expose(), plugin))
     }
@@ -114,12 +119,13 @@ impl Kong {
         let plugin = &server.plugin;
         // Search the Lua path without kctl's own entries.
         let path = self
+            .node
             .dialect()
-            .expand_lua_path(&self.managed_path.strip_from(lua_path));
+            .expand_lua_path(&self.node.managed_path.strip_from(lua_path));
         let find = |part| {
             resolve::resolve(
                 &path,
-                &self.working_dir(),
+                &self.node.working_dir(),
                 &format!("kong.plugins.{plugin}.{part}"),
             )
         };
@@ -168,6 +174,7 @@ impl Kong {
         // Workers that passed the checks after a reload have reached the socket once, which is
         // enough.
         let proven_workers = self
+            .node
             .state_file
             .snapshot()
             .proof

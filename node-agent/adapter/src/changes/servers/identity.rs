@@ -19,19 +19,19 @@ use crate::Kong;
 impl Kong {
     /// A setting of the running Kong, or of its next start.
     pub(super) fn setting(&self, key: &str) -> Option<String> {
-        if ProcessTree::of(self.prefix()).is_none()
+        if ProcessTree::of(self.node.prefix()).is_none()
             && let Some(value) = self.next_start_setting(key)
         {
             return Some(value);
         }
-        self.read_prepared().ok()?.get(key).map(str::to_owned)
+        self.node.read_prepared().ok()?.get(key).map(str::to_owned)
     }
 
     /// The setting for Kong's next start: from a `KONG_…` variable, or else from kong.conf.
     fn next_start_setting(&self, key: &str) -> Option<String> {
-        let variable = start_environment::of_next_start(self.prefix()).remove(&variable(key));
+        let variable = start_environment::of_next_start(self.node.prefix()).remove(&variable(key));
         variable
-            .or_else(|| self.read_conf().ok()?.conf.get(key))
+            .or_else(|| self.node.read_conf().ok()?.conf.get(key))
             .filter(|value| !value.is_empty())
     }
 
@@ -49,7 +49,7 @@ impl Kong {
 
     /// Predicts the user of the workers while none runs. `former` is the server's previous user.
     fn next_workers_user(&self, former: Option<User>) -> User {
-        let identity = self.identity();
+        let identity = self.node.identity();
         let configured_user = self
             .next_start_setting("nginx_main_user")
             .or_else(|| self.next_start_setting("nginx_user"));
@@ -68,7 +68,7 @@ impl Kong {
     /// The variables of Kong's master. If they cannot be read from its process, they are inferred,
     /// and the server's previous variables fill the gaps.
     fn master_variables(&self, server: &Server) -> Variables {
-        let identity = self.identity();
+        let identity = self.node.identity();
         let mut variables = if identity.source == Source::Master {
             Variables::new()
         } else {
@@ -103,7 +103,7 @@ impl Kong {
         master_variables: &Variables,
     ) -> Variables {
         let main_directives = self.render_main_directives();
-        let env_directives = includes::read_with(self.prefix(), &main_directives)
+        let env_directives = includes::read_with(self.node.prefix(), &main_directives)
             .into_iter()
             .filter(|directive| directive.name == "env" && directive.context.is_empty());
 
@@ -117,7 +117,8 @@ impl Kong {
         variables.retain(|name, _| !belongs_to_process(name) || name == "PATH");
         // The user has set these for this very plugin, so they override those from nginx.
         variables.extend(
-            self.config
+            self.node
+                .config
                 .server_env
                 .get(plugin)
                 .cloned()

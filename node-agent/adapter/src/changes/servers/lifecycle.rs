@@ -24,16 +24,17 @@ impl Kong {
 
         // `kctl doctor` *renews* a server by adding a successor, and holds a lock until kong.conf
         // names it. Check the locks before reading kong.conf, or the successor could seem unused.
-        let homes = Server::homes(&self.config.lua_dir);
+        let homes = Server::homes(&self.node.config.lua_dir);
         let mut existing_servers = homes.iter().filter_map(|home| Server::load(home));
         if homes.is_empty() || existing_servers.any(|server| server.is_being_renewed()) {
             return;
         }
 
         // Without a readable kong.conf, a configured server could seem unused, so none is removed.
-        let is_conf_known = self.detect_version().await.is_ok() && self.read_conf().is_ok();
+        let is_conf_known =
+            self.node.detect_version().await.is_ok() && self.node.read_conf().is_ok();
         let configured_homes = self.configured_homes();
-        let tree = ProcessTree::of(self.prefix());
+        let tree = ProcessTree::of(self.node.prefix());
         let serving = tree.as_ref().and_then(|tree| self.serving_servers(tree));
 
         for home in homes {
@@ -58,6 +59,7 @@ impl Kong {
     /// once no worker can use them.
     async fn stop_former_servers(&self) {
         let homes = self
+            .node
             .config
             .former_lua_dir
             .as_deref()
@@ -71,7 +73,7 @@ impl Kong {
             if self.configured_homes().contains(&server.home()) {
                 continue;
             }
-            let may_have_clients = ProcessTree::of(self.prefix())
+            let may_have_clients = ProcessTree::of(self.node.prefix())
                 .is_some_and(|tree| !self.has_only_verified_workers(&tree));
             if !may_have_clients {
                 let _panicked = spawn_blocking(move || server.stop()).await;
@@ -82,7 +84,7 @@ impl Kong {
     /// Whether no change is in progress, no old worker remains, and the agent has verified what all
     /// workers run.
     fn has_only_verified_workers(&self, tree: &ProcessTree) -> bool {
-        let state = self.state_file.snapshot();
+        let state = self.node.state_file.snapshot();
         let is_reload_over = tree.is_settled() && tree.draining().next().is_none();
         if !is_reload_over || state.pending.is_some() {
             return false;
@@ -100,11 +102,11 @@ impl Kong {
         if !tree.is_settled() {
             return None;
         }
-        if let Some(proof) = self.state_file.snapshot().proof_of(tree) {
+        if let Some(proof) = self.node.state_file.snapshot().proof_of(tree) {
             return Some(self.choose_servers_for(&proof.wanted, Some(tree)));
         }
         // Without a proof, trust the output of `kong prepare` if these workers have loaded it.
-        let prepared = self.read_prepared().ok()?;
+        let prepared = self.node.read_prepared().ok()?;
         let is_loaded = check_workers_loaded(&prepared, tree).is_ok();
         is_loaded.then(|| prepared_servers(&prepared))
     }
@@ -239,7 +241,7 @@ mod tests {
             let worker = ProcessId { pid, started: 0 };
             let server = first.successor();
             server
-                .set_up(None, &BTreeMap::new(), kong.prefix())
+                .set_up(None, &BTreeMap::new(), kong.node.prefix())
                 .unwrap();
             server
                 .record_clients(&Clients::Only([worker].into()))
@@ -248,7 +250,7 @@ mod tests {
         });
 
         for (server, tree) in servers {
-            kong.state_file.record_proof(&tree, &wanted).unwrap();
+            kong.node.state_file.record_proof(&tree, &wanted).unwrap();
             assert_eq!(kong.serving_servers(&tree), Some(vec![server]));
         }
     }

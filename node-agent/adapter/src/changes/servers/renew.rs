@@ -46,19 +46,19 @@ impl Kong {
         cli: &Cli,
         environment: &Environment,
     ) -> Result<Vec<Server>, Failure> {
-        let prepared = self.read_prepared()?;
+        let prepared = self.node.read_prepared()?;
         let current = prepared_servers(&prepared);
         if current.is_empty() {
             return Ok(current);
         }
         self.check_in_lua_dir(&current)?;
-        let tree = self.running_processes()?;
+        let tree = self.node.running_processes()?;
         // The locks tell other processes that successors are being set up.
         let _locks: Vec<_> = current.iter().map(Server::lock_for_renewal).collect();
 
         let renewals = current.iter().cloned().map(|server| {
             let tree = tree.clone();
-            let prefix = self.prefix().to_owned();
+            let prefix = self.node.prefix().to_owned();
             run_blocking(move || renew(server, &tree, &prefix, purpose))
         });
         let next = join_all(renewals)
@@ -90,7 +90,11 @@ impl Kong {
 
     fn write_servers_to_conf(&self, servers: &[Server]) -> Result<(), Failure> {
         // Repeat the present value, because `None` would remove kctl's entry from the Lua path.
-        let link_dir = self.read_conf()?.conf.link_dir(&self.managed_path);
+        let link_dir = self
+            .node
+            .read_conf()?
+            .conf
+            .link_dir(&self.node.managed_path);
         self.write_conf(&ConfChange {
             link_dir,
             servers: Some(self.settings_of(servers)),
@@ -110,7 +114,7 @@ impl Kong {
     ///
     /// Kong's user can write the prepared files, and must not choose the programs that root runs.
     fn check_in_lua_dir(&self, servers: &[Server]) -> Result<(), Failure> {
-        let homes = Server::homes(&self.config.lua_dir);
+        let homes = Server::homes(&self.node.config.lua_dir);
         let Some(foreign) = servers
             .iter()
             .find(|server| !homes.contains(&server.home()))
@@ -120,7 +124,7 @@ impl Kong {
         let message = format!(
             "the prepared configuration names the plugin server in {}, which is not in {}",
             foreign.home().display(),
-            self.config.lua_dir.display()
+            self.node.config.lua_dir.display()
         );
         Err(Failure::new(Code::NOT_ARMED, message))
     }
@@ -128,7 +132,7 @@ impl Kong {
     /// Checks that this process runs as the owner of the existing servers. Otherwise `kctl doctor`
     /// would add servers which that owner cannot remove.
     pub(crate) fn check_owns_servers(&self) -> Result<(), Failure> {
-        let mut owners = Server::homes(&self.config.lua_dir)
+        let mut owners = Server::homes(&self.node.config.lua_dir)
             .into_iter()
             .filter_map(|home| find_owner(&home));
         let Some(owner) = owners.find(|owner| *owner != rustix::process::geteuid().as_raw()) else {
@@ -137,7 +141,7 @@ impl Kong {
         let message = format!(
             "a reload replaces the plugin servers in {}, which belong to user {owner}; \
              run the command as that user",
-            self.config.lua_dir.display()
+            self.node.config.lua_dir.display()
         );
         Err(Failure::new(Code::WRONG_USER, message))
     }

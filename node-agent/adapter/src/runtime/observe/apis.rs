@@ -71,7 +71,7 @@ impl Kong {
         let has_known_cause = observation.trouble.is_some() || gave_up;
         if readiness.is_none()
             && !has_known_cause
-            && let Some(api) = self.status_api(prepared)
+            && let Some(api) = self.node.status_api(prepared)
         {
             observation.trouble = api.check_certificates().await.err();
         }
@@ -89,7 +89,7 @@ impl Kong {
             // The Status API cannot tell. Kong counts as ready if its plugins are known and its
             // database is up.
             Some(Readiness::Unknown) | None => {
-                observation.loaded.is_some() && self.runtime.database_outage().ongoing().is_none()
+                observation.loaded.is_some() && self.node.database_outage.ongoing().is_none()
             }
         };
     }
@@ -100,7 +100,7 @@ impl Kong {
             return ApiAnswers::default();
         }
         let root_request = async {
-            let admin_api = self.admin_api(prepared)?;
+            let admin_api = self.node.admin_api(prepared)?;
             Some(self.read_root(&admin_api).await)
         };
         let (root, readiness) = join(root_request, self.recent_readiness(prepared)).await;
@@ -120,7 +120,7 @@ impl Kong {
         observation: &mut KongObservation,
     ) {
         // An outage of the database overrides any answer.
-        let root = match self.runtime.database_outage().ongoing() {
+        let root = match self.node.database_outage.ongoing() {
             Some(outage) => Some(Err(outage)),
             None => root,
         };
@@ -160,9 +160,9 @@ impl Kong {
     /// Infers the loaded plugins without the Admin API, from the proof or from files that were
     /// prepared before the workers started. `None` when neither is known.
     fn infer_loaded_plugins(&self, prepared: &KongEnv) -> Option<BTreeMap<String, Option<String>>> {
-        let tree = ProcessTree::of(self.prefix())?;
+        let tree = ProcessTree::of(self.node.prefix())?;
         let mut names = prepared.dialect.expand_bundled(&prepared.plugins().ok()?);
-        match self.state_file.snapshot().proof_of(&tree) {
+        match self.node.state_file.snapshot().proof_of(&tree) {
             // The prepared list may be newer than the workers, so the proof overrides it.
             Some(proof) => {
                 for plugin in &proof.wanted.unlisted {
@@ -180,7 +180,7 @@ impl Kong {
 
     /// Asks the Status API whether Kong is ready; `None` if it is missing or does not answer.
     pub(crate) async fn readiness(&self, prepared: &KongEnv) -> Option<Readiness> {
-        let readiness = self.status_api(prepared)?.readiness().await.ok();
+        let readiness = self.node.status_api(prepared)?.readiness().await.ok();
         self.runtime.record_readiness(readiness.as_ref());
         readiness
     }

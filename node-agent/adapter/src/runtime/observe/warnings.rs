@@ -59,7 +59,7 @@ impl Kong {
         is_first_change: bool,
         tree: Option<&ProcessTree>,
     ) {
-        let should_warn = is_first_change && !start_command::is_visible(self.prefix(), tree);
+        let should_warn = is_first_change && !start_command::is_visible(self.node.prefix(), tree);
         self.notices.set_start_unseen(should_warn);
     }
 
@@ -71,7 +71,7 @@ impl Kong {
             return None;
         }
 
-        let hidden_keys = self.installation.environment().hidden_keys();
+        let hidden_keys = self.node.environment.hidden_keys();
         let (code, reason) = if !hidden_keys.is_empty() {
             let reason = format!(
                 "Kong's {} did not come from today's kong.conf, but from an earlier line or from \
@@ -93,7 +93,7 @@ impl Kong {
         let advice = if plugin_count > MAX_NAMED {
             format!(
                 "give it the value of `plugins` in {}",
-                self.config.conf.display()
+                self.node.config.conf.display()
             )
         } else {
             format!("set KONG_PLUGINS={}", names.join(","))

@@ -44,19 +44,19 @@ impl Kong {
 
     /// The time since an access log was last written; `None` if all are empty or cannot be found.
     fn find_age_of_last_request(&self) -> Option<Duration> {
-        let prepared = self.read_prepared_cached().ok()?;
-        let master = self.running_processes().ok()?.master.pid;
-        let mut logs = vec![access_log::choose(self.prefix(), &prepared)];
+        let prepared = self.node.read_prepared_cached().ok()?;
+        let master = self.node.running_processes().ok()?.master.pid;
+        let mut logs = vec![access_log::choose(self.node.prefix(), &prepared)];
         if StreamListeners::of(|key| prepared.get(key)).is_some() {
             logs.push(access_log::choose_stream_log(
-                self.prefix(),
+                self.node.prefix(),
                 |key| prepared.get(key),
                 |_| true,
             ));
         }
         let ages = logs.into_iter().flatten().filter_map(|log| {
             let metadata =
-                fs::metadata(log_file::locate_for(master, self.prefix(), &log.name)).ok()?;
+                fs::metadata(log_file::locate_for(master, self.node.prefix(), &log.name)).ok()?;
             let age = metadata.modified().ok()?.elapsed().unwrap_or_default();
             (metadata.len() > 0).then_some(age)
         });
@@ -68,7 +68,7 @@ impl Kong {
         if !self.traffic.routes().schedule.is_due(need, Instant::now()) {
             return;
         }
-        let Ok(prepared) = self.read_prepared_cached() else {
+        let Ok(prepared) = self.node.read_prepared_cached() else {
             let obstacle = "Kong's settings cannot be read";
             self.traffic.routes().note_failure(watches, obstacle);
             return;
@@ -102,9 +102,9 @@ impl Kong {
     fn find_obstacle_to_routes(&self, prepared: &KongEnv) -> Option<&'static str> {
         if prepared.dialect.version < KongVersion::new(1, 0, 0) {
             Some("Kong is older than 1.0")
-        } else if self.running_processes().is_err() {
+        } else if self.node.running_processes().is_err() {
             Some("Kong is not running")
-        } else if self.runtime.database_outage().ongoing().is_some() {
+        } else if self.node.database_outage.ongoing().is_some() {
             Some("Kong cannot reach its database")
         } else {
             None
@@ -127,7 +127,7 @@ impl Kong {
         let router = Router::of(prepared.dialect.version.major_minor(), |key| {
             prepared.get(key)
         });
-        let outcome = if let Some(api) = self.admin_api(prepared) {
+        let outcome = if let Some(api) = self.node.admin_api(prepared) {
             self.read_table(&api.open_workspaces().await?, router, watches)
                 .await?
         } else {
@@ -172,15 +172,15 @@ impl Kong {
     /// A value that changes with Kong's configuration. With `None`, only reading the routes shows
     /// whether they have changed.
     async fn read_config_version(&self, prepared: &KongEnv) -> Option<Version> {
-        match (prepared.home(), self.admin_api(prepared)) {
+        match (prepared.home(), self.node.admin_api(prepared)) {
             (ConfigHome::Database, _) => None,
             (_, Some(api)) => api.configuration_hash().await.ok()?.map(Version::Hash),
             (ConfigHome::DataPlane, None) => {
-                config_cache::read_version(self.prefix(), prepared).map(Version::Cache)
+                config_cache::read_version(self.node.prefix(), prepared).map(Version::Cache)
             }
             // Without an Admin API, use the metadata of the declarative file, or of `.kong_env`.
             (ConfigHome::File | ConfigHome::Posted, None) => {
-                let settings = KongEnv::path(self.prefix(), &prepared.dialect);
+                let settings = KongEnv::path(self.node.prefix(), &prepared.dialect);
                 let file = self.declarative_file_path(prepared).unwrap_or(settings);
                 Some(Version::Files(installation::stamp([file])))
             }

@@ -10,7 +10,7 @@
 //!
 //! The result is a [`Dialect`]: the file format, commands and bundled plugins of that Kong.
 //!
-//! The cache is one [`VersionAnswer`], which `version_answer()` locks. The [`Installation`] in it
+//! The cache is one [`VersionAnswer`], and the [`Installation`] in it
 //! says where Kong's files are.
 
 use std::sync::Arc;
@@ -24,14 +24,14 @@ use kctl_kong::process::ProcessTree;
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::{Failure, KongLibraries};
 
+use super::KongNode;
 use super::version_answer::{Stamp, Stamped, VersionAnswer};
-use crate::Kong;
 
-impl Kong {
+impl KongNode {
     /// The cached dialect. Before the first detection, it is that of the newest Kong.
-    pub(crate) fn dialect(&self) -> Dialect {
-        self.installation
-            .version_answer()
+    pub fn dialect(&self) -> Dialect {
+        self.version_answer
+            .lock()
             .as_ref()
             .map_or_else(Dialect::default, |answer| answer.dialect.clone())
     }
@@ -41,8 +41,8 @@ impl Kong {
     /// # Errors
     /// `KONG_NOT_FOUND`, `KONG_NOT_RUNNABLE`, `KONG_HANGS`, `KONG_VERSION_UNKNOWN`,
     /// `KONG_VERSION_UNSUPPORTED`.
-    pub(crate) async fn detect_version(&self) -> Result<Dialect, Failure> {
-        if let Some(answer) = &*self.installation.version_answer()
+    pub async fn detect_version(&self) -> Result<Dialect, Failure> {
+        if let Some(answer) = &*self.version_answer.lock()
             && answer.stamp == Some(self.stamp(&answer.installation))
         {
             return Ok(answer.dialect.clone());
@@ -51,7 +51,7 @@ impl Kong {
     }
 
     /// As [`Self::detect_version`], but always runs the command.
-    pub(crate) async fn redetect_version(&self) -> Result<Dialect, Failure> {
+    pub async fn redetect_version(&self) -> Result<Dialect, Failure> {
         let installation = Installation::of(&self.config.bin);
         let stamp = self.stamp(&installation);
         let dialect = self
@@ -69,7 +69,7 @@ impl Kong {
         self.add_distribution(&mut answer, stamp).await;
 
         let dialect = answer.dialect.clone();
-        *self.installation.version_answer() = Some(answer);
+        *self.version_answer.lock() = Some(answer);
         Ok(dialect)
     }
 
@@ -77,7 +77,7 @@ impl Kong {
     /// date.
     async fn add_distribution(&self, answer: &mut VersionAnswer, stamp: Stamp) {
         // Begin with the cached distribution, so that it stays if the query for a newer one fails.
-        if let Some(previous) = &*self.installation.version_answer()
+        if let Some(previous) = &*self.version_answer.lock()
             && previous.dialect.version == answer.dialect.version
         {
             answer.distribution.clone_from(&previous.distribution);
@@ -100,7 +100,7 @@ impl Kong {
 
     /// Makes the next detection ask Kong again. Until then, the last dialect stays in use.
     fn invalidate_version(&self) {
-        if let Some(answer) = &mut *self.installation.version_answer() {
+        if let Some(answer) = &mut *self.version_answer.lock() {
             answer.stamp = None;
         }
     }
@@ -115,12 +115,9 @@ impl Kong {
         .await
     }
 
-    /// Fills the cache by asking for the version and the distribution concurrently, so that a
-    /// command with `--local` starts faster. Ignores errors; they show when the agent asks again.
-    ///
-    /// If the command changes plugins or rehearses (`for_change`), this also starts to render
-    /// Kong's settings in the background, because the change will need them.
-    pub async fn warm_up(self: &Arc<Self>, for_change: bool) {
+    /// Fills the cache by asking for the version and the distribution concurrently, and calls
+    /// `on_version` as soon as the version is known. Ignores errors.
+    pub async fn warm_up(&self, on_version: impl FnOnce()) {
         let installation = Installation::of(&self.config.bin);
         // The version is not known yet, so ask for the distribution as if Kong were the newest.
         let newest = Dialect::default();
@@ -129,7 +126,7 @@ impl Kong {
             let Ok(dialect) = self.run_version().await else {
                 return;
             };
-            *self.installation.version_answer() = Some(VersionAnswer {
+            *self.version_answer.lock() = Some(VersionAnswer {
                 installation,
                 // `dialect()` returns this version at once. But without a stamp, `detect_version`
                 // does not reuse the incomplete answer.
@@ -138,16 +135,12 @@ impl Kong {
                 distribution: None,
                 shipped: None,
             });
-            if for_change {
-                let kong = self.clone();
-                tokio::spawn(async move { kong.render_ahead().await });
-            }
+            on_version();
         };
         let ((), distribution) = tokio::join!(cache_version, self.query_distribution(&newest));
 
         // The cached answer gets its stamp, and so becomes valid, only if both commands succeeded.
-        if let (Some(answer), Some(distribution)) =
-            (&mut *self.installation.version_answer(), distribution)
+        if let (Some(answer), Some(distribution)) = (&mut *self.version_answer.lock(), distribution)
         {
             distribution.apply_to(&mut answer.dialect);
             answer.stamp = Some(stamp);
@@ -178,9 +171,9 @@ impl Kong {
     }
 
     /// When Kong's files were installed or last replaced.
-    pub(crate) fn installed_at(&self) -> SystemTime {
-        self.installation
-            .version_answer()
+    pub fn installed_at(&self) -> SystemTime {
+        self.version_answer
+            .lock()
             .as_ref()
             .map_or(SystemTime::UNIX_EPOCH, |answer| {
                 answer.installation.changed_at()
@@ -188,16 +181,16 @@ impl Kong {
     }
 
     /// A number that changes with Kong's files, and with the rocks in its tree.
-    pub(crate) fn installation_stamp(&self) -> u64 {
-        let cache = self.installation.version_answer();
+    pub fn installation_stamp(&self) -> u64 {
+        let cache = self.version_answer.lock();
         cache.as_ref().map_or(0, |answer| {
             answer.installation.stamp() ^ answer.installation.rocks_stamp()
         })
     }
 
     /// The rocks and modules that Kong ships. Reads them again only after its tree changed.
-    pub(crate) fn shipped(&self) -> Arc<KongLibraries> {
-        let Some(answer) = &mut *self.installation.version_answer() else {
+    pub fn shipped(&self) -> Arc<KongLibraries> {
+        let Some(answer) = &mut *self.version_answer.lock() else {
             return Arc::default();
         };
         let stamp = answer.installation.rocks_stamp();

@@ -7,21 +7,21 @@ use kctl_kong::conf::kong_env::KongEnv;
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
 
-use crate::Kong;
+use super::KongNode;
 
-impl Kong {
-    pub(crate) fn admin_api(&self, prepared: &KongEnv) -> Option<AdminApi> {
+impl KongNode {
+    pub fn admin_api(&self, prepared: &KongEnv) -> Option<AdminApi> {
         AdminApi::admin(prepared, &self.config.credentials, self.limits.http)
-            .map(|api| api.recording_in(self.runtime.database_outage()))
+            .map(|api| api.recording_in(&self.database_outage))
     }
 
-    pub(crate) fn status_api(&self, prepared: &KongEnv) -> Option<AdminApi> {
+    pub fn status_api(&self, prepared: &KongEnv) -> Option<AdminApi> {
         AdminApi::status(prepared, &self.config.credentials, self.limits.http)
-            .map(|api| api.recording_in(self.runtime.database_outage()))
+            .map(|api| api.recording_in(&self.database_outage))
     }
 
     /// See [`AdminApi::check_certificates`]. Without both APIs, a reload cannot be proved.
-    pub(crate) async fn check_certificates(&self, prepared: &KongEnv) -> Result<(), Failure> {
+    pub async fn check_certificates(&self, prepared: &KongEnv) -> Result<(), Failure> {
         for api in [self.admin_api(prepared), self.status_api(prepared)]
             .into_iter()
             .flatten()
@@ -32,7 +32,7 @@ impl Kong {
     }
 
     /// The Admin API, or an error where there is none.
-    pub(crate) fn entities_api(&self) -> Result<AdminApi, Failure> {
+    pub fn entities_api(&self) -> Result<AdminApi, Failure> {
         let prepared = self.read_prepared_cached()?;
         self.admin_api(&prepared).ok_or_else(|| {
             let message = "this node has no Admin API that the agent can use (admin_listen)";

@@ -204,7 +204,7 @@ impl Kong {
             return Ok(None);
         }
 
-        let file = DeclarativeFile::open(path, &self.node.identity().rights, self.node.targets)?;
+        let file = DeclarativeFile::open(path, &self.node.identity().rights, &self.node.targets)?;
         if file.text != text {
             return Err(invalid(
                 file.place(),

@@ -126,7 +126,7 @@ impl Kong {
         DeclarativeFile::open(
             self.require_declarative_file()?,
             &self.node.identity().rights,
-            self.node.targets,
+            &self.node.targets,
         )
     }
 

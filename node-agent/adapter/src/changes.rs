@@ -16,7 +16,7 @@
 //! reports no failure that the shutdown has caused.
 
 pub(crate) mod boot_check;
-mod broken_workers;
+
 mod conf_files;
 mod database;
 mod dropped_values;

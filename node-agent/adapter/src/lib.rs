@@ -20,6 +20,7 @@ pub mod adapter_state;
 mod changes;
 mod conf_edit;
 mod entities;
+mod health;
 mod node;
 mod notices;
 mod runtime;

@@ -3,6 +3,7 @@
 
 mod api_clients;
 mod dialect;
+mod plugins;
 mod version_answer;
 
 use std::path::{Path, PathBuf};
@@ -28,6 +29,7 @@ use parking_lot::Mutex;
 use self::version_answer::{Stamped, VersionAnswer};
 use crate::Limits;
 use crate::adapter_state::AdapterStateFile;
+use crate::health::Health;
 
 /// Reads the node's Kong. Its locks guard only caches of what it has read.
 #[derive(Debug)]
@@ -40,6 +42,7 @@ pub(crate) struct KongNode {
     pub managed_path: ManagedLuaPath,
     /// The latest outage of the database that a request to Kong's APIs has met.
     pub database_outage: LastOutage,
+    pub health: Mutex<Health>,
     /// The `KONG_*` variables that Kong's commands need to render the running settings.
     pub environment: EnvironmentCache,
     /// Where the symbolic links to kong.conf and to the declarative file lead.
@@ -63,6 +66,7 @@ impl KongNode {
             limits,
             managed_path,
             database_outage: LastOutage::default(),
+            health: Mutex::default(),
             environment: EnvironmentCache::default(),
             identity: IdentityCache::default(),
             working_dir: WorkingDirCache::default(),

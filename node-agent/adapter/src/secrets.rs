@@ -41,8 +41,8 @@ impl Kong {
     /// Teaches the masker what Kong has now. `None` if that is impossible, or too costly so soon.
     pub(crate) async fn read_secrets(&self) -> Option<Reading> {
         let is_paused = self.secrets.lock().paused_until > Some(Instant::now());
-        let is_in_trouble =
-            self.traffic.has_broken_workers() || self.node.database_outage.ongoing().is_some();
+        let is_in_trouble = self.node.health.lock().has_broken_workers()
+            || self.node.database_outage.ongoing().is_some();
         if is_paused || is_in_trouble {
             return None;
         }

@@ -53,12 +53,13 @@ use self::listeners::has_proxy;
 pub(crate) use self::sampler::list_modules;
 use self::sampler::{RawErrors, Sampler, WorkerSet};
 use crate::Kong;
+use crate::health::database::{look_for_outage, recheck_known_outage};
 
 #[async_trait]
 impl Traffic for Kong {
     /// Reads Kong's APIs as often as `pace` asks for, except while Kong lacks its database.
     async fn read_gauges(&self, pace: Pace) {
-        if self.recheck_known_outage().await.is_none() {
+        if recheck_known_outage(&self.node).await.is_none() {
             self.read_gauges_if_due(pace).await;
         }
     }
@@ -101,7 +102,7 @@ impl Traffic for Kong {
     }
 
     async fn check_database(&self) {
-        self.look_for_outage().await;
+        look_for_outage(&self.node).await;
     }
 
     async fn probe(&self, probe: &Probe) -> Option<Result<(), String>> {

@@ -7,7 +7,6 @@
 
 use std::time::Duration;
 
-use kctl_kong::admin_api::AdminApi;
 use kctl_protocol::codes::Code;
 use kctl_protocol::runtime::Poller;
 use kctl_protocol::spec::Failure;
@@ -16,6 +15,7 @@ use tokio::time::Instant;
 
 use super::reload::ReloadFailure;
 use crate::Kong;
+use crate::health::database::{find_outage, look_for_outage};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The release itself may have cut the workers off from the database. So `kong reload`, which has a
@@ -25,55 +25,6 @@ const RELOAD_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_RELOADS: usize = 3;
 
 impl Kong {
-    /// Asks Kong whether it reaches its database, and updates the known outage with the
-    /// answer. If Kong does not answer, that counts as no outage.
-    pub(crate) async fn find_outage(&self) -> Option<Failure> {
-        if let Some(outage) = self.find_outage_while_starting().await {
-            return Some(outage);
-        }
-        // The API client records an outage that it meets, so only its end is recorded here.
-        if let Some(api) = self.any_api()
-            && let Err(failure) = api.check_database().await
-            && failure.code == Code::DATABASE_UNREACHABLE
-        {
-            return Some(failure);
-        }
-        self.node.database_outage.end();
-        None
-    }
-
-    /// While workers are starting, connects to the database directly to see whether it hangs. Kong
-    /// cannot be asked then: starting workers wait for the database, and answer nothing.
-    pub(super) async fn find_outage_while_starting(&self) -> Option<Failure> {
-        if self.node.running_processes().ok()?.starting == 0 {
-            return None;
-        }
-        self.any_api()?.find_hanging_database().await
-    }
-
-    fn any_api(&self) -> Option<AdminApi> {
-        let prepared = self.node.read_prepared_cached().ok()?;
-        self.node
-            .status_api(&prepared)
-            .or_else(|| self.node.admin_api(&prepared))
-    }
-
-    /// As [`Self::find_outage`], but asks only if an outage is known.
-    pub(crate) async fn recheck_known_outage(&self) -> Option<Failure> {
-        match self.node.database_outage.ongoing() {
-            Some(_) => self.find_outage().await,
-            None => None,
-        }
-    }
-
-    /// Records an outage, if there is one. Does not wait for workers that crash or hang.
-    pub(crate) async fn look_for_outage(&self) {
-        if let Ok(prepared) = self.node.read_prepared_cached() {
-            self.unless_unresponsive(&prepared, self.find_outage())
-                .await;
-        }
-    }
-
     /// Runs `reload`, and repeats it if an outage may be why it failed.
     ///
     /// A failure is `Sent` if Kong's master got the signal to reload, so that the caller must roll
@@ -124,7 +75,7 @@ impl Kong {
     async fn wait_for_database(&self) {
         let poller = Poller::every(POLL_INTERVAL).for_at_most(RELOAD_RETRY_INTERVAL);
         while poller.pause().await.is_ok() {
-            if self.find_outage().await.is_none() {
+            if find_outage(&self.node).await.is_none() {
                 return;
             }
         }
@@ -135,7 +86,7 @@ impl Kong {
         if is_kong_down {
             return false;
         }
-        self.look_for_outage().await;
+        look_for_outage(&self.node).await;
         failure.code == Code::DATABASE_UNREACHABLE
             || self.node.database_outage.since(started_at).is_some()
     }

@@ -81,8 +81,8 @@ impl Kong {
                 // The plugin is being installed or removed.
                 continue;
             };
-            let old_schema = self.schemas().get(&old.digest);
-            let new_schema = self.schemas().get(&new.digest);
+            let old_schema = self.node.schemas().get(&old.digest);
+            let new_schema = self.node.schemas().get(&new.digest);
             let Some((mut old_schema, new_schema)) = old_schema.zip(new_schema) else {
                 // Without both schemas, the agent cannot tell whether any field is lost.
                 continue;

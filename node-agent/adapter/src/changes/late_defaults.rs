@@ -23,6 +23,7 @@ use kctl_rehearsal::planner::id_of_copy;
 use serde_json::{Map, Value};
 
 use crate::Kong;
+use crate::health::unless_unresponsive;
 
 type Config = Map<String, Value>;
 
@@ -54,7 +55,7 @@ impl Kong {
         let is_cached = self.has_cached_config(&prepared);
         let feeds_caches =
             prepared.role() == KongRole::ControlPlane && prepared.dialect.is_3_or_later();
-        let running = self.running_plugins();
+        let running = self.node.running_plugins();
         for (plugin, config_check) in checks {
             // A control plane speaks for its data planes, which may have no agent or another group.
             // But it cannot know whether they still hold the values that an undo needs.
@@ -107,7 +108,7 @@ impl Kong {
         prepared: &KongEnv,
     ) -> Result<(), Failure> {
         let schema_in =
-            |plugins: &WantedPlugins| self.schemas().get(&plugins.listed.get(plugin)?.digest);
+            |plugins: &WantedPlugins| self.node.schemas().get(&plugins.listed.get(plugin)?.digest);
         // Without the schema, no scratch Kong could start, and the preflight says so.
         let Some(coming_schema) = schema_in(wanted) else {
             return Ok(());
@@ -147,9 +148,8 @@ impl Kong {
             return own_rows.map(read_config).collect();
         }
         if let Some(api) = self.node.admin_api(prepared)
-            && let Some(Ok(entities)) = self
-                .unless_unresponsive(prepared, api.entities(plugin))
-                .await
+            && let Some(Ok(entities)) =
+                unless_unresponsive(&self.node, prepared, api.entities(plugin)).await
         {
             let rows = entities.iter().map(|entity| &entity.body);
             return rows
@@ -186,7 +186,7 @@ impl Kong {
         for (id, row) in stored.clone() {
             stored.insert(id_of_copy(&id), row);
         }
-        let running_schemas = self.schemas().of(&self.running_plugins());
+        let running_schemas = self.node.schemas().of(&self.node.running_plugins());
 
         let entities = document.get_mut("plugins").and_then(Value::as_array_mut);
         for entity in entities.into_iter().flatten() {

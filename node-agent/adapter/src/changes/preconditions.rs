@@ -17,6 +17,7 @@ use kctl_protocol::spec::Failure;
 use kctl_reconcile::wanted::WantedPlugins;
 
 use crate::Kong;
+use crate::health::unless_unresponsive;
 
 impl Kong {
     /// Checks that Kong takes the settings that kctl edits from kong.conf, and not from variables.
@@ -68,13 +69,37 @@ impl Kong {
         in_use
     }
 
+    /// Runs the `checks` before a reload that lists the plugins `names`, but skips them if the
+    /// workers do not answer.
+    pub(super) async fn check_if_responsive(
+        &self,
+        prepared: &KongEnv,
+        names: &[String],
+        checks: impl Future<Output = Result<(), Failure>>,
+    ) -> Result<(), Failure> {
+        let keeps_all_plugins = prepared
+            .plugins()
+            .is_ok_and(|running| running.iter().all(|name| names.contains(name)));
+        if !keeps_all_plugins {
+            // Kong may still use the plugin that the reload drops, so the checks must pass.
+            return checks.await;
+        }
+        match unless_unresponsive(&self.node, prepared, checks).await {
+            // Crashing workers break connections instead of hanging, which counts as no answer too.
+            Some(Err(failure))
+                if failure.code == Code::ADMIN_API_UNREACHABLE
+                    && self.node.health.lock().has_crashes() =>
+            {
+                Ok(())
+            }
+            Some(result) => result,
+            None => Ok(()),
+        }
+    }
+
     /// Asks the Admin API, or else the Status API. Passes if Kong has neither.
     async fn check_database_by_any_api(&self, prepared: &KongEnv) -> Result<(), Failure> {
-        let api = self
-            .node
-            .admin_api(prepared)
-            .or_else(|| self.node.status_api(prepared));
-        match api {
+        match self.node.admin_or_status_api(prepared) {
             Some(api) => api.check_database().await,
             None => Ok(()),
         }

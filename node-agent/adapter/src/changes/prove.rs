@@ -23,7 +23,7 @@ mod current_state;
 use std::time::Duration;
 
 use kctl_kong::admin_api::AdminApi;
-use kctl_kong::conf::kong_env::{self, KongEnv};
+use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::installation::resolve::{self, WorkerUser};
 use kctl_kong::phrases;
 use kctl_kong::process::{self, ProcessId, ProcessTree};
@@ -47,22 +47,6 @@ const MAX_ANSWERS: usize = 8;
 const ROUNDING_TICKS: u64 = 2;
 
 impl Kong {
-    /// The whole Lua path of the running Kong, with Lua's default entries.
-    pub(crate) fn running_lua_path(&self, prepared: &KongEnv) -> String {
-        let rendered = kong_env::rendered_lua_path(self.node.prefix());
-        let configured = rendered.as_deref().unwrap_or(prepared.lua_path());
-        prepared.dialect.expand_lua_path(configured)
-    }
-
-    /// That path without kctl's entries, and with no relative one.
-    pub(crate) fn users_lua_path(&self, prepared: &KongEnv) -> String {
-        let lua_path = self.running_lua_path(prepared);
-        resolve::absolute(
-            &self.node.managed_path.strip_from(&lua_path),
-            &self.node.working_dir(),
-        )
-    }
-
     /// Asks several workers of the running Kong which plugins they have loaded.
     async fn check_loaded_plugins(
         &self,
@@ -117,7 +101,7 @@ impl Kong {
         prepared: &KongEnv,
         tree: &ProcessTree,
     ) -> Result<(), Failure> {
-        let path = self.running_lua_path(prepared);
+        let path = self.node.running_lua_path(prepared);
         let worker_user: Option<WorkerUser> = tree
             .serving()
             .next()

@@ -139,7 +139,7 @@ impl Kong {
 
     /// The document with the values that these releases would get on this node.
     fn fit_document(&self, document: &Value, plugins: &WantedPlugins) -> Value {
-        let schemas = self.schemas().of(plugins);
+        let schemas = self.node.schemas().of(plugins);
         let mut document = document.clone();
         self.imitate_cache(&mut document, &schemas);
         fit_to_schemas(document, &schemas)

@@ -27,6 +27,8 @@ use self::ReloadFailure::{NotSent, Sent};
 use super::conf_files::fault_point;
 use super::prove::ReloadBaseline;
 use crate::Kong;
+use crate::health::database::recheck_known_outage;
+use crate::health::{recent_readiness, unless_unresponsive};
 
 /// How an unproven reload ended.
 pub(super) enum ReloadFailure {
@@ -115,7 +117,7 @@ impl Kong {
 
     /// Fails during a known outage of the database, unless `kong reload` will check that itself.
     async fn check_database_before_reload(&self, prepared: &KongEnv) -> Result<(), Failure> {
-        let Some(outage) = self.recheck_known_outage().await else {
+        let Some(outage) = recheck_known_outage(&self.node).await else {
             return Ok(());
         };
         // A restart would leave Kong down. Before Kong 3, `kong reload` has no such check.
@@ -161,13 +163,13 @@ impl Kong {
         let last_proof = self.node.state_file.snapshot().proof;
         let proven_link_dir = last_proof.and_then(|proof| proof.wanted.link_dir);
         // The readiness stays unknown if Kong's workers do not answer.
-        let readiness = self
-            .unless_unresponsive(prepared, self.recent_readiness(prepared))
-            .await
-            .flatten();
+        let readiness =
+            unless_unresponsive(&self.node, prepared, recent_readiness(&self.node, prepared))
+                .await
+                .flatten();
         // Clear the cached readiness, so that the next check asks Kong again.
-        self.runtime.forget_readiness();
-        let has_broken_workers = self.traffic.has_broken_workers();
+        self.node.health.lock().ready_at = None;
+        let has_broken_workers = self.node.health.lock().has_broken_workers();
 
         self.node.state_file.record_reload(
             &tree,
@@ -279,11 +281,7 @@ impl Kong {
     /// urgent reload, it is enough that no outage is known.
     async fn can_vouch_for_database(&self, prepared: &KongEnv, is_urgent: bool) -> bool {
         // Without one of Kong's APIs, the agent cannot watch the database, so it never vouches.
-        let Some(api) = self
-            .node
-            .admin_api(prepared)
-            .or_else(|| self.node.status_api(prepared))
-        else {
+        let Some(api) = self.node.admin_or_status_api(prepared) else {
             return false;
         };
         if self.node.database_outage.ongoing().is_some() {

@@ -13,8 +13,7 @@ use kctl_conf_editor::kong_conf::ConfChange;
 use kctl_host::durable;
 use kctl_kong::entities::declarative_file::DeclarativeFile;
 use kctl_kong::entities::declarative_plugins::{invalid, read_text};
-use kctl_kong::entities::schemas::SchemaStore;
-use kctl_kong::process::ProcessTree;
+
 use kctl_kong::scratch::preflight::ExistingConfigs;
 use kctl_kong_config::declarative::{WHOLE_CONFIG_KEY, refit};
 use kctl_kong_config::fit::{find_losses, fit_entity};
@@ -27,25 +26,11 @@ use kctl_reconcile::wanted::WantedPlugins;
 use serde_json::{Map, Value};
 
 use crate::Kong;
+use crate::health::unless_unresponsive;
 
 const MANAGED_ENTRIES_FILE: &str = "declared.json";
 
 impl Kong {
-    pub(crate) fn schemas(&self) -> SchemaStore {
-        SchemaStore::new(
-            &self.node.config.state_dir,
-            self.node.dialect().version.to_string(),
-        )
-    }
-
-    /// The plugins that Kong's present workers run, according to the *proof*: the agent's record of
-    /// what it has last verified. Empty without a proof for these workers.
-    pub(crate) fn running_plugins(&self) -> WantedPlugins {
-        let state = self.node.state_file.snapshot();
-        let proof = ProcessTree::of(self.node.prefix()).and_then(|tree| state.proof_of(&tree));
-        proof.map(|proof| proof.wanted.clone()).unwrap_or_default()
-    }
-
     /// Asks the running Kong for the schemas of its releases, and saves them. Ignores failures.
     pub(super) async fn learn_running_schemas(&self) {
         let Ok(kong_settings) = self.node.read_prepared() else {
@@ -54,9 +39,12 @@ impl Kong {
         let Some(api) = self.node.admin_api(&kong_settings) else {
             return;
         };
-        self.unless_unresponsive(
+        unless_unresponsive(
+            &self.node,
             &kong_settings,
-            self.schemas().learn(&api, &self.running_plugins()),
+            self.node
+                .schemas()
+                .learn(&api, &self.node.running_plugins()),
         )
         .await;
     }
@@ -74,7 +62,7 @@ impl Kong {
         configs: &mut ExistingConfigs,
     ) {
         let schema_in =
-            |plugins: &WantedPlugins| self.schemas().get(&plugins.listed.get(plugin)?.digest);
+            |plugins: &WantedPlugins| self.node.schemas().get(&plugins.listed.get(plugin)?.digest);
         let Some(new_schema) = schema_in(wanted) else {
             return;
         };
@@ -199,7 +187,8 @@ impl Kong {
             .revert_for(wanted, &text)
             .unwrap_or_else(|| text.clone());
         // If kctl cannot edit its entries, leave them unchanged. Kong then accepts or rejects them.
-        let fitted = refit(&reverted, &managed, &self.schemas().of(wanted)).unwrap_or(reverted);
+        let fitted =
+            refit(&reverted, &managed, &self.node.schemas().of(wanted)).unwrap_or(reverted);
         if fitted == text {
             return Ok(None);
         }

@@ -27,6 +27,7 @@ use kctl_reconcile::gateway::{ConfigChecks, Preflight};
 use kctl_reconcile::wanted::WantedPlugins;
 
 use crate::Kong;
+use crate::health::unless_unresponsive;
 
 impl Kong {
     /// Tests the plugins of `wanted`, and the existing configurations of those in `checks`.
@@ -55,7 +56,7 @@ impl Kong {
         self.node.detect_version().await?;
         self.learn_running_schemas().await;
 
-        let running = self.running_plugins();
+        let running = self.node.running_plugins();
         let mut plugin_lists = vec![wanted];
         // Without `may_drop_values`, a value may be dropped only if it is the running release's
         // default. So that release's schema is needed too.
@@ -81,7 +82,7 @@ impl Kong {
     }
 
     fn count_unknown_schemas(&self, plugin_lists: &[&WantedPlugins]) -> usize {
-        let schemas = self.schemas();
+        let schemas = self.node.schemas();
         plugin_lists
             .iter()
             .map(|plugins| schemas.count_unknown(plugins))
@@ -90,7 +91,7 @@ impl Kong {
 
     pub(super) async fn boot_to_learn_schemas(&self, plugin_lists: &[&WantedPlugins]) {
         for plugins in plugin_lists {
-            if self.schemas().count_unknown(plugins) > 0 {
+            if self.node.schemas().count_unknown(plugins) > 0 {
                 // The boot check saves the schemas. Its verdict does not matter here, and it makes
                 // up for no check that the preflight has skipped.
                 let skipped = self.notices.skipped_checks();
@@ -116,7 +117,7 @@ impl Kong {
         };
 
         let reading = self.read_existing_configs(&prepared, wanted, checks);
-        let reason_to_skip = match self.unless_unresponsive(&prepared, reading).await {
+        let reason_to_skip = match unless_unresponsive(&self.node, &prepared, reading).await {
             Some(Ok(configs)) => return self.test_readable_values(wanted, mode, configs).await,
             Some(Err(failure)) if self.can_skip_configs(&failure, mode, checks) => {
                 format!("Kong's Admin API failed ({})", failure.code)

@@ -33,7 +33,7 @@ impl Kong {
             return false;
         }
 
-        let running = self.running_plugins();
+        let running = self.node.running_plugins();
         let has_same_plugins = running.listed.keys().eq(wanted.listed.keys());
         if !has_same_plugins {
             return false;

@@ -103,7 +103,7 @@ impl Kong {
         // Use the schemas of the running releases, which may have changed since `edit` was planned.
         let mut edit = edit.clone();
         edit.schemas
-            .extend(self.schemas().of(&self.running_plugins()));
+            .extend(self.node.schemas().of(&self.node.running_plugins()));
 
         // Reuse the last result. An edit is idempotent, so it also holds for the edited text.
         let mut last_edit = self.entities.last_edit();
@@ -206,7 +206,7 @@ impl Configurations for Kong {
     }
 
     fn schema_of(&self, release: &Digest) -> Option<Schema> {
-        self.schemas().get(release)
+        self.node.schemas().get(release)
     }
 
     /// A hash that changes with Kong's plugin configurations, and with its declarative file.

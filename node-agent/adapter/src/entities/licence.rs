@@ -4,6 +4,7 @@ use kctl_kong::entities::licence::LicenceSearch;
 use kctl_kong::environment::Environment;
 
 use crate::Kong;
+use crate::health::unless_unresponsive;
 
 impl Kong {
     /// Adds the licence to the variables of a scratch Kong, if the node has it as an entity.
@@ -20,7 +21,7 @@ impl Kong {
                 api: self.node.admin_api(&prepared),
                 declarative_text: declared.map(|(text, _)| text),
             };
-            let reading = self.unless_unresponsive(&prepared, search.find_variables());
+            let reading = unless_unresponsive(&self.node, &prepared, search.find_variables());
             environment.extend(Box::pin(reading).await.unwrap_or_default());
         }
         environment

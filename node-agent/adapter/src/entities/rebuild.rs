@@ -72,7 +72,7 @@ impl Kong {
         let Ok(prepared) = self.node.read_prepared_cached() else {
             return true;
         };
-        let lua_path = self.running_lua_path(&prepared);
+        let lua_path = self.node.running_lua_path(&prepared);
         let directory = self.node.working_dir();
         let mut custom_plugins = prepared.plugins().unwrap_or_default();
         custom_plugins.retain(|name| name != "bundled" && !prepared.dialect.bundles(name));

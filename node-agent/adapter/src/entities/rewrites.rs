@@ -117,7 +117,7 @@ impl Kong {
     }
 
     fn list_changing_plugins(&self, wanted: &WantedPlugins) -> BTreeSet<PluginName> {
-        let running = self.running_plugins();
+        let running = self.node.running_plugins();
         let mut changing = BTreeSet::new();
         for (plugin, release) in &wanted.listed {
             if running

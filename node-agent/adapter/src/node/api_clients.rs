@@ -20,6 +20,16 @@ impl KongNode {
             .map(|api| api.recording_in(&self.database_outage))
     }
 
+    pub fn admin_or_status_api(&self, prepared: &KongEnv) -> Option<AdminApi> {
+        self.admin_api(prepared)
+            .or_else(|| self.status_api(prepared))
+    }
+
+    pub fn status_or_admin_api(&self, prepared: &KongEnv) -> Option<AdminApi> {
+        self.status_api(prepared)
+            .or_else(|| self.admin_api(prepared))
+    }
+
     /// See [`AdminApi::check_certificates`]. Without both APIs, a reload cannot be proved.
     pub async fn check_certificates(&self, prepared: &KongEnv) -> Result<(), Failure> {
         for api in [self.admin_api(prepared), self.status_api(prepared)]

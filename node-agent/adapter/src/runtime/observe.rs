@@ -307,7 +307,7 @@ impl Kong {
         observation.prepared_link_dir = prepared.conf.link_dir(&self.node.managed_path);
         observation.prepared_nginx = prepared.conf.nginx();
         observation.has_plugin_servers = !plugin_servers::of(prepared).is_empty();
-        observation.lua_path = Some(self.users_lua_path(prepared));
+        observation.lua_path = Some(self.node.users_lua_path(prepared));
 
         let listener = prepared.listener(Server::Admin);
         let facts = &mut observation.facts;

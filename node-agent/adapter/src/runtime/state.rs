@@ -3,9 +3,7 @@
 //! A *plugin server* is the process of a plugin that is not written in Lua.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use kctl_kong::admin_api::Readiness;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::{Failure, FoundServer};
 use parking_lot::{Mutex, MutexGuard};
@@ -17,8 +15,6 @@ use super::upgrade_watch::UpgradeWatch;
 
 #[derive(Debug, Default)]
 pub(crate) struct RuntimeState {
-    /// When Kong last said that it is ready, unless it was reloaded since.
-    ready_at: Mutex<Option<Instant>>,
     server_outages: tokio::sync::Mutex<ServerOutages>,
     found_servers: tokio::sync::Mutex<FoundServers>,
     /// Whether another version of Kong was installed while this one runs.
@@ -58,19 +54,6 @@ impl RuntimeState {
     /// Rewords `failure` if its cause is that another version of Kong was installed meanwhile.
     pub(crate) fn explain_by_upgrade(&self, failure: Failure) -> Failure {
         self.upgrade.lock().explain(failure)
-    }
-
-    pub(crate) fn forget_readiness(&self) {
-        *self.ready_at.lock() = None;
-    }
-
-    /// `None` means that Kong did not answer.
-    pub(super) fn record_readiness(&self, readiness: Option<&Readiness>) {
-        *self.ready_at.lock() = (readiness == Some(&Readiness::Ready)).then(Instant::now);
-    }
-
-    pub(super) fn was_ready_within(&self, period: Duration) -> bool {
-        self.ready_at.lock().is_some_and(|at| at.elapsed() < period)
     }
 
     pub(super) fn rejections(&self) -> MutexGuard<'_, RejectionWatch> {

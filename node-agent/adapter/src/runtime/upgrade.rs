@@ -225,7 +225,7 @@ impl Kong {
             return stamp;
         };
         let directory = self.node.working_dir();
-        let lua_path = self.running_lua_path(&prepared);
+        let lua_path = self.node.running_lua_path(&prepared);
         for plugin in prepared
             .plugins()
             .iter()

@@ -7,12 +7,14 @@ use kctl_protocol::time::Timestamp;
 use reqwest::Method;
 
 use crate::Kong;
+use crate::health::readiness;
 
 impl Kong {
     /// `None` if the node has no HTTP proxy, or no routes yet.
     pub(super) async fn send_probe(&self, probe: &Probe) -> Option<Result<(), String>> {
         let prepared = self.node.read_prepared().ok()?;
-        if self.is_posted(&prepared) && self.awaits_config(self.readiness(&prepared).await.as_ref())
+        if self.is_posted(&prepared)
+            && self.awaits_config(readiness(&self.node, &prepared).await.as_ref())
         {
             return None;
         }

@@ -29,6 +29,8 @@ use tokio::time::Instant;
 use self::watches::{AdminApiWatch, HungWorkerWatch};
 use super::{POLL_INTERVAL, check_worker_set, is_reload_unfinished, not_ready};
 use crate::Kong;
+use crate::health::database::find_outage_while_starting;
+use crate::health::readiness;
 
 /// The time between two checks while the master loads the plugins. nginx keeps the old workers
 /// serving for 100 ms after it has forked new ones.
@@ -225,7 +227,7 @@ impl Kong {
         if checked_at.elapsed() <= DATABASE_CHECK_INTERVAL {
             return Ok(());
         }
-        if let Some(outage) = self.find_outage_while_starting().await {
+        if let Some(outage) = find_outage_while_starting(&self.node).await {
             return Err(outage);
         }
         *checked_at = Instant::now();
@@ -313,7 +315,7 @@ impl Kong {
         self.check_loaded_plugins(wanted, prepared, tree).await?;
         self.check_posted_config_loads(prepared, wanted).await?;
         self.check_files(wanted, prepared, tree)?;
-        let readiness = self.readiness(prepared).await;
+        let readiness = readiness(&self.node, prepared).await;
         self.judge_readiness(readiness, baseline, prepared)
     }
 

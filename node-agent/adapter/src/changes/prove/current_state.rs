@@ -26,6 +26,8 @@ use super::{
 };
 use crate::Kong;
 use crate::adapter_state::AdapterState;
+use crate::health::database::recheck_known_outage;
+use crate::health::readiness;
 
 /// Even after a good reload, Kong is not ready for a moment.
 const READY_GRACE: Duration = Duration::from_secs(10);
@@ -51,7 +53,7 @@ impl Kong {
 
         // If a known outage of the database still lasts, Kong cannot list its loaded plugins.
         // Workers with a proof still run the same plugins, so checking their files is enough.
-        if let Some(outage) = self.recheck_known_outage().await {
+        if let Some(outage) = recheck_known_outage(&self.node).await {
             return if has_proof {
                 self.check_files(wanted, &prepared, &tree)
             } else {
@@ -63,7 +65,7 @@ impl Kong {
         self.check_files(wanted, &prepared, &tree)?;
         // After a rejected reload, `/status/ready` keeps saying that the reload is unfinished.
         // A Kong that is not ready for another reason still passes.
-        if let Some(Readiness::NotReady(reason)) = self.readiness(&prepared).await
+        if let Some(Readiness::NotReady(reason)) = readiness(&self.node, &prepared).await
             && is_reload_unfinished(&reason)
         {
             return Err(not_ready(&reason));
@@ -104,7 +106,7 @@ impl Kong {
         tree: &ProcessTree,
         state: &AdapterState,
     ) -> Result<(), Failure> {
-        let lua_path = self.running_lua_path(prepared);
+        let lua_path = self.node.running_lua_path(prepared);
 
         for (plugin, release) in &wanted.listed {
             let is_stale = match state.loaded_release(plugin, wanted.link_dir.as_deref(), tree) {

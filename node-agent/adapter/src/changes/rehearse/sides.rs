@@ -43,7 +43,7 @@ impl Kong {
         }
         Some(ProvenPlugins {
             plugins,
-            users_lua_path: self.users_lua_path(&prepared),
+            users_lua_path: self.node.users_lua_path(&prepared),
         })
     }
 

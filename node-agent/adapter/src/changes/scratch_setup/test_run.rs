@@ -23,6 +23,8 @@ use kctl_reconcile::wanted::WantedPlugins;
 
 use crate::Kong;
 use crate::entities::rewrites::warn_of_way_back;
+use crate::health::database::find_outage;
+use crate::health::unless_unresponsive;
 
 impl Kong {
     /// Tests the plugins of `wanted` and their `existing_configs` in a scratch prefix.
@@ -59,7 +61,7 @@ impl Kong {
             .as_ref()
             .and_then(|prepared| self.declarative_file_path(prepared));
         let new_declarative_text = self.edit_declarative_text(wanted, existing_configs)?;
-        let schemas = self.schemas();
+        let schemas = self.node.schemas();
         let runner = PreflightRunner {
             declarative_file: declarative_file.as_deref(),
             new_declarative_text: new_declarative_text.as_deref(),
@@ -125,7 +127,7 @@ impl Kong {
         if failure.code != Code::DATABASE_UNREACHABLE {
             return failure;
         }
-        if let Some(outage) = self.find_outage().await {
+        if let Some(outage) = find_outage(&self.node).await {
             return outage;
         }
         // The running Kong reaches its database, so the error is about another database that the
@@ -150,7 +152,7 @@ impl Kong {
 
         let entities_check = self.check_reload_keeps_entities(prepared, wanted);
         // The check needs Kong's workers, so it is skipped if they do not answer.
-        if let Some(result) = self.unless_unresponsive(prepared, entities_check).await {
+        if let Some(result) = unless_unresponsive(&self.node, prepared, entities_check).await {
             self.notices.set_reverted_file(warn_of_way_back(&result?));
         }
         self.check_can_restart(prepared, tree)?;

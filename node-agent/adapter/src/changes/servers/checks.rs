@@ -147,7 +147,7 @@ impl Kong {
         prepared: &KongEnv,
         tree: &ProcessTree,
     ) -> Result<(), Failure> {
-        self.check_not_shadowed(server, &self.running_lua_path(prepared))?;
+        self.check_not_shadowed(server, &self.node.running_lua_path(prepared))?;
         self.check_usable(server, prepared, tree)?;
         // A control plane runs no server.
         if prepared.role() == KongRole::ControlPlane {

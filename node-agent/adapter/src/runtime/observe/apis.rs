@@ -9,7 +9,6 @@
 //! failure.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use futures_util::future::join;
 use kctl_kong::admin_api::listen::{Listener, Server};
@@ -17,14 +16,13 @@ use kctl_kong::admin_api::{Readiness, Root};
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::process::ProcessTree;
 use kctl_protocol::codes::Code;
-use kctl_protocol::spec::{ConfigHome, Failure};
+use kctl_protocol::spec::Failure;
 use kctl_reconcile::gateway::KongObservation;
 
 use crate::Kong;
 use crate::changes::prove::check_workers_loaded;
-
-/// How long an answer that Kong is ready is reused.
-const READINESS_TTL: Duration = Duration::from_millis(200);
+use crate::health::database::recheck_known_outage;
+use crate::health::{recent_readiness, unless_unresponsive};
 
 /// The answers of Kong's APIs. A field is `None` if its API is missing or was not asked.
 #[derive(Default)]
@@ -55,8 +53,7 @@ impl Kong {
             root,
             readiness,
             gave_up,
-        } = self
-            .unless_unresponsive(prepared, self.ask_apis(prepared))
+        } = unless_unresponsive(&self.node, prepared, self.ask_apis(prepared))
             .await
             .unwrap_or_else(|| ApiAnswers::given_up(observation.facts.has_admin_api));
 
@@ -64,7 +61,7 @@ impl Kong {
             matches!(&root, Some(Err(failure)) if failure.code == Code::ADMIN_API_UNREACHABLE);
         // Crashing workers may break the connection before the agent gives up waiting.
         observation.is_unresponsive =
-            gave_up || (is_unreachable && self.traffic.has_broken_workers());
+            gave_up || (is_unreachable && self.node.health.lock().has_broken_workers());
         self.observe_loaded_plugins(prepared, root, observation);
 
         // A certificate may be why the Status API did not answer.
@@ -95,7 +92,7 @@ impl Kong {
     }
 
     async fn ask_apis(&self, prepared: &KongEnv) -> ApiAnswers {
-        let is_database_down = self.recheck_known_outage().await.is_some();
+        let is_database_down = recheck_known_outage(&self.node).await.is_some();
         if is_database_down {
             return ApiAnswers::default();
         }
@@ -103,7 +100,7 @@ impl Kong {
             let admin_api = self.node.admin_api(prepared)?;
             Some(self.read_root(&admin_api).await)
         };
-        let (root, readiness) = join(root_request, self.recent_readiness(prepared)).await;
+        let (root, readiness) = join(root_request, recent_readiness(&self.node, prepared)).await;
         ApiAnswers {
             root,
             readiness,
@@ -176,23 +173,5 @@ impl Kong {
         }
         // The plugins' versions stay unknown.
         Some(names.into_iter().map(|name| (name, None)).collect())
-    }
-
-    /// Asks the Status API whether Kong is ready; `None` if it is missing or does not answer.
-    pub(crate) async fn readiness(&self, prepared: &KongEnv) -> Option<Readiness> {
-        let readiness = self.node.status_api(prepared)?.readiness().await.ok();
-        self.runtime.record_readiness(readiness.as_ref());
-        readiness
-    }
-
-    /// As [`Self::readiness`], but does not ask a Kong with a database that was ready a moment ago.
-    /// Each answer costs such a Kong a connection to its database.
-    pub(crate) async fn recent_readiness(&self, prepared: &KongEnv) -> Option<Readiness> {
-        let was_ready = self.runtime.was_ready_within(READINESS_TTL);
-        if was_ready && prepared.home() == ConfigHome::Database {
-            Some(Readiness::Ready)
-        } else {
-            self.readiness(prepared).await
-        }
     }
 }

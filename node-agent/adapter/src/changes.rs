@@ -15,28 +15,15 @@
 //! `unless_stopping` holds a result back while Kong's container shuts down, so that the agent
 //! reports no failure that the shutdown has caused.
 
-pub(crate) mod boot_check;
-
 mod conf_files;
-mod database;
 mod dropped_values;
 mod enact;
-mod fast_prepare;
-mod late_defaults;
-mod migrate;
-mod next_start;
-mod nginx_test;
 pub(crate) mod preconditions;
 pub(crate) mod prove;
-mod rehearse;
 mod reload;
-mod render;
 mod restart;
 mod schema_change;
-mod scratch_setup;
-mod self_contained;
-mod server_groups;
-mod servers;
+pub(crate) mod server_groups;
 pub(crate) mod state;
 mod without_spec;
 

@@ -21,10 +21,15 @@ mod changes;
 mod conf_edit;
 mod entities;
 mod health;
+mod migrate;
 mod node;
 mod notices;
+mod preflight;
+mod rehearse;
+mod render;
 mod runtime;
 mod secrets;
+mod servers;
 mod traffic;
 
 use std::sync::Arc;
@@ -34,15 +39,15 @@ use kctl_conf_editor::dialect::Dialect;
 use kctl_kong::conf::file;
 use kctl_kong::config::KongConfig;
 use kctl_kong::identity::Identity;
-use kctl_kong::scratch::{self, preflight};
+use kctl_kong::scratch::{self, preflight::SCRATCH_KONG_MEMORY};
 use kctl_protocol::spec::Failure;
 use parking_lot::Mutex;
 
-pub use self::changes::boot_check::LoadVerdict;
 use self::changes::state::ChangeState;
 use self::entities::state::EntityState;
 use self::node::KongNode;
 use self::notices::Notices;
+pub use self::preflight::boot_check::LoadVerdict;
 use self::runtime::state::RuntimeState;
 use self::secrets::SecretState;
 use self::traffic::state::TrafficState;
@@ -67,7 +72,7 @@ impl Default for Limits {
             proof: Duration::from_secs(30),
             http: Duration::from_secs(5),
 
-            scratch_memory: preflight::SCRATCH_KONG_MEMORY,
+            scratch_memory: SCRATCH_KONG_MEMORY,
         }
     }
 }

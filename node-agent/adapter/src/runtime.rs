@@ -3,11 +3,9 @@
 mod observe;
 mod post_watch;
 mod rejection_watch;
-mod servers;
 pub(crate) mod state;
 mod upgrade;
 mod upgrade_watch;
-mod users_servers;
 
 use async_trait::async_trait;
 use kctl_kong::process::{ProcessTree, supervised};

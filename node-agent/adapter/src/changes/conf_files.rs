@@ -26,7 +26,7 @@ const EDIT_TRIES: usize = 3;
 
 impl Kong {
     /// The current kong.conf, and its text with `change` applied.
-    pub(super) fn read_and_edit_conf(
+    pub(crate) fn read_and_edit_conf(
         &self,
         change: &ConfChange,
     ) -> Result<(ConfFile, Vec<u8>), Failure> {
@@ -37,7 +37,7 @@ impl Kong {
 
     /// Applies the change to the current kong.conf. Reads the file again and retries if another
     /// program has written it in between.
-    pub(super) fn write_conf(&self, change: &ConfChange) -> Result<(), Failure> {
+    pub(crate) fn write_conf(&self, change: &ConfChange) -> Result<(), Failure> {
         let mut attempt = 1;
         loop {
             let (conf, edited) = self.read_and_edit_conf(change)?;
@@ -88,17 +88,17 @@ impl Kong {
     }
 
     /// The file to which `kong prepare` writes the effective settings: `.kong_env` in the prefix.
-    pub(super) fn prepared_path(&self) -> PathBuf {
+    pub(crate) fn prepared_path(&self) -> PathBuf {
         KongEnv::path(self.node.prefix(), &self.node.dialect())
     }
 
     /// The plugins that the text of a kong.conf lists.
-    pub(super) fn parse_plugin_names(&self, text: &[u8]) -> Result<Vec<String>, Failure> {
+    pub(crate) fn parse_plugin_names(&self, text: &[u8]) -> Result<Vec<String>, Failure> {
         NodeConf::parse(text, self.node.dialect().grammar)?.plugins()
     }
 
     /// Runs `kong prepare`, unless this Kong is too old to have the command.
-    pub(super) async fn prepare(
+    pub(crate) async fn prepare(
         &self,
         cli: &Cli,
         environment: &Environment,
@@ -129,7 +129,7 @@ impl Kong {
 
 /// Marks a point around one of Kong's commands at which tests can inject a fault; see
 /// [`durable::STEPS`].
-pub(super) fn fault_point(step: &'static str, point: &'static str) -> Result<(), Failure> {
+pub(crate) fn fault_point(step: &'static str, point: &'static str) -> Result<(), Failure> {
     durable::fault_point(step, point)
         .map_err(|error| Failure::new(Code::INTERNAL, error.to_string()))
 }

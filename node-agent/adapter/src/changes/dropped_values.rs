@@ -58,7 +58,7 @@ enum Losses {
 impl Kong {
     /// The time limit for a request to Kong that a change can do without. Except in a rescue, it is
     /// as long as the limit for verifying a reload.
-    pub(super) fn optional_request_timeout(&self, purpose: Purpose) -> Duration {
+    pub(crate) fn optional_request_timeout(&self, purpose: Purpose) -> Duration {
         if purpose == Purpose::Rescue {
             RESCUE_TIMEOUT
         } else {
@@ -69,7 +69,7 @@ impl Kong {
     /// Lists the values that each plugin in `intent` loses when Kong goes from the releases in
     /// `before` to those in `wanted`, and saves their paths as hidden fields. Call it before the
     /// reload, while Kong still shows them.
-    pub(super) async fn find_dropped_values(
+    pub(crate) async fn find_dropped_values(
         &self,
         wanted: &WantedPlugins,
         before: &WantedPlugins,
@@ -124,7 +124,7 @@ impl Kong {
     }
 
     /// Reads which fields earlier changes of the plugin have hidden, by the id of the entity.
-    pub(super) fn hidden_fields(&self, plugin: &PluginName) -> HiddenFields {
+    pub(crate) fn hidden_fields(&self, plugin: &PluginName) -> HiddenFields {
         read_json(&self.hidden_path(plugin)).unwrap_or_default()
     }
 

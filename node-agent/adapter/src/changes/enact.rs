@@ -17,6 +17,7 @@
 //! Each failure is mapped to what the caller should do: `Waiting` means that it retries later, and
 //! `Refused` that the change has failed for good while Kong is unchanged.
 
+pub(crate) mod database;
 mod plan;
 mod rollback;
 

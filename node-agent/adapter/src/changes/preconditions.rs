@@ -21,7 +21,7 @@ use crate::health::unless_unresponsive;
 
 impl Kong {
     /// Checks that Kong takes the settings that kctl edits from kong.conf, and not from variables.
-    pub(super) fn check_conf_is_in_effect(
+    pub(crate) fn check_conf_is_in_effect(
         &self,
         conf: &ConfFile,
         prepared: &KongEnv,
@@ -53,7 +53,7 @@ impl Kong {
 
     /// Checks the conditions outside the files for a reload with the plugins `names`: the
     /// certificates of the APIs, the database, and the entities.
-    pub(super) async fn check_reload_preconditions(
+    pub(crate) async fn check_reload_preconditions(
         &self,
         prepared: &KongEnv,
         tree: &ProcessTree,
@@ -71,7 +71,7 @@ impl Kong {
 
     /// Runs the `checks` before a reload that lists the plugins `names`, but skips them if the
     /// workers do not answer.
-    pub(super) async fn check_if_responsive(
+    pub(crate) async fn check_if_responsive(
         &self,
         prepared: &KongEnv,
         names: &[String],
@@ -107,7 +107,7 @@ impl Kong {
 
     /// Checks that `names` has every plugin that an entity uses. Kong rejects any other list, and
     /// is in a worse state after such a reload.
-    pub(super) async fn check_used_plugins_are_listed(
+    pub(crate) async fn check_used_plugins_are_listed(
         &self,
         prepared: &KongEnv,
         tree: &ProcessTree,

@@ -19,7 +19,7 @@ impl Kong {
     ///
     /// # Errors
     /// `RESTART_IN_FOREGROUND`, `RESTART_LOSES_ENVIRONMENT`.
-    pub(super) fn check_can_restart(
+    pub(crate) fn check_can_restart(
         &self,
         prepared: &KongEnv,
         tree: Option<&ProcessTree>,
@@ -47,7 +47,7 @@ impl Kong {
     }
 
     /// Stops Kong and starts it with kong.conf. If the start fails, Kong is down.
-    pub(super) async fn restart(
+    pub(crate) async fn restart(
         &self,
         cli: &Cli,
         prepared: &KongEnv,

@@ -32,7 +32,7 @@ const MANAGED_ENTRIES_FILE: &str = "declared.json";
 
 impl Kong {
     /// Asks the running Kong for the schemas of its releases, and saves them. Ignores failures.
-    pub(super) async fn learn_running_schemas(&self) {
+    pub(crate) async fn learn_running_schemas(&self) {
         let Ok(kong_settings) = self.node.read_prepared() else {
             return;
         };
@@ -54,7 +54,7 @@ impl Kong {
     ///
     /// A change may drop only default values, unless it is a rollback or its operation allows more
     /// (`may_drop_values`). An entity that would lose more stays unchanged, so the test rejects it.
-    pub(super) fn fit_entities(
+    pub(crate) fn fit_entities(
         &self,
         plugin: &PluginName,
         wanted: &WantedPlugins,
@@ -165,14 +165,14 @@ impl Kong {
     }
 
     /// Whether the declarative file keeps removed values under [`WHOLE_CONFIG_KEY`].
-    pub(super) fn has_kept_values(&self) -> bool {
+    pub(crate) fn has_kept_values(&self) -> bool {
         self.read_file_with_managed_entries()
             .is_some_and(|(_, text)| text.contains(WHOLE_CONFIG_KEY))
     }
 
     /// Returns the declarative file and its text fitted to the releases of `wanted`, or `None` if
     /// there is nothing to edit. Writes nothing to the file.
-    pub(super) fn fit_declarative_file(
+    pub(crate) fn fit_declarative_file(
         &self,
         wanted: &WantedPlugins,
     ) -> Result<Option<(DeclarativeFile, String)>, Failure> {
@@ -204,7 +204,7 @@ impl Kong {
     }
 
     /// Writes kong.conf, and fits the declarative file to `wanted`.
-    pub(super) fn write_conf_and_declarative_file(
+    pub(crate) fn write_conf_and_declarative_file(
         &self,
         change: &ConfChange,
         wanted: &WantedPlugins,

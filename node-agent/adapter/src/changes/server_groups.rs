@@ -10,7 +10,7 @@ use kctl_protocol::spec::Failure;
 
 /// What the agent remembers about its moves.
 #[derive(Debug, Default)]
-pub(super) struct ServerGroups {
+pub(crate) struct ServerGroups {
     /// The last move of each server, by the server's directory. A move searches all processes, so
     /// it is not repeated.
     pub moves: BTreeMap<PathBuf, Move>,
@@ -20,7 +20,7 @@ pub(super) struct ServerGroups {
 
 /// An attempt to move a server into the control groups of `master`.
 #[derive(Debug)]
-pub(super) struct Move {
+pub(crate) struct Move {
     pub master: ProcessId,
     pub outcome: Result<(), Failure>,
 }

@@ -34,7 +34,7 @@ pub(crate) struct ChangeState {
 
 /// A successful `nginx -t`. It counts only while `master` and `prepared_at` stay the same.
 #[derive(Debug)]
-pub(super) struct PassedTest {
+pub(crate) struct PassedTest {
     pub started_at: Instant,
     pub master: ProcessId,
     /// When `kong prepare` wrote the tested files.
@@ -43,7 +43,7 @@ pub(super) struct PassedTest {
 
 /// What earlier changes found out about the plugins' database migrations.
 #[derive(Debug, Default)]
-pub(super) struct MigrationFacts {
+pub(crate) struct MigrationFacts {
     /// The fully migrated release that each plugin had before its last change. A rollback to it
     /// does not ask the database.
     pub rollback_targets: BTreeMap<PluginName, Digest>,
@@ -58,7 +58,7 @@ impl ChangeState {
     }
 
     /// As [`Self::lock`], but returns `None` while a change is in progress.
-    pub(super) fn try_lock(&self) -> Option<tokio::sync::MutexGuard<'_, ()>> {
+    pub(crate) fn try_lock(&self) -> Option<tokio::sync::MutexGuard<'_, ()>> {
         self.change_lock.try_lock().ok()
     }
 
@@ -67,38 +67,38 @@ impl ChangeState {
         self.reloads.load(Ordering::Relaxed)
     }
 
-    pub(super) fn count_reload(&self) {
+    pub(crate) fn count_reload(&self) {
         self.reloads.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Wakes a change that waits for the check of its new workers, so that it rolls back.
-    pub(super) fn give_up_proof(&self) {
+    pub(crate) fn give_up_proof(&self) {
         self.proof_given_up.notify_waiters();
     }
 
     /// Completes at the first [`Self::give_up_proof`] after this call.
-    pub(super) fn proof_given_up(&self) -> Notified<'_> {
+    pub(crate) fn proof_given_up(&self) -> Notified<'_> {
         self.proof_given_up.notified()
     }
 
     /// `None` records that the test failed.
-    pub(super) fn record_nginx_test(&self, test: Option<PassedTest>) {
+    pub(crate) fn record_nginx_test(&self, test: Option<PassedTest>) {
         *self.passed_nginx_test.lock() = test;
     }
 
-    pub(super) fn take_passed_nginx_test(&self) -> Option<PassedTest> {
+    pub(crate) fn take_passed_nginx_test(&self) -> Option<PassedTest> {
         self.passed_nginx_test.lock().take()
     }
 
-    pub(super) fn migration_facts(&self) -> MutexGuard<'_, MigrationFacts> {
+    pub(crate) fn migration_facts(&self) -> MutexGuard<'_, MigrationFacts> {
         self.migration_facts.lock()
     }
 
-    pub(super) fn with_checked_defaults(&self) -> MutexGuard<'_, BTreeMap<PluginName, Digest>> {
+    pub(crate) fn with_checked_defaults(&self) -> MutexGuard<'_, BTreeMap<PluginName, Digest>> {
         self.with_checked_defaults.lock()
     }
 
-    pub(super) fn server_groups(&self) -> MutexGuard<'_, ServerGroups> {
+    pub(crate) fn server_groups(&self) -> MutexGuard<'_, ServerGroups> {
         self.server_groups.lock()
     }
 }

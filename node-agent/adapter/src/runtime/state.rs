@@ -25,14 +25,14 @@ pub(crate) struct RuntimeState {
 
 /// The last check for plugin servers that are down.
 #[derive(Debug, Default)]
-pub(super) struct ServerOutages {
+pub(crate) struct ServerOutages {
     pub checked_at: Option<Instant>,
     pub failures: Vec<Failure>,
 }
 
 /// The last search for plugin servers that the user has set up without kctl.
 #[derive(Debug, Default)]
-pub(super) struct FoundServers {
+pub(crate) struct FoundServers {
     pub searched_at: Option<Instant>,
     /// Kong's workers at that time. Kong reads priorities only at a reload, so `priorities` are
     /// valid for as long as these workers run.
@@ -43,7 +43,7 @@ pub(super) struct FoundServers {
 
 /// The priority of the plugin of such a server.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Priority {
+pub(crate) enum Priority {
     Known(i32),
     /// The server was asked without the variables of Kong's master, which may change its answer.
     Likely(i32),
@@ -56,23 +56,23 @@ impl RuntimeState {
         self.upgrade.lock().explain(failure)
     }
 
-    pub(super) fn rejections(&self) -> MutexGuard<'_, RejectionWatch> {
+    pub(crate) fn rejections(&self) -> MutexGuard<'_, RejectionWatch> {
         self.rejections.lock()
     }
 
-    pub(super) fn posts(&self) -> MutexGuard<'_, PostWatch> {
+    pub(crate) fn posts(&self) -> MutexGuard<'_, PostWatch> {
         self.posts.lock()
     }
 
-    pub(super) fn upgrade(&self) -> MutexGuard<'_, UpgradeWatch> {
+    pub(crate) fn upgrade(&self) -> MutexGuard<'_, UpgradeWatch> {
         self.upgrade.lock()
     }
 
-    pub(super) async fn server_outages(&self) -> tokio::sync::MutexGuard<'_, ServerOutages> {
+    pub(crate) async fn server_outages(&self) -> tokio::sync::MutexGuard<'_, ServerOutages> {
         self.server_outages.lock().await
     }
 
-    pub(super) async fn found_servers(&self) -> tokio::sync::MutexGuard<'_, FoundServers> {
+    pub(crate) async fn found_servers(&self) -> tokio::sync::MutexGuard<'_, FoundServers> {
         self.found_servers.lock().await
     }
 }

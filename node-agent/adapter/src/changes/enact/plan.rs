@@ -17,9 +17,9 @@ use kctl_reconcile::gateway::EnactError::{self, Refused, Waiting};
 use kctl_reconcile::wanted::WantedPlugins;
 
 use crate::Kong;
-use crate::changes::fast_prepare::PathReplacement;
 use crate::entities::memory_only::IfBroken;
 use crate::entities::rewrites::Rewrites;
+use crate::render::fast_prepare::PathReplacement;
 
 /// Bytes for the files that one reload writes. Other changes need much more free space, so that
 /// this much is left for their rollback.

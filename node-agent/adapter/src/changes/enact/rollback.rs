@@ -29,7 +29,7 @@ const IGNORE_ADMIN_API_5XX: IfBroken = IfBroken::Reload;
 
 impl Kong {
     /// Takes Kong back to `before`. The caller holds the change lock.
-    pub(in crate::changes) async fn roll_back_locked(
+    pub(crate) async fn roll_back_locked(
         &self,
         before: &WantedPlugins,
         progress: Progress<'_>,

@@ -28,7 +28,7 @@ use kctl_protocol::spec::{Failure, Purpose};
 
 use super::prepared_servers;
 use crate::Kong;
-use crate::changes::fast_prepare::PathReplacement;
+use crate::render::fast_prepare::PathReplacement;
 
 /// How long a *rescue*, an urgent rollback, waits for a new server.
 const RESCUE_START_TIMEOUT: Duration = Duration::from_secs(3);

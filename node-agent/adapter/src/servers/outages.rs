@@ -10,12 +10,12 @@ use tokio::time::Instant;
 use crate::Kong;
 
 /// Time between two checks. A server may log every connection.
-pub(super) const INTERVAL: Duration = Duration::from_secs(3);
+pub(crate) const INTERVAL: Duration = Duration::from_secs(3);
 
 impl Kong {
     /// One failure for each server that is down. While servers may still be starting, the last
     /// result stands.
-    pub(super) async fn server_outages(
+    pub(crate) async fn server_outages(
         &self,
         prepared: &KongEnv,
         tree: &ProcessTree,

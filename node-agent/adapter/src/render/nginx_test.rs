@@ -10,14 +10,14 @@ use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::process::ProcessTree;
 use tokio::time::Instant;
 
-use super::state::PassedTest;
 use crate::Kong;
+use crate::changes::state::PassedTest;
 
 const VALID_FOR: Duration = Duration::from_secs(10);
 
 impl Kong {
     /// Runs the test for the next call of [`Self::nginx_accepts`].
-    pub(super) async fn test_nginx_ahead(&self, prepared: &KongEnv) {
+    pub(crate) async fn test_nginx_ahead(&self, prepared: &KongEnv) {
         let Some(tree) = ProcessTree::of(self.node.prefix()) else {
             return;
         };
@@ -30,7 +30,7 @@ impl Kong {
         self.changes.record_nginx_test(has_passed.then_some(test));
     }
 
-    pub(super) async fn nginx_accepts(&self, prepared: &KongEnv, tree: &ProcessTree) -> bool {
+    pub(crate) async fn nginx_accepts(&self, prepared: &KongEnv, tree: &ProcessTree) -> bool {
         let has_just_passed = self.changes.take_passed_nginx_test().is_some_and(|test| {
             test.started_at.elapsed() < VALID_FOR
                 && test.master == tree.master

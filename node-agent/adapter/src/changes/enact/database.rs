@@ -13,8 +13,8 @@ use kctl_protocol::spec::Failure;
 use kctl_reconcile::wanted::WantedPlugins;
 use tokio::time::Instant;
 
-use super::reload::ReloadFailure;
 use crate::Kong;
+use crate::changes::reload::ReloadFailure;
 use crate::health::database::{find_outage, look_for_outage};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -18,7 +18,7 @@ use kctl_reconcile::wanted::WantedPlugins;
 use crate::Kong;
 
 /// The result of a passed preflight for Kong's next start.
-pub(super) struct TestedStart {
+pub(crate) struct TestedStart {
     pub check: PreflightCheck,
     /// The environment in which the plugin loads.
     pub environment: Environment,
@@ -50,7 +50,7 @@ impl Kong {
     ///
     /// An upgrade of Kong may break several plugins at once, and their fixes arrive one by one. So
     /// if the present list fails too, it is enough that the plugin loads beside Kong's own.
-    pub(super) async fn preflight_for_next_start(
+    pub(crate) async fn preflight_for_next_start(
         &self,
         wanted: &WantedPlugins,
         plugin: &PluginName,

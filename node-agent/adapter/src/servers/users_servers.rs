@@ -23,9 +23,9 @@ use procfs::process::Process;
 use tokio::net::UnixStream;
 use tokio::time::Instant;
 
-use super::servers::INTERVAL;
-use super::state::{FoundServers, Priority};
+use super::outages::INTERVAL;
 use crate::Kong;
+use crate::runtime::state::{FoundServers, Priority};
 
 /// The time limit for a server's query command. It is short, because the agent's loop waits.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -48,7 +48,7 @@ const AMBIENT_VARIABLES: [&str; 12] = [
 
 impl Kong {
     /// The user's servers, by plugin. Repeats the search after a reload, or after [`INTERVAL`].
-    pub(super) async fn find_users_servers(
+    pub(crate) async fn find_users_servers(
         &self,
         prepared: &KongEnv,
         tree: &ProcessTree,

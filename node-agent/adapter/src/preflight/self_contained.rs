@@ -20,7 +20,7 @@ use crate::Kong;
 impl Kong {
     /// Whether `wanted` only replaces self-contained releases with others. `prepared` has the
     /// settings from the last `kong prepare`.
-    pub(super) fn is_self_contained_upgrade(
+    pub(crate) fn is_self_contained_upgrade(
         &self,
         wanted: &WantedPlugins,
         prepared: &KongEnv,

@@ -25,7 +25,7 @@ const STEP: &str = "kong.repoint";
 
 /// A directory to replace in the prepared files, and its replacement. Both end with a slash.
 #[derive(Debug)]
-pub(super) struct PathReplacement {
+pub(crate) struct PathReplacement {
     from: String,
     to: String,
 }
@@ -33,7 +33,7 @@ pub(super) struct PathReplacement {
 impl Kong {
     /// Plans the shortcut for the change from `conf` to `edited`. Returns `None` if `kong prepare`
     /// might change more than the link directory, or if nginx rejects the prepared files.
-    pub(super) async fn plan_fast_prepare(
+    pub(crate) async fn plan_fast_prepare(
         &self,
         conf: &ConfFile,
         edited: &[u8],
@@ -98,7 +98,7 @@ impl Kong {
 
     /// Points the prepared files at another link directory. Returns true only if both the nginx
     /// configuration and `.kong_env` name the new directory afterwards.
-    pub(super) fn fast_prepare(&self, replacement: &PathReplacement) -> bool {
+    pub(crate) fn fast_prepare(&self, replacement: &PathReplacement) -> bool {
         if !self.edit_prepared(replacement) {
             return false;
         }
@@ -113,7 +113,7 @@ impl Kong {
     }
 
     /// Replaces a directory in the prepared files, and returns whether they could be written.
-    pub(super) fn edit_prepared(&self, replacement: &PathReplacement) -> bool {
+    pub(crate) fn edit_prepared(&self, replacement: &PathReplacement) -> bool {
         self.rewrite_prepared_files(replacement)
             .inspect_err(|error| tracing::debug!(%error, "cannot edit the prepared files"))
             .is_ok()
@@ -137,7 +137,7 @@ impl Kong {
 }
 
 impl PathReplacement {
-    pub(super) fn between(from: &Path, to: &Path) -> Self {
+    pub(crate) fn between(from: &Path, to: &Path) -> Self {
         Self {
             from: format!("{}/", from.display()),
             to: format!("{}/", to.display()),

@@ -13,7 +13,9 @@ mod checks;
 mod groups;
 mod identity;
 mod lifecycle;
+pub(crate) mod outages;
 mod renew;
+pub(crate) mod users_servers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -85,7 +87,7 @@ impl Kong {
     }
 
     /// Whether `conf` names exactly the servers of `wanted`.
-    pub(super) fn has_wanted_servers(&self, conf: &NodeConf, wanted: &WantedPlugins) -> bool {
+    pub(crate) fn has_wanted_servers(&self, conf: &NodeConf, wanted: &WantedPlugins) -> bool {
         let servers = self.choose_servers(wanted);
         let wanted_releases: BTreeSet<_> = servers.iter().map(|server| server.digest).collect();
         let conf_homes = homes_in(conf);
@@ -131,7 +133,7 @@ impl Kong {
     }
 
     /// Makes the servers of `wanted` listen.
-    pub(super) async fn start_servers(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
+    pub(crate) async fn start_servers(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
         self.set_up_servers(wanted).await?;
         for server in self.choose_servers(wanted) {
             run_blocking(move || start_from_release(&server)).await?;
@@ -264,7 +266,7 @@ fn prepared_servers(prepared: &KongEnv) -> Vec<Server> {
 /// The user's settings that kctl changes for its servers in any of these files: the list of server
 /// names, and the settings of each user's server that kctl has replaced. The files are kong.conf
 /// before and after an edit, and the prepared configuration, in any order.
-pub(super) fn user_keys_changed_for_servers(files: [&NodeConf; 3]) -> BTreeSet<String> {
+pub(crate) fn user_keys_changed_for_servers(files: [&NodeConf; 3]) -> BTreeSet<String> {
     let mut keys = BTreeSet::new();
     for conf in files.into_iter().filter_map(NodeConf::as_conf) {
         if conf.servers().iter().any(|server| settings::is_own(server)) {

@@ -22,7 +22,7 @@ use super::sides::Sides;
 use crate::Kong;
 
 impl Kong {
-    pub(in crate::changes) async fn compare_gateways(
+    pub(crate) async fn compare_gateways(
         &self,
         change: &ChangeRehearsal,
         proven: &ProvenPlugins,

@@ -31,7 +31,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 impl Kong {
     /// Runs the new migrations of the plugins that change from `before` to `wanted`. `conf` is the
     /// edited kong.conf.
-    pub(super) async fn migrate(
+    pub(crate) async fn migrate(
         &self,
         wanted: &WantedPlugins,
         before: &WantedPlugins,
@@ -79,7 +79,7 @@ impl Kong {
     }
 
     /// Runs `kong migrations up` for those of `plugins` that have migrations.
-    pub(super) async fn migrate_up(
+    pub(crate) async fn migrate_up(
         &self,
         plugins: &[&PluginName],
         conf: &[u8],
@@ -97,7 +97,7 @@ impl Kong {
 
     /// Runs `kong migrations finish` for the releases that Kong is verified to run. Does nothing
     /// during an edit of kong.conf, or shortly after a failed attempt.
-    pub(super) async fn finish_migrations_if_due(&self) -> Result<(), Failure> {
+    pub(crate) async fn finish_migrations_if_due(&self) -> Result<(), Failure> {
         let state = self.node.state_file.snapshot();
         let failed_recently = self
             .changes

@@ -35,7 +35,7 @@ impl Kong {
         is_data_plane || self.is_posted(prepared)
     }
 
-    pub(super) fn read_prepared_if_cached(&self) -> Option<KongEnv> {
+    pub(crate) fn read_prepared_if_cached(&self) -> Option<KongEnv> {
         let prepared = self.node.read_prepared().ok()?;
         self.has_cached_config(&prepared).then_some(prepared)
     }
@@ -44,7 +44,7 @@ impl Kong {
     ///
     /// # Errors
     /// `CONFIG_BREAKS`.
-    pub(super) async fn check_defaults(
+    pub(crate) async fn check_defaults(
         &self,
         wanted: &WantedPlugins,
         checks: &ConfigChecks,
@@ -84,7 +84,7 @@ impl Kong {
     ///
     /// # Errors
     /// `CONFIG_BREAKS`.
-    pub(super) async fn recheck_defaults(
+    pub(crate) async fn recheck_defaults(
         &self,
         wanted: &WantedPlugins,
         before: &WantedPlugins,
@@ -161,7 +161,7 @@ impl Kong {
     }
 
     /// A cache keeps the values of `hidden` fields only until its next configuration.
-    pub(super) fn forget_uncached_fields(&self, hidden: &mut HiddenFields) {
+    pub(crate) fn forget_uncached_fields(&self, hidden: &mut HiddenFields) {
         let Some(prepared) = self.read_prepared_if_cached() else {
             return;
         };
@@ -177,7 +177,7 @@ impl Kong {
 
     /// Gives the configurations in a rehearsal's `document` the values that releases with these
     /// `schemas` would read from the cache.
-    pub(super) fn imitate_cache(&self, document: &mut Value, schemas: &BTreeMap<String, Schema>) {
+    pub(crate) fn imitate_cache(&self, document: &mut Value, schemas: &BTreeMap<String, Schema>) {
         let Some(prepared) = self.read_prepared_if_cached() else {
             return;
         };

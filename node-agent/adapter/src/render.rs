@@ -11,6 +11,9 @@
 //! `prepared` has the settings of the last real `kong prepare`, from `.kong_env`.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+pub(crate) mod fast_prepare;
+pub(crate) mod nginx_test;
+
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -35,7 +38,7 @@ impl Kong {
     ///
     /// # Errors
     /// `NGINX_CONF_DIFFERS`.
-    pub(super) fn check_keeps_nginx_conf(
+    pub(crate) fn check_keeps_nginx_conf(
         &self,
         cli: &Cli,
         tree: &ProcessTree,
@@ -118,7 +121,7 @@ impl Kong {
 
     /// Finds the `KONG_*` variables to run `kong prepare` with, so that rendering the kong.conf
     /// `text` changes only the settings that kctl manages.
-    pub(super) async fn infer_environment(
+    pub(crate) async fn infer_environment(
         &self,
         cli: &Cli,
         text: &[u8],
@@ -156,7 +159,7 @@ impl Kong {
     }
 
     /// The keys whose values may differ from the running Kong once `text` is its kong.conf.
-    pub(super) fn changing_keys(
+    pub(crate) fn changing_keys(
         &self,
         text: &[u8],
         wanted: &WantedPlugins,
@@ -168,7 +171,7 @@ impl Kong {
         // kctl's nginx lines before and after the edit, and the keys that change with its plugin
         // servers.
         let mut keys = &old_conf.own_nginx_keys() | &new_conf.own_nginx_keys();
-        keys.extend(super::servers::user_keys_changed_for_servers([
+        keys.extend(crate::servers::user_keys_changed_for_servers([
             &old_conf,
             &new_conf,
             &prepared.conf,

@@ -31,7 +31,7 @@ use self::setup::{fit_to_schemas, list_plugins_in_use, list_tested_modules};
 use crate::Kong;
 
 impl Kong {
-    pub(super) async fn run_preflight_and_rehearsal(
+    pub(crate) async fn run_preflight_and_rehearsal(
         &self,
         wanted: &WantedPlugins,
         mode: Preflight,

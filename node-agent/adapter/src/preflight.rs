@@ -14,7 +14,11 @@
 //! drop the values that the release has no field for, where that is allowed. `prepared` has the
 //! settings from the last `kong prepare`.
 
+pub(crate) mod boot_check;
+pub(crate) mod late_defaults;
+pub(crate) mod next_start;
 mod partials;
+pub(crate) mod self_contained;
 mod test_run;
 
 use kctl_kong::conf::kong_env::KongEnv;
@@ -31,7 +35,7 @@ use crate::health::unless_unresponsive;
 
 impl Kong {
     /// Tests the plugins of `wanted`, and the existing configurations of those in `checks`.
-    pub(super) async fn run_preflight(
+    pub(crate) async fn run_preflight(
         &self,
         wanted: &WantedPlugins,
         mode: Preflight,
@@ -89,7 +93,7 @@ impl Kong {
             .sum()
     }
 
-    pub(super) async fn boot_to_learn_schemas(&self, plugin_lists: &[&WantedPlugins]) {
+    pub(crate) async fn boot_to_learn_schemas(&self, plugin_lists: &[&WantedPlugins]) {
         for plugins in plugin_lists {
             if self.node.schemas().count_unknown(plugins) > 0 {
                 // The boot check saves the schemas. Its verdict does not matter here, and it makes

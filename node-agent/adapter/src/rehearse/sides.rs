@@ -34,7 +34,7 @@ struct SideCode<'a> {
 }
 
 impl Kong {
-    pub(in crate::changes) fn read_proven_plugins(&self) -> Option<ProvenPlugins> {
+    pub(crate) fn read_proven_plugins(&self) -> Option<ProvenPlugins> {
         let prepared = self.node.read_prepared_cached().ok()?;
         let proof = self.node.state_file.snapshot().proof;
         let plugins = proof.map(|proof| proof.wanted).unwrap_or_default();

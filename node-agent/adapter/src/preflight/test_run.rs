@@ -186,7 +186,7 @@ impl Kong {
 
     /// Records what a passed preflight could not check, for the node's status.
     /// Returns the check that did run.
-    pub(in crate::changes) fn record_skipped_checks(&self, checked: Checked) -> PreflightCheck {
+    pub(crate) fn record_skipped_checks(&self, checked: Checked) -> PreflightCheck {
         let check = checked.check;
         self.notices.set_skipped_checks(checked.into_warning());
         check

@@ -23,4 +23,4 @@ mod values;
 mod variables;
 
 pub use format::{Fields, Format, Response};
-pub use values::{Escape, Period, TimeParser, split_request_line};
+pub use values::{Escape, TimeParser, split_request_line};

@@ -1,6 +1,6 @@
 //! Parses the values in a line of the access log, without allocating.
 
-use kctl_protocol::time::Timestamp;
+use kctl_protocol::time::Period;
 
 /// The lengths of `$time_local` and `$time_iso8601`.
 pub(crate) const LOCAL_TIME_BYTES: usize = 26;
@@ -80,28 +80,6 @@ pub(crate) fn parse_millis(seconds: &[u8]) -> Option<u64> {
 /// The last status in a list such as `502, 200`. Clients get the answer of the last upstream.
 pub(crate) fn parse_last_status(list: &[u8]) -> Option<u16> {
     parse_number(list.rsplit(|byte| *byte == b' ').next()?)
-}
-
-/// The bounds of a time that is not known exactly. Both are included.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Period {
-    pub earliest: Timestamp,
-    pub latest: Timestamp,
-}
-
-impl Period {
-    /// The period of `length_ms` that contains `ms`. Periods begin at multiples of their length.
-    fn around(ms: u64, length_ms: u64) -> Self {
-        let earliest = Timestamp(ms - ms % length_ms);
-        Self {
-            earliest,
-            latest: earliest.plus_ms(length_ms - 1),
-        }
-    }
-
-    pub fn overlaps(self, other: Self) -> bool {
-        self.earliest <= other.latest && other.earliest <= self.latest
-    }
 }
 
 /// Parses the times of lines. It remembers the last date, which most lines repeat.

@@ -47,6 +47,28 @@ impl Timestamp {
     }
 }
 
+/// The bounds of a time that is not known exactly. Both are included.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Period {
+    pub earliest: Timestamp,
+    pub latest: Timestamp,
+}
+
+impl Period {
+    /// The period of `length_ms` that contains `ms`. Periods begin at multiples of their length.
+    pub fn around(ms: u64, length_ms: u64) -> Self {
+        let earliest = Timestamp(ms - ms % length_ms);
+        Self {
+            earliest,
+            latest: earliest.plus_ms(length_ms - 1),
+        }
+    }
+
+    pub fn overlaps(self, other: Self) -> bool {
+        self.earliest <= other.latest && other.earliest <= self.latest
+    }
+}
+
 pub fn millis(duration: std::time::Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

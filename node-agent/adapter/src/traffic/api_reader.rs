@@ -3,8 +3,7 @@
 
 use kctl_kong::admin_api::AdminApi;
 use kctl_kong::conf::kong_env::KongEnv;
-use kctl_log_format::Period;
-use kctl_protocol::time::Timestamp;
+use kctl_protocol::time::{Period, Timestamp};
 use kctl_reconcile::gateway::Pace;
 use tokio::time::Instant;
 

@@ -1,8 +1,7 @@
 //! Responses on their way from a source, the access log or the metrics, into a sample.
 
-use kctl_log_format::Period;
 use kctl_protocol::routes::{RouteCounts, RouteKey};
-use kctl_protocol::time::Timestamp;
+use kctl_protocol::time::{Period, Timestamp};
 use kctl_reconcile::gateway::Answers;
 
 /// Responses of one route and one period.

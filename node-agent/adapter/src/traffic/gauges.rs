@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use kctl_kong::admin_api::{ResponseCounters, ServerGauges};
 use kctl_kong::process::ProcessId;
-use kctl_log_format::Period;
+use kctl_protocol::time::Period;
 use kctl_protocol::timeline::Counts;
 use kctl_reconcile::gateway::{Pace, TrafficSample};
 use tokio::time::Instant;

@@ -7,9 +7,8 @@
 use std::collections::BTreeSet;
 
 use kctl_kong::admin_api::ResponseCounters;
-use kctl_log_format::Period;
 use kctl_protocol::routes::RouteKey;
-use kctl_protocol::time::Timestamp;
+use kctl_protocol::time::{Period, Timestamp};
 
 use super::batch::Batch;
 use super::handover::MAX_KEYS;

@@ -10,8 +10,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use kctl_kong::logs::access_log::Buffering;
-use kctl_log_format::Period;
-use kctl_protocol::time::Timestamp;
+use kctl_protocol::time::{Period, Timestamp};
 use kctl_reconcile::gateway::TrafficSample;
 
 /// How many changes of the workers are remembered. One reload may take two of them: the new workers

@@ -13,9 +13,9 @@ use kctl_kong::admin_api::USER_AGENT;
 use kctl_kong::logs::access_log::{API_SERVERS, ChosenLog, NoLog, read_response};
 use kctl_kong::logs::error_log::GATEWAY_ERRORS;
 use kctl_kong::logs::log_file::LogFile;
-use kctl_log_format::{Period, Response, TimeParser};
+use kctl_log_format::{Response, TimeParser};
 use kctl_protocol::routes::{RouteCounts, RouteKey};
-use kctl_protocol::time::Timestamp;
+use kctl_protocol::time::{Period, Timestamp};
 use memchr::memmem::Finder;
 use rustc_hash::FxHashMap;
 

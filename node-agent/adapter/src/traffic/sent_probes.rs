@@ -4,8 +4,8 @@
 //! first line with its target, and with its status once that is known, stands for it.
 #![deny(clippy::disallowed_methods)]
 
-use kctl_log_format::{Period, Response};
-use kctl_protocol::time::Timestamp;
+use kctl_log_format::Response;
+use kctl_protocol::time::{Period, Timestamp};
 
 /// A probe without a line is forgotten after its timeout and the longest usual `flush=`.
 const KEPT_MS: u64 = 20_000;

@@ -6,8 +6,8 @@ use std::io::Write as _;
 use kctl_kong::admin_api::scrape;
 use kctl_kong::logs::access_log::{choose_readable, choose_stream_log};
 use kctl_kong::logs::log_file::LogFile;
-use kctl_log_format::Period;
 use kctl_protocol::routes::RouteCounts;
+use kctl_protocol::time::Period;
 use kctl_protocol::timeline::Counts;
 use kctl_protocol::traffic::BlindSpots;
 

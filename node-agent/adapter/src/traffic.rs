@@ -15,7 +15,6 @@
 //! Kong's APIs between two samples. `prepared` has the settings from the last `kong prepare`.
 
 mod api_reader;
-mod batch;
 mod gauges;
 mod handover;
 mod history;

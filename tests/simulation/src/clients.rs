@@ -5,9 +5,9 @@
 
 use kctl_protocol::name::PluginName;
 use kctl_protocol::routes::{RouteCounts, RouteKey, RouteLabel, RouteSet};
-use kctl_protocol::time::Timestamp;
+use kctl_protocol::time::{Period, Timestamp};
 use kctl_protocol::timeline::Counts;
-use kctl_reconcile::gateway::{Answers, Crash, LogHistory, TrafficSample, UncaughtError};
+use kctl_reconcile::gateway::{Crash, LogHistory, ResponseBatch, TrafficSample, UncaughtError};
 
 use super::machine::Workers;
 use super::requests::{digest, plugin};
@@ -147,11 +147,11 @@ impl Clients {
         let mut history = LogHistory::default();
         for entry in &self.log {
             let second = entry.at.minus_ms(entry.at.0 % 1_000);
-            match history.answers.last_mut() {
+            match history.responses.last_mut() {
                 Some((last, counts)) if *last == second => *counts += entry.counts.into(),
-                _ => history.answers.push((second, entry.counts.into())),
+                _ => history.responses.push((second, entry.counts.into())),
             }
-            sample.answers.push(entry.to_answers(Some(second)));
+            sample.responses.push(entry.to_batch(Some(second)));
         }
         sample.history = Some(history);
     }
@@ -160,7 +160,7 @@ impl Clients {
 impl LogEntry {
     fn add_to(&self, sample: &mut TrafficSample) {
         sample.counts += Counts::from(self.counts);
-        sample.answers.push(self.to_answers(None));
+        sample.responses.push(self.to_batch(None));
         sample
             .errors
             .extend(self.throwing_worker.map(|pid| UncaughtError {
@@ -176,11 +176,12 @@ impl LogEntry {
         }));
     }
 
-    fn to_answers(&self, sent_at: Option<Timestamp>) -> Answers {
-        Answers {
+    fn to_batch(&self, sent_at: Option<Timestamp>) -> ResponseBatch {
+        ResponseBatch {
             route: Some(self.route),
             counts: self.counts,
-            sent_at,
+            period: sent_at.map(|at| Period::around(at.0, 1)),
+            gateway_errors: 0,
         }
     }
 }

@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_protocol::routes::RouteKey;
 use kctl_protocol::time::Timestamp;
+use kctl_reconcile::gateway::ResponseBatch;
 
-use super::batch::Batch;
 use super::metrics::SYNC_MS;
 
 /// The counts of both sources are halved this often, so that recent responses weigh most.
@@ -67,10 +67,10 @@ impl Handover {
     /// all others. Also counts both, for [`Self::review`].
     pub fn merge(
         &mut self,
-        mut logged: Vec<Batch>,
-        scraped: Vec<Batch>,
+        mut logged: Vec<ResponseBatch>,
+        scraped: Vec<ResponseBatch>,
         now: Timestamp,
-    ) -> Vec<Batch> {
+    ) -> Vec<ResponseBatch> {
         add_responses(&mut self.logged_counts, &logged);
         add_responses(&mut self.scraped_counts, &scraped);
         if !self.logged_counts.is_empty() {
@@ -88,14 +88,14 @@ impl Handover {
         logged
     }
 
-    fn is_counted_by_metrics(&self, logged: &Batch) -> bool {
+    fn is_counted_by_metrics(&self, logged: &ResponseBatch) -> bool {
         logged
             .route
             .is_some_and(|key| self.ignored_in_log.contains(&key))
     }
 
     /// The log has already counted the responses from before a route's handover.
-    fn is_after_handover(&self, scraped: &Batch) -> bool {
+    fn is_after_handover(&self, scraped: &ResponseBatch) -> bool {
         match scraped.route.and_then(|key| self.scraped_since.get(&key)) {
             Some(handed_over_at) => scraped.begins_at_or_after(*handed_over_at),
             None => false,
@@ -245,7 +245,7 @@ fn resolve_groups(mut keys: BTreeSet<RouteKey>, groups: &Groups) -> BTreeSet<Rou
     keys
 }
 
-fn add_responses(sums: &mut BTreeMap<RouteKey, u64>, batches: &[Batch]) {
+fn add_responses(sums: &mut BTreeMap<RouteKey, u64>, batches: &[ResponseBatch]) {
     if sums.len() > MAX_KEYS {
         sums.clear();
     }

@@ -55,11 +55,11 @@ impl Kong {
         // A batch without a time has no place in the history.
         lines.batches.retain(|batch| batch.period.is_some());
         blame_upstream_for_gateway_errors(&mut lines);
-        let answers = sum_by_second(&lines);
+        let responses = sum_by_second(&lines);
         sampler.has_history =
             is_history_complete(sampler, prepared, &lines) && !has_undated_connections;
 
-        sampler.sources.add_answers(lines.batches, sample);
+        sampler.sources.add_batches(lines.batches, sample);
 
         for log in &mut sampler.error_logs {
             let errors = read_errors(log, prepared.dialect.version, &sampler.modules);
@@ -72,7 +72,7 @@ impl Kong {
             .last_reload_ticks(tree)
             .map(process::time_of);
         LogHistory {
-            answers,
+            responses,
             errors: Vec::new(),
             reloaded_at,
         }

@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use kctl_kong::admin_api::ResponseCounters;
 use kctl_protocol::routes::RouteKey;
 use kctl_protocol::time::{Period, Timestamp};
+use kctl_reconcile::gateway::ResponseBatch;
 
-use super::batch::Batch;
 use super::handover::MAX_KEYS;
 
 /// Each worker adds its counts to the shared ones once a second.
@@ -101,7 +101,7 @@ impl Metrics {
         &mut self,
         scrape: Scrape,
         find_route: impl Fn(&str) -> Option<RouteKey>,
-    ) -> Option<Vec<Batch>> {
+    ) -> Option<Vec<ResponseBatch>> {
         let Some(counters) = scrape.counters else {
             self.record_failure();
             return None;
@@ -149,7 +149,7 @@ impl Metrics {
         self.window = Window::default();
     }
 
-    fn remember_routes(&mut self, batches: &[Batch]) {
+    fn remember_routes(&mut self, batches: &[ResponseBatch]) {
         // Deleted routes would pile up.
         if self.routes.len() > MAX_KEYS {
             self.routes.clear();
@@ -159,7 +159,7 @@ impl Metrics {
     }
 
     /// Adds `batches` to the window. Once that is large enough, compares its answers and requests.
-    fn judge_coverage(&mut self, batches: &[Batch], elapsed_ms: u64) {
+    fn judge_coverage(&mut self, batches: &[ResponseBatch], elapsed_ms: u64) {
         self.window.ms += elapsed_ms;
         self.window.answers += batches
             .iter()
@@ -182,10 +182,10 @@ fn subtract_counters(
     earlier: &ResponseCounters,
     period: Period,
     find_route: &dyn Fn(&str) -> Option<RouteKey>,
-) -> Vec<Batch> {
+) -> Vec<ResponseBatch> {
     counters
         .since(earlier)
-        .map(|(label, counts, gateway_errors)| Batch {
+        .map(|(label, counts, gateway_errors)| ResponseBatch {
             route: find_route(label),
             period: Some(period),
             counts,

@@ -16,10 +16,10 @@ use kctl_kong::logs::log_file::LogFile;
 use kctl_log_format::{Response, TimeParser};
 use kctl_protocol::routes::{RouteCounts, RouteKey};
 use kctl_protocol::time::{Period, Timestamp};
+use kctl_reconcile::gateway::ResponseBatch;
 use memchr::memmem::Finder;
 use rustc_hash::FxHashMap;
 
-use super::batch::Batch;
 use super::log_files::{Sharing, lines, read_chunks};
 use super::sent_probes::SentProbes;
 
@@ -91,7 +91,7 @@ struct Buffers {
 #[derive(Debug, Default)]
 pub(super) struct Lines {
     /// The responses to clients, oldest first.
-    pub batches: Vec<Batch>,
+    pub batches: Vec<ResponseBatch>,
     pub probes: RouteCounts,
     /// The number of all responses, with probes and outdated lines.
     pub responses: u64,
@@ -175,7 +175,7 @@ impl AccessLog {
 }
 
 /// Sorts by time. Within one time, the order of the routes makes recording them faster.
-fn sort_batches(batches: &mut [Batch]) {
+fn sort_batches(batches: &mut [ResponseBatch]) {
     batches.sort_by_cached_key(|batch| {
         (
             batch.period.map_or(Timestamp(0), |period| period.earliest),
@@ -342,16 +342,20 @@ impl Counter<'_, '_> {
         matches!(self.age, Age::Before(now) if now.since(period.latest) > MAX_AGE_MS)
     }
 
-    fn find_or_add_batch(&mut self, mut key: BatchKey, period: Option<Period>) -> &mut Batch {
+    fn find_or_add_batch(
+        &mut self,
+        mut key: BatchKey,
+        period: Option<Period>,
+    ) -> &mut ResponseBatch {
         let batches = &mut self.lines.batches;
         if batches.len() >= MAX_BATCHES && !self.batch_indices.contains_key(&key) {
             key.route = None;
         }
         let index = *self.batch_indices.entry(key).or_insert_with(|| {
-            batches.push(Batch {
+            batches.push(ResponseBatch {
                 route: key.route,
                 period,
-                ..Batch::default()
+                ..ResponseBatch::default()
             });
             batches.len() - 1
         });

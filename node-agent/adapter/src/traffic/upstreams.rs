@@ -14,8 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_protocol::routes::RouteKey;
 use kctl_protocol::time::Timestamp;
-
-use super::batch::Batch;
+use kctl_reconcile::gateway::ResponseBatch;
 
 /// Even an unbuffered response may be one sample behind its failure.
 const MIN_WAIT_MS: u64 = 1_000;
@@ -58,7 +57,7 @@ impl UpstreamFailures {
     /// gateway error, so it is blamed for all.
     pub fn explain(
         &mut self,
-        batches: &mut [Batch],
+        batches: &mut [ResponseBatch],
         source: Source,
         failures: Option<&FailureCounts>,
     ) {
@@ -94,7 +93,7 @@ impl UpstreamFailures {
     }
 
     /// Explains the gateway errors of `batch` with the failures on its own route.
-    fn match_own_route(&mut self, batch: &mut Batch) {
+    fn match_own_route(&mut self, batch: &mut ResponseBatch) {
         for generation in [&mut self.older, &mut self.newer] {
             if let Some(unmatched) = generation.unmatched.get_mut(&batch.route) {
                 let matched = batch.blame_upstream(*unmatched);
@@ -114,7 +113,7 @@ impl UpstreamFailures {
     /// - The route of the failure or of the response is unknown.
     /// - The response comes from the metrics. They name the exact route that Kong chose, while the
     ///   error log may only narrow it down to a group of routes.
-    fn match_other_routes(&mut self, batch: &mut Batch, source: Source) {
+    fn match_other_routes(&mut self, batch: &mut ResponseBatch, source: Source) {
         let Self { older, newer, .. } = self;
         for (route, unmatched) in older.unmatched.iter_mut().chain(&mut newer.unmatched) {
             let is_confirmed = older.confirmed.contains(route) || newer.confirmed.contains(route);

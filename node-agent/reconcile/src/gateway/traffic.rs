@@ -12,7 +12,7 @@ use kctl_protocol::name::PluginName;
 use kctl_protocol::probe::Probe;
 use kctl_protocol::routes::{RouteCounts, RouteKey, RouteSet, RouteWatches};
 use kctl_protocol::spec::Failure;
-use kctl_protocol::time::Timestamp;
+use kctl_protocol::time::{Period, Timestamp};
 use kctl_protocol::timeline::Counts;
 use kctl_protocol::traffic::BlindSpots;
 
@@ -52,22 +52,39 @@ pub struct TrafficSample {
     /// How long workers may still use an entity after it has changed in the database.
     pub config_delay_ms: u64,
     /// The responses of `counts` again, by route. The agent's own requests are left out.
-    pub answers: Vec<Answers>,
+    pub responses: Vec<ResponseBatch>,
     /// What the agent cannot measure on this node, such as statuses or latency, and why.
     pub blind_spots: BlindSpots,
     /// Requests are counted before their status is known.
     pub are_statuses_delayed: bool,
 }
 
-/// Responses of one route.
+/// Responses of one route and one period.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Answers {
+pub struct ResponseBatch {
     /// `None` if the route is unknown.
     pub route: Option<RouteKey>,
+    /// When they were sent; `None` if that was since the last sample.
+    pub period: Option<Period>,
     pub counts: RouteCounts,
-    /// `None` if Kong has sent these responses since the previous sample. If they may be older,
-    /// this is the earliest time at which Kong may have sent them.
-    pub sent_at: Option<Timestamp>,
+    /// The 502, 503 and 504 for which the source names no upstream. Either Kong answered for an
+    /// upstream that failed, or a plugin sent them. Only the error log can tell which.
+    pub gateway_errors: u32,
+}
+
+impl ResponseBatch {
+    /// Whether all responses are known to be from `moment` or later.
+    pub fn begins_at_or_after(&self, moment: Timestamp) -> bool {
+        self.period.is_some_and(|period| period.earliest >= moment)
+    }
+
+    /// Puts up to `limit` gateway errors down to an upstream. Returns their number.
+    pub fn blame_upstream(&mut self, limit: u32) -> u32 {
+        let count = self.gateway_errors.min(limit);
+        self.gateway_errors -= count;
+        self.counts.upstream_errors = self.counts.upstream_errors.saturating_add(count);
+        count
+    }
 }
 
 /// For each watch, by its key in [`RouteWatches`]: the routes that it selects, or the reason why
@@ -110,7 +127,7 @@ pub struct ServerExit {
 #[derive(Clone, Debug, Default)]
 pub struct LogHistory {
     /// The responses of each second, with the beginning of that second.
-    pub answers: Vec<(Timestamp, Counts)>,
+    pub responses: Vec<(Timestamp, Counts)>,
     pub errors: Vec<(Timestamp, UncaughtError)>,
     /// When kctl last reloaded this Kong.
     pub reloaded_at: Option<Timestamp>,

@@ -23,7 +23,7 @@ use kctl_protocol::routes::{
 use kctl_protocol::spec::NodeSpec;
 use kctl_protocol::time::Timestamp;
 
-use crate::gateway::{Answers, RouteSets};
+use crate::gateway::{ResponseBatch, RouteSets};
 use backlog::Backlog;
 use later::LaterWatches;
 
@@ -265,10 +265,10 @@ impl RouteRecorder {
 
     /// Adds the answers of a sample. The gateway has already dropped delayed answers that may lie
     /// on either side of a reload.
-    pub fn record(&mut self, answers: &[Answers], previous_sample_at: Timestamp) {
+    pub fn record(&mut self, answers: &[ResponseBatch], previous_sample_at: Timestamp) {
         for batch in answers {
-            match batch.sent_at {
-                Some(sent_at) => self.record_delayed(batch, sent_at),
+            match batch.period {
+                Some(period) => self.record_delayed(batch, period.earliest),
                 // Fresh answers are counted below, all at once.
                 None => self.note_request(self.now),
             }
@@ -280,7 +280,7 @@ impl RouteRecorder {
     }
 
     /// Counts delayed answers at their own time, or now if that time is in the future.
-    fn record_delayed(&mut self, batch: &Answers, sent_at: Timestamp) {
+    fn record_delayed(&mut self, batch: &ResponseBatch, sent_at: Timestamp) {
         let counted_at = sent_at.min(self.now);
         self.note_request(counted_at);
         let mut begun_gaps = self.gaps.iter().filter(|gap| gap.after < self.now);
@@ -294,11 +294,11 @@ impl RouteRecorder {
     ///
     /// They include long requests and websockets of old workers, which count when they end. Without
     /// these, a route would show only its quick denials for a while after a reload.
-    fn record_fresh(&mut self, answers: &[Answers]) {
+    fn record_fresh(&mut self, answers: &[ResponseBatch]) {
         let now = self.now;
         let fresh = answers
             .iter()
-            .filter(|batch| batch.sent_at.is_none())
+            .filter(|batch| batch.period.is_none())
             .map(|batch| (batch.route, batch.counts));
         if answers.len() > LARGE_SAMPLE && self.backlog.is_empty() {
             self.backlog.hold(fresh, now);

@@ -33,9 +33,6 @@ impl Sources {
         sample.is_counted |= lines.responses > 0;
         sample.counts.requests += lines.responses;
         sample.counts += self.sum_statuses(&lines.batches);
-        // `add_answers` moves all earlier answers, which can be thousands.
-        if !lines.batches.is_empty() {
-            self.add_answers(lines.batches, sample);
-        }
+        self.add_batches(lines.batches, sample);
     }
 }

@@ -13,10 +13,9 @@
 
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::Counts;
-use kctl_reconcile::gateway::{Answers, TrafficSample};
+use kctl_reconcile::gateway::{ResponseBatch, TrafficSample};
 
 use super::{Inputs, Lack, RouteLookup, Sources};
-use crate::traffic::batch::Batch;
 use crate::traffic::handover::{Handover, add_whole_groups};
 use crate::traffic::metrics::{Coverage, Metrics, SYNC_MS, Scrape};
 use crate::traffic::upstreams::{FailureCounts, Source};
@@ -70,7 +69,7 @@ impl Sources {
             self.handover
                 .review(&routes.list_groups(), is_during_change, now);
         }
-        self.add_answers(batches, sample);
+        self.add_batches(batches, sample);
     }
 
     /// Adds the statuses of the agent's own requests through the proxy, which are in no batch.
@@ -88,12 +87,12 @@ impl Sources {
     /// Takes each route's responses from one source only.
     fn merge_by_route(
         &mut self,
-        mut logged: Vec<Batch>,
-        scraped: Vec<Batch>,
+        mut logged: Vec<ResponseBatch>,
+        scraped: Vec<ResponseBatch>,
         lack: Lack,
         routes: &impl RouteLookup,
         now: Timestamp,
-    ) -> Vec<Batch> {
+    ) -> Vec<ResponseBatch> {
         if lack == Lack::Hosts {
             let has_lost_metrics =
                 self.handover.is_active() && self.metrics.coverage == Coverage::Nothing;
@@ -114,7 +113,7 @@ impl Sources {
 
     /// Keeps only the lines of routes that have no counter in the metrics. A line without a known
     /// route is dropped too, because the metrics may have counted it.
-    fn drop_scraped_routes(&self, logged: &mut Vec<Batch>, routes: &impl RouteLookup) {
+    fn drop_scraped_routes(&self, logged: &mut Vec<ResponseBatch>, routes: &impl RouteLookup) {
         logged.retain(|batch| {
             batch
                 .route
@@ -130,16 +129,17 @@ impl Sources {
 
     /// Adds batches to the answers by route. Skips a batch that spans a reload, because either
     /// release may have sent them.
-    pub fn add_answers(&self, mut batches: Vec<Batch>, sample: &mut TrafficSample) {
+    pub fn add_batches(&self, mut batches: Vec<ResponseBatch>, sample: &mut TrafficSample) {
         batches.retain(|batch| batch.counts.answers() > 0 && !self.may_span_reload(batch));
-        // There can be thousands of batches. So reuse their allocation, and insert the sample's
-        // earlier answers at its front.
-        let mut answers: Vec<_> = batches.into_iter().map(Answers::from).collect();
-        answers.splice(..0, sample.answers.drain(..));
-        sample.answers = answers;
+        if sample.responses.is_empty() {
+            // There can be thousands of batches, so reuse their allocation.
+            sample.responses = batches;
+        } else {
+            sample.responses.extend(batches);
+        }
     }
 
-    fn may_span_reload(&self, batch: &Batch) -> bool {
+    fn may_span_reload(&self, batch: &ResponseBatch) -> bool {
         batch
             .period
             .is_some_and(|period| self.reloads.may_fall_into(period))
@@ -149,10 +149,10 @@ impl Sources {
     /// upstreams have caused, according to the `failures` in the error log.
     fn prepare_lines(
         &mut self,
-        mut batches: Vec<Batch>,
+        mut batches: Vec<ResponseBatch>,
         failures: Option<&FailureCounts>,
         now: Timestamp,
-    ) -> Vec<Batch> {
+    ) -> Vec<ResponseBatch> {
         if self.is_buffered() {
             let estimate = self.reloads.estimate_period(self.buffering);
             for batch in &mut batches {
@@ -174,7 +174,7 @@ impl Sources {
         failures: Option<&FailureCounts>,
         routes: &impl RouteLookup,
         now: Timestamp,
-    ) -> Vec<Batch> {
+    ) -> Vec<ResponseBatch> {
         let has_scraped = scrape.is_some();
         let mut batches = scrape
             .and_then(|scrape| {
@@ -191,7 +191,7 @@ impl Sources {
     }
 
     /// Sums the statuses for the node's totals. Skips batches from before the latest reload.
-    pub(super) fn sum_statuses(&self, batches: &[Batch]) -> Counts {
+    pub(super) fn sum_statuses(&self, batches: &[ResponseBatch]) -> Counts {
         let since_reload = batches.iter().filter(|batch| match batch.period {
             Some(period) => self.reloads.is_after_latest(period),
             None => true,

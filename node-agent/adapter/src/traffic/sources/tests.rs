@@ -187,11 +187,11 @@ impl Node {
 }
 
 fn sum_route(sample: &TrafficSample, route: RouteKey) -> RouteCounts {
-    let answers = sample
-        .answers
+    let batches = sample
+        .responses
         .iter()
-        .filter(|answers| answers.route == Some(route));
-    answers.map(|answers| answers.counts).sum()
+        .filter(|batch| batch.route == Some(route));
+    batches.map(|batch| batch.counts).sum()
 }
 
 fn metric(route: RouteKey, code: u16, source: &str, total: u64) -> String {
@@ -243,9 +243,9 @@ fn buffered_lines_stay_on_their_side_of_a_reload() {
         }
     );
     let times: Vec<_> = sample
-        .answers
+        .responses
         .iter()
-        .map(|answers| answers.sent_at.unwrap().0)
+        .map(|batch| batch.period.unwrap().earliest.0)
         .collect();
     assert_eq!(times, [99_000, 101_500]);
 }
@@ -257,7 +257,7 @@ fn lines_without_a_time_count_once_no_old_worker_can_have_written_them() {
     node.settle(0, "");
     node.old_worker = None;
     let sample = node.sample(0, "500 /1\n");
-    assert_eq!((sample.counts.answers(), sample.answers.len()), (0, 0));
+    assert_eq!((sample.counts.answers(), sample.responses.len()), (0, 0));
     assert!(sample.blind_spots.statuses.is_some());
     assert_eq!(node.settle(1, "200 /1\n").counts.successes, 1);
 }
@@ -325,7 +325,10 @@ fn without_a_log_the_metrics_give_routes_and_times() {
     let counts = sum_route(&sample, 1);
     assert_eq!((counts.server_errors, counts.upstream_errors), (3, 2));
     assert_eq!(counts.slower, [3, 3, 0, 0, 0, 0, 0, 0]);
-    assert_eq!(sample.answers[0].sent_at, Some(Timestamp(101_000)));
+    assert_eq!(
+        sample.responses[0].period.unwrap().earliest,
+        Timestamp(101_000)
+    );
     assert_eq!(sample.blind_spots, BlindSpots::default());
     assert!(sample.are_statuses_delayed);
 

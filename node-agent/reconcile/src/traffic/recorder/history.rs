@@ -13,7 +13,11 @@ use crate::gateway::LogHistory;
 impl Recorder {
     pub(super) fn record_log_history(&mut self, history: &LogHistory, now: Timestamp) {
         let mut pending_reload = history.reloaded_at;
-        for (second, counts) in history.answers.iter().filter(|(second, _)| *second <= now) {
+        for (second, counts) in history
+            .responses
+            .iter()
+            .filter(|(second, _)| *second <= now)
+        {
             // The slice lasts one second, but ends neither in the future nor before the last one.
             let end = second
                 .plus_ms(1_000)

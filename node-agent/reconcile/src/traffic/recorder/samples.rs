@@ -62,7 +62,7 @@ impl Recorder {
         if is_reload {
             self.note_reload_for_routes(slice_start, now);
         }
-        self.routes.record(&sample.answers, slice_start);
+        self.routes.record(&sample.responses, slice_start);
         self.note_kong_setup(sample);
     }
 

@@ -1,6 +1,7 @@
 use kctl_protocol::codes::Code;
 use kctl_protocol::routes::{RouteCounts, RouteLabel, RouteSelector};
 use kctl_protocol::spec::Failure;
+use kctl_protocol::time::Period;
 
 use super::*;
 use crate::gateway::{LogHistory, Pace, TrafficSample};
@@ -8,18 +9,19 @@ use crate::traffic::recorder::Recorder;
 
 const KEY: &str = "change";
 
-fn answer(status: u16, time_ms: u32, sent_at: Option<u64>) -> Answers {
-    Answers {
+fn answer(status: u16, time_ms: u32, sent_at: Option<u64>) -> ResponseBatch {
+    ResponseBatch {
         route: Some(1),
         counts: RouteCounts::of(1, status, Some(time_ms)),
-        sent_at: sent_at.map(Timestamp),
+        period: sent_at.map(|at| Period::around(at, 1)),
+        gateway_errors: 0,
     }
 }
 
-fn sample(worker: i32, answers: &[Answers]) -> TrafficSample {
+fn sample(worker: i32, answers: &[ResponseBatch]) -> TrafficSample {
     TrafficSample {
         serving: [worker].into(),
-        answers: answers.to_vec(),
+        responses: answers.to_vec(),
         ..TrafficSample::default()
     }
 }
@@ -127,7 +129,7 @@ fn samples_with_thousands_of_routes_stay_whole_and_on_their_side_of_a_reload() {
         let mut record = |worker, status, pause_ms| {
             now += pause_ms;
             // Each sample shares only some routes with the previous one.
-            let answers = Vec::from_iter((now..now + ROUTES).map(|route| Answers {
+            let answers = Vec::from_iter((now..now + ROUTES).map(|route| ResponseBatch {
                 route: Some(route),
                 ..answer(status, 1, None)
             }));

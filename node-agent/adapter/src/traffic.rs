@@ -16,25 +16,20 @@
 
 mod api_reader;
 mod gauges;
-mod handover;
 mod history;
 mod listeners;
 pub(crate) mod log_files;
 mod memory;
 mod metrics;
 mod probe;
-mod reloads;
-mod request_counter;
+mod proxy_clients;
 mod responses;
 mod routes;
 mod sampler;
 mod sent_probes;
-mod silence;
 mod sources;
 pub(crate) mod state;
 mod stream_proxy;
-mod upstreams;
-mod witness;
 
 use async_trait::async_trait;
 use kctl_kong::admin_api::listen::{Listener, Server};
@@ -46,6 +41,7 @@ use kctl_protocol::spec::Failure;
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::traffic::BlindSpots;
 use kctl_reconcile::gateway::{Pace, RouteSets, ServerExit, Traffic, TrafficSample};
+use kctl_reconcile::traffic::responses::handover::RouteGroups;
 use tokio::time::Instant;
 
 use self::listeners::has_proxy;
@@ -175,17 +171,12 @@ impl Kong {
             scrape: readings.scrape.take(),
             ..log_inputs
         };
-        // The witness asks the operating system whether a silent access log should have lines.
-        let witness = witness::System {
-            master,
-            log: sampler.access_log.as_ref(),
-        };
         // This adds requests and responses to the sample, and returns what to ask Kong's APIs for
         // until the next one.
         readings.demand = sampler.sources.combine(
             inputs,
             &*self.traffic.routes(),
-            &witness,
+            |ports| proxy_clients::list_clients(master, ports),
             sample,
             Timestamp::now(),
         );
@@ -272,7 +263,7 @@ impl sources::RouteLookup for routes::Routes {
         self.has_grpc_routes()
     }
 
-    fn list_groups(&self) -> handover::Groups {
+    fn list_groups(&self) -> RouteGroups {
         self.list_groups()
     }
 }

@@ -3,6 +3,7 @@
 
 mod activity;
 pub mod recorder;
+pub mod responses;
 mod routes;
 pub mod tally;
 mod workers;

@@ -17,10 +17,11 @@ use kctl_kong::process::ProcessId;
 use kctl_protocol::time::Period;
 use kctl_protocol::timeline::Counts;
 use kctl_reconcile::gateway::{Pace, TrafficSample};
+use kctl_reconcile::traffic::responses::METRICS_SYNC_MS;
 use tokio::time::Instant;
 
 use self::client_requests::{IdleLevel, RequestTotal};
-use super::metrics::{SYNC_MS, Scrape};
+use super::metrics::Scrape;
 
 /// Time between two readings on an idle node that has an access log. They only serve to learn the
 /// *idle level*: the requests in flight without any client. The time is long because each reading
@@ -31,8 +32,8 @@ const METRICS_INTERVAL: Duration = Duration::from_secs(15);
 /// The same during a change.
 const METRICS_INTERVAL_IN_CHANGE: Duration = Duration::from_secs(1);
 /// The time from a change of workers to the scrape from which their responses are counted. A worker
-/// publishes its counters only every [`SYNC_MS`], so an earlier scrape may lack older responses.
-const METRICS_BASELINE_DELAY: Duration = Duration::from_millis(SYNC_MS + 100);
+/// publishes its counters only every [`METRICS_SYNC_MS`], so an earlier scrape may lack older responses.
+const METRICS_BASELINE_DELAY: Duration = Duration::from_millis(METRICS_SYNC_MS + 100);
 /// The pause after `/metrics` is at least this multiple of the time that Kong spent on it.
 const METRICS_PAUSE_FACTOR: u32 = 10;
 /// New workers take this long to open their lasting requests to Kong's event broker. Until then,

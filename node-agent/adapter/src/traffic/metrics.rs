@@ -10,19 +10,13 @@ use kctl_kong::admin_api::ResponseCounters;
 use kctl_protocol::routes::RouteKey;
 use kctl_protocol::time::{Period, Timestamp};
 use kctl_reconcile::gateway::ResponseBatch;
+use kctl_reconcile::traffic::responses::{MAX_KEYS, METRICS_SYNC_MS, may_be_health_checks};
 
-use super::handover::MAX_KEYS;
-
-/// Each worker adds its counts to the shared ones once a second.
-pub(super) const SYNC_MS: u64 = 1_000;
 /// The metrics count as gone after so many scrapes in a row have failed.
 const MAX_FAILURES: u32 = 3;
-/// Coverage is judged on at least so many requests, in a time that is long against [`SYNC_MS`].
+/// Coverage is judged on at least so many requests, in a time that is long against [`METRICS_SYNC_MS`].
 const MIN_REQUESTS: u64 = 50;
 const MIN_WINDOW_MS: u64 = 5_000;
-/// Requests per second. Below this rate, all requests may be health checks of Kong's APIs, which
-/// the plugin does not count.
-pub(super) const MIN_RATE: u64 = 5;
 
 #[derive(Debug)]
 pub(super) struct Scrape {
@@ -74,10 +68,9 @@ impl Window {
     fn judge(&self, current: Coverage) -> Coverage {
         let covers_two_thirds = 3 * self.answers >= 2 * self.requests;
         let covers_one_third = 3 * self.answers >= self.requests;
-        let may_be_health_checks = self.requests * 1_000 < MIN_RATE * self.ms;
         if covers_two_thirds {
             Coverage::Most
-        } else if covers_one_third || may_be_health_checks {
+        } else if covers_one_third || may_be_health_checks(self.requests, self.ms) {
             current
         } else if self.answers > 0 {
             Coverage::Some
@@ -122,7 +115,7 @@ impl Metrics {
 
         // The previous scrape may have lacked the responses of its last second.
         let period = Period {
-            earliest: earlier_at.minus_ms(SYNC_MS),
+            earliest: earlier_at.minus_ms(METRICS_SYNC_MS),
             latest: scrape.period.latest,
         };
         let batches = subtract_counters(&counters, &earlier, period, &find_route);

@@ -21,6 +21,7 @@ use kctl_log_format::{Fields, Response, split_request_line};
 use kctl_protocol::routes::RouteKey;
 use kctl_protocol::time::Timestamp;
 use kctl_reconcile::gateway::TrafficSample;
+use kctl_reconcile::traffic::responses::upstream_failures::FailureCounts;
 use kctl_rehearsal::route_table::{LoggedRequest, MethodSource};
 use tokio::time::Instant;
 
@@ -32,7 +33,6 @@ use super::routes::Routes;
 use super::sent_probes::SentProbes;
 use super::sources::{Inputs, Sources};
 use super::stream_proxy::{Connections, StreamProxy};
-use super::upstreams::{self, FailureCounts};
 
 /// One sample keeps at most this many of the lines that plugins logged themselves.
 const MAX_PLUGIN_LINES: usize = 32;
@@ -384,7 +384,7 @@ fn find_route_of_entry(
     fields: Option<Fields>,
     routes: &mut Routes,
 ) -> Option<RouteKey> {
-    let (request, host) = upstreams::parse_context(entry.context)?;
+    let (request, host) = parse_context(entry.context)?;
     let (method, target) = split_request_line(request.as_bytes())?;
     let mut request = LoggedRequest {
         method: Some(method),
@@ -424,4 +424,18 @@ fn reuse_or_open(open_logs: &mut Vec<LogFile>, path: &Path, history_bytes: u64) 
         Some(index) => open_logs.remove(index),
         None => LogFile::near_end(path, history_bytes),
     }
+}
+
+/// The request line and the header `Host` in the context of an entry of the error log:
+///
+/// ```text
+/// …, server: kong, request: "GET /pay HTTP/1.1", upstream: "http://…", host: "a.example"
+/// ```
+fn parse_context(context: &str) -> Option<(&str, Option<&str>)> {
+    let (_, rest) = context.split_once(", request: \"")?;
+    let (request, rest) = rest.split_once('"')?;
+    let host = rest
+        .split_once(", host: \"")
+        .and_then(|(_, rest)| rest.split('"').next());
+    Some((request, host))
 }

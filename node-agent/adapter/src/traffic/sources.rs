@@ -24,23 +24,25 @@ use kctl_kong::logs::access_log::{Buffering, ChosenLog, NoLog};
 use kctl_protocol::routes::RouteKey;
 use kctl_protocol::time::Timestamp;
 use kctl_reconcile::gateway::TrafficSample;
+use kctl_reconcile::traffic::responses::handover::{Handover, RouteGroups};
+use kctl_reconcile::traffic::responses::reloads::Reloads;
+use kctl_reconcile::traffic::responses::request_counter::RequestCounter;
+use kctl_reconcile::traffic::responses::silent_log::{
+    LogFigures, ProxyClients, SilenceCause, SilentLogCheck,
+};
+use kctl_reconcile::traffic::responses::upstream_failures::{FailureCounts, UpstreamFailures};
 
 use super::gauges::{Demand, Scraping};
-use super::handover::{Groups, Handover};
 use super::metrics::{Coverage, Metrics, Scrape};
-use super::reloads::Reloads;
-use super::request_counter::RequestCounter;
 use super::responses::Lines;
-use super::silence::{Silence, Tally, Witness};
 use super::stream_proxy::Connections;
-use super::upstreams::{FailureCounts, UpstreamFailures};
 
 /// What is known about Kong's routes.
 pub(super) trait RouteLookup {
     fn find_by_label(&self, label: &str) -> Option<RouteKey>;
     fn matches_by_host(&self) -> bool;
     fn has_grpc_routes(&self) -> bool;
-    fn list_groups(&self) -> Groups;
+    fn list_groups(&self) -> RouteGroups;
 }
 
 /// What each source has given since the previous sample.
@@ -73,7 +75,7 @@ pub(super) struct Sources {
     buffering: Buffering,
     /// When Kong has reloaded, which tells the responses of old and new workers apart.
     reloads: Reloads,
-    silence: Silence,
+    silence: SilentLogCheck,
     is_disk_full: bool,
     counter: RequestCounter,
     metrics: Metrics,
@@ -95,7 +97,7 @@ impl Default for Sources {
             log: Err(NoLog::NoProxy),
             buffering: Buffering::None,
             reloads: Reloads::default(),
-            silence: Silence::default(),
+            silence: SilentLogCheck::default(),
             is_disk_full: false,
             counter: RequestCounter::default(),
             metrics: Metrics::default(),
@@ -118,12 +120,12 @@ impl Sources {
                 // Old workers still write to this log with their former buffering.
                 self.buffering = self.buffering.max(buffering);
                 if former.format_name != log.format_name {
-                    self.silence = Silence::default();
+                    self.silence = SilentLogCheck::default();
                 }
             }
             _ => {
                 self.buffering = buffering;
-                self.silence = Silence::default();
+                self.silence = SilentLogCheck::default();
             }
         }
         self.log = log;
@@ -143,18 +145,18 @@ impl Sources {
     }
 
     /// Adds the requests and responses to `sample`. Returns what to ask Kong's APIs for until the
-    /// next sample. If the log lacks lines, `witness` is asked whether clients are connected.
+    /// next sample. If the log lacks lines, `list_clients` is asked for the clients of some ports.
     pub fn combine(
         &mut self,
         mut inputs: Inputs,
         routes: &impl RouteLookup,
-        witness: &impl Witness,
+        list_clients: impl FnOnce(&[u16]) -> ProxyClients,
         sample: &mut TrafficSample,
         now: Timestamp,
     ) -> Demand {
         self.is_disk_full = inputs.is_disk_full;
         self.reloads.follow(sample, now);
-        self.follow_log(&inputs, sample, witness, now);
+        self.follow_log(&inputs, sample, list_clients, now);
 
         let lack = self.find_lack(routes);
         sample.counts.requests = self.count_requests(&inputs, lack, now);
@@ -177,7 +179,7 @@ impl Sources {
         &mut self,
         inputs: &Inputs,
         sample: &TrafficSample,
-        witness: &impl Witness,
+        list_clients: impl FnOnce(&[u16]) -> ProxyClients,
         now: Timestamp,
     ) {
         let Ok(log) = &self.log else {
@@ -186,16 +188,19 @@ impl Sources {
         if self.reloads.are_old_buffers_read() {
             self.buffering = log.buffering;
         }
-        let tally = Tally {
+        let figures = LogFigures {
             counted: inputs.counted.unwrap_or_default(),
             logged: inputs.lines.responses,
             unreadable: inputs.lines.unreadable,
             in_flight: sample.least_in_flight,
+            delay_ms: log.buffering.max_delay_ms(),
+            is_bypassed: log.is_bypassed,
         };
-        self.silence.has_had_lines |= tally.logged > 0;
+        self.silence.has_had_lines |= figures.logged > 0;
         // Look for silence only if the log's settings do not explain missing lines already.
         if log.describe_status_gap().is_none() {
-            self.silence.record(tally, log, witness, now);
+            self.silence
+                .record(figures, || list_clients(&log.proxy_ports), now);
         }
     }
 
@@ -234,7 +239,7 @@ impl Sources {
             }
             Ok(log) => log
                 .describe_status_gap()
-                .or_else(|| Some(self.silence.cause()?.describe(log))),
+                .or_else(|| Some(describe_silence(self.silence.cause()?, log))),
             Err(problem) => Some(problem.to_string()),
         }
     }
@@ -301,6 +306,20 @@ impl Sources {
             None if self.is_buffered() => lines_without_probes,
             // An unbuffered log is up to date. Without the counter, it is the only source anyway.
             Some(_) | None => lines,
+        }
+    }
+}
+
+fn describe_silence(cause: SilenceCause, log: &ChosenLog) -> String {
+    let name = &log.name;
+    match cause {
+        SilenceCause::OtherFormat => format!(
+            "kctl cannot read the lines of log_format {}",
+            log.format_name
+        ),
+        SilenceCause::Bypassed => format!("the access log {name} lacks most requests"),
+        SilenceCause::NeverWritten => {
+            format!("the access log {name} stays empty while Kong counts requests")
         }
     }
 }

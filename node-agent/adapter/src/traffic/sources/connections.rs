@@ -5,10 +5,10 @@
 use kctl_kong::logs::access_log::Buffering;
 use kctl_protocol::time::Timestamp;
 use kctl_reconcile::gateway::TrafficSample;
+use kctl_reconcile::traffic::responses::upstream_failures::ResponseSource;
 
 use super::{Inputs, Sources};
 use crate::traffic::stream_proxy::Connections;
-use crate::traffic::upstreams::Source;
 
 impl Sources {
     /// Estimates when buffered connections ended, and marks the 5xx that upstreams have caused.
@@ -16,14 +16,16 @@ impl Sources {
         let mut connections = std::mem::take(&mut inputs.connections);
         let batches = &mut connections.lines.batches;
         if connections.buffering != Buffering::None {
-            let estimate = self.reloads.estimate_period(connections.buffering);
+            let estimate = self
+                .reloads
+                .estimate_period(connections.buffering.max_delay_ms());
             for batch in batches.iter_mut() {
                 batch.period = batch.period.or(estimate);
             }
         }
         // The error log names no route for a connection, so these failures fit any stream route.
         let failures = &mut self.failures_for_connections;
-        failures.explain(batches, Source::Log, inputs.failures.as_ref());
+        failures.explain(batches, ResponseSource::Log, inputs.failures.as_ref());
         failures.expire(connections.buffering.max_delay_ms(), now);
         connections
     }

@@ -14,11 +14,12 @@
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::Counts;
 use kctl_reconcile::gateway::{ResponseBatch, TrafficSample};
+use kctl_reconcile::traffic::responses::METRICS_SYNC_MS;
+use kctl_reconcile::traffic::responses::handover::{Handover, add_whole_groups};
+use kctl_reconcile::traffic::responses::upstream_failures::{FailureCounts, ResponseSource};
 
 use super::{Inputs, Lack, RouteLookup, Sources};
-use crate::traffic::handover::{Handover, add_whole_groups};
-use crate::traffic::metrics::{Coverage, Metrics, SYNC_MS, Scrape};
-use crate::traffic::upstreams::{FailureCounts, Source};
+use crate::traffic::metrics::{Coverage, Metrics, Scrape};
 
 impl Sources {
     /// Adds the responses to both parts of `sample`: the node's totals by status (`counts`), and
@@ -154,13 +155,13 @@ impl Sources {
         now: Timestamp,
     ) -> Vec<ResponseBatch> {
         if self.is_buffered() {
-            let estimate = self.reloads.estimate_period(self.buffering);
+            let estimate = self.reloads.estimate_period(self.buffering.max_delay_ms());
             for batch in &mut batches {
                 batch.period = batch.period.or(estimate);
             }
         }
         self.failures_for_log
-            .explain(&mut batches, Source::Log, failures);
+            .explain(&mut batches, ResponseSource::Log, failures);
         self.failures_for_log
             .expire(self.buffering.max_delay_ms(), now);
         batches
@@ -183,9 +184,9 @@ impl Sources {
             })
             .unwrap_or_default();
         self.failures_for_metrics
-            .explain(&mut batches, Source::Metrics, failures);
+            .explain(&mut batches, ResponseSource::Metrics, failures);
         if has_scraped {
-            self.failures_for_metrics.expire(SYNC_MS, now);
+            self.failures_for_metrics.expire(METRICS_SYNC_MS, now);
         }
         batches
     }

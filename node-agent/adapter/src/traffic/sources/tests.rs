@@ -15,7 +15,6 @@ use super::super::listeners::StreamListeners;
 use super::super::log_files::Sharing;
 use super::super::responses::{AccessLog, Age};
 use super::super::sent_probes::SentProbes;
-use super::super::silence::Clients;
 use super::super::stream_proxy::StreamProxy;
 use super::*;
 
@@ -51,17 +50,8 @@ impl RouteLookup for World {
         self.has_grpc_routes
     }
 
-    fn list_groups(&self) -> Groups {
+    fn list_groups(&self) -> RouteGroups {
         vec![(GROUP, vec![1, 2]), (34, vec![3, 4]), (23, vec![2, 3])]
-    }
-}
-
-impl Witness for World {
-    fn list_clients(&self) -> Clients {
-        Clients {
-            is_any_open: self.has_clients,
-            ..Clients::default()
-        }
     }
 }
 
@@ -166,8 +156,12 @@ impl Node {
             least_in_flight: Some(0),
             ..TrafficSample::default()
         };
+        let clients = ProxyClients {
+            is_any_open: self.world.has_clients,
+            ..ProxyClients::default()
+        };
         self.sources
-            .combine(inputs, &self.world, &self.world, &mut sample, now);
+            .combine(inputs, &self.world, |_| clients, &mut sample, now);
         sample
     }
 

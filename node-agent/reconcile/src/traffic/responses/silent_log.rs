@@ -5,19 +5,17 @@
 //! twice in a row:
 //!
 //! - The counter rose by more than twice the lines.
-//! - There is a [`Doubt`] about the log: a reason to think that nginx does not write to it.
+//! - There is a [`SilenceCause`] about the log: a reason to think that nginx does not write to it.
 //! - Clients are connected to the proxy's own ports.
 //!
 //! Counter and lines are compared over a *window*: as many traffic samples as give enough requests.
-#![deny(clippy::disallowed_methods)]
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use kctl_kong::logs::access_log::ChosenLog;
 use kctl_protocol::time::Timestamp;
 
-use super::metrics::MIN_RATE;
+use super::may_be_health_checks;
 
 /// The shortest time over which the counter and an unbuffered log are compared.
 const MIN_WINDOW_MS: u64 = 1_000;
@@ -26,7 +24,7 @@ const MIN_REQUESTS: u64 = 6;
 
 /// Why a log may lack requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Doubt {
+pub enum SilenceCause {
     /// There are unreadable lines for most of the counted requests.
     OtherFormat,
     /// A part of nginx's configuration logs elsewhere, or not at all.
@@ -34,35 +32,15 @@ pub(super) enum Doubt {
     NeverWritten,
 }
 
-impl Doubt {
-    pub fn describe(self, log: &ChosenLog) -> String {
-        let ChosenLog {
-            name, format_name, ..
-        } = log;
-        match self {
-            Self::OtherFormat => format!("kctl cannot read the lines of log_format {format_name}"),
-            Self::Bypassed => format!("the access log {name} lacks most requests"),
-            Self::NeverWritten => {
-                format!("the access log {name} stays empty while Kong counts requests")
-            }
-        }
-    }
-}
-
-/// Facts that cost something to find out, so they are asked for only if lines are missing.
-pub(super) trait Witness {
-    fn list_clients(&self) -> Clients;
-}
-
 /// The connections to the proxy.
 #[derive(Debug, Default)]
-pub(super) struct Clients {
+pub struct ProxyClients {
     pub is_any_open: bool,
     /// The clients' ends of the connections that were closed in the last minute.
     pub closed: BTreeSet<SocketAddr>,
 }
 
-impl Clients {
+impl ProxyClients {
     fn has_any(&self) -> bool {
         self.is_any_open || !self.closed.is_empty()
     }
@@ -73,9 +51,9 @@ impl Clients {
     }
 }
 
-/// What one sample, or several, have counted.
+/// What one sample shows of the access log and of nginx's counter.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Tally {
+pub struct LogFigures {
     /// The rise of nginx's counter.
     pub counted: u64,
     /// The requests that the log shows.
@@ -84,6 +62,17 @@ pub(super) struct Tally {
     pub unreadable: u64,
     /// The requests in flight at the end; `None` without a reading.
     pub in_flight: Option<u64>,
+    /// How long a line can wait in the log's buffer.
+    pub delay_ms: u64,
+    /// Some servers or locations of the proxy do not write to the log.
+    pub is_bypassed: bool,
+}
+
+#[derive(Debug, Default)]
+struct Window {
+    counted: u64,
+    logged: u64,
+    unreadable: u64,
 }
 
 #[derive(Debug, Default)]
@@ -91,26 +80,27 @@ enum State {
     #[default]
     Trusted,
     /// One window lacked lines. These were the clients at its end.
-    Suspected(Clients),
-    Silent(Doubt),
+    Suspected(ProxyClients),
+    Silent(SilenceCause),
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Silence {
+pub struct SilentLogCheck {
     /// The log has had a line at some time. The caller sets this.
     pub has_had_lines: bool,
     state: State,
-    window: Tally,
+    /// The sums of [`LogFigures`] since the last verdict.
+    window: Window,
     window_began_at: Timestamp,
     /// The requests in flight when the window began.
     in_flight_before: u64,
 }
 
-impl Silence {
+impl SilentLogCheck {
     /// Why the log is silent; `None` if it is not.
-    pub fn cause(&self) -> Option<Doubt> {
+    pub fn cause(&self) -> Option<SilenceCause> {
         match self.state {
-            State::Silent(doubt) => Some(doubt),
+            State::Silent(cause) => Some(cause),
             State::Trusted | State::Suspected(_) => None,
         }
     }
@@ -119,24 +109,24 @@ impl Silence {
         matches!(self.state, State::Trusted)
     }
 
-    /// Adds a sample to the window, and judges the log if that completes the window.
+    /// Adds a sample to the window, and judges the log if that completes the window. The costly
+    /// `list_clients` is called only if lines are missing.
     pub fn record(
         &mut self,
-        tally: Tally,
-        log: &ChosenLog,
-        witness: &impl Witness,
+        figures: LogFigures,
+        list_clients: impl FnOnce() -> ProxyClients,
         now: Timestamp,
     ) {
-        self.window.counted += tally.counted;
-        self.window.logged += tally.logged;
-        self.window.unreadable += tally.unreadable;
+        self.window.counted += figures.counted;
+        self.window.logged += figures.logged;
+        self.window.unreadable += figures.unreadable;
 
         // A window ends with a reading of the counter, so that both figures cover the same time.
-        let Some(in_flight) = tally.in_flight else {
+        let Some(in_flight) = figures.in_flight else {
             return;
         };
         let window_ms = now.0.abs_diff(self.window_began_at.0);
-        if window_ms < min_window_ms(log) {
+        if window_ms < min_window_ms(figures.delay_ms) {
             return;
         }
         // nginx counts a request when it begins, but logs it when it ends.
@@ -145,14 +135,20 @@ impl Silence {
             return;
         }
 
-        self.state = self.judge(ended, window_ms, log, witness);
-        self.window = Tally::default();
+        self.state = self.judge(ended, window_ms, figures.is_bypassed, list_clients);
+        self.window = Window::default();
         self.window_began_at = now;
         self.in_flight_before = in_flight;
     }
 
     /// The state after a window in which `ended` requests should have been logged.
-    fn judge(&self, ended: u64, window_ms: u64, log: &ChosenLog, witness: &impl Witness) -> State {
+    fn judge(
+        &self,
+        ended: u64,
+        window_ms: u64,
+        is_bypassed: bool,
+        list_clients: impl FnOnce() -> ProxyClients,
+    ) -> State {
         // A silent log needs more lines than a trusted one, so that the state does not flap.
         let needed_lines = if self.cause().is_some() {
             ended * 2 / 3
@@ -162,35 +158,34 @@ impl Silence {
         if self.window.logged >= needed_lines {
             return State::Trusted;
         }
-        let Some(doubt) = self.find_doubt(log) else {
+        let Some(cause) = self.find_cause(is_bypassed) else {
             return State::Trusted;
         };
         // A log that is already silent keeps its first cause, and needs no new check of clients.
-        if let Some(cause) = self.cause() {
-            return State::Silent(cause);
+        if let Some(first_cause) = self.cause() {
+            return State::Silent(first_cause);
         }
         // A standby node rightly logs nothing: it gets only health checks on its Status API, and
-        // bare connections on its proxy. These stay below `MIN_RATE` requests a second.
-        let may_be_health_checks = ended * 1_000 < MIN_RATE * window_ms;
-        if doubt == Doubt::NeverWritten && may_be_health_checks {
+        // bare connections on its proxy.
+        if cause == SilenceCause::NeverWritten && may_be_health_checks(ended, window_ms) {
             return State::Trusted;
         }
 
-        let clients = witness.list_clients();
+        let clients = list_clients();
         match &self.state {
-            State::Suspected(earlier) if clients.has_any_since(earlier) => State::Silent(doubt),
+            State::Suspected(earlier) if clients.has_any_since(earlier) => State::Silent(cause),
             State::Trusted if clients.has_any() => State::Suspected(clients),
             _ => State::Trusted,
         }
     }
 
-    fn find_doubt(&self, log: &ChosenLog) -> Option<Doubt> {
+    fn find_cause(&self, is_bypassed: bool) -> Option<SilenceCause> {
         if 2 * self.window.unreadable > self.window.counted {
-            Some(Doubt::OtherFormat)
-        } else if log.is_bypassed {
-            Some(Doubt::Bypassed)
+            Some(SilenceCause::OtherFormat)
+        } else if is_bypassed {
+            Some(SilenceCause::Bypassed)
         } else if !self.has_had_lines {
-            Some(Doubt::NeverWritten)
+            Some(SilenceCause::NeverWritten)
         } else {
             None
         }
@@ -199,7 +194,6 @@ impl Silence {
 
 /// A window lasts at least three times as long as the log's buffer delays a line. The buffer then
 /// holds back at most a third of the window's lines.
-fn min_window_ms(log: &ChosenLog) -> u64 {
-    let delay_ms = log.buffering.max_delay_ms();
+fn min_window_ms(delay_ms: u64) -> u64 {
     delay_ms.saturating_mul(3).max(MIN_WINDOW_MS)
 }

@@ -5,13 +5,12 @@
 //!
 //! The agent takes a *sample* of the logs and the workers at intervals. So it knows the time of a
 //! reload only as the period between two samples.
-#![deny(clippy::disallowed_methods)]
 
 use std::collections::{BTreeSet, VecDeque};
 
-use kctl_kong::logs::access_log::Buffering;
 use kctl_protocol::time::{Period, Timestamp};
-use kctl_reconcile::gateway::TrafficSample;
+
+use crate::gateway::TrafficSample;
 
 /// How many changes of the workers are remembered. One reload may take two of them: the new workers
 /// start, and then the old ones stop serving.
@@ -23,7 +22,7 @@ const SAMPLES_WITH_LAST_LINES: u32 = 2;
 const FLUSH_SLACK_MS: u64 = 250;
 
 #[derive(Debug, Default)]
-pub(super) struct Reloads {
+pub struct Reloads {
     /// When the serving workers changed, oldest first.
     changes: VecDeque<Period>,
     /// The pids of the workers that took connections at the latest sample.
@@ -85,11 +84,9 @@ impl Reloads {
 
     /// Estimates when a response was sent whose log line has no time: since the previous sample, or
     /// earlier by as long as a line can wait in a buffer. `None` before the first sample.
-    pub fn estimate_period(&self, buffering: Buffering) -> Option<Period> {
+    pub fn estimate_period(&self, buffer_delay_ms: u64) -> Option<Period> {
         let Period { earliest, latest } = self.interval?;
-        let earliest = earliest
-            .minus_ms(buffering.max_delay_ms())
-            .minus_ms(FLUSH_SLACK_MS);
+        let earliest = earliest.minus_ms(buffer_delay_ms).minus_ms(FLUSH_SLACK_MS);
         Some(Period {
             earliest: earliest.max(self.buffers_since).min(latest),
             latest,

@@ -3,7 +3,6 @@
 //! Lines arrive in bursts, which would spoil the estimate of latency. nginx's counter is steady,
 //! but it also rises for health checks of Kong's APIs. So the counter gives the number, and the
 //! lines show whether the proxy has traffic at all.
-#![deny(clippy::disallowed_methods)]
 
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::traffic::WATCH_MS;
@@ -14,7 +13,7 @@ const GRACE_MS: u64 = 2_000;
 const MAX_HEALTH_CHECKS: u64 = 3;
 
 #[derive(Debug, Default)]
-pub(super) struct RequestCounter {
+pub struct RequestCounter {
     pub last_line_at: Timestamp,
     /// The first and the latest rise of the counter since it last paused.
     rising_since: Timestamp,

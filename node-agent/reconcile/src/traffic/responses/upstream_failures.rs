@@ -8,13 +8,13 @@
 //! A *batch* has the responses of one route. The route `None` stands for all unknown ones.
 //! `batch.blame_upstream(n)` turns up to `n` of its unexplained `gateway_errors` into
 //! `upstream_errors`, and returns how many it has turned.
-#![deny(clippy::disallowed_methods)]
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_protocol::routes::RouteKey;
 use kctl_protocol::time::Timestamp;
-use kctl_reconcile::gateway::ResponseBatch;
+
+use crate::gateway::ResponseBatch;
 
 /// Even an unbuffered response may be one sample behind its failure.
 const MIN_WAIT_MS: u64 = 1_000;
@@ -23,11 +23,11 @@ const MIN_WAIT_MS: u64 = 1_000;
 const MAX_WAIT_MS: u64 = 300_000;
 
 /// The number of failures on each route.
-pub(super) type FailureCounts = BTreeMap<Option<RouteKey>, u32>;
+pub type FailureCounts = BTreeMap<Option<RouteKey>, u32>;
 
 /// Where responses come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Source {
+pub enum ResponseSource {
     Log,
     Metrics,
 }
@@ -35,7 +35,7 @@ pub(super) enum Source {
 /// The failures that still wait for their responses, in two generations. Whenever the source's
 /// delay has passed, [`Self::expire`] *rotates* them: `newer` replaces `older`, and starts empty.
 #[derive(Debug, Default)]
-pub(super) struct UpstreamFailures {
+pub struct UpstreamFailures {
     /// The failures from before `rotated_at`, which the next rotation forgets.
     older: Generation,
     newer: Generation,
@@ -58,7 +58,7 @@ impl UpstreamFailures {
     pub fn explain(
         &mut self,
         batches: &mut [ResponseBatch],
-        source: Source,
+        source: ResponseSource,
         failures: Option<&FailureCounts>,
     ) {
         let Some(failures) = failures else {
@@ -113,12 +113,12 @@ impl UpstreamFailures {
     /// - The route of the failure or of the response is unknown.
     /// - The response comes from the metrics. They name the exact route that Kong chose, while the
     ///   error log may only narrow it down to a group of routes.
-    fn match_other_routes(&mut self, batch: &mut ResponseBatch, source: Source) {
+    fn match_other_routes(&mut self, batch: &mut ResponseBatch, source: ResponseSource) {
         let Self { older, newer, .. } = self;
         for (route, unmatched) in older.unmatched.iter_mut().chain(&mut newer.unmatched) {
             let is_confirmed = older.confirmed.contains(route) || newer.confirmed.contains(route);
             let is_route_unknown = batch.route.is_none() || route.is_none();
-            let may_be_named_otherwise = source == Source::Metrics && !is_confirmed;
+            let may_be_named_otherwise = source == ResponseSource::Metrics && !is_confirmed;
             if is_route_unknown || may_be_named_otherwise {
                 *unmatched -= batch.blame_upstream(*unmatched);
             }
@@ -127,18 +127,4 @@ impl UpstreamFailures {
             }
         }
     }
-}
-
-/// The request line and the header `Host` in the context of an entry of the error log:
-///
-/// ```text
-/// …, server: kong, request: "GET /pay HTTP/1.1", upstream: "http://…", host: "a.example"
-/// ```
-pub(super) fn parse_context(context: &str) -> Option<(&str, Option<&str>)> {
-    let (_, rest) = context.split_once(", request: \"")?;
-    let (request, rest) = rest.split_once('"')?;
-    let host = rest
-        .split_once(", host: \"")
-        .and_then(|(_, rest)| rest.split('"').next());
-    Some((request, host))
 }

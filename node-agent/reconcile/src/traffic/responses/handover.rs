@@ -10,15 +10,15 @@
 //!
 //! The *metrics* are the counters of Kong's `prometheus` plugin, and a *scrape* is one reading of
 //! them. A *key* identifies either a route or a group.
-#![deny(clippy::disallowed_methods)]
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_protocol::routes::RouteKey;
 use kctl_protocol::time::Timestamp;
-use kctl_reconcile::gateway::ResponseBatch;
 
-use super::metrics::SYNC_MS;
+use crate::gateway::ResponseBatch;
+
+use super::{MAX_KEYS, METRICS_SYNC_MS};
 
 /// The counts of both sources are halved this often, so that recent responses weigh most.
 const HALF_LIFE_MS: u64 = 10_000;
@@ -29,15 +29,13 @@ const MIN_LINES_TO_TAKE_BACK: u64 = 10;
 const FREQUENT_AT_START_MS: u64 = 6_000;
 /// For how long scrapes are frequent after a handover. The first ones are dropped, because they
 /// include responses that the log has already counted.
-const FREQUENT_AFTER_HANDOVER_MS: u64 = 3 * SYNC_MS;
-/// The figures start over at this many keys, because those of deleted routes would pile up.
-pub(super) const MAX_KEYS: usize = 50_000;
+const FREQUENT_AFTER_HANDOVER_MS: u64 = 3 * METRICS_SYNC_MS;
 
 /// The key of each group, and its parts: routes, or groups that stand earlier in the list.
-pub(super) type Groups = Vec<(RouteKey, Vec<RouteKey>)>;
+pub type RouteGroups = Vec<(RouteKey, Vec<RouteKey>)>;
 
 #[derive(Debug, Default)]
-pub(super) struct Handover {
+pub struct Handover {
     /// Some group is handed over, and no group with requests is still counted from the log.
     pub is_complete: bool,
     /// The recent responses in each source.
@@ -104,7 +102,7 @@ impl Handover {
 
     /// Chooses each group's source anew after a scrape. No group is handed over while a plugin is
     /// being changed, because its routes would have no earlier figures to compare the change with.
-    pub fn review(&mut self, groups: &Groups, is_during_change: bool, now: Timestamp) {
+    pub fn review(&mut self, groups: &RouteGroups, is_during_change: bool, now: Timestamp) {
         self.choose_groups(groups, is_during_change, now);
 
         let scraped_routes = resolve_groups(self.handed_over.clone(), groups);
@@ -128,7 +126,7 @@ impl Handover {
     fn list_logged_groups_except(
         &self,
         keys: &BTreeSet<RouteKey>,
-        groups: &Groups,
+        groups: &RouteGroups,
     ) -> BTreeSet<RouteKey> {
         groups
             .iter()
@@ -138,7 +136,7 @@ impl Handover {
     }
 
     /// The routes that the metrics have shown, and the groups that have only such routes.
-    fn list_covered_keys(&self, groups: &Groups) -> BTreeSet<RouteKey> {
+    fn list_covered_keys(&self, groups: &RouteGroups) -> BTreeSet<RouteKey> {
         add_whole_groups(self.scraped_counts.keys().copied().collect(), groups)
     }
 
@@ -147,7 +145,7 @@ impl Handover {
     fn list_movable_keys(
         &self,
         covered: &BTreeSet<RouteKey>,
-        groups: &Groups,
+        groups: &RouteGroups,
     ) -> BTreeSet<RouteKey> {
         let staying_groups = self.list_logged_groups_except(covered, groups);
         let staying_routes = resolve_groups(staying_groups, groups);
@@ -157,7 +155,7 @@ impl Handover {
     }
 
     /// Decides anew which groups are handed over.
-    fn choose_groups(&mut self, groups: &Groups, is_during_change: bool, now: Timestamp) {
+    fn choose_groups(&mut self, groups: &RouteGroups, is_during_change: bool, now: Timestamp) {
         let covered = self.list_covered_keys(groups);
         let movable = self.list_movable_keys(&covered, groups);
 
@@ -222,10 +220,7 @@ impl ResponseCounts {
 }
 
 /// Adds each group that has all its parts in `keys`.
-pub(super) fn add_whole_groups(
-    mut keys: BTreeSet<RouteKey>,
-    groups: &Groups,
-) -> BTreeSet<RouteKey> {
+pub fn add_whole_groups(mut keys: BTreeSet<RouteKey>, groups: &RouteGroups) -> BTreeSet<RouteKey> {
     for (key, parts) in groups {
         if parts.iter().all(|part| keys.contains(part)) {
             keys.insert(*key);
@@ -235,7 +230,7 @@ pub(super) fn add_whole_groups(
 }
 
 /// Replaces each group in `keys` with its routes.
-fn resolve_groups(mut keys: BTreeSet<RouteKey>, groups: &Groups) -> BTreeSet<RouteKey> {
+fn resolve_groups(mut keys: BTreeSet<RouteKey>, groups: &RouteGroups) -> BTreeSet<RouteKey> {
     // Go backwards, because a part may itself be an earlier group.
     for (key, parts) in groups.iter().rev() {
         if keys.remove(key) {

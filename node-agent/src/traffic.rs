@@ -2,31 +2,15 @@
 //! does harm. The agent only counts; the leader judges.
 //!
 //! [`Monitor`] runs beside the agent's main loop, so it also reports while the agent waits for a
-//! Kong that a release has made slow. It feeds the [`Recorder`], which builds the report, from:
+//! Kong that a release has made slow. It does the I/O for the pure [`Recorder`], which builds the
+//! report. Three tasks ask the gateway, as often as the recorder's [`Pace`] says, for:
 //!
-//! - *Samples*: what Kong has logged since the previous sample.
-//! - *Gauges*: figures that the logs lack, such as requests in flight. They are read from Kong, and
-//!   arrive with the next sample.
-//! - *Routes*: Kong's routes, and which of them each change in progress affects.
-//! - *Turns*: the iterations of the main loop. Each tells which releases Kong runs.
+//! - samples of Kong's logs,
+//! - Kong's gauges, such as the requests in flight, which arrive with the next sample,
+//! - Kong's routes, and which of them each change in progress affects.
 //!
-//! Once Kong is verified to run a new release, that release gets a *watch*: its requests and errors
-//! are counted separately, and its *probes* (test requests) are sent. A *route watch* is something
-//! else: the leader's request for the figures of the routes that a change affects.
-//!
-//! The [`Pace`] sets how often the monitor measures:
-//!
-//! | Pace | The node |
-//! |---|---|
-//! | `Idle` | has no traffic |
-//! | `Serving` | has traffic |
-//! | `Compared` | has traffic during a rollout, and may be the baseline for the changed nodes |
-//! | `ChangedIdle` | was just changed, and has no traffic |
-//! | `Changed` | was just changed, and has or expects traffic |
-//!
-//! A `Changed` node that has served thousands of requests samples its logs like a `Compared` one.
-//!
-//! This file does the I/O. The recorder is pure.
+//! In each turn, the main loop tells the monitor which releases Kong runs. For a new release, the
+//! monitor starts a watch and sends its probes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -38,7 +22,7 @@ use kctl_protocol::probe::Probe;
 use kctl_protocol::routes::RouteWatches;
 use kctl_protocol::spec::{Failure, NodeSpec, NodeStatus, ReleaseRef};
 use kctl_protocol::time::Timestamp;
-use kctl_reconcile::gateway::{Pace, Traffic, TrafficSample};
+use kctl_reconcile::gateway::{Pace, ProbeOutcome, Traffic, TrafficSample};
 use kctl_reconcile::reconcile::NodeObservation;
 use kctl_reconcile::traffic::recorder::Recorder;
 use parking_lot::Mutex;
@@ -56,6 +40,7 @@ const FIRST_ROUTES_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub struct Monitor {
+    /// Shared by the three tasks, the main loop and the session.
     recorder: Mutex<Recorder>,
     /// Ends the pauses between samples when a change begins.
     change_began: Notify,
@@ -182,7 +167,12 @@ impl Monitor {
             let _elapsed = timeout(FIRST_ROUTES_TIMEOUT, gateway.read_routes_for_history()).await;
         }
         let sampling_guard = self.sampling_lock.lock().await;
-        let sample = self.take_sample_for_turn(gateway).await;
+        let needs_sample = self.recorder.lock().needs_sample();
+        let sample = if needs_sample {
+            self.take_sample(gateway).await
+        } else {
+            None
+        };
         self.note_outage(gateway);
         // A watch counts as new until its probes are answered, or for one turn if it has none.
         let new_watches = self
@@ -194,23 +184,13 @@ impl Monitor {
         if !new_watches.is_empty() {
             self.change_began.notify_waiters();
         }
-        for (plugin, probes) in new_watches
-            .into_iter()
-            .filter(|(_, probes)| !probes.is_empty())
-        {
-            self.probe(gateway, plugin, probes).await;
+        for (plugin, probes) in new_watches {
+            if !probes.is_empty() {
+                self.probe(gateway, plugin, probes).await;
+            }
         }
         self.recorder.lock().update_report(Timestamp::now());
         self.may_need_routes.notify_one();
-    }
-
-    /// Takes a sample if the turn needs a fresh one, as the first does and the one after a reload.
-    async fn take_sample_for_turn(&self, gateway: &dyn Traffic) -> Option<TrafficSample> {
-        let needs_sample = self.recorder.lock().needs_sample();
-        if !needs_sample {
-            return None;
-        }
-        self.take_sample(gateway).await
     }
 
     /// Reports on the routes of these changes from now on, and on no others.
@@ -243,12 +223,9 @@ impl Monitor {
     pub fn add_to(&self, status: &mut NodeStatus) {
         let recorder = self.recorder.lock();
         status.traffic = recorder.report();
-        status
-            .conditions
-            .retain(|condition| condition.code != Code::DATABASE_UNREACHABLE);
-        status
-            .conditions
-            .extend(recorder.reported_outage().cloned());
+        let conditions = &mut status.conditions;
+        conditions.retain(|condition| condition.code != Code::DATABASE_UNREACHABLE);
+        conditions.extend(recorder.reported_outage().cloned());
     }
 
     /// Takes and records a sample. Returns whether the report changed.
@@ -285,10 +262,7 @@ impl Monitor {
     /// Whether the sample calls for a check of Kong's database. Lua errors always do. Kong's own
     /// 5xx do only during a rollout, when a change could be rolled back for them.
     fn suggests_outage(&self, sample: &TrafficSample) -> bool {
-        let is_in_rollout = matches!(
-            self.pace(),
-            Pace::Compared | Pace::ChangedIdle | Pace::Changed
-        );
+        let is_in_rollout = self.pace().is_during_change();
         let has_5xx_from_kong = sample.counts.server_errors > sample.counts.upstream_errors;
         let has_lua_errors = !sample.errors.is_empty();
         has_lua_errors || (is_in_rollout && has_5xx_from_kong)
@@ -300,24 +274,20 @@ impl Monitor {
             .note_outage(gateway.database_outage(), Timestamp::now());
     }
 
-    /// Sends the probes of a watch, and records their answers.
+    /// Sends the probes of a watch, and records their outcomes.
     async fn probe(&self, gateway: &dyn Traffic, plugin: &PluginName, probes: &[Probe]) {
         // The recorder subtracts the probes from the clients' traffic, and counts this number down
         // as they appear in the log.
         self.recorder.lock().uncounted_probes = probes.len() as u64;
-        let answers = join_all(probes.iter().map(|probe| gateway.probe(probe))).await;
-        // A node that cannot send probes, such as one without a proxy, gives no answers.
-        let answers: Vec<_> = answers.into_iter().flatten().collect();
-
-        let has_failed = answers.iter().any(Result::is_err);
-        if has_failed {
+        let outcomes = join_all(probes.iter().map(|probe| gateway.probe(probe))).await;
+        if outcomes.iter().any(|outcome| outcome.failure().is_some()) {
             // The cause may be an outage of the database rather than the release.
             gateway.check_database().await;
             self.sample_after_short_pause(gateway).await;
-        } else if !answers.is_empty() {
+        } else if outcomes.contains(&ProbeOutcome::Passed) {
             self.wait_until_probes_are_logged(gateway).await;
         }
-        self.recorder.lock().record_probe_answers(plugin, answers);
+        self.recorder.lock().record_probes(plugin, &outcomes);
     }
 
     /// Samples until the access log has the probes. Kong writes that line after the plugins' log

@@ -40,7 +40,7 @@ use kctl_protocol::routes::{RouteKey, RouteWatches};
 use kctl_protocol::spec::Failure;
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::traffic::BlindSpots;
-use kctl_reconcile::gateway::{Pace, RouteSets, ServerExit, Traffic, TrafficSample};
+use kctl_reconcile::gateway::{Pace, ProbeOutcome, RouteSets, ServerExit, Traffic, TrafficSample};
 use kctl_reconcile::traffic::responses::handover::RouteGroups;
 use tokio::time::Instant;
 
@@ -99,9 +99,14 @@ impl Traffic for Kong {
         self.look_for_outage().await;
     }
 
-    async fn probe(&self, probe: &Probe) -> Option<Result<(), String>> {
-        let result = self.send_probe(probe).await?;
-        Some(self.unless_stopping(result).await)
+    async fn probe(&self, probe: &Probe) -> ProbeOutcome {
+        let Some(result) = self.send_probe(probe).await else {
+            return ProbeOutcome::NotSent;
+        };
+        match self.unless_stopping(result).await {
+            Ok(()) => ProbeOutcome::Passed,
+            Err(why) => ProbeOutcome::Failed(why),
+        }
     }
 }
 

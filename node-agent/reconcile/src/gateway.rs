@@ -14,8 +14,8 @@ pub use changes::{
 pub use entities::{Configurations, Entities, POSTED_CONFIG_NAME};
 pub use runtime::{KongObservation, Runtime};
 pub use traffic::{
-    Crash, LogHistory, Pace, ResponseBatch, RouteSets, ServerExit, Traffic, TrafficSample,
-    UncaughtError,
+    Crash, LogHistory, Pace, ProbeOutcome, ResponseBatch, RouteSets, ServerExit, Traffic,
+    TrafficSample, UncaughtError,
 };
 
 /// All jobs of a gateway. No method has a default, so a simulated Kong has to say what it does for

@@ -1,5 +1,5 @@
-//! Turns samples of Kong's traffic into the node's report. [`recorder`] is the entry; the other
-//! modules are its parts. The agent only counts; the leader judges.
+//! Turns samples of Kong's traffic into the node's report, in the [`recorder`]. The agent only
+//! counts; the leader judges. The gateway makes the samples with the help of [`responses`].
 
 mod activity;
 pub mod recorder;

@@ -26,8 +26,8 @@ use kctl_protocol::spec::{Entity, Failure, LatePlane, PreflightCheck, StepWord};
 use kctl_reconcile::config_task::FileProgress;
 use kctl_reconcile::gateway::{
     ChangeRehearsal, Changes, ConfigChecks, Configurations, EnactError, Entities, Intent,
-    KongObservation, Pace, Preflight, Progress, Rehearsal, RehearsalReports, RouteSets, Runtime,
-    Traffic, TrafficSample,
+    KongObservation, Pace, Preflight, ProbeOutcome, Progress, Rehearsal, RehearsalReports,
+    RouteSets, Runtime, Traffic, TrafficSample,
 };
 use kctl_reconcile::wanted::{PreviewedPlugins, ProvenPlugins, WantedPlugins};
 use rand::RngExt as _;
@@ -502,8 +502,8 @@ impl Traffic for Kong {
 
     async fn check_database(&self) {}
 
-    async fn probe(&self, _: &Probe) -> Option<Result<(), String>> {
-        None
+    async fn probe(&self, _: &Probe) -> ProbeOutcome {
+        ProbeOutcome::NotSent
     }
 }
 

@@ -1,7 +1,7 @@
 //! Measures the traffic of a node's Kong, so that the leader can judge a change by it.
 //!
-//! The agent takes a *sample* at intervals: what Kong has logged since the previous one. During a
-//! change, the leader asks for *watches*, which select the routes whose responses it compares.
+//! The agent takes a sample at intervals: what Kong has logged since the previous one. During a
+//! change, the leader asks for watches, which select the routes whose responses it compares.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -148,6 +148,31 @@ pub enum Pace {
     Changed,
 }
 
+impl Pace {
+    /// Whether the node was just changed, or is compared with nodes that were.
+    pub fn is_during_change(self) -> bool {
+        self >= Self::Compared
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ProbeOutcome {
+    /// The node has no HTTP proxy, or still waits for its first `POST /config`.
+    NotSent,
+    Passed,
+    /// Says what was wrong.
+    Failed(String),
+}
+
+impl ProbeOutcome {
+    pub fn failure(&self) -> Option<&String> {
+        match self {
+            Self::Failed(why) => Some(why),
+            Self::NotSent | Self::Passed => None,
+        }
+    }
+}
+
 /// Measures what Kong's clients get.
 #[async_trait]
 pub trait Traffic: Send + Sync {
@@ -176,7 +201,6 @@ pub trait Traffic: Send + Sync {
     /// Asks Kong about its database, for [`Self::database_outage`].
     async fn check_database(&self);
 
-    /// Sends the probe through Kong's proxy; the error says what was wrong. `None` on a node
-    /// without a proxy, or one that still waits for its first `POST /config`.
-    async fn probe(&self, probe: &Probe) -> Option<Result<(), String>>;
+    /// Sends the probe through Kong's proxy.
+    async fn probe(&self, probe: &Probe) -> ProbeOutcome;
 }

@@ -1,10 +1,8 @@
 //! Tells a node with traffic from an idle one. Watching a new release is useful only on the former.
 //!
-//! Requests are grouped into *bursts*. Traffic is *regular* if the last three bursts came close
-//! enough together for a watch to see one. Such a node stays busy until its next burst is overdue.
-//! Any other node is busy only right after a request.
-//!
-//! A *watch* counts the requests and errors of a new release for up to [`WATCH_MS`].
+//! Requests that arrive within [`BURST_MS`] count as one burst. If the last three bursts came close
+//! enough together for a watch to see one, the node stays busy until its next burst is overdue. Any
+//! other node is busy only right after a request.
 
 use std::collections::VecDeque;
 

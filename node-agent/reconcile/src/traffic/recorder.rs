@@ -1,24 +1,18 @@
-//! Turns samples of Kong's traffic into the report for the leader. The report has four parts:
+//! Turns samples of Kong's traffic into the report for the leader. The report has:
 //!
-//! - The *timeline* counts requests, statuses and crashes in slices of time.
-//! - The *errors* are uncaught Lua errors, by plugin and release.
-//! - A *watch* counts requests and errors since Kong was proven to run a new release, and has the
-//!   result of its *probes* (test requests); see [`watches`].
-//! - The *routes* of each change in progress have their own figures; see [`RouteRecorder`].
+//! - a timeline of requests, statuses and crashes,
+//! - the uncaught Lua errors, by plugin and release,
+//! - for each new release, the requests and errors since Kong runs it; see [`watches`],
+//! - for each change in progress, the responses of its routes; see [`RouteRecorder`].
 //!
 //! The recorder has three inputs:
 //!
-//! - [`Recorder::record`] takes a *sample*: what Kong has logged since the last one.
+//! - [`Recorder::record`] takes a sample: what Kong has logged since the last one.
 //! - [`Recorder::announce_reload`] learns which releases Kong's next workers will run.
-//! - [`Recorder::on_turn`] learns the spec and the running releases, on each *turn* of the agent's
-//!   loop.
+//! - [`Recorder::on_turn`] learns the spec and the running releases, in each turn of the agent's
+//!   main loop.
 //!
 //! [`report`] decides when the leader gets a new report.
-//!
-//! While Kong lacks its database, errors, statuses and latency say nothing about a release. They
-//! are left out, and watches begin anew afterwards. Crashes still count.
-//!
-//! Watches also begin anew after a *gap*, a time in which Kong did not run or a fault hid its logs.
 
 mod gaps;
 mod history;
@@ -52,8 +46,8 @@ const QUIET_MS: u64 = 15_000;
 #[derive(Debug, Default)]
 pub struct Recorder {
     // What was counted.
-    /// The next report, so far without its errors and watches.
-    draft: TrafficReport,
+    /// Still lacks its errors and watches.
+    next_report: TrafficReport,
     workers: Workers,
     activity: Activity,
     /// Uncaught errors, and exits of plugin servers.
@@ -103,12 +97,12 @@ impl Recorder {
     /// The first sample reads Kong's logs, so the counts are complete from the agent's start.
     pub fn new(started_at: Timestamp) -> Self {
         let mut recorder = Self::default();
-        recorder.draft.complete_since = started_at;
+        recorder.next_report.complete_since = started_at;
         recorder
     }
 
-    /// Whether the next turn needs a fresh sample: the first turn, and the one after a reload. The
-    /// leader must also learn of a gap no later than of Kong's return.
+    /// Whether the next turn needs a fresh sample: the first turn, and the one after a reload. If Kong
+    /// was down, the leader must also learn of the missing counts no later than of its return.
     pub fn needs_sample(&self) -> bool {
         self.is_first_turn() || self.has_reloaded || self.has_missed_sample
     }
@@ -163,17 +157,12 @@ impl Recorder {
         }
         self.record_and_switch_releases(observed, sample, now);
 
-        if self.has_reloaded {
-            self.has_reloaded = false;
-            self.is_report_urgent = true;
-        }
-        self.has_operation = spec.is_some_and(|spec| {
-            spec.plugins
-                .values()
-                .any(|plugin| !plugin.operation.is_empty())
-        });
+        self.is_report_urgent |= self.has_reloaded;
+        self.has_reloaded = false;
+        let mut plugins = spec.into_iter().flat_map(|spec| spec.plugins.values());
+        self.has_operation = plugins.any(|plugin| !plugin.operation.is_empty());
         self.drains_for_changes = observed.policy.drains;
-        self.draft.watches_later = !observed.policy.ends_with_command;
+        self.next_report.watches_later = !observed.policy.ends_with_command;
 
         let new_watches = self.update_watches(spec, observed, now);
         // These notes were needed only to start the watches of the last reload.
@@ -212,8 +201,8 @@ impl Recorder {
     }
 }
 
-/// The releases that Kong's workers run; empty if that is unknown. The agent's last verified
-/// (*proven*) list counts if Kong still matches it, or if any reload would load that list again.
+/// The releases that Kong's workers run; empty if that is unknown. The last proven list
+/// counts if Kong still matches it, or if any reload would load that list again.
 fn find_running_releases(observed: &NodeObservation) -> Releases {
     let runs_proven_list = observed.proof_holds;
     // Each list has its own directory of links to its releases, so the directory identifies it.
@@ -226,10 +215,8 @@ fn find_running_releases(observed: &NodeObservation) -> Releases {
 }
 
 fn digests(releases: &BTreeMap<PluginName, ReleaseRef>) -> Releases {
-    Releases::new(
-        releases
-            .iter()
-            .map(|(plugin, release)| (plugin.to_string(), release.digest))
-            .collect(),
-    )
+    let digests = releases
+        .iter()
+        .map(|(plugin, release)| (plugin.to_string(), release.digest));
+    Releases::new(digests.collect())
 }

@@ -1,20 +1,13 @@
-//! Counts answers by route, and reports on the routes of each change in progress.
+//! Counts responses by route, and reports on the routes of each change in progress.
 //!
-//! An *answer* is a response of Kong to a client. Answers arrive in *samples* of Kong's logs. Most
-//! are *fresh*: Kong sent them since the last sample. A *delayed* one may be older, and brings its
-//! own time (`sent_at`).
-//!
-//! For each change, the leader asks for a *watch*, under a key of its choice. The watch's
-//! *selector* says which routes the change affects, and the *gateway*, the agent's driver for Kong,
-//! looks them up.
-//!
-//! Answers from a *gap* are left out: around a reload, either release may have given them, and
-//! during an outage of the database they say nothing about a release.
+//! For each change, the leader asks for a watch, under a key of its choice. The gateway looks up
+//! which routes the change affects, and passes them to [`RouteRecorder::set_routes`].
 
 mod backlog;
+mod ignored;
 mod later;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kctl_protocol::routes::{
@@ -25,14 +18,13 @@ use kctl_protocol::time::Timestamp;
 
 use crate::gateway::{ResponseBatch, RouteSets};
 use backlog::Backlog;
+use ignored::IgnoredTimes;
 use later::LaterWatches;
 
 /// Old and new workers both take requests for about this long.
-const RELOAD_GAP_MS: u64 = 300;
+const RELOAD_OVERLAP_MS: u64 = 300;
 /// A node without a request for this long is idle: its routes have no baseline.
 const IDLE_MS: u64 = 10 * 60_000;
-/// Delayed answers are seldom older than this many reloads and outages.
-const MAX_GAPS: usize = 16;
 /// If not all routes fit into a report, they are ranked to choose some. That is slow for more
 /// routes than this.
 const MANY_ROUTES: usize = 1_000;
@@ -48,13 +40,14 @@ pub struct RouteRecorder {
     /// A large sample that waits to enter `ledger` together with the next one, which is cheaper.
     backlog: Backlog,
     now: Timestamp,
-    /// Oldest first.
-    gaps: VecDeque<Gap>,
+    ignored: IgnoredTimes,
     last_request_at: Option<Timestamp>,
 
+    /// What the leader has asked for.
     selectors: RouteWatches,
-    /// Of the changes in progress.
+    /// The watches of the changes in progress.
     watches: BTreeMap<String, RouteWatch>,
+    /// The watches of changes that have ended.
     later: LaterWatches,
     /// Why no request can be attributed to a route. That makes even routes that were found useless.
     blind_spot: Option<String>,
@@ -62,12 +55,6 @@ pub struct RouteRecorder {
     report: RouteReport,
     /// Until then, only an urgent report gets new figures.
     paused_until: Timestamp,
-}
-
-#[derive(Debug)]
-struct Gap {
-    after: Timestamp,
-    until: Timestamp,
 }
 
 #[derive(Debug)]
@@ -85,13 +72,6 @@ enum Routes {
     Found(Arc<RouteSet>),
 }
 
-/// What a report says about a watch, apart from its figures.
-#[derive(PartialEq)]
-enum Outline<'a> {
-    Unknown { cause: &'a String },
-    RouteCount(u32),
-}
-
 impl RouteWatch {
     /// The moment that splits the counts into those before and after the change.
     fn changed_at(&self) -> Timestamp {
@@ -102,17 +82,6 @@ impl RouteWatch {
         match &self.routes {
             Routes::Found(set) => Some(set),
             Routes::Pending | Routes::Unknown { .. } => None,
-        }
-    }
-
-    /// What a report would say now. `None` while the watch has nothing to report.
-    fn outline<'a>(&'a self, blind_spot: &'a Option<String>) -> Option<Outline<'a>> {
-        match (blind_spot, &self.routes) {
-            (Some(cause), _) | (None, Routes::Unknown { cause }) => {
-                Some(Outline::Unknown { cause })
-            }
-            (None, Routes::Found(set)) => Some(Outline::RouteCount(set.route_count)),
-            (None, Routes::Pending) => None,
         }
     }
 }
@@ -162,7 +131,7 @@ impl RouteRecorder {
         self.watch(selectors.collect(), now);
     }
 
-    /// Keeps the answers up to `at` apart from later ones.
+    /// Keeps the responses up to `at` apart from later ones.
     fn mark_change(&mut self, at: Timestamp) {
         self.backlog.flush(&mut self.ledger);
         self.ledger.mark_change(at);
@@ -205,7 +174,7 @@ impl RouteRecorder {
         let was_clock_set_back = now < self.now;
         if was_clock_set_back {
             self.later.rewind(self.now.since(now));
-            self.gaps.clear();
+            self.ignored = IgnoredTimes::default();
             self.backlog = Backlog::default();
             self.paused_until = now;
             self.last_request_at = None;
@@ -224,7 +193,8 @@ impl RouteRecorder {
     /// before `start` with those after it.
     pub fn note_reload(&mut self, start: Timestamp, end: Timestamp) {
         self.mark_change(start);
-        self.add_gap(start, end.max(start.plus_ms(RELOAD_GAP_MS)));
+        self.ignored
+            .add(start, end.max(start.plus_ms(RELOAD_OVERLAP_MS)));
         for watch in self.watches.values_mut() {
             if watch.started_at <= end {
                 watch.first_reload_at.get_or_insert(start);
@@ -236,81 +206,58 @@ impl RouteRecorder {
     pub fn begin_outage(&mut self, start: Timestamp, now: Timestamp) {
         self.backlog.flush(&mut self.ledger);
         self.ledger.forget_since(start);
-        self.add_gap(start, now);
+        self.ignored.add(start, now);
     }
 
     /// Notes that the outage still lasts.
     pub fn extend_outage(&mut self, now: Timestamp) {
-        let outage_start = self.gaps.back().map_or(now, |gap| gap.after);
-        self.add_gap(outage_start, now);
-    }
-
-    /// Adds a gap, or widens the last one if the two overlap.
-    fn add_gap(&mut self, after: Timestamp, until: Timestamp) {
-        match self.gaps.back_mut() {
-            Some(last) if after <= last.until => {
-                last.after = last.after.min(after);
-                last.until = last.until.max(until);
-            }
-            _ => self.gaps.push_back(Gap { after, until }),
-        }
-        if self.gaps.len() > MAX_GAPS {
-            self.gaps.pop_front();
-        }
+        self.ignored.extend_last(now);
     }
 
     pub fn note_request(&mut self, at: Timestamp) {
         self.last_request_at = self.last_request_at.max(Some(at));
     }
 
-    /// Adds the answers of a sample. The gateway has already dropped delayed answers that may lie
+    /// Adds the responses of a sample. The gateway has already dropped the dated ones that may lie
     /// on either side of a reload.
-    pub fn record(&mut self, answers: &[ResponseBatch], previous_sample_at: Timestamp) {
-        for batch in answers {
+    pub fn record(&mut self, batches: &[ResponseBatch], previous_sample_at: Timestamp) {
+        for batch in batches {
             match batch.period {
-                Some(period) => self.record_delayed(batch, period.earliest),
-                // Fresh answers are counted below, all at once.
+                Some(period) => self.record_dated(batch, period.earliest),
+                // Undated responses are counted below, all at once.
                 None => self.note_request(self.now),
             }
         }
-        // Fresh answers may be from any moment since the previous sample.
-        if !self.overlaps_gap(previous_sample_at, self.now) {
-            self.record_fresh(answers);
+        // Undated responses may be from any moment since the previous sample.
+        if !self.ignored.overlap(previous_sample_at, self.now) {
+            self.record_undated(batches);
         }
     }
 
-    /// Counts delayed answers at their own time, or now if that time is in the future.
-    fn record_delayed(&mut self, batch: &ResponseBatch, sent_at: Timestamp) {
+    /// Counts responses at their own time, or now if that time is in the future.
+    fn record_dated(&mut self, batch: &ResponseBatch, sent_at: Timestamp) {
         let counted_at = sent_at.min(self.now);
         self.note_request(counted_at);
-        let mut begun_gaps = self.gaps.iter().filter(|gap| gap.after < self.now);
-        let was_sent_in_gap = begun_gaps.any(|gap| gap.after < sent_at && sent_at <= gap.until);
-        if !was_sent_in_gap {
+        if !self.ignored.overlap(sent_at, counted_at) {
             self.ledger.record(batch.route, batch.counts, counted_at);
         }
     }
 
-    /// Counts the fresh answers at the present time.
+    /// Counts the undated responses at the present time.
     ///
     /// They include long requests and websockets of old workers, which count when they end. Without
     /// these, a route would show only its quick denials for a while after a reload.
-    fn record_fresh(&mut self, answers: &[ResponseBatch]) {
+    fn record_undated(&mut self, batches: &[ResponseBatch]) {
         let now = self.now;
-        let fresh = answers
+        let undated = batches
             .iter()
             .filter(|batch| batch.period.is_none())
             .map(|batch| (batch.route, batch.counts));
-        if answers.len() > LARGE_SAMPLE && self.backlog.is_empty() {
-            self.backlog.hold(fresh, now);
+        if batches.len() > LARGE_SAMPLE && self.backlog.is_empty() {
+            self.backlog.hold(undated, now);
         } else {
-            self.backlog.record_with(fresh, now, &mut self.ledger);
+            self.backlog.record_with(undated, now, &mut self.ledger);
         }
-    }
-
-    fn overlaps_gap(&self, earliest: Timestamp, latest: Timestamp) -> bool {
-        self.gaps
-            .iter()
-            .any(|gap| latest > gap.after && earliest <= gap.until)
     }
 
     pub fn has_watches(&self) -> bool {
@@ -338,19 +285,27 @@ impl RouteRecorder {
         if !self.has_watches() {
             return !self.report.watches.is_empty() || !self.report.all.spans.is_empty();
         }
-        let present = self.watches.iter().filter_map(|(key, watch)| {
-            let outline = watch.outline(&self.blind_spot)?;
-            Some((key, outline))
-        });
-        let reported = self
-            .report
-            .watches
-            .iter()
-            .map(|(key, routes)| match &routes.unknown {
-                Some(cause) => (key, Outline::Unknown { cause }),
-                None => (key, Outline::RouteCount(routes.route_count)),
-            });
-        present.ne(reported)
+        let mut reported_keys = self.report.watches.keys();
+        let has_ended_watch = reported_keys.any(|key| !self.watches.contains_key(key));
+        has_ended_watch
+            || !self
+                .watches
+                .iter()
+                .all(|(key, watch)| self.is_reported(key, watch))
+    }
+
+    /// Whether the report has the watch's number of routes, or the reason why they are unknown.
+    fn is_reported(&self, key: &str, watch: &RouteWatch) -> bool {
+        let reported = self.report.watches.get(key);
+        match (&self.blind_spot, &watch.routes) {
+            (None, Routes::Pending) => reported.is_none(),
+            (Some(cause), _) | (None, Routes::Unknown { cause }) => {
+                reported.is_some_and(|routes| routes.unknown.as_ref() == Some(cause))
+            }
+            (None, Routes::Found(set)) => reported.is_some_and(|routes| {
+                routes.unknown.is_none() && routes.route_count == set.route_count
+            }),
+        }
     }
 
     /// Whether the last report was so costly that only an urgent one should get new figures.

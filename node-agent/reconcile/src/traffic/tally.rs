@@ -1,9 +1,8 @@
 //! Counts Lua errors by plugin, release and source line, in bounded memory.
 //!
-//! Errors of one line that follow each other closely form a *series*. An entry has the first and
-//! the latest time of its present series (`ongoing`), and the end of the one before (`earlier`).
-//! Its *pattern* is the part of the message that all its errors share, by which the same error can
-//! be recognized in another release.
+//! Each entry says when the present series of its errors began and had its latest error (`ongoing`),
+//! and when the series before ended (`earlier`). It also has the part of the message that all its
+//! errors share (`pattern`), by which the same error can be recognized in another release.
 
 use kctl_kong_config::secret::{MASK, signs};
 use kctl_protocol::digest::Digest;
@@ -32,48 +31,34 @@ pub struct Tally {
 
 impl Tally {
     /// Counts an error. With `now`, it also starts or extends a series. Callers pass `None` if only
-    /// the count matters, as for an error of a worker that a reload has replaced.
+    /// the count matters, as for an error of an old worker.
     pub fn record(
         &mut self,
         occurrence: &UncaughtError,
         release: Option<Digest>,
         now: Option<Timestamp>,
     ) {
-        let UncaughtError {
-            plugin,
-            file,
-            line,
-            message: words,
-            ..
-        } = occurrence.clone();
-        self.add(
-            LuaError {
-                plugin,
-                release,
-                file,
-                line,
-                words,
-                ..LuaError::default()
-            },
-            now,
-        );
+        let error = LuaError {
+            plugin: occurrence.plugin.clone(),
+            release,
+            file: occurrence.file.clone(),
+            line: occurrence.line,
+            words: occurrence.message.clone(),
+            ..LuaError::default()
+        };
+        self.add(error, now);
     }
 
     /// Counts the exit of a plugin server like an error.
     pub fn record_exit(&mut self, exit: &ServerExit, now: Option<Timestamp>) {
-        let plugin = exit.plugin.to_string();
-        let release = Some(exit.release);
-        let words = exit.message.clone();
-        self.add(
-            LuaError {
-                plugin,
-                release,
-                words,
-                is_exit: true,
-                ..LuaError::default()
-            },
-            now,
-        );
+        let error = LuaError {
+            plugin: exit.plugin.to_string(),
+            release: Some(exit.release),
+            words: exit.message.clone(),
+            is_exit: true,
+            ..LuaError::default()
+        };
+        self.add(error, now);
     }
 
     /// Notes a sample with requests. Call it after recording the errors of that sample.
@@ -91,11 +76,11 @@ impl Tally {
             ..occurrence
         };
 
-        if let Some(index) = self
+        let index = self
             .errors
             .iter()
-            .position(|existing| key(existing) == key(&error))
-        {
+            .position(|known| key(known) == key(&error));
+        if let Some(index) = index {
             let existing = self.errors.remove(index);
             error.pattern = shared_pattern(&existing, &error);
             error.count += existing.count;
@@ -118,12 +103,8 @@ impl Tally {
     /// Keeps the limits after an entry of `plugin` was added. A noisy plugin loses its own entries.
     fn evict_oldest(&mut self, plugin: &str) {
         let is_of_plugin = |error: &LuaError| error.plugin == plugin;
-        let plugin_entries = self
-            .errors
-            .iter()
-            .filter(|error| is_of_plugin(error))
-            .count();
-        if plugin_entries > MAX_ENTRIES_PER_PLUGIN
+        let plugin_entries = self.errors.iter().filter(|error| is_of_plugin(error));
+        if plugin_entries.count() > MAX_ENTRIES_PER_PLUGIN
             && let Some(oldest) = self.errors.iter().position(is_of_plugin)
         {
             self.errors.remove(oldest);

@@ -1,12 +1,12 @@
 //! Tracks which releases each of Kong's workers runs, so that an error or a crash counts for the
 //! right one.
 //!
-//! A worker keeps the releases that it was forked with. Each sample lists the pids of the workers,
-//! and a new pid means either a reload or the replacement of a crashed worker. At a reload, the
-//! workers so far become *replaced*: they keep their releases while they finish their requests.
+//! A worker keeps the releases that it was forked with, also as an old worker that finishes its
+//! requests after a reload. Each sample lists the pids of the workers, and a new pid means either a
+//! reload or the replacement of a crashed worker.
 //!
-//! The agent *announces* its own reloads by setting [`Workers::next_releases`]. A reload by another
-//! program has to be inferred.
+//! Before its own reloads, the agent sets [`Workers::next_releases`]. A reload by another program
+//! has to be inferred.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use kctl_protocol::time::Timestamp;
 
 use crate::gateway::TrafficSample;
 
-/// A new worker within this time after a crash or a reload is attributed to that event. A replaced
+/// A new worker within this time after a crash or a reload is attributed to that event. An old
 /// worker is also remembered for this long after its exit.
 const SAME_CAUSE_MS: u64 = 3_000;
 
@@ -31,13 +31,13 @@ pub struct Workers {
     pub next_releases: Option<Releases>,
     /// The workers with `current_releases`, including those that crashed in the latest sample.
     serving: BTreeSet<i32>,
-    replaced: BTreeMap<i32, ReplacedWorker>,
+    old: BTreeMap<i32, OldWorker>,
     crashed_at: Option<Timestamp>,
     reloaded_at: Option<Timestamp>,
 }
 
 #[derive(Debug)]
-struct ReplacedWorker {
+struct OldWorker {
     releases: Releases,
     last_seen: Timestamp,
 }
@@ -50,7 +50,7 @@ impl Workers {
     /// Updates the workers from a sample. Returns whether the sample shows a reload.
     pub fn update(&mut self, sample: &TrafficSample, now: Timestamp) -> bool {
         // A worker that has crashed since the last sample has served until then.
-        let mut pids: BTreeSet<_> = sample.serving.iter().copied().collect();
+        let mut pids = sample.serving.clone();
         pids.extend(sample.crashes.iter().map(|crash| crash.pid));
 
         let has_new_worker = pids.iter().any(|pid| self.is_new(*pid, sample));
@@ -62,17 +62,17 @@ impl Workers {
         if !sample.crashes.is_empty() {
             self.crashed_at = Some(now);
         }
-        pids.retain(|pid| !self.was_replaced(*pid));
+        pids.retain(|pid| !self.is_old(*pid));
         self.serving = pids;
 
         self.forget_exited_workers(sample, now);
         is_reload
     }
 
-    /// Forgets replaced workers, because the system reuses pids. That happens a moment after their
+    /// Forgets old workers, because the system reuses pids. That happens a moment after their
     /// exit, so that their last log lines can still be attributed.
     fn forget_exited_workers(&mut self, sample: &TrafficSample, now: Timestamp) {
-        self.replaced.retain(|pid, worker| {
+        self.old.retain(|pid, worker| {
             if sample.draining.contains(pid) || sample.serving.contains(pid) {
                 worker.last_seen = now;
             }
@@ -81,7 +81,7 @@ impl Workers {
     }
 
     fn is_new(&self, pid: i32, sample: &TrafficSample) -> bool {
-        let is_tracked = self.is_serving(pid) || self.was_replaced(pid);
+        let is_tracked = self.is_serving(pid) || self.is_old(pid);
         let predates_agents_reload = sample.predecessors.contains(&pid);
         !is_tracked && !predates_agents_reload
     }
@@ -104,18 +104,14 @@ impl Workers {
         self.next_releases.is_some()
     }
 
-    /// Marks the workers so far as replaced, and switches to the announced releases.
+    /// Marks the workers so far as old, and switches to the announced releases.
     fn record_reload(&mut self, sample: &TrafficSample, now: Timestamp) {
         let mut former_pids = self.serving.clone();
         // `predecessors` are the workers that the agent listed just before its own reload. Some may
         // have started after the last sample, and so be missing from `serving`.
         if self.is_reload_announced() {
-            former_pids.extend(
-                sample
-                    .predecessors
-                    .iter()
-                    .filter(|pid| !self.was_replaced(**pid)),
-            );
+            let predecessors = sample.predecessors.iter();
+            former_pids.extend(predecessors.filter(|pid| !self.is_old(**pid)));
         }
         // If the former workers were crashing already, blame them for this sample's crashes too.
         // One of them may have started and crashed between two samples, so its pid looks new.
@@ -123,11 +119,11 @@ impl Workers {
             former_pids.extend(sample.crashes.iter().map(|crash| crash.pid));
         }
         for pid in former_pids {
-            let worker = ReplacedWorker {
+            let worker = OldWorker {
                 releases: self.current_releases.clone(),
                 last_seen: now,
             };
-            self.replaced.insert(pid, worker);
+            self.old.insert(pid, worker);
         }
 
         if let Some(releases) = self.next_releases.take() {
@@ -145,11 +141,11 @@ impl Workers {
         if self.is_serving(pid) {
             return Some(&self.current_releases);
         }
-        self.replaced.get(&pid).map(|worker| &worker.releases)
+        self.old.get(&pid).map(|worker| &worker.releases)
     }
 
-    fn was_replaced(&self, pid: i32) -> bool {
-        self.replaced.contains_key(&pid)
+    fn is_old(&self, pid: i32) -> bool {
+        self.old.contains_key(&pid)
     }
 }
 

@@ -1,7 +1,7 @@
-//! Tracks the *gaps* in the counts: times in which Kong did not run, or a fault hid its logs.
+//! Handles gaps in the counts: times in which Kong did not run, or a fault hid its logs.
 //!
-//! A gap shows nothing about a release. So the report says since when its counts are complete, and
-//! the watches start again at the gap's end.
+//! Such a time shows nothing about a release. So the report says since when its counts are
+//! complete, and the watches start again at the gap's end.
 
 use kctl_protocol::time::Timestamp;
 
@@ -17,15 +17,16 @@ impl Recorder {
 
     /// Ends the gap, if `sample` is the first complete one after it.
     pub(super) fn close_gap(&mut self, sample: &TrafficSample, now: Timestamp) {
-        let has_fault_ended = self.draft.log_fault.is_some() && sample.log_fault.is_none();
-        let was_clock_set_back = now < self.draft.timeline.until;
+        let has_fault_ended = self.next_report.log_fault.is_some() && sample.log_fault.is_none();
+        let was_clock_set_back = now < self.next_report.timeline.until;
         if self.has_missed_sample || has_fault_ended || was_clock_set_back {
-            self.activity.skip(now.since(self.draft.timeline.until));
-            self.draft.complete_since = now;
+            self.activity
+                .skip(now.since(self.next_report.timeline.until));
+            self.next_report.complete_since = now;
             self.is_report_urgent = true;
             self.restart_watches(now);
         }
         self.has_missed_sample = false;
-        self.draft.log_fault.clone_from(&sample.log_fault);
+        self.next_report.log_fault.clone_from(&sample.log_fault);
     }
 }

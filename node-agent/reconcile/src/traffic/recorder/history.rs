@@ -22,16 +22,15 @@ impl Recorder {
             let end = second
                 .plus_ms(1_000)
                 .min(now)
-                .max(self.draft.timeline.until);
-            let follows_reload = match pending_reload.take_if(|at| *at < end) {
-                // A reload from before the first slice separates nothing.
-                Some(_) if self.draft.timeline.slices.is_empty() => false,
-                Some(at) => {
-                    self.push_slice_until_reload(at);
-                    true
-                }
-                None => false,
-            };
+                .max(self.next_report.timeline.until);
+            let mut follows_reload = false;
+            // A reload from before the first slice separates nothing.
+            if let Some(at) = pending_reload.take_if(|at| *at < end)
+                && !self.next_report.timeline.slices.is_empty()
+            {
+                self.push_slice_until_reload(at);
+                follows_reload = true;
+            }
             self.push_second(*second, end, *counts, follows_reload);
             self.activity.record(end);
         }
@@ -43,8 +42,10 @@ impl Recorder {
 
     /// Fills the time up to a reload, so that the next slice begins with it.
     fn push_slice_until_reload(&mut self, at: Timestamp) {
-        let reloaded_at = at.max(self.draft.timeline.until);
-        self.draft.timeline.push(Slice::default(), reloaded_at);
+        let reloaded_at = at.max(self.next_report.timeline.until);
+        self.next_report
+            .timeline
+            .push(Slice::default(), reloaded_at);
         self.routes.note_reload(reloaded_at, reloaded_at);
     }
 
@@ -56,7 +57,7 @@ impl Recorder {
         counts: Counts,
         follows_reload: bool,
     ) {
-        let timeline = &mut self.draft.timeline;
+        let timeline = &mut self.next_report.timeline;
         let mut slice = Slice {
             counts,
             ..Slice::default()

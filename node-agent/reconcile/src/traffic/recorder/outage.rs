@@ -1,9 +1,8 @@
 //! Keeps an outage of Kong's database out of the traffic figures, because errors, statuses and
 //! latency then say nothing about a release.
 //!
-//! The figures form a *timeline* of short periods, its *slices*. Slices within an outage lose their
-//! counts. A *watch* counts the requests of a new release, and starts over after the outage. Its
-//! *probes* (test requests) wait until then.
+//! The timeline loses the counts of that time, except for crashes. Watches start over after the
+//! outage, and their probes wait until then.
 
 use kctl_protocol::spec::Failure;
 use kctl_protocol::time::Timestamp;
@@ -51,7 +50,7 @@ impl Recorder {
     /// Marks the last slices as part of a new outage, which may have spoilt them before the agent
     /// noticed it.
     fn mark_unnoticed_outage(&mut self, now: Timestamp) {
-        let timeline = &mut self.draft.timeline;
+        let timeline = &mut self.next_report.timeline;
         let unnoticed_period = now.minus_ms(UNNOTICED_MS)..now;
         let dated_slices = timeline.ending_at(timeline.until);
         let spoilt_count = dated_slices.within(unnoticed_period).count();

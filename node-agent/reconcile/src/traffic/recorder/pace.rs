@@ -1,11 +1,4 @@
-//! Chooses how often the agent samples Kong's traffic. From the slowest [`Pace`] to the fastest:
-//!
-//! - `Idle`: the node has no traffic.
-//! - `Serving`: it has traffic, and no change is under way.
-//! - `Compared`: the leader may compare its traffic with that of nodes that are being changed.
-//! - `ChangedIdle`, `Changed`: the node itself was just changed, without or with traffic.
-//!
-//! A *watch* counts requests and errors after a change: of a new release, or of single routes.
+//! Chooses the [`Pace`] at which the agent samples Kong's traffic.
 
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::SLICE_MS;
@@ -49,13 +42,13 @@ impl Recorder {
         let is_watching = self
             .watches
             .values()
-            .any(|entry| now.since(entry.started_at) < WATCH_MS + SLICE_MS);
+            .any(|active| now.since(active.started_at) < WATCH_MS + SLICE_MS);
         is_watching || self.has_reloaded
     }
 
     /// Whether the node is probably idle only briefly, as after a drain from its load balancer.
     fn expects_traffic(&self) -> bool {
-        self.was_busy_before_drain || self.watches.values().any(|entry| entry.expects_traffic)
+        self.was_busy_before_drain || self.watches.values().any(|active| active.expects_traffic)
     }
 
     /// The pace for reading logs. Fast reads serve to catch a release's first errors, so they slow
@@ -64,19 +57,18 @@ impl Recorder {
         let has_ample_requests = self
             .watches
             .values()
-            .all(|entry| entry.watch.requests.unwrap_or(0) >= AMPLE_REQUESTS);
+            .all(|active| active.watch.requests.unwrap_or(0) >= AMPLE_REQUESTS);
         // The watches do not cover a reload that has only just happened.
         let may_slow_down = has_ample_requests && !self.has_reloaded;
-        let medium_pace = Pace::Compared;
         match self.pace(now) {
-            Pace::Changed if may_slow_down => medium_pace,
+            Pace::Changed if may_slow_down => Pace::Compared,
             pace => pace,
         }
     }
 
     /// Whether the node has had requests, errors or crashes lately, or seems to hang.
     pub(super) fn has_recent_traffic(&self, now: Timestamp) -> bool {
-        let timeline = &self.draft.timeline;
+        let timeline = &self.next_report.timeline;
         let recent = timeline
             .ending_at(timeline.until)
             .since(now.minus_ms(QUIET_MS));

@@ -2,10 +2,8 @@
 //! gets a new one.
 //!
 //! Counts change with every request, so they are reported at intervals. Any other change, such as
-//! a new kind of error or a failed test request, is reported at once.
-//!
-//! A *watch* has the counts since Kong began to run a new release. The figures by route are costly
-//! if there are many routes, so their updates are then *paused* for every second report.
+//! a new kind of error or a failed probe, is reported at once. With very many routes, the figures by
+//! route are costly, so only every second report updates them.
 
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::SLICE_MS;
@@ -66,8 +64,8 @@ impl Recorder {
             errors: self.errors.list(),
             logged: logged.collect(),
             watches: watches.collect(),
-            // The recorder keeps all other fields up to date in `draft`.
-            ..self.draft.clone()
+            // The recorder keeps all other fields up to date in `next_report`.
+            ..self.next_report.clone()
         }
     }
 

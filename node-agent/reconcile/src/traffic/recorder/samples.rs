@@ -1,8 +1,5 @@
-//! Counts a *sample*: what Kong has logged since the previous one.
-//!
-//! Each sample adds a slice to the timeline of the next report (`draft`). Its errors are also
-//! tallied by release, and added to the *watches*, which count since Kong began to run a new
-//! release. The agent's own test requests (*probes*) are left out.
+//! Adds a sample of Kong's traffic to the next report: as a slice of its timeline, to the errors of
+//! each release, and to the watches. The agent's own probes are left out.
 
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::Slice;
@@ -18,7 +15,7 @@ impl Recorder {
     /// Adds a sample to the timeline, the errors and the watches.
     pub fn record(&mut self, sample: TrafficSample, now: Timestamp) {
         let is_reload = self.workers.update(&sample, now);
-        let is_first_sample = self.draft.timeline.slices.is_empty();
+        let is_first_sample = self.next_report.timeline.slices.is_empty();
         self.routes.advance(now);
         self.close_gap(&sample, now);
         // The first sample also has the `history`: what Kong logged before the agent's start.
@@ -31,8 +28,7 @@ impl Recorder {
             self.activity.record(now);
             self.routes.note_request(now);
         }
-        let can_count_requests = sample.is_counted;
-        if can_count_requests {
+        if sample.is_counted {
             self.count_watched_requests(counts.requests);
         }
         // The exit of a plugin server counts like an uncaught Lua error.
@@ -57,7 +53,7 @@ impl Recorder {
             is_reload,
             has_old_workers: !sample.draining.is_empty(),
         };
-        let slice_start = self.draft.timeline.until.min(now);
+        let slice_start = self.next_report.timeline.until.min(now);
         self.push_slice(slice, now);
         if is_reload {
             self.note_reload_for_routes(slice_start, now);
@@ -68,29 +64,29 @@ impl Recorder {
 
     /// Marks the past memory as not measured, so that the search for a leak starts over.
     fn forget_memory(&mut self) {
-        for slice in &mut self.draft.timeline.slices {
+        for slice in &mut self.next_report.timeline.slices {
             slice.memory = 0;
         }
     }
 
     fn has_recent_crash(&self, now: Timestamp) -> bool {
-        let recent_counts = self.draft.timeline.ending_at(now).last(QUIET_MS);
+        let recent_counts = self.next_report.timeline.ending_at(now).last(QUIET_MS);
         recent_counts.crashes > 0
     }
 
     fn push_slice(&mut self, mut slice: Slice, now: Timestamp) {
         if self.lacks_database {
             // Kong's database is down. The outage covers the whole slice, so set its length first.
-            slice.counts.ms = now.since(self.draft.timeline.until);
+            slice.counts.ms = now.since(self.next_report.timeline.until);
             mark_as_outage(&mut slice);
         }
-        self.draft.timeline.push(slice, now);
+        self.next_report.timeline.push(slice, now);
     }
 
     /// Notes that Kong has reloaded during the newest slice.
     fn note_reload_for_routes(&mut self, slice_start: Timestamp, now: Timestamp) {
         // The first slice has no length, so it begins now.
-        let has_earlier_slice = self.draft.timeline.slices.len() > 1;
+        let has_earlier_slice = self.next_report.timeline.slices.len() > 1;
         let reload_start = if has_earlier_slice { slice_start } else { now };
         self.routes.note_reload(reload_start, now);
     }
@@ -99,10 +95,10 @@ impl Recorder {
     fn note_kong_setup(&mut self, sample: TrafficSample) {
         self.routes.set_blind_spot(sample.blind_spots.paths.clone());
 
-        self.draft.unreadable = sample.unreadable;
-        self.draft.blind_spots = sample.blind_spots;
-        self.draft.are_statuses_delayed = sample.are_statuses_delayed;
-        self.draft.config_delay_ms = sample.config_delay_ms;
+        self.next_report.unreadable = sample.unreadable;
+        self.next_report.blind_spots = sample.blind_spots;
+        self.next_report.are_statuses_delayed = sample.are_statuses_delayed;
+        self.next_report.config_delay_ms = sample.config_delay_ms;
         self.can_count_requests = sample.is_counted;
         // Some Kongs load a change by a restart instead of a reload.
         self.restarts_for_changes = sample.restarts;
@@ -111,14 +107,11 @@ impl Recorder {
     /// Tallies the sample's errors. Returns how many count for the timeline: uncaught errors of
     /// serving workers, and exits of plugin servers.
     fn record_errors_and_exits(&mut self, sample: &TrafficSample, now: Timestamp) -> u64 {
-        let mut count = 0;
+        let mut count = sample.exits.len() as u64;
         for error in &sample.errors {
-            if self.record_error(error, now) {
-                count += 1;
-            }
+            count += u64::from(self.record_error(error, now));
         }
         for exit in &sample.exits {
-            count += 1;
             self.errors.record_exit(exit, Some(now));
             if let Some(watch) = self.watches.get_mut(&exit.plugin) {
                 watch.errors.record_exit(exit, COUNT_ONLY);
@@ -140,14 +133,14 @@ impl Recorder {
         for crash in &sample.crashes {
             if self.workers.is_serving(crash.pid) {
                 count += 1;
-                self.draft.last_crash.clone_from(&crash.cause);
+                self.next_report.last_crash.clone_from(&crash.cause);
             }
         }
         count
     }
 
-    /// Tallies an uncaught error, and returns whether it counts for the timeline. An error of a
-    /// replaced worker does not: it only adds to the count of its release.
+    /// Tallies an uncaught error, and returns whether it counts for the timeline. An error of an
+    /// old worker does not: it only adds to the count of its release.
     pub(super) fn record_error(&mut self, error: &UncaughtError, at: Timestamp) -> bool {
         // Plugins throw errors while Kong's database is down, which is no fault of their release.
         if self.lacks_database {

@@ -52,7 +52,10 @@ impl Recorder {
     /// Lists the counts up to `before` and those after `since`: of the whole node, and of the routes
     /// that the watch `key` selects.
     fn list_counts(&self, key: &str, before: Timestamp, since: Timestamp) -> Vec<(Counts, Counts)> {
-        let history = self.draft.timeline.ending_at(self.draft.timeline.until);
+        let history = self
+            .next_report
+            .timeline
+            .ending_at(self.next_report.timeline.until);
         let mut counts = vec![(history.up_to(before).last(WATCH_MS), history.since(since))];
         let split = |series: &Series| {
             let past = series.between(before.minus_ms(WATCH_MS)..before);

@@ -1,13 +1,11 @@
-//! Starts, updates and ends the *watches* of the traffic [`Recorder`].
+//! Starts, updates and ends the watches of new releases.
 //!
-//! A watch counts requests and errors from the moment when Kong was proven to run a new release. It
-//! also has the result of the release's *probes*: test requests that the agent sends itself. The
-//! leader asks for a watch in the *spec*, the node's desired state, and judges the release by it.
+//! A watch counts requests and errors from the moment when Kong was proven to run a new release,
+//! and has the results of the release's probes. The leader asks for it in the node's spec, and judges
+//! the release by it. Each permission to change the plugin (its [`Grant`]) gets a new watch.
 //!
-//! A watch belongs to one *grant*, the permission to change the plugin. A new grant gets a new one.
-//!
-//! While Kong cannot reach its database (`lacks_database`), its answers say nothing about the
-//! release. A watch then counts no requests, and its probes wait.
+//! While Kong cannot reach its database, its responses say nothing about the release. A watch then
+//! counts no requests, and its probes wait.
 
 use std::collections::BTreeMap;
 
@@ -19,6 +17,7 @@ use kctl_protocol::timeline::Counts;
 use kctl_protocol::traffic::{WATCH_MS, Watch};
 
 use super::Recorder;
+use crate::gateway::ProbeOutcome;
 use crate::reconcile::{DrainState, NodeObservation};
 use crate::traffic::tally::Tally;
 
@@ -80,28 +79,19 @@ impl Recorder {
         });
 
         if observed.kong.facts.state == KongState::Running {
-            self.start_missing_watches(&due_watches, now);
+            for (&plugin, due) in &due_watches {
+                if !self.watches.contains_key(plugin) {
+                    let active = self.start_watch(plugin, due.grant, now);
+                    self.watches.insert(plugin.clone(), active);
+                }
+            }
         }
         self.note_observation_in_watches(observed, now);
         self.collect_due_probes(due_watches)
     }
 
-    fn start_missing_watches(
-        &mut self,
-        due_watches: &BTreeMap<&PluginName, DueWatch<'_>>,
-        now: Timestamp,
-    ) {
-        for (&plugin, due) in due_watches {
-            if self.watches.contains_key(plugin) {
-                continue;
-            }
-            let active = self.start_watch(plugin, due.grant, now);
-            self.watches.insert(plugin.clone(), active);
-        }
-    }
-
-    /// Returns the probes to send now. They stay due until [`Self::record_probe_answers`] has their
-    /// answers. A watch without probes is returned once, with an empty list, so that the caller
+    /// Returns the probes to send now. They stay due until [`Self::record_probes`] has their
+    /// outcomes. A watch without probes is returned once, with an empty list, so that the caller
     /// learns of its start.
     fn collect_due_probes<'a>(
         &mut self,
@@ -208,7 +198,7 @@ impl Recorder {
     }
 
     /// Stores the outcome of the probes in the plugin's watch.
-    pub fn record_probe_answers(&mut self, plugin: &PluginName, answers: Vec<Result<(), String>>) {
+    pub fn record_probes(&mut self, plugin: &PluginName, outcomes: &[ProbeOutcome]) {
         // Stop subtracting probes from the traffic, so that no later request is taken for one.
         self.uncounted_probes = 0;
         let Some(active) = self.watches.get_mut(plugin) else {
@@ -219,8 +209,9 @@ impl Recorder {
             return;
         }
         active.are_probes_due = false;
-        active.watch.probes_passed = answers.iter().map(|answer| u32::from(answer.is_ok())).sum();
-        active.watch.probe_failure = answers.into_iter().find_map(Result::err);
+        let has_passed = |outcome| u32::from(outcome == &ProbeOutcome::Passed);
+        active.watch.probes_passed = outcomes.iter().map(has_passed).sum();
+        active.watch.probe_failure = outcomes.iter().find_map(ProbeOutcome::failure).cloned();
     }
 }
 

@@ -1,15 +1,10 @@
-//! Divides the routes between the metrics and an access log without hosts, so that each response
-//! has one source.
+//! Divides the routes between Kong's `prometheus` metrics and an access log without hosts, so that
+//! each response has one source.
 //!
-//! The log counts routes that differ only by host together, as a *group*. The metrics tell them
-//! apart, but may not cover them. So a group is *handed over* to the metrics once these have shown
-//! each of its routes, and about as many responses as the log. All other routes stay with the log.
-//!
-//! For example, `a.example/pay` and `b.example/pay` are one group, because both are logged as
-//! `/pay`.
-//!
-//! The *metrics* are the counters of Kong's `prometheus` plugin, and a *scrape* is one reading of
-//! them. A *key* identifies either a route or a group.
+//! Such a log shows `a.example/pay` and `b.example/pay` both as `/pay`. So it counts them as one
+//! group, which has a [`RouteKey`] of its own. The metrics tell the two routes apart, but may not
+//! cover them. So the metrics take over a group once they have shown each of its routes, and about
+//! as many responses as the log. All other routes stay with the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -66,7 +61,7 @@ impl Handover {
     pub fn merge(
         &mut self,
         mut logged: Vec<ResponseBatch>,
-        scraped: Vec<ResponseBatch>,
+        mut scraped: Vec<ResponseBatch>,
         now: Timestamp,
     ) -> Vec<ResponseBatch> {
         add_responses(&mut self.logged_counts, &logged);
@@ -78,11 +73,8 @@ impl Handover {
         }
 
         logged.retain(|batch| !self.is_counted_by_metrics(batch));
-        logged.extend(
-            scraped
-                .into_iter()
-                .filter(|batch| self.is_after_handover(batch)),
-        );
+        scraped.retain(|batch| self.is_after_handover(batch));
+        logged.extend(scraped);
         logged
     }
 
@@ -115,10 +107,8 @@ impl Handover {
         // The log may also count some requests of these routes under their own keys or in other
         // groups. The metrics have those too, so ignore every key that has only scraped routes.
         self.ignored_in_log = add_whole_groups(scraped_routes, groups);
-        self.is_complete = self.is_active()
-            && self
-                .list_logged_groups_except(&self.ignored_in_log, groups)
-                .is_empty();
+        let left_to_log = self.list_logged_groups_except(&self.ignored_in_log, groups);
+        self.is_complete = self.is_active() && left_to_log.is_empty();
         self.halve_counts_if_due(now);
     }
 
@@ -133,11 +123,6 @@ impl Handover {
             .map(|(key, _)| *key)
             .filter(|key| self.logged_counts.contains_key(key) && !keys.contains(key))
             .collect()
-    }
-
-    /// The routes that the metrics have shown, and the groups that have only such routes.
-    fn list_covered_keys(&self, groups: &RouteGroups) -> BTreeSet<RouteKey> {
-        add_whole_groups(self.scraped_counts.keys().copied().collect(), groups)
     }
 
     /// The `covered` keys that share no route with a group that has to stay with the log. Both
@@ -156,29 +141,26 @@ impl Handover {
 
     /// Decides anew which groups are handed over.
     fn choose_groups(&mut self, groups: &RouteGroups, is_during_change: bool, now: Timestamp) {
-        let covered = self.list_covered_keys(groups);
+        // The routes that the metrics have shown, and the groups that have only such routes.
+        let covered = add_whole_groups(self.scraped_counts.keys().copied().collect(), groups);
         let movable = self.list_movable_keys(&covered, groups);
 
         let handed_over_before = std::mem::take(&mut self.handed_over);
         let mut scraped_by_key = self.scraped_counts.clone();
         for (key, parts) in groups {
-            let responses = ResponseCounts {
-                logged: self.logged_counts.get(key).copied().unwrap_or_default(),
-                scraped: parts
-                    .iter()
-                    .filter_map(|part| scraped_by_key.get(part))
-                    .sum(),
-            };
+            let logged = self.logged_counts.get(key).copied().unwrap_or_default();
+            let scraped_parts = parts.iter().filter_map(|part| scraped_by_key.get(part));
+            let scraped: u64 = scraped_parts.sum();
             // This group may be a part of a later one.
-            scraped_by_key.insert(*key, responses.scraped);
+            scraped_by_key.insert(*key, scraped);
 
             let may_stay_with_metrics = handed_over_before.contains(key) && covered.contains(key);
             let may_move = !is_during_change && movable.contains(key);
             if may_stay_with_metrics {
-                if !responses.metrics_miss_most() {
+                if !metrics_miss_most(scraped, logged) {
                     self.handed_over.insert(*key);
                 }
-            } else if may_move && responses.metrics_have_most() {
+            } else if may_move && metrics_have_most(scraped, logged) {
                 self.handed_over.insert(*key);
                 let until = now.plus_ms(FREQUENT_AFTER_HANDOVER_MS);
                 self.scrape_often_until = self.scrape_often_until.max(Some(until));
@@ -189,34 +171,22 @@ impl Handover {
     fn halve_counts_if_due(&mut self, now: Timestamp) {
         if now.0.abs_diff(self.halved_at.0) >= HALF_LIFE_MS {
             self.halved_at = now;
-            for count in self
-                .logged_counts
-                .values_mut()
-                .chain(self.scraped_counts.values_mut())
-            {
+            let logged = self.logged_counts.values_mut();
+            for count in logged.chain(self.scraped_counts.values_mut()) {
                 *count /= 2;
             }
         }
     }
 }
 
-/// The recent responses of one group, according to each source. The two rules are far apart, so
-/// that a group does not switch back and forth.
-struct ResponseCounts {
-    logged: u64,
-    scraped: u64,
+/// The metrics have at least three quarters of the logged responses.
+fn metrics_have_most(scraped: u64, logged: u64) -> bool {
+    logged > 0 && 4 * scraped >= 3 * logged
 }
 
-impl ResponseCounts {
-    /// The metrics have at least three quarters of the logged responses.
-    fn metrics_have_most(&self) -> bool {
-        self.logged > 0 && 4 * self.scraped >= 3 * self.logged
-    }
-
-    /// The metrics have less than a third of them.
-    fn metrics_miss_most(&self) -> bool {
-        self.logged >= MIN_LINES_TO_TAKE_BACK && 3 * self.scraped < self.logged
-    }
+/// They have less than a third. That is far less, so that a group does not switch back and forth.
+fn metrics_miss_most(scraped: u64, logged: u64) -> bool {
+    logged >= MIN_LINES_TO_TAKE_BACK && 3 * scraped < logged
 }
 
 /// Adds each group that has all its parts in `keys`.

@@ -3,7 +3,7 @@
 //! An old worker writes its buffered lines when it exits, perhaps long after the reload. They must
 //! neither blame nor credit the release that runs by then.
 //!
-//! The agent takes a *sample* of the logs and the workers at intervals. So it knows the time of a
+//! The agent samples the logs and the workers at intervals. So it knows the time of a
 //! reload only as the period between two samples.
 
 use std::collections::{BTreeSet, VecDeque};

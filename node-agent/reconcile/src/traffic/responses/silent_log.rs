@@ -1,14 +1,13 @@
-//! Notices an access log that lacks most requests, although nginx's configuration promises them.
+//! Notices a silent access log: one that lacks most requests, although nginx's configuration
+//! promises them.
 //!
 //! nginx's request counter alone does not show that. It also counts requests to the Admin API and
-//! the Status API, and requests that have not ended. So a log is *silent* only if all of this holds
-//! twice in a row:
+//! the Status API, and requests that have not ended. So all of this must hold in two windows of time
+//! in a row, each long enough to have some requests:
 //!
 //! - The counter rose by more than twice the lines.
-//! - There is a [`SilenceCause`] about the log: a reason to think that nginx does not write to it.
+//! - There is a [`SilenceCause`]: a reason to think that nginx does not write to the log.
 //! - Clients are connected to the proxy's own ports.
-//!
-//! Counter and lines are compared over a *window*: as many traffic samples as give enough requests.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -89,7 +88,7 @@ pub struct SilentLogCheck {
     /// The log has had a line at some time. The caller sets this.
     pub has_had_lines: bool,
     state: State,
-    /// The sums of [`LogFigures`] since the last verdict.
+    /// The sums of the [`LogFigures`] since the last verdict.
     window: Window,
     window_began_at: Timestamp,
     /// The requests in flight when the window began.

@@ -3,11 +3,7 @@
 //! nginx logs a failure at once, and once for each retry. The agent may learn of the response much
 //! later, from a buffered access log or from metrics, so it remembers the failures. It counts them
 //! by route, because the extra failures of one route's retries must not excuse a plugin's 503 on
-//! another route.
-//!
-//! A *batch* has the responses of one route. The route `None` stands for all unknown ones.
-//! `batch.blame_upstream(n)` turns up to `n` of its unexplained `gateway_errors` into
-//! `upstream_errors`, and returns how many it has turned.
+//! another route. The route `None` stands for all unknown ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,7 +29,7 @@ pub enum ResponseSource {
 }
 
 /// The failures that still wait for their responses, in two generations. Whenever the source's
-/// delay has passed, [`Self::expire`] *rotates* them: `newer` replaces `older`, and starts empty.
+/// delay has passed, [`Self::expire`] drops `older`, and `newer` takes its place.
 #[derive(Debug, Default)]
 pub struct UpstreamFailures {
     /// The failures from before `rotated_at`, which the next rotation forgets.
@@ -73,11 +69,10 @@ impl UpstreamFailures {
         }
         // A route has the first claim on its own failures. This pass includes 5xx that are already
         // blamed on an upstream, because they can confirm the route.
-        for batch in batches
-            .iter_mut()
-            .filter(|batch| batch.counts.server_errors > 0)
-        {
-            self.match_own_route(batch);
+        for batch in batches.iter_mut() {
+            if batch.counts.server_errors > 0 {
+                self.match_own_route(batch);
+            }
         }
         for batch in batches.iter_mut().filter(|batch| batch.gateway_errors > 0) {
             self.match_other_routes(batch, source);

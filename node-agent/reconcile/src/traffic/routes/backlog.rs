@@ -6,33 +6,33 @@
 use kctl_protocol::routes::{RouteCounts, RouteKey, RouteLedger};
 use kctl_protocol::time::Timestamp;
 
-type RouteAnswers = (Option<RouteKey>, RouteCounts);
+type RouteResponses = (Option<RouteKey>, RouteCounts);
 
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
-    answers: Vec<RouteAnswers>,
+    responses: Vec<RouteResponses>,
     sampled_at: Timestamp,
 }
 
 impl Backlog {
     pub fn is_empty(&self) -> bool {
-        self.answers.is_empty()
+        self.responses.is_empty()
     }
 
-    pub fn hold(&mut self, answers: impl Iterator<Item = RouteAnswers>, now: Timestamp) {
-        self.answers.extend(answers);
+    pub fn hold(&mut self, responses: impl Iterator<Item = RouteResponses>, now: Timestamp) {
+        self.responses.extend(responses);
         self.sampled_at = now;
     }
 
-    /// Records the held answers and the `newer` ones. Those of one route are joined if both come
+    /// Records the held responses and the `newer` ones. Those of one route are joined if both come
     /// in the order of their routes.
     pub fn record_with(
         &mut self,
-        newer: impl Iterator<Item = RouteAnswers>,
+        newer: impl Iterator<Item = RouteResponses>,
         now: Timestamp,
         ledger: &mut RouteLedger,
     ) {
-        let mut held = self.answers.drain(..).peekable();
+        let mut held = self.responses.drain(..).peekable();
         for (route, mut counts) in newer {
             while let Some((held_route, held_counts)) = held.next_if(|(key, _)| *key <= route) {
                 if held_route == route {
@@ -48,7 +48,7 @@ impl Backlog {
         }
     }
 
-    /// Call it before a report, and before an event that must keep earlier answers from later ones.
+    /// Call it before a report, and before an event that must keep earlier responses from later ones.
     pub fn flush(&mut self, ledger: &mut RouteLedger) {
         self.record_with(std::iter::empty(), self.sampled_at, ledger);
     }

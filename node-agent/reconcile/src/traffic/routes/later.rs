@@ -1,8 +1,7 @@
-//! Keeps the *later watches*: the leader's requests to report on the routes of changes that have
-//! ended.
+//! Keeps the leader's requests to report on the routes of changes that have ended.
 //!
-//! The leader does not wait for them, so the agent samples and reports no faster than usual. They
-//! end by the agent's clock. The *gateway*, the agent's driver for Kong, looks their routes up.
+//! The leader does not wait for these reports, so the agent samples and reports no faster than
+//! usual. The watches end by the agent's clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -82,18 +81,14 @@ impl LaterWatches {
         self.paused_until = Timestamp::default();
     }
 
-    /// A watch keeps its former routes if `found` has none for it. It gains none either: what a
-    /// plugin does where it is configured later is not due to its release.
+    /// A watch keeps its former routes if `found` has none for it.
     pub fn set_routes(&mut self, found: &RouteSets, ledger: &mut RouteLedger) {
         let former_count = self.sets.len();
         self.sets.retain(|key, _| self.ends.contains_key(key));
         let mut has_changed = self.sets.len() != former_count;
         for key in self.ends.keys() {
             if let Some(Ok(set)) = found.get(key)
-                && self
-                    .sets
-                    .get(key)
-                    .is_none_or(|own| !Arc::ptr_eq(own, set) && set.route_count <= own.route_count)
+                && self.may_replace_routes(key, set)
             {
                 has_changed = true;
                 self.has_news |= self.sets.insert(key.clone(), set.clone()).is_none();
@@ -102,6 +97,14 @@ impl LaterWatches {
         if has_changed {
             ledger.follow_later(&self.list_sets());
         }
+    }
+
+    /// A watch gains no routes: what a plugin does where it is configured later is not due to its
+    /// release.
+    fn may_replace_routes(&self, key: &str, new: &Arc<RouteSet>) -> bool {
+        let former = self.sets.get(key);
+        former
+            .is_none_or(|former| !Arc::ptr_eq(former, new) && new.route_count <= former.route_count)
     }
 
     fn list_sets(&self) -> WatchedSets<'_> {
@@ -131,11 +134,8 @@ impl LaterWatches {
             let worse = report.trails.values().filter(|trail| trail.has_rise());
             self.prolonged = worse.flat_map(|trail| &trail.watches).cloned().collect();
             self.report = Some(report);
-            if self
-                .sets
-                .values()
-                .any(|set| set.members.len() > MANY_ROUTES)
-            {
+            let mut sets = self.sets.values();
+            if sets.any(|set| set.members.len() > MANY_ROUTES) {
                 self.paused_until = now.plus_ms(MANY_ROUTES_PAUSE_MS);
             }
         }

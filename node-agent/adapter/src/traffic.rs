@@ -48,12 +48,13 @@ use self::listeners::has_proxy;
 pub(crate) use self::sampler::list_modules;
 use self::sampler::{RawErrors, Sampler, WorkerSet};
 use crate::Kong;
+use crate::health::database::{look_for_outage, recheck_known_outage};
 
 #[async_trait]
 impl Traffic for Kong {
     /// Reads Kong's APIs as often as `pace` asks for, except while Kong lacks its database.
     async fn read_gauges(&self, pace: Pace) {
-        if self.recheck_known_outage().await.is_none() {
+        if recheck_known_outage(&self.node).await.is_none() {
             self.read_gauges_if_due(pace).await;
         }
     }
@@ -92,18 +93,18 @@ impl Traffic for Kong {
     }
 
     fn database_outage(&self) -> Option<Failure> {
-        self.runtime.database_outage().affecting_clients()
+        self.node.database_outage.affecting_clients()
     }
 
     async fn check_database(&self) {
-        self.look_for_outage().await;
+        look_for_outage(&self.node).await;
     }
 
     async fn probe(&self, probe: &Probe) -> ProbeOutcome {
         let Some(result) = self.send_probe(probe).await else {
             return ProbeOutcome::NotSent;
         };
-        match self.unless_stopping(result).await {
+        match self.node.unless_stopping(result).await {
             Ok(()) => ProbeOutcome::Passed,
             Err(why) => ProbeOutcome::Failed(why),
         }
@@ -112,12 +113,12 @@ impl Traffic for Kong {
 
 impl Kong {
     fn read_sample(&self) -> Option<(TrafficSample, RawErrors)> {
-        let prepared = self.read_prepared_cached().ok()?;
-        let tree = ProcessTree::of(self.prefix()).filter(|tree| !tree.stopped)?;
+        let prepared = self.node.read_prepared_cached().ok()?;
+        let tree = ProcessTree::of(self.node.prefix()).filter(|tree| !tree.stopped)?;
         let sampler = &mut *self.traffic.sampler();
         let mut sample = TrafficSample {
             // Whether this Kong loads a change by a restart instead of a reload.
-            restarts: self.must_restart(),
+            restarts: self.node.must_restart(),
             config_delay_ms: prepared.config_delay_ms(),
             ..TrafficSample::default()
         };
@@ -129,7 +130,7 @@ impl Kong {
         }
         let master = tree.master.pid;
         if sampler.has_regained_access_log(master) {
-            sampler.open_logs(self.prefix(), &prepared, master);
+            sampler.open_logs(self.node.prefix(), &prepared, master);
         }
         let log_inputs =
             sampler.read_into(&mut sample, &prepared, master, &mut self.traffic.routes());
@@ -212,10 +213,10 @@ impl Kong {
             new_workers,
         );
 
-        sampler.open_logs(self.prefix(), prepared, tree.master.pid);
+        sampler.open_logs(self.node.prefix(), prepared, tree.master.pid);
         sampler.watch_servers(prepared);
         // Kong loads kctl's plugins through the links in this directory.
-        let link_dir = prepared.conf.link_dir(&self.managed_path);
+        let link_dir = prepared.conf.link_dir(&self.node.managed_path);
         sampler.modules = link_dir.as_deref().map(list_modules).unwrap_or_default();
         sampler.worker_set = Some(current);
     }
@@ -225,7 +226,7 @@ impl Kong {
     fn add_workers(&self, sample: &mut TrafficSample, raw: &RawErrors, mut tree: ProcessTree) {
         // List the workers again: one that started a moment ago may have written a log entry.
         let has_entries = raw.uncaught.len() + sample.crashes.len() + raw.logged.len() > 0;
-        if has_entries && let Some(latest) = ProcessTree::of(self.prefix()) {
+        if has_entries && let Some(latest) = ProcessTree::of(self.node.prefix()) {
             tree = latest;
         }
 
@@ -236,7 +237,7 @@ impl Kong {
             .crashes
             .retain(|crash| !sample.serving.contains(&crash.pid));
         // These are the processes that the last reload has replaced.
-        sample.predecessors = self.state_file.snapshot().replaced;
+        sample.predecessors = self.node.state_file.snapshot().replaced;
         sample.memory = sample
             .serving
             .iter()

@@ -23,6 +23,7 @@ use kctl_rehearsal::planner::id_of_copy;
 use serde_json::{Map, Value};
 
 use crate::Kong;
+use crate::health::unless_unresponsive;
 
 type Config = Map<String, Value>;
 
@@ -35,7 +36,7 @@ impl Kong {
     }
 
     pub(super) fn read_prepared_if_cached(&self) -> Option<KongEnv> {
-        let prepared = self.read_prepared().ok()?;
+        let prepared = self.node.read_prepared().ok()?;
         self.has_cached_config(&prepared).then_some(prepared)
     }
 
@@ -48,13 +49,13 @@ impl Kong {
         wanted: &WantedPlugins,
         checks: &ConfigChecks,
     ) -> Result<(), Failure> {
-        let Ok(prepared) = self.read_prepared() else {
+        let Ok(prepared) = self.node.read_prepared() else {
             return Ok(());
         };
         let is_cached = self.has_cached_config(&prepared);
         let feeds_caches =
             prepared.role() == KongRole::ControlPlane && prepared.dialect.is_3_or_later();
-        let running = self.running_plugins();
+        let running = self.node.running_plugins();
         for (plugin, config_check) in checks {
             // A control plane speaks for its data planes, which may have no agent or another group.
             // But it cannot know whether they still hold the values that an undo needs.
@@ -107,7 +108,7 @@ impl Kong {
         prepared: &KongEnv,
     ) -> Result<(), Failure> {
         let schema_in =
-            |plugins: &WantedPlugins| self.schemas().get(&plugins.listed.get(plugin)?.digest);
+            |plugins: &WantedPlugins| self.node.schemas().get(&plugins.listed.get(plugin)?.digest);
         // Without the schema, no scratch Kong could start, and the preflight says so.
         let Some(coming_schema) = schema_in(wanted) else {
             return Ok(());
@@ -115,7 +116,7 @@ impl Kong {
         let mut running_schema = schema_in(running);
         // The running copy may have been installed by hand.
         if running_schema.is_none()
-            && let Some(api) = self.admin_api(prepared)
+            && let Some(api) = self.node.admin_api(prepared)
         {
             let default_workspace = "";
             let answer = api.schema(default_workspace, plugin.as_str()).await;
@@ -141,15 +142,14 @@ impl Kong {
     async fn read_cached_configs(&self, plugin: &PluginName, prepared: &KongEnv) -> Vec<Config> {
         let read_config = |row: &Value| row["config"].as_object().cloned().unwrap_or_default();
         if self.has_cached_config(prepared)
-            && let Some(rows) = config_cache::read_stored(self.prefix(), prepared)
+            && let Some(rows) = config_cache::read_stored(self.node.prefix(), prepared)
         {
             let own_rows = rows.values().filter(|row| row["name"] == plugin.as_str());
             return own_rows.map(read_config).collect();
         }
-        if let Some(api) = self.admin_api(prepared)
-            && let Some(Ok(entities)) = self
-                .unless_unresponsive(prepared, api.entities(plugin))
-                .await
+        if let Some(api) = self.node.admin_api(prepared)
+            && let Some(Ok(entities)) =
+                unless_unresponsive(&self.node, prepared, api.entities(plugin)).await
         {
             let rows = entities.iter().map(|entity| &entity.body);
             return rows
@@ -165,7 +165,7 @@ impl Kong {
         let Some(prepared) = self.read_prepared_if_cached() else {
             return;
         };
-        let stored = config_cache::read_stored(self.prefix(), &prepared).unwrap_or_default();
+        let stored = config_cache::read_stored(self.node.prefix(), &prepared).unwrap_or_default();
         for (id, paths) in hidden {
             let row = stored.get(id).unwrap_or(&Value::Null);
             paths.retain(|path| {
@@ -181,11 +181,12 @@ impl Kong {
         let Some(prepared) = self.read_prepared_if_cached() else {
             return;
         };
-        let mut stored = config_cache::read_stored(self.prefix(), &prepared).unwrap_or_default();
+        let mut stored =
+            config_cache::read_stored(self.node.prefix(), &prepared).unwrap_or_default();
         for (id, row) in stored.clone() {
             stored.insert(id_of_copy(&id), row);
         }
-        let running_schemas = self.schemas().of(&self.running_plugins());
+        let running_schemas = self.node.schemas().of(&self.node.running_plugins());
 
         let entities = document.get_mut("plugins").and_then(Value::as_array_mut);
         for entity in entities.into_iter().flatten() {

@@ -17,6 +17,7 @@ use kctl_protocol::spec::Failure;
 use kctl_reconcile::wanted::WantedPlugins;
 
 use crate::Kong;
+use crate::health::unless_unresponsive;
 
 impl Kong {
     /// Checks that Kong takes the settings that kctl edits from kong.conf, and not from variables.
@@ -29,7 +30,7 @@ impl Kong {
         overrides::check_directives(
             conf,
             prepared,
-            &self.managed_path,
+            &self.node.managed_path,
             &self.names_that_may_differ(wanted),
         )?;
         overrides::check_nginx(conf, prepared, &self.managed_nginx_settings(conf, wanted))?;
@@ -40,10 +41,14 @@ impl Kong {
     /// of an interrupted edit by the agent.
     fn names_that_may_differ(&self, wanted: &WantedPlugins) -> BTreeSet<String> {
         let ConfChange { add, remove, .. } = self.change_for(wanted);
-        [add, remove, self.state_file.snapshot().unproven_names()]
-            .into_iter()
-            .flatten()
-            .collect()
+        [
+            add,
+            remove,
+            self.node.state_file.snapshot().unproven_names(),
+        ]
+        .into_iter()
+        .flatten()
+        .collect()
     }
 
     /// Checks the conditions outside the files for a reload with the plugins `names`: the
@@ -54,7 +59,7 @@ impl Kong {
         tree: &ProcessTree,
         names: &[String],
     ) -> Result<(), Failure> {
-        self.check_certificates(prepared).await?;
+        self.node.check_certificates(prepared).await?;
 
         let (database, in_use) = tokio::join!(
             self.check_database_by_any_api(prepared),
@@ -64,12 +69,37 @@ impl Kong {
         in_use
     }
 
+    /// Runs the `checks` before a reload that lists the plugins `names`, but skips them if the
+    /// workers do not answer.
+    pub(super) async fn check_if_responsive(
+        &self,
+        prepared: &KongEnv,
+        names: &[String],
+        checks: impl Future<Output = Result<(), Failure>>,
+    ) -> Result<(), Failure> {
+        let keeps_all_plugins = prepared
+            .plugins()
+            .is_ok_and(|running| running.iter().all(|name| names.contains(name)));
+        if !keeps_all_plugins {
+            // Kong may still use the plugin that the reload drops, so the checks must pass.
+            return checks.await;
+        }
+        match unless_unresponsive(&self.node, prepared, checks).await {
+            // Crashing workers break connections instead of hanging, which counts as no answer too.
+            Some(Err(failure))
+                if failure.code == Code::ADMIN_API_UNREACHABLE
+                    && self.node.health.lock().has_crashes() =>
+            {
+                Ok(())
+            }
+            Some(result) => result,
+            None => Ok(()),
+        }
+    }
+
     /// Asks the Admin API, or else the Status API. Passes if Kong has neither.
     async fn check_database_by_any_api(&self, prepared: &KongEnv) -> Result<(), Failure> {
-        let api = self
-            .admin_api(prepared)
-            .or_else(|| self.status_api(prepared));
-        match api {
+        match self.node.admin_or_status_api(prepared) {
             Some(api) => api.check_database().await,
             None => Ok(()),
         }
@@ -95,7 +125,7 @@ impl Kong {
         }
 
         // Otherwise ask the Admin API, whose `GET /` lists the plugins in use.
-        let Some(api) = self.admin_api(prepared) else {
+        let Some(api) = self.node.admin_api(prepared) else {
             return Ok(());
         };
         let root = match api.root().await {
@@ -136,7 +166,7 @@ impl Kong {
         names: &[String],
     ) -> BTreeSet<String> {
         let lists_bundled = names.iter().any(|name| name == "bundled");
-        let pending_edit = self.state_file.snapshot().pending.unwrap_or_default();
+        let pending_edit = self.node.state_file.snapshot().pending.unwrap_or_default();
 
         // The Admin API calls the plugins in use "enabled".
         let mut missing = root.enabled.clone();

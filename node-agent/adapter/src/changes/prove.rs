@@ -23,7 +23,7 @@ mod current_state;
 use std::time::Duration;
 
 use kctl_kong::admin_api::AdminApi;
-use kctl_kong::conf::kong_env::{self, KongEnv};
+use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::installation::resolve::{self, WorkerUser};
 use kctl_kong::phrases;
 use kctl_kong::process::{self, ProcessId, ProcessTree};
@@ -47,22 +47,6 @@ const MAX_ANSWERS: usize = 8;
 const ROUNDING_TICKS: u64 = 2;
 
 impl Kong {
-    /// The whole Lua path of the running Kong, with Lua's default entries.
-    pub(crate) fn running_lua_path(&self, prepared: &KongEnv) -> String {
-        let rendered = kong_env::rendered_lua_path(self.prefix());
-        let configured = rendered.as_deref().unwrap_or(prepared.lua_path());
-        prepared.dialect.expand_lua_path(configured)
-    }
-
-    /// That path without kctl's entries, and with no relative one.
-    pub(crate) fn users_lua_path(&self, prepared: &KongEnv) -> String {
-        let lua_path = self.running_lua_path(prepared);
-        resolve::absolute(
-            &self.managed_path.strip_from(&lua_path),
-            &self.working_dir(),
-        )
-    }
-
     /// Asks several workers of the running Kong which plugins they have loaded.
     async fn check_loaded_plugins(
         &self,
@@ -71,7 +55,7 @@ impl Kong {
         tree: &ProcessTree,
     ) -> Result<(), Failure> {
         // Without an Admin API, the proof rests on the processes, the files and the log.
-        let Some(api) = self.admin_api(prepared) else {
+        let Some(api) = self.node.admin_api(prepared) else {
             return Ok(());
         };
         let count = (tree.serving().count() * ANSWERS_PER_WORKER).clamp(MIN_ANSWERS, MAX_ANSWERS);
@@ -100,7 +84,7 @@ impl Kong {
         // A worker that was started with another directory runs another release, whatever its
         // version says.
         if let Some(path) = &root.lua_package_path
-            && self.managed_path.link_dir_in(path) != wanted.link_dir
+            && self.node.managed_path.link_dir_in(path) != wanted.link_dir
         {
             return not_taken(format!(
                 "the running Kong was loaded with lua_package_path {path}"
@@ -117,7 +101,7 @@ impl Kong {
         prepared: &KongEnv,
         tree: &ProcessTree,
     ) -> Result<(), Failure> {
-        let path = self.running_lua_path(prepared);
+        let path = self.node.running_lua_path(prepared);
         let worker_user: Option<WorkerUser> = tree
             .serving()
             .next()
@@ -138,7 +122,7 @@ impl Kong {
             };
             resolve::check_plugin_files(
                 &path,
-                &self.working_dir(),
+                &self.node.working_dir(),
                 link_dir,
                 plugin,
                 release,

@@ -27,6 +27,7 @@ use kctl_reconcile::gateway::{ConfigChecks, Preflight};
 use kctl_reconcile::wanted::WantedPlugins;
 
 use crate::Kong;
+use crate::health::unless_unresponsive;
 
 impl Kong {
     /// Tests the plugins of `wanted`, and the existing configurations of those in `checks`.
@@ -52,10 +53,10 @@ impl Kong {
         checks: &ConfigChecks,
     ) -> Result<PreflightCheck, Failure> {
         self.notices.set_reverted_file(None);
-        self.detect_version().await?;
+        self.node.detect_version().await?;
         self.learn_running_schemas().await;
 
-        let running = self.running_plugins();
+        let running = self.node.running_plugins();
         let mut plugin_lists = vec![wanted];
         // Without `may_drop_values`, a value may be dropped only if it is the running release's
         // default. So that release's schema is needed too.
@@ -81,7 +82,7 @@ impl Kong {
     }
 
     fn count_unknown_schemas(&self, plugin_lists: &[&WantedPlugins]) -> usize {
-        let schemas = self.schemas();
+        let schemas = self.node.schemas();
         plugin_lists
             .iter()
             .map(|plugins| schemas.count_unknown(plugins))
@@ -90,7 +91,7 @@ impl Kong {
 
     pub(super) async fn boot_to_learn_schemas(&self, plugin_lists: &[&WantedPlugins]) {
         for plugins in plugin_lists {
-            if self.schemas().count_unknown(plugins) > 0 {
+            if self.node.schemas().count_unknown(plugins) > 0 {
                 // The boot check saves the schemas. Its verdict does not matter here, and it makes
                 // up for no check that the preflight has skipped.
                 let skipped = self.notices.skipped_checks();
@@ -109,14 +110,14 @@ impl Kong {
         mode: Preflight,
         checks: &ConfigChecks,
     ) -> Result<PreflightCheck, Failure> {
-        let prepared = match self.read_prepared() {
+        let prepared = match self.node.read_prepared() {
             Ok(prepared) if !checks.is_empty() => prepared,
             // No plugin needs its configurations tested, or there are no settings to find them by.
             _ => return self.test_in_scratch(wanted, mode, &[]).await,
         };
 
         let reading = self.read_existing_configs(&prepared, wanted, checks);
-        let reason_to_skip = match self.unless_unresponsive(&prepared, reading).await {
+        let reason_to_skip = match unless_unresponsive(&self.node, &prepared, reading).await {
             Some(Ok(configs)) => return self.test_readable_values(wanted, mode, configs).await,
             Some(Err(failure)) if self.can_skip_configs(&failure, mode, checks) => {
                 format!("Kong's Admin API failed ({})", failure.code)
@@ -177,7 +178,7 @@ impl Kong {
         }
         let is_rollback = checks.values().all(|check| check.goes_back);
         // The stricter of the requested mode and the node's configured one applies.
-        let only_parses = mode.max(self.config.preflight) == Preflight::Parse;
+        let only_parses = mode.max(self.node.config.preflight) == Preflight::Parse;
         is_rollback || only_parses
     }
 
@@ -189,14 +190,14 @@ impl Kong {
         wanted: &WantedPlugins,
         checks: &ConfigChecks,
     ) -> Result<Vec<ExistingConfigs>, Failure> {
-        let node_api = self.admin_api(prepared);
+        let node_api = self.node.admin_api(prepared);
         let names: Vec<_> = checks.keys().collect();
         let entities_by_plugin = match &node_api {
             Some(api) => api.entities_of(&names).await?,
             // A node without an Admin API may have cached its configuration on disk.
             None => names
                 .iter()
-                .map(|name| config_cache::entities(self.prefix(), prepared, name.as_str()))
+                .map(|name| config_cache::entities(self.node.prefix(), prepared, name.as_str()))
                 .collect(),
         };
 

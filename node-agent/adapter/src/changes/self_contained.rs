@@ -26,14 +26,14 @@ impl Kong {
         prepared: &KongEnv,
     ) -> bool {
         // Only the bundled plugins of the running Kong are known to load.
-        let is_kong_replaced = self.installed_at() > prepared.modified;
+        let is_kong_replaced = self.node.installed_at() > prepared.modified;
         // With `Boot`, the user asks to start a temporary Kong for every test.
-        let is_full_test_configured = self.config.preflight == Preflight::Boot;
+        let is_full_test_configured = self.node.config.preflight == Preflight::Boot;
         if is_kong_replaced || is_full_test_configured {
             return false;
         }
 
-        let running = self.running_plugins();
+        let running = self.node.running_plugins();
         let has_same_plugins = running.listed.keys().eq(wanted.listed.keys());
         if !has_same_plugins {
             return false;

@@ -23,6 +23,8 @@ use kctl_reconcile::wanted::WantedPlugins;
 
 use crate::Kong;
 use crate::entities::rewrites::warn_of_way_back;
+use crate::health::database::find_outage;
+use crate::health::unless_unresponsive;
 
 impl Kong {
     /// Tests the plugins of `wanted` and their `existing_configs` in a scratch prefix.
@@ -32,16 +34,16 @@ impl Kong {
         mode: Preflight,
         existing_configs: &[ExistingConfigs],
     ) -> Result<PreflightCheck, Failure> {
-        let dialect = self.detect_version().await?;
+        let dialect = self.node.detect_version().await?;
         let (conf, edited) = self.read_and_edit_conf(&self.change_for(wanted))?;
         if dialect.preflight_support == PreflightSupport::None {
             return Ok(PreflightCheck::Skipped);
         }
         self.test_servers(wanted, &edited).await?;
 
-        let tree = ProcessTree::of(self.prefix());
-        let prepared = self.read_prepared().ok();
-        let cli = self.cli(tree.as_ref())?;
+        let tree = ProcessTree::of(self.node.prefix());
+        let prepared = self.node.read_prepared().ok();
+        let cli = self.node.cli(tree.as_ref())?;
         let environment = match &prepared {
             Some(prepared) => {
                 self.check_reload_is_safe(wanted, &conf, prepared, tree.as_ref())
@@ -54,12 +56,12 @@ impl Kong {
         };
         let environment = self.add_licence(environment).await;
 
-        let directory = self.working_dir();
+        let directory = self.node.working_dir();
         let declarative_file = prepared
             .as_ref()
             .and_then(|prepared| self.declarative_file_path(prepared));
         let new_declarative_text = self.edit_declarative_text(wanted, existing_configs)?;
-        let schemas = self.schemas();
+        let schemas = self.node.schemas();
         let runner = PreflightRunner {
             declarative_file: declarative_file.as_deref(),
             new_declarative_text: new_declarative_text.as_deref(),
@@ -125,7 +127,7 @@ impl Kong {
         if failure.code != Code::DATABASE_UNREACHABLE {
             return failure;
         }
-        if let Some(outage) = self.find_outage().await {
+        if let Some(outage) = find_outage(&self.node).await {
             return outage;
         }
         // The running Kong reaches its database, so the error is about another database that the
@@ -150,7 +152,7 @@ impl Kong {
 
         let entities_check = self.check_reload_keeps_entities(prepared, wanted);
         // The check needs Kong's workers, so it is skipped if they do not answer.
-        if let Some(result) = self.unless_unresponsive(prepared, entities_check).await {
+        if let Some(result) = unless_unresponsive(&self.node, prepared, entities_check).await {
             self.notices.set_reverted_file(warn_of_way_back(&result?));
         }
         self.check_can_restart(prepared, tree)?;
@@ -178,9 +180,7 @@ impl Kong {
             self.check_keeps_nginx_conf(cli, tree)?;
         }
         // Remember whether Kong gets settings from variables that the agent cannot see.
-        self.installation
-            .environment()
-            .record_visibility(&start_variables);
+        self.node.environment.record_visibility(&start_variables);
         Ok(environment)
     }
 
@@ -202,15 +202,15 @@ impl Kong {
         start_variables: &Environment,
     ) -> Result<Environment, Failure> {
         let start_variables = &cli.identity.without_root_variables(start_variables);
-        let Ok(prepared) = self.read_prepared() else {
+        let Ok(prepared) = self.node.read_prepared() else {
             return Ok(start_variables.clone());
         };
         let edited = self.apply_change(conf, &self.change_for(wanted))?;
         let managed_keys = self.changing_keys(&edited, wanted, &prepared)?;
         let renderer = effective::Renderer {
             cli,
-            prefix: self.prefix(),
-            timeout: self.limits.command,
+            prefix: self.node.prefix(),
+            timeout: self.node.limits.command,
             managed_keys: &managed_keys,
         };
         let (mut differing_keys, _) = renderer.render(&edited, start_variables, &prepared).await?;
@@ -231,7 +231,7 @@ impl Kong {
         directory: &'a Path,
         mode: Preflight,
     ) -> PreflightRunner<'a> {
-        let stricter_mode = mode.max(self.config.preflight);
+        let stricter_mode = mode.max(self.node.config.preflight);
         PreflightRunner::new(
             self.launcher(cli, environment, directory),
             stricter_mode.into(),
@@ -247,12 +247,12 @@ impl Kong {
     ) -> Launcher<'a> {
         Launcher {
             cli,
-            dialect: self.dialect(),
-            prefix: self.prefix(),
+            dialect: self.node.dialect(),
+            prefix: self.node.prefix(),
             working_dir,
             environment,
-            timeout: self.limits.command,
-            required_memory: self.limits.scratch_memory,
+            timeout: self.node.limits.command,
+            required_memory: self.node.limits.scratch_memory,
         }
     }
 }

@@ -9,7 +9,6 @@
 //! failure.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use futures_util::future::join;
 use kctl_kong::admin_api::listen::{Listener, Server};
@@ -17,14 +16,13 @@ use kctl_kong::admin_api::{Readiness, Root};
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::process::ProcessTree;
 use kctl_protocol::codes::Code;
-use kctl_protocol::spec::{ConfigHome, Failure};
+use kctl_protocol::spec::Failure;
 use kctl_reconcile::gateway::KongObservation;
 
 use crate::Kong;
 use crate::changes::prove::check_workers_loaded;
-
-/// How long an answer that Kong is ready is reused.
-const READINESS_TTL: Duration = Duration::from_millis(200);
+use crate::health::database::recheck_known_outage;
+use crate::health::{recent_readiness, unless_unresponsive};
 
 /// The answers of Kong's APIs. A field is `None` if its API is missing or was not asked.
 #[derive(Default)]
@@ -55,8 +53,7 @@ impl Kong {
             root,
             readiness,
             gave_up,
-        } = self
-            .unless_unresponsive(prepared, self.ask_apis(prepared))
+        } = unless_unresponsive(&self.node, prepared, self.ask_apis(prepared))
             .await
             .unwrap_or_else(|| ApiAnswers::given_up(observation.facts.has_admin_api));
 
@@ -64,14 +61,14 @@ impl Kong {
             matches!(&root, Some(Err(failure)) if failure.code == Code::ADMIN_API_UNREACHABLE);
         // Crashing workers may break the connection before the agent gives up waiting.
         observation.is_unresponsive =
-            gave_up || (is_unreachable && self.traffic.has_broken_workers());
+            gave_up || (is_unreachable && self.node.health.lock().has_broken_workers());
         self.observe_loaded_plugins(prepared, root, observation);
 
         // A certificate may be why the Status API did not answer.
         let has_known_cause = observation.trouble.is_some() || gave_up;
         if readiness.is_none()
             && !has_known_cause
-            && let Some(api) = self.status_api(prepared)
+            && let Some(api) = self.node.status_api(prepared)
         {
             observation.trouble = api.check_certificates().await.err();
         }
@@ -89,21 +86,21 @@ impl Kong {
             // The Status API cannot tell. Kong counts as ready if its plugins are known and its
             // database is up.
             Some(Readiness::Unknown) | None => {
-                observation.loaded.is_some() && self.runtime.database_outage().ongoing().is_none()
+                observation.loaded.is_some() && self.node.database_outage.ongoing().is_none()
             }
         };
     }
 
     async fn ask_apis(&self, prepared: &KongEnv) -> ApiAnswers {
-        let is_database_down = self.recheck_known_outage().await.is_some();
+        let is_database_down = recheck_known_outage(&self.node).await.is_some();
         if is_database_down {
             return ApiAnswers::default();
         }
         let root_request = async {
-            let admin_api = self.admin_api(prepared)?;
+            let admin_api = self.node.admin_api(prepared)?;
             Some(self.read_root(&admin_api).await)
         };
-        let (root, readiness) = join(root_request, self.recent_readiness(prepared)).await;
+        let (root, readiness) = join(root_request, recent_readiness(&self.node, prepared)).await;
         ApiAnswers {
             root,
             readiness,
@@ -120,7 +117,7 @@ impl Kong {
         observation: &mut KongObservation,
     ) {
         // An outage of the database overrides any answer.
-        let root = match self.runtime.database_outage().ongoing() {
+        let root = match self.node.database_outage.ongoing() {
             Some(outage) => Some(Err(outage)),
             None => root,
         };
@@ -160,9 +157,9 @@ impl Kong {
     /// Infers the loaded plugins without the Admin API, from the proof or from files that were
     /// prepared before the workers started. `None` when neither is known.
     fn infer_loaded_plugins(&self, prepared: &KongEnv) -> Option<BTreeMap<String, Option<String>>> {
-        let tree = ProcessTree::of(self.prefix())?;
+        let tree = ProcessTree::of(self.node.prefix())?;
         let mut names = prepared.dialect.expand_bundled(&prepared.plugins().ok()?);
-        match self.state_file.snapshot().proof_of(&tree) {
+        match self.node.state_file.snapshot().proof_of(&tree) {
             // The prepared list may be newer than the workers, so the proof overrides it.
             Some(proof) => {
                 for plugin in &proof.wanted.unlisted {
@@ -176,23 +173,5 @@ impl Kong {
         }
         // The plugins' versions stay unknown.
         Some(names.into_iter().map(|name| (name, None)).collect())
-    }
-
-    /// Asks the Status API whether Kong is ready; `None` if it is missing or does not answer.
-    pub(crate) async fn readiness(&self, prepared: &KongEnv) -> Option<Readiness> {
-        let readiness = self.status_api(prepared)?.readiness().await.ok();
-        self.runtime.record_readiness(readiness.as_ref());
-        readiness
-    }
-
-    /// As [`Self::readiness`], but does not ask a Kong with a database that was ready a moment ago.
-    /// Each answer costs such a Kong a connection to its database.
-    pub(crate) async fn recent_readiness(&self, prepared: &KongEnv) -> Option<Readiness> {
-        let was_ready = self.runtime.was_ready_within(READINESS_TTL);
-        if was_ready && prepared.home() == ConfigHome::Database {
-            Some(Readiness::Ready)
-        } else {
-            self.readiness(prepared).await
-        }
     }
 }

@@ -9,17 +9,16 @@
 //! depends on Kong's version. That is cached, and a call of `detect_version` refreshes it.
 
 mod data_planes;
-mod declare;
-mod detach;
 mod detach_watches;
 mod file_drift;
+mod file_writer;
 mod licence;
 mod listings;
 pub(crate) mod memory_only;
 mod rebuild;
 mod rehearsal_plan;
+mod removal;
 pub(crate) mod rewrites;
-mod slow_root;
 pub(crate) mod state;
 mod stored;
 

@@ -7,6 +7,8 @@
 //! the same before and after the request. The *root* is Kong's answer to `GET /`, whose field
 //! `enabled` names the plugins that have entities.
 
+pub(super) mod slow_root;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::time::Duration;
@@ -20,8 +22,8 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::spec::{ConfigHome, Failure};
 use tokio::time::Instant;
 
+use self::slow_root::Answer;
 use super::file_drift::hash_like_kong;
-use super::slow_root::Answer;
 use super::state::{Listing, LoadedVersion};
 use crate::Kong;
 
@@ -88,7 +90,7 @@ impl Kong {
         Ok(root)
     }
 
-    /// See [`super::slow_root`].
+    /// See [`slow_root`].
     async fn read_unversioned_root(&self, api: &AdminApi) -> Result<Root, Failure> {
         let Some(tree) = ProcessTree::of(self.node.prefix()).filter(ProcessTree::is_settled) else {
             return api.root().await;

@@ -17,7 +17,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::detach_watches::DetachWatches;
-use super::slow_root::SlowRoot;
+use super::listings::slow_root::SlowRoot;
 
 #[derive(Debug, Default)]
 pub(crate) struct EntityState {

@@ -23,14 +23,14 @@ const AGE_PER_DURATION: u32 = 50;
 const MAX_AGE: Duration = Duration::from_secs(15);
 
 #[derive(Debug)]
-pub(super) struct Answer {
+pub struct Answer {
     pub root: Root,
     pub workers: Vec<ProcessId>,
     pub asked_at: Instant,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct SlowRoot {
+pub struct SlowRoot {
     last: Option<Answer>,
     /// Oldest first.
     durations: VecDeque<Duration>,

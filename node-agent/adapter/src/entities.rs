@@ -1,39 +1,62 @@
-//! Reads and writes Kong's plugin entities, wherever the node keeps them.
+//! Reads and writes Kong's plugin entities: its stored configurations of plugins.
 //!
-//! An *entity* is one stored configuration of a plugin. It is in the database, in a declarative
-//! file, or only in memory after `POST /config`. In a hybrid cluster, Kong pushes entities to its
-//! *data planes*. Before a write, the agent records what each data plane runs (its *baseline*), to
-//! tell afterwards which ones are *late*: they have not received the write.
-//!
-//! `prepared` has the settings that `kong prepare` wrote. Reading them, also to find the Admin API,
-//! depends on Kong's version. That is cached, and a call of `detect_version` refreshes it.
+//! | Kong keeps them | Modules |
+//! |---|---|
+//! | Anywhere | `stored` and `listings` read them; `removal` says what a plugin's removal waits for |
+//! | In a database | `database_writer`; `data_planes` follows a write to the data planes |
+//! | In a declarative file | `declared` reads it, `file_writer` edits it, `file_drift` and `rewrites` compare it with Kong |
+//! | Only in memory | `memory_only`, `posted_watch` |
 
 mod data_planes;
-mod detach_watches;
+mod database_writer;
+mod declared;
 mod file_drift;
+mod file_records;
 mod file_writer;
 mod licence;
 mod listings;
+mod lost_planes;
 pub(crate) mod memory_only;
+mod posted_watch;
 mod rebuild;
 mod rehearsal_plan;
 mod removal;
 pub(crate) mod rewrites;
-pub(crate) mod state;
 mod stored;
+mod ways_back;
+
+use std::collections::BTreeMap;
 
 use async_trait::async_trait;
-use kctl_host::durable;
-use kctl_kong::admin_api::AdminApi;
-use kctl_kong::entities::declarative_plugins;
-use kctl_kong_config::fit::fit_entity;
+use kctl_kong_config::declarative::Edit;
+use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
 use kctl_kong_config::ordering::Dependent;
-use kctl_protocol::codes::Code;
+use kctl_kong_config::schema::Schema;
+use kctl_kong_config::secret::KongText;
+use kctl_protocol::digest::Digest;
 use kctl_protocol::name::PluginName;
-use kctl_protocol::spec::{ConfigHome, Entity, Failure, LatePlane};
-use kctl_reconcile::gateway::{Entities, POSTED_CONFIG_NAME};
+use kctl_protocol::spec::{Entity, Failure, LatePlane};
+use kctl_reconcile::config_task::FileProgress;
+use kctl_reconcile::gateway::{Configurations, Entities};
 use serde_json::Value;
 
+pub(crate) use self::data_planes::DataPlanes;
+use self::declared::api_with_load_timeout;
+pub(crate) use self::declared::{declarative_file_path, is_posted, read_declared_plugins};
+pub(crate) use self::file_drift::check_reload_keeps_entities;
+pub(crate) use self::file_records::managed_entries;
+pub(crate) use self::file_writer::FileWriter;
+pub(crate) use self::licence::add_licence;
+pub(crate) use self::listings::Listings;
+pub(crate) use self::lost_planes::observe_planes;
+pub(crate) use self::memory_only::{check_posted_config_allows, check_posted_config_loads};
+pub(crate) use self::posted_watch::PostedConfigWatch;
+pub(crate) use self::rehearsal_plan::{plan_change_rehearsal, plan_rehearsal};
+pub(crate) use self::rewrites::find_coming_configs;
+pub(crate) use self::stored::read_stored_entities;
+pub(crate) use self::ways_back::{
+    forget_ways_back_to, has_way_back_to, revert_for, save_ways_back, warn_of_way_back,
+};
 use crate::Kong;
 
 #[async_trait]
@@ -43,38 +66,15 @@ impl Entities for Kong {
     }
 
     async fn scan_each(&self, plugins: &[&PluginName]) -> Result<Vec<Vec<Entity>>, Failure> {
-        self.node.detect_version().await?;
-        match self.read_declared_plugins(&self.node.read_prepared()?)? {
-            Some(declared) => Ok(plugins
-                .iter()
-                .map(|plugin| declared.entities_of(plugin.as_str()))
-                .collect()),
-            None => self.node.entities_api()?.entities_of(plugins).await,
-        }
+        stored::list_entities_of(&self.node, plugins).await
     }
 
     async fn find_orderings(&self, plugin: &PluginName) -> Result<Vec<Dependent>, Failure> {
-        let dialect = self.node.detect_version().await?;
-        if let Some((text, place)) = self.read_declared_text(&self.node.read_prepared()?)? {
-            return declarative_plugins::find_orderings(&text, &place, plugin.as_str());
-        }
-        let api = self.node.entities_api()?;
-        // Spare a Kong without that field a second scan.
-        if !dialect.version.is_enterprise() && !api.shows_ordering().await? {
-            return Ok(Vec::new());
-        }
-        api.find_orderings(plugin.as_str()).await
+        stored::find_orderings(&self.node, plugin).await
     }
 
-    /// Names the place of a node's configuration, for messages; `None` if it uses a database.
     fn declarative_source(&self) -> Option<String> {
-        let prepared = self.node.read_prepared().ok()?;
-        if prepared.home() == ConfigHome::Database {
-            return None;
-        }
-        let declared = self.read_declared_plugins(&prepared).ok().flatten();
-        // Without a readable declarative file, the configuration counts as sent by `POST /config`.
-        Some(declared.map_or_else(|| POSTED_CONFIG_NAME.to_owned(), |declared| declared.place))
+        stored::name_declarative_source(&self.node)
     }
 
     async fn name_of(
@@ -86,87 +86,74 @@ impl Entities for Kong {
         self.node.entities_api()?.name_of(workspace, kind, id).await
     }
 
-    /// Checks that a removal can delete (*detach*) the plugin's entities, and returns the data
-    /// planes that still have the plugin. Without a database, the Admin API cannot delete entities,
-    /// so any that remain are an error.
     async fn check_can_detach(
         &self,
         plugin: &PluginName,
         entities: &[Entity],
     ) -> Result<Vec<LatePlane>, Failure> {
-        let prepared = self.node.read_prepared()?;
-        match prepared.home() {
-            ConfigHome::Database => {
-                self.find_planes_with_plugin(plugin, entities, prepared.push_time())
-                    .await
-            }
-            _ if entities.is_empty() => Ok(Vec::new()),
-            _ => Err(self.still_declared_failure(&prepared, plugin, entities)),
-        }
+        removal::check(&self.node, &self.data_planes, plugin, entities).await
     }
 
     async fn delete_entity(&self, id: &str) -> Result<(), Failure> {
-        self.node.detect_version().await?;
-        // Just after a reload, Kong's workers could miss the event that announces a write.
-        self.wait_for_event_broker().await;
-        self.node.entities_api()?.delete(id).await
+        database_writer::delete(&self.node, id).await
     }
 
     async fn put_entity(&self, entity: &Entity) -> Result<(), Failure> {
-        self.node.detect_version().await?;
-        self.wait_for_event_broker().await;
-        let api = self.node.entities_api()?;
-        match api.put(entity).await {
-            // The entity may have been saved under another release, whose schema had more fields.
-            // Retry without those fields.
-            Err(refusal) if refusal.code == Code::ENTITY_REFUSED => {
-                let fitted = drop_unknown_fields(&api, entity).await.ok_or(refusal)?;
-                api.put(&fitted).await
-            }
-            outcome => outcome,
-        }
+        database_writer::put(&self.node, entity).await
     }
 
-    /// Writes the baselines to disk, so that a restarted agent still has them.
     async fn record_data_planes(&self) -> Result<(), Failure> {
-        let _recording_guard = self.entities.lock_data_planes().await;
-        let planes = self.data_planes().await?;
-        let baselines = self.read_plane_baselines();
-        if planes.iter().all(|plane| baselines.is_up_to_date(plane)) {
-            return Ok(());
-        }
-
-        // The digest covers the plugin entities that Kong exports to its data planes.
-        let entities_digest = self.node.entities_api()?.exported_digest().await?;
-        let new_baselines = baselines.before_write(&planes, entities_digest);
-        durable::write_json("data-planes", &self.plane_baselines_path(), &new_baselines)
+        self.data_planes.record(&self.node).await
     }
 
     async fn find_late_data_planes(&self) -> Result<Vec<LatePlane>, Failure> {
-        let planes = self.data_planes().await?;
-        if planes.is_empty() {
-            return Ok(Vec::new());
-        }
-        Ok(self
-            .read_plane_baselines()
-            .late(planes, self.node.entities_api()?.exported_digest().await?))
+        data_planes::find_late(&self.node).await
     }
 }
 
-/// Returns the entity without the fields that the loaded plugin's schema lacks. Returns `None` if
-/// there are no such fields, or if the schema cannot be read.
-async fn drop_unknown_fields(api: &AdminApi, entity: &Entity) -> Option<Entity> {
-    let mut body: Value = serde_json::from_str(&entity.body).ok()?;
-    let default_workspace = "";
-    let Ok(Some(schema)) = api.schema(default_workspace, body["name"].as_str()?).await else {
-        return None;
-    };
-    let dropped_values = fit_entity(&schema, &mut body);
-    if dropped_values.is_empty() {
-        return None;
+#[async_trait]
+impl Configurations for Kong {
+    async fn configuration(&self, needs: &RequiredData) -> Result<KongSnapshot, Failure> {
+        self.listings.read_snapshot(&self.node, needs).await
     }
-    Some(Entity {
-        body: body.to_string(),
-        ..entity.clone()
-    })
+
+    async fn read_entity(&self, id: &str) -> Option<Value> {
+        let api = api_with_load_timeout(&self.node).ok()?;
+        api.entity(id).await.ok()?
+    }
+
+    fn schema_of(&self, release: &Digest) -> Option<Schema> {
+        self.node.schemas().get(release)
+    }
+
+    async fn configuration_digest(&self) -> Result<u64, Failure> {
+        listings::read_digest(&self.node).await
+    }
+
+    async fn validate(&self, body: &Value) -> Result<BTreeMap<String, KongText>, Failure> {
+        api_with_load_timeout(&self.node)?.validate(body).await
+    }
+
+    fn file_progress(&self) -> FileProgress {
+        file_records::read_progress(&self.node)
+    }
+
+    fn record_file_progress(&self, progress: &FileProgress) -> Result<(), Failure> {
+        file_records::write_progress(&self.node, progress)
+    }
+
+    async fn check_can_declare(&self, edit: &Edit) -> Result<(), Failure> {
+        self.file_writer.check(&self.node, edit).await
+    }
+
+    async fn declare(
+        &self,
+        edit: &Edit,
+        kong_differs: bool,
+    ) -> Result<BTreeMap<String, Failure>, Failure> {
+        let _change_guard = self.changes.lock().await;
+        self.file_writer
+            .write(&self.node, &self.listings, edit, kong_differs)
+            .await
+    }
 }

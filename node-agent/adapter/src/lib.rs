@@ -40,7 +40,7 @@ use parking_lot::Mutex;
 
 pub use self::changes::boot_check::LoadVerdict;
 use self::changes::state::ChangeState;
-use self::entities::state::EntityState;
+use self::entities::{DataPlanes, FileWriter, Listings, PostedConfigWatch};
 use self::node::KongNode;
 use self::notices::Notices;
 use self::runtime::state::RuntimeState;
@@ -81,7 +81,10 @@ pub struct Kong {
 
     changes: ChangeState,
     runtime: RuntimeState,
-    entities: EntityState,
+    listings: Listings,
+    posted: PostedConfigWatch,
+    data_planes: DataPlanes,
+    file_writer: FileWriter,
     traffic: TrafficState,
 }
 
@@ -106,7 +109,10 @@ impl Kong {
             secrets: Mutex::default(),
             changes: ChangeState::default(),
             runtime: RuntimeState::default(),
-            entities: EntityState::default(),
+            listings: Listings::default(),
+            posted: PostedConfigWatch::default(),
+            data_planes: DataPlanes::default(),
+            file_writer: FileWriter::default(),
             traffic: TrafficState::default(),
         }
     }

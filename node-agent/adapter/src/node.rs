@@ -17,6 +17,7 @@ use kctl_kong::conf::file::ConfFile;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::conf::targets::KnownTargets;
 use kctl_kong::config::{Apply, KongConfig};
+use kctl_kong::entities::config_cache::ConfigCache;
 use kctl_kong::identity::{Identity, IdentityCache};
 use kctl_kong::installation::cli::{Cli, Template};
 use kctl_kong::installation::{self, locate};
@@ -47,6 +48,8 @@ pub(crate) struct KongNode {
     pub environment: EnvironmentCache,
     /// Where the symbolic links to kong.conf and to the declarative file lead.
     pub targets: KnownTargets,
+    /// The plugins in a data plane's cached configuration.
+    pub config_cache: ConfigCache,
 
     identity: IdentityCache,
     working_dir: WorkingDirCache,
@@ -68,6 +71,7 @@ impl KongNode {
             database_outage: LastOutage::default(),
             health: Mutex::default(),
             environment: EnvironmentCache::default(),
+            config_cache: ConfigCache::default(),
             identity: IdentityCache::default(),
             working_dir: WorkingDirCache::default(),
             prepared: Mutex::default(),

@@ -17,7 +17,7 @@ use kctl_reconcile::traffic::tally::pattern;
 use kctl_rehearsal::entities::Kind;
 use tokio::time::{Instant, timeout};
 
-use crate::Kong;
+use crate::{Kong, entities};
 
 /// About 100 times as long as Kong needs to send a row, so readings take about 1% of the time.
 const PAUSE_PER_ROW: Duration = Duration::from_millis(30);
@@ -69,9 +69,8 @@ impl Kong {
             let workspaces = api.open_workspaces().await?;
             return Reading::take(&workspaces, Some(&api), &marked, &variables).await;
         }
-        let stores = self
-            .read_stored_entities(&prepared, Kind::ALL.into())
-            .await?;
+        let stores =
+            entities::read_stored_entities(&self.node, &prepared, Kind::ALL.into()).await?;
         Reading::take(&stores, None, &marked, &variables).await
     }
 

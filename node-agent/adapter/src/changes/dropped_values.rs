@@ -24,7 +24,7 @@ use kctl_reconcile::gateway::Intent;
 use kctl_reconcile::wanted::WantedPlugins;
 use serde_json::Value;
 
-use crate::Kong;
+use crate::{Kong, entities};
 
 /// A report names at most this many values.
 const MAX_NAMED: usize = 10;
@@ -178,7 +178,7 @@ impl Kong {
             None => config_cache::entities(self.node.prefix(), &prepared, plugin.as_str()),
         };
         // An entity loses nothing if the declarative file has other values for it.
-        let coming = self.find_coming_configs(&prepared, wanted).await;
+        let coming = entities::find_coming_configs(&self.node, &prepared, wanted).await;
         let bodies: Vec<Value> = entities
             .iter()
             .filter(|entity| !coming.contains_key(&entity.id))

@@ -28,9 +28,9 @@ use kctl_reconcile::wanted::WantedPlugins;
 
 use self::plan::ChangePlan;
 use super::reload::ReloadFailure;
-use crate::Kong;
 use crate::entities::memory_only::IfBroken;
-use crate::entities::rewrites::warn_of_way_back;
+use crate::entities::warn_of_way_back;
+use crate::{Kong, entities};
 
 impl Kong {
     /// Takes Kong from `before` to `wanted`. The caller holds the change lock.
@@ -84,9 +84,13 @@ impl Kong {
         // During the seconds of preparing, a Kong without a database may have received another
         // configuration through `POST /config`. Wait if that uses a plugin that the reload drops,
         // or if the Admin API is too broken to tell.
-        if let Err(failure) = self
-            .check_posted_config_allows(&plan.prepared, &plan.names, IfBroken::Wait)
-            .await
+        if let Err(failure) = entities::check_posted_config_allows(
+            &self.node,
+            &plan.prepared,
+            &plan.names,
+            IfBroken::Wait,
+        )
+        .await
         {
             self.restore_files(plan).await;
             return Err(Waiting(failure));
@@ -117,7 +121,7 @@ impl Kong {
     async fn write_and_prepare(&self, plan: &ChangePlan<'_>) -> Result<(), Failure> {
         self.notices
             .set_reverted_file(warn_of_way_back(&plan.rewrites));
-        self.save_ways_back(&plan.rewrites, plan.before, plan.wanted)?;
+        entities::save_ways_back(&self.node, &plan.rewrites, plan.before, plan.wanted)?;
         self.write_conf_and_declarative_file(&plan.change, plan.wanted)?;
 
         // `fast_prepare` avoids `kong prepare` by replacing one Lua path in the rendered files.
@@ -195,7 +199,9 @@ impl Kong {
             return EnactError::RollbackPending(Failure { message, ..failure });
         }
 
-        if failure.code == Code::IN_USE_NOT_ENABLED && self.is_posted(&plan.prepared) {
+        if failure.code == Code::IN_USE_NOT_ENABLED
+            && entities::is_posted(&self.node, &plan.prepared)
+        {
             // During the reload, `POST /config` brought a configuration that uses a removed plugin.
             // Retry later, because the next configuration may not use the plugin.
             return Waiting(failure);

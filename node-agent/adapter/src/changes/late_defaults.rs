@@ -22,8 +22,8 @@ use kctl_reconcile::wanted::WantedPlugins;
 use kctl_rehearsal::planner::id_of_copy;
 use serde_json::{Map, Value};
 
-use crate::Kong;
 use crate::health::unless_unresponsive;
+use crate::{Kong, entities};
 
 type Config = Map<String, Value>;
 
@@ -32,7 +32,7 @@ impl Kong {
     fn has_cached_config(&self, prepared: &KongEnv) -> bool {
         let is_data_plane =
             prepared.role() == KongRole::DataPlane && prepared.dialect.is_3_or_later();
-        is_data_plane || self.is_posted(prepared)
+        is_data_plane || entities::is_posted(&self.node, prepared)
     }
 
     pub(super) fn read_prepared_if_cached(&self) -> Option<KongEnv> {

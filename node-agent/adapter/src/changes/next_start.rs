@@ -15,7 +15,7 @@ use kctl_protocol::spec::{Failure, PreflightCheck};
 use kctl_reconcile::gateway::Preflight;
 use kctl_reconcile::wanted::WantedPlugins;
 
-use crate::Kong;
+use crate::{Kong, entities};
 
 /// The result of a passed preflight for Kong's next start.
 pub(super) struct TestedStart {
@@ -79,7 +79,7 @@ impl Kong {
         // Test the whole list, with the declarative file fitted to the new releases' schemas.
         let declarative_file = settings_in_prefix
             .as_ref()
-            .and_then(|settings| self.declarative_file_path(settings));
+            .and_then(|settings| entities::declarative_file_path(&self.node, settings));
         let directory = self.node.working_dir();
         let base_runner = self.preflight_runner(&cli, &environment, &directory, mode);
         let new_text = self.fit_declarative_file(wanted)?.map(|(_, text)| text);

@@ -16,8 +16,8 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
 use kctl_reconcile::wanted::WantedPlugins;
 
-use crate::Kong;
 use crate::health::unless_unresponsive;
+use crate::{Kong, entities};
 
 impl Kong {
     /// Checks that Kong takes the settings that kctl edits from kong.conf, and not from variables.
@@ -114,7 +114,7 @@ impl Kong {
         names: &[String],
     ) -> Result<(), Failure> {
         // Without a database, the entities are in Kong's declarative configuration.
-        if let Some(declared) = self.read_declared_plugins(prepared)? {
+        if let Some(declared) = entities::read_declared_plugins(&self.node, prepared)? {
             let missing = &declared.names() - &prepared.dialect.expand_bundled(names);
             return if missing.is_empty() {
                 Ok(())

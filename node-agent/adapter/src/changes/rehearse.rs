@@ -28,7 +28,7 @@ use tokio::sync::Notify;
 
 use self::obstacle::{Obstacle, explain_failed_start};
 use self::setup::{fit_to_schemas, list_plugins_in_use, list_tested_modules};
-use crate::Kong;
+use crate::{Kong, entities};
 
 impl Kong {
     pub(super) async fn run_preflight_and_rehearsal(
@@ -93,7 +93,7 @@ impl Kong {
         rehearsal: Rehearsal<'_>,
     ) -> Result<Plan, Failure> {
         let prepared = self.node.read_prepared()?;
-        let mut plan = self.plan_rehearsal(&prepared, rehearsal.tasks).await?;
+        let mut plan = entities::plan_rehearsal(&self.node, &prepared, rehearsal.tasks).await?;
         let coming = Box::pin(self.merge_coming_configs(&prepared, wanted)).await?;
         rewrite_configs(&mut plan, &coming);
         Ok(self.add_node_settings(plan, &prepared))

@@ -6,11 +6,9 @@
 //! the values behind the marker [`WHOLE_CONFIG_KEY`] until a release has their fields again.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use kctl_conf_editor::kong_conf::ConfChange;
-use kctl_host::durable;
 use kctl_kong::entities::declarative_file::DeclarativeFile;
 use kctl_kong::entities::declarative_plugins::{invalid, read_text};
 
@@ -25,10 +23,8 @@ use kctl_reconcile::gateway::ConfigCheck;
 use kctl_reconcile::wanted::WantedPlugins;
 use serde_json::{Map, Value};
 
-use crate::Kong;
 use crate::health::unless_unresponsive;
-
-const MANAGED_ENTRIES_FILE: &str = "declared.json";
+use crate::{Kong, entities};
 
 impl Kong {
     /// Asks the running Kong for the schemas of its releases, and saves them. Ignores failures.
@@ -112,54 +108,16 @@ impl Kong {
         self.forget_uncached_fields(&mut configs.hidden);
     }
 
-    /// The ids of the entries that kctl has written into the declarative file. It changes no
-    /// others.
-    pub(crate) fn managed_entries(&self) -> BTreeSet<String> {
-        durable::read_json(&self.node.config.state_dir.join(MANAGED_ENTRIES_FILE))
-            .unwrap_or_default()
-    }
-
-    /// Updates [`Self::managed_entries`] with the ids that an edit writes and deletes.
-    pub(crate) fn record_managed_entries(
-        &self,
-        written: impl Iterator<Item = String>,
-        deleted: &BTreeSet<String>,
-    ) -> Result<(), Failure> {
-        let recorded_ids = self.managed_entries();
-        let ids: BTreeSet<String> = recorded_ids
-            .difference(deleted)
-            .cloned()
-            .chain(written)
-            .collect();
-        if ids == recorded_ids {
-            return Ok(());
-        }
-        self.write_declared_state(MANAGED_ENTRIES_FILE, &ids)
-    }
-
-    /// Stores what the agent must remember about the declarative file.
-    pub(crate) fn write_declared_state(
-        &self,
-        name: &str,
-        content: &impl serde::Serialize,
-    ) -> Result<(), Failure> {
-        durable::write_json(
-            "declarative",
-            &self.node.config.state_dir.join(name),
-            content,
-        )
-    }
-
     /// The path and the text of the declarative file, if kctl has entries there.
     fn read_file_with_managed_entries(&self) -> Option<(PathBuf, String)> {
-        if self.managed_entries().is_empty() {
+        if entities::managed_entries(&self.node).is_empty() {
             return None;
         }
         self.read_declarative_file()
     }
 
     fn read_declarative_file(&self) -> Option<(PathBuf, String)> {
-        let path = self.declarative_file_path(&self.node.read_prepared().ok()?)?;
+        let path = entities::declarative_file_path(&self.node, &self.node.read_prepared().ok()?)?;
         let text = read_text(&path, &self.node.identity().rights).ok()?;
         Some((path, text))
     }
@@ -176,16 +134,15 @@ impl Kong {
         &self,
         wanted: &WantedPlugins,
     ) -> Result<Option<(DeclarativeFile, String)>, Failure> {
-        let managed = self.managed_entries();
-        if managed.is_empty() && !self.has_way_back_to(wanted) {
+        let managed = entities::managed_entries(&self.node);
+        if managed.is_empty() && !entities::has_way_back_to(&self.node, wanted) {
             return Ok(None);
         }
         let Some((path, text)) = self.read_declarative_file() else {
             return Ok(None);
         };
-        let reverted = self
-            .revert_for(wanted, &text)
-            .unwrap_or_else(|| text.clone());
+        let reverted =
+            entities::revert_for(&self.node, wanted, &text).unwrap_or_else(|| text.clone());
         // If kctl cannot edit its entries, leave them unchanged. Kong then accepts or rejects them.
         let fitted =
             refit(&reverted, &managed, &self.node.schemas().of(wanted)).unwrap_or(reverted);
@@ -210,7 +167,9 @@ impl Kong {
         wanted: &WantedPlugins,
     ) -> Result<(), Failure> {
         match self.fit_declarative_file(wanted)? {
-            Some((file, text)) if self.revert_for(wanted, &file.text).is_some() => {
+            Some((file, text))
+                if entities::revert_for(&self.node, wanted, &file.text).is_some() =>
+            {
                 file.back_up_reverted()?;
                 self.write_both_files(change, &file, &text)?;
                 self.notices.set_reverted_file(Some(describe_revert(&file)));
@@ -218,7 +177,7 @@ impl Kong {
             Some((file, text)) => self.write_both_files(change, &file, &text)?,
             None => self.write_conf(change)?,
         }
-        self.forget_ways_back_to(wanted)
+        entities::forget_ways_back_to(&self.node, wanted)
     }
 
     fn write_both_files(

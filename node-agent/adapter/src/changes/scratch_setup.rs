@@ -26,8 +26,8 @@ use kctl_protocol::spec::{Failure, PreflightCheck};
 use kctl_reconcile::gateway::{ConfigChecks, Preflight};
 use kctl_reconcile::wanted::WantedPlugins;
 
-use crate::Kong;
 use crate::health::unless_unresponsive;
+use crate::{Kong, entities};
 
 impl Kong {
     /// Tests the plugins of `wanted`, and the existing configurations of those in `checks`.
@@ -201,7 +201,7 @@ impl Kong {
                 .collect(),
         };
 
-        let coming = self.find_coming_configs(prepared, wanted).await;
+        let coming = entities::find_coming_configs(&self.node, prepared, wanted).await;
         let mut all_configs = Vec::new();
         for ((plugin, check), mut entities) in checks.iter().zip(entities_by_plugin) {
             // The declarative file replaces these, and the preflight parses that file.

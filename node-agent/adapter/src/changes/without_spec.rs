@@ -18,8 +18,8 @@ use kctl_protocol::spec::{Failure, Purpose};
 use kctl_reconcile::wanted::WantedPlugins;
 
 use super::reload::ReloadFailure;
-use crate::Kong;
 use crate::entities::memory_only::IfBroken;
+use crate::{Kong, entities};
 
 impl Kong {
     /// Loads the current kong.conf: prepare, reload, prove.
@@ -68,11 +68,10 @@ impl Kong {
         // A reload replaces the servers of Go plugins, which only their owner may do.
         self.check_owns_servers()?;
         let no_change = WantedPlugins::default();
-        self.check_reload_keeps_entities(prepared, &no_change)
-            .await?;
+        entities::check_reload_keeps_entities(&self.node, prepared, &no_change).await?;
         // A configuration from `POST /config` must not use a plugin that `names` lacks.
         let if_admin_api_is_broken = IfBroken::Reload;
-        self.check_posted_config_allows(prepared, names, if_admin_api_is_broken)
+        entities::check_posted_config_allows(&self.node, prepared, names, if_admin_api_is_broken)
             .await?;
         match self.check_reload_preconditions(prepared, tree, names).await {
             // The reload may be what repairs an Admin API that does not answer.

@@ -1,96 +1,152 @@
-//! Observes a Kong in hybrid mode, where a control plane pushes its configuration to data planes.
+//! Finds the data planes of a hybrid cluster that are late: they have not received a write.
 //!
-//! On a control plane, the agent reports the *lost* data planes: those that are disconnected or
-//! incompatible. On a data plane, it reports the plugins that the cached configuration uses.
+//! Before a write, the agent records the hash of each data plane's configuration. One that still
+//! has this hash after the write is late.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
+use kctl_host::durable;
 use kctl_kong::admin_api::DataPlane;
 use kctl_kong::entities::plane_baselines::PlaneBaselines;
-use kctl_protocol::spec::{Failure, KongRole, LostPlane};
-use kctl_reconcile::gateway::KongObservation;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{Entity, Failure, KongRole, LatePlane};
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::time::Instant;
 
-use crate::Kong;
+use crate::node::KongNode;
 
-/// A data plane that has been silent for less than this counts as recently lost.
-const RECENT: Duration = Duration::from_secs(15 * 60);
-/// A report names at most this many data planes. Kong lists machines for two weeks after they are
-/// gone.
-const MAX_REPORTED: usize = 500;
+/// Checks that are further apart than this belong to different removals.
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
-impl Kong {
-    /// The data planes of this Kong; empty unless it is a control plane.
-    pub(super) async fn data_planes(&self) -> Result<Vec<DataPlane>, Failure> {
-        if self.node.read_prepared()?.role() != KongRole::ControlPlane {
-            return Ok(Vec::new());
-        }
-        self.node.entities_api()?.data_planes().await
-    }
+/// Shared by all tasks that write entities.
+#[derive(Debug, Default)]
+pub(crate) struct DataPlanes {
+    /// Serializes the updates of the file with the hashes.
+    file_lock: tokio::sync::Mutex<()>,
+    unused_plugins: Mutex<UnusedPlugins>,
+}
 
-    pub(super) fn plane_baselines_path(&self) -> PathBuf {
-        self.node.config.state_dir.join("data-planes.json")
-    }
+/// The plugins that are being removed, and have no entities left.
+#[derive(Debug, Default)]
+struct UnusedPlugins(BTreeMap<PluginName, Unused>);
 
-    /// Reads the record of what each data plane ran before the last write; empty without one.
-    pub(super) fn read_plane_baselines(&self) -> PlaneBaselines {
-        let bytes = std::fs::read(self.plane_baselines_path()).unwrap_or_default();
-        serde_json::from_slice(&bytes).unwrap_or_default()
-    }
+#[derive(Debug)]
+struct Unused {
+    since: Instant,
+    checked_at: Instant,
+}
 
-    /// Adds the data planes that get no configuration from this Kong. For a data plane, adds the
-    /// plugins that it uses.
-    pub(crate) async fn observe_planes(&self, observation: &mut KongObservation) {
-        if observation.facts.role == KongRole::DataPlane {
-            self.observe_plugins_in_use(observation);
-        }
-
-        // This field comes from the Admin API's `GET /`.
-        let has_admin_api_answered = observation.enabled_in_cluster.is_some();
-        if observation.facts.role == KongRole::ControlPlane && has_admin_api_answered {
-            observation.facts.lost_planes = self.list_lost_planes().await;
-        }
-    }
-
-    /// Finds those of Kong's enabled plugins that its cached configuration uses.
-    fn observe_plugins_in_use(&self, observation: &mut KongObservation) {
-        let Ok(settings) = self.node.read_prepared() else {
-            return;
-        };
-        let Some(enabled_plugins) = &observation.prepared_plugins else {
-            return;
-        };
-        let mut names = self
-            .entities
-            .config_cache()
-            .names(self.node.prefix(), &settings);
-        names.retain(|name| enabled_plugins.contains(name));
-        observation.facts.in_use = names;
-    }
-
-    async fn list_lost_planes(&self) -> Vec<LostPlane> {
-        // An observation cannot fail, so after an error it names no data planes.
-        let mut planes = self.data_planes().await.unwrap_or_default();
-        planes.retain(|plane| !plane.is_connected() || plane.incompatible.is_some());
-        // Keep those that were heard from most recently.
-        planes.sort_by_key(|plane| plane.silent_for);
-        planes.truncate(MAX_REPORTED);
-        planes.sort_by(|a, b| a.id.cmp(&b.id));
-
-        planes.into_iter().map(to_lost_plane).collect()
+impl UnusedPlugins {
+    /// Notes that the plugin has no entities. Returns for how long that is known.
+    fn record(&mut self, plugin: &PluginName, now: Instant) -> Duration {
+        self.0
+            .retain(|_, unused| now - unused.checked_at < MAX_CHECK_INTERVAL);
+        let since = self.0.get(plugin).map_or(now, |unused| unused.since);
+        let checked_at = now;
+        self.0.insert(plugin.clone(), Unused { since, checked_at });
+        now - since
     }
 }
 
-fn to_lost_plane(plane: DataPlane) -> LostPlane {
-    LostPlane {
-        recent: plane.silent_for < RECENT,
-        // The field is only for connected data planes; `None` reports this one as disconnected.
-        incompatible: if plane.is_connected() {
-            plane.incompatible
-        } else {
-            None
-        },
-        id: plane.id,
-        name: plane.name,
+impl DataPlanes {
+    /// Writes the hashes to disk, so that a restarted agent still has them.
+    pub async fn record(&self, node: &KongNode) -> Result<(), Failure> {
+        let _file_guard = self.file_lock.lock().await;
+        let planes = list(node).await?;
+        let baselines = read_baselines(node);
+        if planes.iter().all(|plane| baselines.is_up_to_date(plane)) {
+            return Ok(());
+        }
+
+        // The digest covers the plugin entities that Kong exports to its data planes.
+        let entities_digest = node.entities_api()?.exported_digest().await?;
+        let new_baselines = baselines.before_write(&planes, entities_digest);
+        durable::write_json("data-planes", &baselines_path(node), &new_baselines)
     }
+
+    /// Returns the data planes that are late for the deletion of the plugin's entities. None can be
+    /// late while Kong still has `entities`; such a call records what to compare with.
+    ///
+    /// # Errors
+    /// `DATA_PLANE_BEHIND` while a write may still be on its way, which takes up to `push_time`.
+    pub(super) async fn follow_deletion(
+        &self,
+        node: &KongNode,
+        plugin: &PluginName,
+        entities: &[Entity],
+        push_time: Duration,
+    ) -> Result<Vec<LatePlane>, Failure> {
+        let planes = list(node).await?;
+        if planes.is_empty() {
+            return Ok(Vec::new());
+        }
+        if entities.is_empty() {
+            let unused_for = self.unused_plugins.lock().record(plugin, Instant::now());
+            if unused_for < push_time && planes.iter().any(DataPlane::is_connected) {
+                let which = format!("without {plugin}");
+                return Err(push_pending_failure(push_time, &which));
+            }
+            return find_late(node).await;
+        }
+
+        // Wait for a recent write to arrive, or the recorded hashes could be from before the plugin
+        // was configured. The deletion would bring the same hashes back, and every data plane would
+        // seem to be late.
+        if entities.iter().filter_map(age).any(|age| age < push_time) {
+            let which = format!("of {plugin} that was just written");
+            return Err(push_pending_failure(push_time, &which));
+        }
+        self.record(node).await?;
+        self.unused_plugins.lock().0.remove(plugin);
+        Ok(Vec::new())
+    }
+}
+
+pub(super) async fn find_late(node: &KongNode) -> Result<Vec<LatePlane>, Failure> {
+    let planes = list(node).await?;
+    if planes.is_empty() {
+        return Ok(Vec::new());
+    }
+    let baselines = read_baselines(node);
+    Ok(baselines.late(planes, node.entities_api()?.exported_digest().await?))
+}
+
+/// The data planes of this Kong; empty unless it is a control plane.
+pub(super) async fn list(node: &KongNode) -> Result<Vec<DataPlane>, Failure> {
+    if node.read_prepared()?.role() != KongRole::ControlPlane {
+        return Ok(Vec::new());
+    }
+    node.entities_api()?.data_planes().await
+}
+
+fn baselines_path(node: &KongNode) -> PathBuf {
+    node.config.state_dir.join("data-planes.json")
+}
+
+fn read_baselines(node: &KongNode) -> PlaneBaselines {
+    let bytes = std::fs::read(baselines_path(node)).unwrap_or_default();
+    serde_json::from_slice(&bytes).unwrap_or_default()
+}
+
+fn push_pending_failure(push_time: Duration, which_configuration: &str) -> Failure {
+    let message = format!(
+        "waiting up to {} s until the data planes have the configuration {which_configuration}",
+        push_time.as_secs()
+    );
+    Failure::new(Code::DATA_PLANE_BEHIND, message)
+}
+
+/// For how long Kong has had this version of the entity.
+fn age(entity: &Entity) -> Option<Duration> {
+    let body: Value = serde_json::from_str(&entity.body).ok()?;
+    let written = body["updated_at"]
+        .as_f64()
+        .or(body["created_at"].as_f64())?;
+    let written = SystemTime::UNIX_EPOCH + Duration::try_from_secs_f64(written).ok()?;
+    // An entity from the future has the age 0.
+    Some(written.elapsed().unwrap_or_default())
 }

@@ -13,8 +13,8 @@ use kctl_kong::installation::resolve::find_handler;
 use kctl_kong::process::{self, ProcessId, ProcessTree, event_broker};
 use tokio::time::{sleep, timeout};
 
-use super::listings::time_to_load;
-use crate::Kong;
+use super::declared::time_to_load;
+use crate::node::KongNode;
 
 /// A worker that has sent many events pauses this long before the next one.
 const EVENT_THROTTLE: Duration = Duration::from_millis(50);
@@ -29,63 +29,56 @@ const MIN_LIMIT: Duration = Duration::from_secs(1);
 /// The estimate: a rebuild takes a tenth of the time that Kong may need to load the configuration.
 const REBUILDS_PER_LOAD: u32 = 10;
 
-impl Kong {
-    /// Comes before every write, because the workers rebuild only if they get its event.
-    pub(super) async fn wait_for_event_broker(&self) {
-        if let Some(tree) = ProcessTree::of(self.node.prefix()) {
-            event_broker::wait_until_connected(&tree).await;
-        }
+/// Comes before every write. Just after a reload, the workers could miss its event.
+pub(super) async fn wait_for_event_broker(node: &KongNode) {
+    if let Some(tree) = ProcessTree::of(node.prefix()) {
+        event_broker::wait_until_connected(&tree).await;
     }
+}
 
-    /// Waits until the workers use `text`, the configuration that this agent has posted last. Only
-    /// the first call after each post waits.
-    pub(super) async fn wait_for_rebuild(&self, text: &str) {
-        if self.entities.is_rebuild_over() {
-            return;
-        }
-        // The timer starts here, so the work below counts towards it.
-        let earliest_event = sleep(EVENT_THROTTLE);
-        if let Some(tree) = ProcessTree::of(self.node.prefix()) {
-            let limit = MIN_LIMIT + time_to_load(text.len() as u64) / REBUILDS_PER_LOAD;
-            let may_use_network = self.may_rebuild_use_network(text);
-            earliest_event.await;
+/// Waits until the workers use `text`, the configuration that this agent has posted last.
+pub(super) async fn wait_for_rebuild(node: &KongNode, text: &str) {
+    // The timer starts here, so the work below counts towards it.
+    let earliest_event = sleep(EVENT_THROTTLE);
+    if let Some(tree) = ProcessTree::of(node.prefix()) {
+        let limit = MIN_LIMIT + time_to_load(text.len() as u64) / REBUILDS_PER_LOAD;
+        let may_use_network = may_rebuild_use_network(node, text);
+        earliest_event.await;
+        wait_until_idle(&tree, limit).await;
+        // A worker also sleeps while it waits for the network, so allow it more time.
+        if may_use_network {
+            sleep(Duration::from_millis(REBUILD_MARGIN_MS)).await;
             wait_until_idle(&tree, limit).await;
-            // A worker also sleeps while it waits for the network, so allow it more time.
-            if may_use_network {
-                sleep(Duration::from_millis(REBUILD_MARGIN_MS)).await;
-                wait_until_idle(&tree, limit).await;
-            }
         }
-        self.entities.end_rebuild();
     }
+}
 
-    fn may_rebuild_use_network(&self, text: &str) -> bool {
-        let may_ask_vault = text.contains("{vault://");
-        // Kong resolves the `targets` of upstreams.
-        let may_ask_dns = text.contains("targets");
-        may_ask_vault || may_ask_dns || self.may_have_configure_handler()
-    }
+fn may_rebuild_use_network(node: &KongNode, text: &str) -> bool {
+    let may_ask_vault = text.contains("{vault://");
+    // Kong resolves the `targets` of upstreams.
+    let may_ask_dns = text.contains("targets");
+    may_ask_vault || may_ask_dns || may_have_configure_handler(node)
+}
 
-    /// Kong calls each plugin's `configure` before it uses the rebuilt plugins. Returns `true` when
-    /// in doubt.
-    fn may_have_configure_handler(&self) -> bool {
-        let Ok(prepared) = self.node.read_prepared_cached() else {
+/// Kong calls each plugin's `configure` before it uses the rebuilt plugins. Returns `true` when
+/// in doubt.
+fn may_have_configure_handler(node: &KongNode) -> bool {
+    let Ok(prepared) = node.read_prepared_cached() else {
+        return true;
+    };
+    let lua_path = node.running_lua_path(&prepared);
+    let directory = node.working_dir();
+    let mut custom_plugins = prepared.plugins().unwrap_or_default();
+    custom_plugins.retain(|name| name != "bundled" && !prepared.dialect.bundles(name));
+    custom_plugins.iter().any(|name| {
+        let Some(handler) = find_handler(&lua_path, &directory, name) else {
             return true;
         };
-        let lua_path = self.node.running_lua_path(&prepared);
-        let directory = self.node.working_dir();
-        let mut custom_plugins = prepared.plugins().unwrap_or_default();
-        custom_plugins.retain(|name| name != "bundled" && !prepared.dialect.bundles(name));
-        custom_plugins.iter().any(|name| {
-            let Some(handler) = find_handler(&lua_path, &directory, name) else {
-                return true;
-            };
-            match guarded::read_to_string(handler) {
-                Ok(source) => source.contains("configure"),
-                Err(_) => true,
-            }
-        })
-    }
+        match guarded::read_to_string(handler) {
+            Ok(source) => source.contains("configure"),
+            Err(_) => true,
+        }
+    })
 }
 
 async fn wait_until_idle(tree: &ProcessTree, limit: Duration) {

@@ -12,72 +12,61 @@ use kctl_rehearsal::plan::Plan;
 use kctl_rehearsal::planner::{self, GatewayChange, Tasks};
 use serde_json::Value;
 
-use crate::Kong;
+use super::declared::api_with_load_timeout;
+use super::read_stored_entities;
+use crate::node::KongNode;
 
-impl Kong {
-    /// Chooses the routes and requests that rehearse the upgrades in `tasks`.
-    ///
-    /// # Errors
-    /// If the entities cannot be read. The message continues "not rehearsed, because …".
-    pub(crate) async fn plan_rehearsal(
-        &self,
-        prepared: &KongEnv,
-        tasks: &Tasks,
-    ) -> Result<Plan, Failure> {
-        self.read_and_plan(prepared, tasks)
-            .await
-            .map_err(explain_failed_read)
+/// Chooses the routes and requests that rehearse the upgrades in `tasks`.
+///
+/// # Errors
+/// If the entities cannot be read. The message continues "not rehearsed, because …".
+pub(crate) async fn plan_rehearsal(
+    node: &KongNode,
+    prepared: &KongEnv,
+    tasks: &Tasks,
+) -> Result<Plan, Failure> {
+    read_and_plan(node, prepared, tasks)
+        .await
+        .map_err(explain_failed_read)
+}
+
+/// As [`plan_rehearsal`], for a change of the gateway.
+pub(crate) async fn plan_change_rehearsal(
+    node: &KongNode,
+    change: &ChangeRehearsal,
+) -> Result<Plan, Failure> {
+    let api = api_with_load_timeout(node)?;
+    let others = api.open_default_workspace().await;
+    let source = SnapshotSource {
+        plugins: &change.kong,
+        others: others.map_err(explain_failed_read)?,
+    };
+    let plan = planner::plan_change(&source, &describe_for_planner(change)).await;
+    plan.map_err(explain_failed_read)
+}
+
+async fn read_and_plan(
+    node: &KongNode,
+    prepared: &KongEnv,
+    tasks: &Tasks,
+) -> Result<Plan, Failure> {
+    if let Some(api) = node.admin_api(prepared) {
+        // `GET /` is no shortcut for an unused plugin: Kong scans all plugins to answer it.
+        return planner::plan(&api.open_workspaces().await?, tasks).await;
+    }
+    let configured = node.config_cache.names(node.prefix(), prepared);
+    let is_used = tasks
+        .keys()
+        .any(|plugin| configured.contains(plugin.as_str()));
+    // The configurations of other plugins show that a data plane's cache is readable.
+    if !is_used && !configured.is_empty() {
+        return planner::plan(&Vec::<Store>::new(), tasks).await;
     }
 
-    /// As [`Self::plan_rehearsal`], for a change of the gateway.
-    pub(crate) async fn plan_change_rehearsal(
-        &self,
-        change: &ChangeRehearsal,
-    ) -> Result<Plan, Failure> {
-        let api = self.api_with_load_timeout()?;
-        let source = SnapshotSource {
-            plugins: &change.kong,
-            others: api
-                .open_default_workspace()
-                .await
-                .map_err(explain_failed_read)?,
-        };
-        let change = describe_for_planner(change);
-        planner::plan_change(&source, &change)
-            .await
-            .map_err(explain_failed_read)
-    }
-
-    async fn read_and_plan(&self, prepared: &KongEnv, tasks: &Tasks) -> Result<Plan, Failure> {
-        if let Some(api) = self.node.admin_api(prepared) {
-            // `GET /` is no shortcut for an unused plugin: Kong scans all plugins to answer it.
-            return planner::plan(&api.open_workspaces().await?, tasks).await;
-        }
-        planner::plan(&self.read_needed_entities(prepared, tasks).await?, tasks).await
-    }
-
-    async fn read_needed_entities(
-        &self,
-        prepared: &KongEnv,
-        tasks: &Tasks,
-    ) -> Result<Vec<Store>, Failure> {
-        let configured = self
-            .entities
-            .config_cache()
-            .names(self.node.prefix(), prepared);
-        let is_used = tasks
-            .keys()
-            .any(|plugin| configured.contains(plugin.as_str()));
-        // The configurations of other plugins show that a data plane's cache is readable.
-        if !is_used && !configured.is_empty() {
-            return Ok(Vec::new());
-        }
-
-        let has_probes = tasks.values().any(|task| !task.probes.is_empty());
-        let mut kinds = Kind::ALL.to_vec();
-        kinds.retain(|kind| has_probes || !kind.is_credential());
-        self.read_stored_entities(prepared, kinds).await
-    }
+    let has_probes = tasks.values().any(|task| !task.probes.is_empty());
+    let mut kinds = Kind::ALL.to_vec();
+    kinds.retain(|kind| has_probes || !kind.is_credential());
+    planner::plan(&read_stored_entities(node, prepared, kinds).await?, tasks).await
 }
 
 fn explain_failed_read(failure: Failure) -> Failure {

@@ -31,7 +31,7 @@ use kctl_protocol::spec::{Architecture, Failure, KongRole, KongState, PostedConf
 use kctl_reconcile::gateway::KongObservation;
 
 use self::warnings::list_limitations;
-use crate::Kong;
+use crate::{Kong, entities};
 
 /// Each reload starts a new *set* of workers, while the old ones finish their requests. A change
 /// needs memory for its own set, and for that of its rollback.
@@ -106,7 +106,7 @@ impl Kong {
             may_infer_version,
             &mut observation,
         );
-        self.observe_planes(&mut observation).await;
+        entities::observe_planes(&self.node, &mut observation).await;
         observation
     }
 
@@ -321,12 +321,12 @@ impl Kong {
         facts.cluster = prepared.cluster_hash();
         facts.plane = prepared.plane_id(self.node.prefix());
         // Mark a Kong that is configured through `POST /config`. `observe_apis` adds the details.
-        facts.posted = self.is_posted(prepared).then(PostedConfig::default);
+        facts.posted = entities::is_posted(&self.node, prepared).then(PostedConfig::default);
     }
 
     /// On a node without a database, takes the plugins in use from its declarative file.
     fn observe_declarative_file(&self, prepared: &KongEnv, observation: &mut KongObservation) {
-        match self.cached_declared_names(prepared) {
+        match self.listings.declared_names(&self.node, prepared) {
             // The file counts, not what Kong has loaded: the next reload loads the file.
             Some(Ok(mut names)) => {
                 names.retain(|name| !prepared.dialect.bundles(name));

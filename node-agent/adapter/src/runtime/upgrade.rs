@@ -22,7 +22,7 @@ use kctl_reconcile::wanted::WantedPlugins;
 use tokio::time::Instant;
 
 use super::upgrade_watch::{SeenProcess, Upgrade};
-use crate::Kong;
+use crate::{Kong, entities};
 
 const TICK: Duration = Duration::from_secs(1);
 /// The test is repeated even if no watched file changes, because an upgrade may be half done, or a
@@ -214,7 +214,7 @@ impl Kong {
         let prepared = self.node.read_prepared().ok();
         let declarative_file = prepared
             .as_ref()
-            .and_then(|prepared| self.declarative_file_path(prepared));
+            .and_then(|prepared| entities::declarative_file_path(&self.node, prepared));
         let config_files = declarative_file
             .into_iter()
             .chain([self.node.config.conf.clone()]);
@@ -266,7 +266,7 @@ impl Kong {
 
         let declarative_file = prepared
             .as_ref()
-            .and_then(|prepared| self.declarative_file_path(prepared));
+            .and_then(|prepared| entities::declarative_file_path(&self.node, prepared));
         let directory = self.node.working_dir();
         let runner = PreflightRunner {
             declarative_file: declarative_file.as_deref(),

@@ -6,15 +6,17 @@ use kctl_protocol::probe::Probe;
 use kctl_protocol::time::Timestamp;
 use reqwest::Method;
 
-use crate::Kong;
 use crate::health::readiness;
+use crate::{Kong, entities};
 
 impl Kong {
     /// `None` if the node has no HTTP proxy, or no routes yet.
     pub(super) async fn send_probe(&self, probe: &Probe) -> Option<Result<(), String>> {
         let prepared = self.node.read_prepared().ok()?;
-        if self.is_posted(&prepared)
-            && self.awaits_config(readiness(&self.node, &prepared).await.as_ref())
+        if entities::is_posted(&self.node, &prepared)
+            && self
+                .posted
+                .awaits_config(readiness(&self.node, &prepared).await.as_ref())
         {
             return None;
         }

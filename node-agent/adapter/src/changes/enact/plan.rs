@@ -16,10 +16,10 @@ use kctl_protocol::spec::{Failure, Purpose};
 use kctl_reconcile::gateway::EnactError::{self, Refused, Waiting};
 use kctl_reconcile::wanted::WantedPlugins;
 
-use crate::Kong;
 use crate::changes::fast_prepare::PathReplacement;
 use crate::entities::memory_only::IfBroken;
 use crate::entities::rewrites::Rewrites;
+use crate::{Kong, entities};
 
 /// Bytes for the files that one reload writes. Other changes need much more free space, so that
 /// this much is left for their rollback.
@@ -88,7 +88,7 @@ impl Kong {
 
         // A configuration from `POST /config` must not use a plugin that the reload drops.
         let names = self.parse_plugin_names(&edited).map_err(Refused)?;
-        self.check_posted_config_allows(&prepared, &names, IfBroken::Wait)
+        entities::check_posted_config_allows(&self.node, &prepared, &names, IfBroken::Wait)
             .await
             .map_err(Waiting)?;
 
@@ -105,7 +105,7 @@ impl Kong {
         // This check is skipped if Kong's workers do not answer and the reload drops no plugin.
         let mut rewrites = Rewrites::new();
         let entities_check = async {
-            rewrites = self.check_reload_keeps_entities(&prepared, wanted).await?;
+            rewrites = entities::check_reload_keeps_entities(&self.node, &prepared, wanted).await?;
             Ok(())
         };
         self.check_if_responsive(&prepared, &names, entities_check)

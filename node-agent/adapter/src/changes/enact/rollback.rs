@@ -19,10 +19,10 @@ use kctl_reconcile::gateway::Progress;
 use kctl_reconcile::wanted::WantedPlugins;
 
 use super::plan::ChangePlan;
-use crate::Kong;
 use crate::changes::prove::ReloadBaseline;
 use crate::changes::reload::ReloadFailure;
 use crate::entities::memory_only::IfBroken;
+use crate::{Kong, entities};
 
 /// A broken Admin API does not stop a rollback, because the reload may repair it.
 const IGNORE_ADMIN_API_5XX: IfBroken = IfBroken::Reload;
@@ -96,7 +96,8 @@ impl Kong {
         prepared: &KongEnv,
         names: &[String],
     ) -> Result<(), Failure> {
-        let check = self.check_posted_config_allows(prepared, names, IGNORE_ADMIN_API_5XX);
+        let check =
+            entities::check_posted_config_allows(&self.node, prepared, names, IGNORE_ADMIN_API_5XX);
         match check.await {
             Err(failure) if failure.code == Code::IN_USE_NOT_ENABLED => Err(failure),
             // A configuration that cannot be read stops only the reload, which checks it again.
@@ -112,7 +113,7 @@ impl Kong {
         names: &[String],
     ) -> Result<(), Failure> {
         let tree = self.node.running_processes()?;
-        self.check_posted_config_allows(prepared, names, IGNORE_ADMIN_API_5XX)
+        entities::check_posted_config_allows(&self.node, prepared, names, IGNORE_ADMIN_API_5XX)
             .await?;
         // This check is skipped if the workers do not answer and the reload drops no plugin.
         let check = self.check_used_plugins_are_listed(prepared, &tree, names);

@@ -28,9 +28,9 @@ use tokio::time::Instant;
 
 use self::watches::{AdminApiWatch, HungWorkerWatch};
 use super::{POLL_INTERVAL, check_worker_set, is_reload_unfinished, not_ready};
-use crate::Kong;
 use crate::health::database::find_outage_while_starting;
 use crate::health::readiness;
+use crate::{Kong, entities};
 
 /// The time between two checks while the master loads the plugins. nginx keeps the old workers
 /// serving for 100 ms after it has forked new ones.
@@ -239,7 +239,8 @@ impl Kong {
     /// soon as the change has ended.
     async fn wait_until_configurable(&self, tree: &ProcessTree) {
         if let Ok(prepared) = self.node.read_prepared_cached()
-            && (prepared.role() == KongRole::DataPlane || self.is_posted(&prepared))
+            && (prepared.role() == KongRole::DataPlane
+                || entities::is_posted(&self.node, &prepared))
         {
             event_broker::wait_until_connected(tree).await;
         }
@@ -313,7 +314,7 @@ impl Kong {
         tree: &ProcessTree,
     ) -> Result<(), Failure> {
         self.check_loaded_plugins(wanted, prepared, tree).await?;
-        self.check_posted_config_loads(prepared, wanted).await?;
+        entities::check_posted_config_loads(&self.node, prepared, wanted).await?;
         self.check_files(wanted, prepared, tree)?;
         let readiness = readiness(&self.node, prepared).await;
         self.judge_readiness(readiness, baseline, prepared)

@@ -19,7 +19,7 @@ use serde_json::json;
 
 use super::obstacle::{Obstacle, explain_failed_start};
 use super::sides::Sides;
-use crate::Kong;
+use crate::{Kong, entities};
 
 impl Kong {
     pub(in crate::changes) async fn compare_gateways(
@@ -40,7 +40,7 @@ impl Kong {
         previewed: Option<&PreviewedPlugins>,
     ) -> Result<RehearsalReport, Obstacle> {
         let prepared = self.node.read_prepared_cached()?;
-        let plan = Box::pin(self.plan_change_rehearsal(change)).await?;
+        let plan = Box::pin(entities::plan_change_rehearsal(&self.node, change)).await?;
         let plan = self.add_node_settings(plan, &prepared);
         if plan.requests.is_empty() && !self.may_break_other_plugins(&change.request, &prepared) {
             return Ok(report_unrun_change(&plan));

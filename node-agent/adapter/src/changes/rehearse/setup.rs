@@ -24,8 +24,8 @@ use kctl_rehearsal::planner::list_needed_plugins;
 use serde_json::Value;
 
 use super::proxy;
-use crate::Kong;
 use crate::traffic::list_modules;
+use crate::{Kong, entities};
 
 /// The values of shorter variables are words such as `on`, and no secrets.
 const MIN_SECRET_BYTES: usize = 6;
@@ -73,7 +73,7 @@ impl Kong {
             .await?;
         Ok(KongCommand {
             cli,
-            environment: self.add_licence(environment).await,
+            environment: entities::add_licence(&self.node, environment).await,
             directory: self.node.working_dir(),
         })
     }

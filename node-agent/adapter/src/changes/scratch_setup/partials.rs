@@ -11,18 +11,18 @@ use kctl_reconcile::wanted::WantedPlugins;
 use kctl_rehearsal::entities::{Kind, Partials};
 use serde_json::Value;
 
-use crate::Kong;
+use crate::{Kong, entities};
 
 const LINKS: &str = "partials";
 
 impl Kong {
-    /// The values of [`Self::find_coming_configs`], with the partials that Kong has for them now.
+    /// The values of [`entities::find_coming_configs`], with the partials that Kong has for them now.
     pub(crate) async fn merge_coming_configs(
         &self,
         prepared: &KongEnv,
         wanted: &WantedPlugins,
     ) -> Result<BTreeMap<String, Value>, Failure> {
-        let mut coming = self.find_coming_configs(prepared, wanted).await;
+        let mut coming = entities::find_coming_configs(&self.node, prepared, wanted).await;
         if coming.is_empty() {
             return Ok(coming);
         }

@@ -21,10 +21,10 @@ use kctl_protocol::spec::{Failure, PreflightCheck};
 use kctl_reconcile::gateway::Preflight;
 use kctl_reconcile::wanted::WantedPlugins;
 
-use crate::Kong;
-use crate::entities::rewrites::warn_of_way_back;
+use crate::entities::warn_of_way_back;
 use crate::health::database::find_outage;
 use crate::health::unless_unresponsive;
+use crate::{Kong, entities};
 
 impl Kong {
     /// Tests the plugins of `wanted` and their `existing_configs` in a scratch prefix.
@@ -54,12 +54,12 @@ impl Kong {
             // Kong was never started here, so there are no running settings to preserve.
             None => Environment::new(),
         };
-        let environment = self.add_licence(environment).await;
+        let environment = entities::add_licence(&self.node, environment).await;
 
         let directory = self.node.working_dir();
         let declarative_file = prepared
             .as_ref()
-            .and_then(|prepared| self.declarative_file_path(prepared));
+            .and_then(|prepared| entities::declarative_file_path(&self.node, prepared));
         let new_declarative_text = self.edit_declarative_text(wanted, existing_configs)?;
         let schemas = self.node.schemas();
         let runner = PreflightRunner {
@@ -148,9 +148,9 @@ impl Kong {
         tree: Option<&ProcessTree>,
     ) -> Result<(), Failure> {
         // Kong would reject the reload if its declarative configuration cannot be read.
-        self.read_declared_plugins(prepared)?;
+        entities::read_declared_plugins(&self.node, prepared)?;
 
-        let entities_check = self.check_reload_keeps_entities(prepared, wanted);
+        let entities_check = entities::check_reload_keeps_entities(&self.node, prepared, wanted);
         // The check needs Kong's workers, so it is skipped if they do not answer.
         if let Some(result) = unless_unresponsive(&self.node, prepared, entities_check).await {
             self.notices.set_reverted_file(warn_of_way_back(&result?));
@@ -220,7 +220,7 @@ impl Kong {
         differing_keys.retain(|key| conf.conf.get(key).is_none() && prepared.get(key).is_some());
         let mut environment = prepared.as_environment(&differing_keys);
         environment.extend(start_variables.clone());
-        Ok(self.add_licence(environment).await)
+        Ok(entities::add_licence(&self.node, environment).await)
     }
 
     /// A preflight of the plugins alone, with this node's limits. Callers add the configurations.

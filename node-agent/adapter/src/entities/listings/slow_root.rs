@@ -1,4 +1,4 @@
-//! Decides when an observation may reuse the *root*, Kong's answer to `GET /`, on a node whose
+//! Decides when an observation may reuse Kong's answer to `GET /`, the [`Root`], on a node whose
 //! configuration has no version.
 //!
 //! Kong reads all plugin entities from its database for that answer. With thousands of them, asking
@@ -23,14 +23,14 @@ const AGE_PER_DURATION: u32 = 50;
 const MAX_AGE: Duration = Duration::from_secs(15);
 
 #[derive(Debug)]
-pub struct Answer {
+pub(super) struct Answer {
     pub root: Root,
     pub workers: Vec<ProcessId>,
     pub asked_at: Instant,
 }
 
 #[derive(Debug, Default)]
-pub struct SlowRoot {
+pub(super) struct SlowRoot {
     last: Option<Answer>,
     /// Oldest first.
     durations: VecDeque<Duration>,

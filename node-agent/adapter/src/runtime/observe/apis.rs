@@ -76,7 +76,13 @@ impl Kong {
         // `facts.posted` is `Some` only on a node that is configured through `POST /config`.
         if let Some(posted) = &mut observation.facts.posted {
             *posted = self
-                .observe_posted(prepared, readiness.as_ref(), &observation.facts.in_use)
+                .posted
+                .observe(
+                    &self.node,
+                    prepared,
+                    readiness.as_ref(),
+                    &observation.facts.in_use,
+                )
                 .await;
         }
 
@@ -98,7 +104,7 @@ impl Kong {
         }
         let root_request = async {
             let admin_api = self.node.admin_api(prepared)?;
-            Some(self.read_root(&admin_api).await)
+            Some(self.listings.read_root(&self.node, &admin_api).await)
         };
         let (root, readiness) = join(root_request, recent_readiness(&self.node, prepared)).await;
         ApiAnswers {

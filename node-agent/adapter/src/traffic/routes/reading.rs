@@ -24,8 +24,8 @@ use tokio::time::Instant;
 
 use super::Version;
 use super::schedule::{Need, Outcome};
-use crate::Kong;
 use crate::traffic::listeners::{StreamListeners, has_proxy};
+use crate::{Kong, entities};
 
 /// A node whose last request is older than this counts as idle when the agent starts.
 const RECENT_TRAFFIC: Duration = Duration::from_secs(60);
@@ -132,7 +132,7 @@ impl Kong {
                 .await?
         } else {
             let kinds = vec![Kind::Services, Kind::Routes, Kind::Plugins];
-            let workspaces = self.read_stored_entities(prepared, kinds).await?;
+            let workspaces = entities::read_stored_entities(&self.node, prepared, kinds).await?;
             self.read_table(&workspaces, router, watches).await?
         };
         // `Skipped` means that nobody needed a new table. The old one stays, with its version.
@@ -181,7 +181,8 @@ impl Kong {
             // Without an Admin API, use the metadata of the declarative file, or of `.kong_env`.
             (ConfigHome::File | ConfigHome::Posted, None) => {
                 let settings = KongEnv::path(self.node.prefix(), &prepared.dialect);
-                let file = self.declarative_file_path(prepared).unwrap_or(settings);
+                let file =
+                    entities::declarative_file_path(&self.node, prepared).unwrap_or(settings);
                 Some(Version::Files(installation::stamp([file])))
             }
         }

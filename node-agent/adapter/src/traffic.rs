@@ -14,12 +14,9 @@
 //! The *sampler* remembers how far the logs were read. The *gauges* collect the readings of
 //! Kong's APIs between two samples. `prepared` has the settings from the last `kong prepare`.
 
-mod api_reader;
 mod gauges;
-mod history;
 mod listeners;
 pub(crate) mod log_files;
-mod memory;
 mod metrics;
 mod probe;
 mod proxy_clients;

@@ -9,6 +9,7 @@
 //! accumulate in [`Readings`] until the next traffic sample takes them out.
 
 mod client_requests;
+mod polling;
 
 use std::time::Duration;
 

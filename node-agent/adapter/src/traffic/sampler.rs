@@ -6,7 +6,9 @@
 //! A *sample* has the responses, Lua errors and crashes since the last one. In all functions,
 //! `prepared` is the settings that `kong prepare` wrote, and `master` is the pid of nginx's master.
 
+mod history;
 mod lua_files;
+pub(super) mod memory;
 
 use std::path::Path;
 

@@ -7,9 +7,9 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::gauges::Readings;
-use super::memory::MemoryWatch;
 use super::routes::Routes;
 use super::sampler::Sampler;
+use super::sampler::memory::MemoryWatch;
 
 /// A crash or a stall counts for so long.
 const RECENT_WINDOW: Duration = Duration::from_secs(5);

@@ -7,11 +7,11 @@ use kctl_protocol::time::{Period, Timestamp};
 use kctl_reconcile::gateway::Pace;
 use tokio::time::Instant;
 
-use super::listeners::has_proxy;
 use crate::Kong;
+use crate::traffic::listeners::has_proxy;
 
 impl Kong {
-    pub(super) async fn read_gauges_if_due(&self, pace: Pace) {
+    pub(crate) async fn read_gauges_if_due(&self, pace: Pace) {
         if !self.traffic.gauges().is_reading_due(pace) {
             return;
         }

@@ -17,11 +17,11 @@ use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::Counts;
 use kctl_reconcile::gateway::{LogHistory, TrafficSample};
 
-use super::listeners::has_proxy;
-use super::log_files::read_chunks;
-use super::responses::{AccessLog, Age, Lines, MAX_AGE_MS};
-use super::sampler::Sampler;
 use crate::Kong;
+use crate::traffic::listeners::has_proxy;
+use crate::traffic::log_files::read_chunks;
+use crate::traffic::responses::{AccessLog, Age, Lines, MAX_AGE_MS};
+use crate::traffic::sampler::Sampler;
 
 impl Kong {
     /// Whether Kong's logs show the traffic from before the agent's start. Assumes so until the
@@ -33,7 +33,7 @@ impl Kong {
     }
 
     /// Reads the logs up to their ends, and adds their responses to the answers of `sample`.
-    pub(super) fn read_history(
+    pub(crate) fn read_history(
         &self,
         sampler: &mut Sampler,
         prepared: &KongEnv,

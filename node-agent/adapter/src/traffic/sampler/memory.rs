@@ -23,7 +23,7 @@ const REBUILD_MS: u64 = 30_000;
 const MAX_AGE_MS: u64 = 600_000;
 
 #[derive(Debug, Default)]
-pub(super) struct MemoryWatch {
+pub(crate) struct MemoryWatch {
     /// The time and the bytes per worker of the last peak that was examined.
     peak: Option<(Timestamp, u64)>,
     /// Tells whether entities explain that peak.
@@ -58,7 +58,7 @@ impl MemoryWatch {
 
 impl Kong {
     /// Passes on the result of the last inquiry, and starts the next one if it is due.
-    pub(super) fn explain_memory(&self, prepared: &KongEnv, sample: &mut TrafficSample) {
+    pub(crate) fn explain_memory(&self, prepared: &KongEnv, sample: &mut TrafficSample) {
         let mut watch = self.traffic.memory();
         if let Some(inquiry) = watch.inquiry.take_if(|inquiry| inquiry.is_finished()) {
             sample.is_memory_explained = matches!(inquiry.now_or_never(), Some(Ok(true)));
@@ -80,7 +80,7 @@ impl Kong {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use crate::traffic::*;
 
     #[test]
     fn only_a_new_peak_needs_entities_in_proportion_to_its_rise() {

@@ -45,7 +45,7 @@ use self::node::KongNode;
 use self::notices::Notices;
 use self::runtime::state::RuntimeState;
 use self::secrets::SecretState;
-use self::traffic::state::TrafficState;
+use self::traffic::TrafficState;
 
 /// Limits on time and memory.
 #[derive(Clone, Copy, Debug)]

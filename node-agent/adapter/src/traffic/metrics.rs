@@ -1,7 +1,7 @@
 //! Turns the counters of the `prometheus` plugin into responses by route.
 //!
-//! A *scrape* is one request for `/metrics`. The difference of two scrapes has the responses in
-//! between, but only those of the routes for which the plugin is configured.
+//! The difference of two scrapes of `/metrics` has the responses in between, but only those of the
+//! routes for which the plugin is configured.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::BTreeSet;
@@ -11,6 +11,8 @@ use kctl_protocol::routes::RouteKey;
 use kctl_protocol::time::{Period, Timestamp};
 use kctl_reconcile::gateway::ResponseBatch;
 use kctl_reconcile::traffic::responses::{MAX_KEYS, METRICS_SYNC_MS, may_be_health_checks};
+
+use super::sources::RouteLookup;
 
 /// The metrics count as gone after so many scrapes in a row have failed.
 const MAX_FAILURES: u32 = 3;
@@ -51,12 +53,12 @@ pub(super) struct Metrics {
 }
 
 /// Since the coverage was last judged: the time, the requests that another source has counted,
-/// and the answers in the metrics.
+/// and the responses in the metrics.
 #[derive(Debug, Default)]
 struct Window {
     ms: u64,
     requests: u64,
-    answers: u64,
+    responses: u64,
 }
 
 impl Window {
@@ -66,13 +68,13 @@ impl Window {
 
     /// The coverage after this window. It stays `current` unless the window is clear about it.
     fn judge(&self, current: Coverage) -> Coverage {
-        let covers_two_thirds = 3 * self.answers >= 2 * self.requests;
-        let covers_one_third = 3 * self.answers >= self.requests;
+        let covers_two_thirds = 3 * self.responses >= 2 * self.requests;
+        let covers_one_third = 3 * self.responses >= self.requests;
         if covers_two_thirds {
             Coverage::Most
         } else if covers_one_third || may_be_health_checks(self.requests, self.ms) {
             current
-        } else if self.answers > 0 {
+        } else if self.responses > 0 {
             Coverage::Some
         } else {
             Coverage::Nothing
@@ -83,21 +85,17 @@ impl Window {
 impl Metrics {
     /// Notes requests that another source has counted.
     pub fn record_requests(&mut self, requests: u64) {
-        // Requests from before the first scrape have no answers in the metrics to compare with.
+        // Requests from before the first scrape have no responses in the metrics to compare with.
         if self.previous.is_some() {
             self.window.requests += requests;
         }
     }
 
-    /// Returns the responses since the previous scrape. `None` if there is nothing to compare.
-    pub fn compare(
-        &mut self,
-        scrape: Scrape,
-        find_route: impl Fn(&str) -> Option<RouteKey>,
-    ) -> Option<Vec<ResponseBatch>> {
+    /// Returns the responses since the previous scrape. The first scrape has none.
+    pub fn compare(&mut self, scrape: Scrape, routes: &mut impl RouteLookup) -> Vec<ResponseBatch> {
         let Some(counters) = scrape.counters else {
             self.record_failure();
-            return None;
+            return Vec::new();
         };
         self.failures = 0;
         self.has_times = counters.has_times();
@@ -106,7 +104,7 @@ impl Metrics {
         let Some((earlier_at, earlier)) = self.previous.take() else {
             self.restart_coverage(&counters);
             self.previous = Some((started_at, counters));
-            return None;
+            return Vec::new();
         };
         // A scrape without status codes gave nothing to judge by, so begin as after the first one.
         if !earlier.has_statuses() {
@@ -118,11 +116,19 @@ impl Metrics {
             earliest: earlier_at.minus_ms(METRICS_SYNC_MS),
             latest: scrape.period.latest,
         };
-        let batches = subtract_counters(&counters, &earlier, period, &find_route);
+        let mut batches = Vec::new();
+        for (label, counts, gateway_errors) in counters.since(&earlier) {
+            batches.push(ResponseBatch {
+                route: routes.find_by_label(label),
+                period: Some(period),
+                counts,
+                gateway_errors,
+            });
+        }
         self.remember_routes(&batches);
         self.judge_coverage(&batches, started_at.since(earlier_at));
         self.previous = Some((started_at, counters));
-        Some(batches)
+        batches
     }
 
     fn record_failure(&mut self) {
@@ -151,15 +157,14 @@ impl Metrics {
             .extend(batches.iter().filter_map(|batch| batch.route));
     }
 
-    /// Adds `batches` to the window. Once that is large enough, compares its answers and requests.
+    /// Adds `batches` to the window. Once that is large enough, compares its responses and requests.
     fn judge_coverage(&mut self, batches: &[ResponseBatch], elapsed_ms: u64) {
         self.window.ms += elapsed_ms;
-        self.window.answers += batches
-            .iter()
-            .map(|batch| batch.counts.answers())
-            .sum::<u64>();
-        // A single answer disproves `Nothing`, so this needs no full window.
-        if self.window.answers > 0 && self.coverage == Coverage::Nothing {
+        for batch in batches {
+            self.window.responses += batch.counts.answers();
+        }
+        // A single response disproves `Nothing`, so this needs no full window.
+        if self.window.responses > 0 && self.coverage == Coverage::Nothing {
             self.coverage = Coverage::Some;
         }
         if self.window.is_large_enough() {
@@ -167,22 +172,4 @@ impl Metrics {
             self.window = Window::default();
         }
     }
-}
-
-/// One batch for each route whose counters have risen since `earlier`.
-fn subtract_counters(
-    counters: &ResponseCounters,
-    earlier: &ResponseCounters,
-    period: Period,
-    find_route: &dyn Fn(&str) -> Option<RouteKey>,
-) -> Vec<ResponseBatch> {
-    counters
-        .since(earlier)
-        .map(|(label, counts, gateway_errors)| ResponseBatch {
-            route: find_route(label),
-            period: Some(period),
-            counts,
-            gateway_errors,
-        })
-        .collect()
 }

@@ -1,72 +1,80 @@
-//! Sends a probe, a request whose status the user has specified, through the node's own proxy.
+//! Sends a probe through the node's own proxy, and checks that it gets the status that the user
+//! expects.
+
+use std::time::Duration;
 
 use kctl_kong::admin_api::listen::{Endpoint, Listener, Server};
 use kctl_net::http;
 use kctl_protocol::probe::Probe;
 use kctl_protocol::time::Timestamp;
+use kctl_reconcile::gateway::ProbeOutcome;
+use parking_lot::Mutex;
 use reqwest::Method;
 
+use super::sent_probes::SentProbes;
+use crate::entities::{PostedConfigWatch, is_posted};
 use crate::health::readiness;
-use crate::{Kong, entities};
+use crate::node::KongNode;
 
-impl Kong {
-    /// `None` if the node has no HTTP proxy, or no routes yet.
-    pub(super) async fn send_probe(&self, probe: &Probe) -> Option<Result<(), String>> {
-        let prepared = self.node.read_prepared().ok()?;
-        if entities::is_posted(&self.node, &prepared)
-            && self
-                .posted
-                .awaits_config(readiness(&self.node, &prepared).await.as_ref())
-        {
-            return None;
-        }
-
-        let response = match prepared.listener(Server::Proxy) {
-            Listener::Off => return None,
-            Listener::Unusable => Err(
-                "proxy_listen has no IP address without proxy_protocol; add one on 127.0.0.1"
-                    .into(),
-            ),
-            Listener::Open(proxy) => self.request_status(probe, proxy).await,
-        };
-        Some(match response {
-            Ok(status) => probe.check(status),
-            Err(why) => Err(format!("the probe {probe} got no answer: {why}")),
-        })
-    }
-
-    async fn request_status(&self, probe: &Probe, proxy: Endpoint) -> Result<u16, String> {
-        let host = probe.headers.iter().find(|(name, _)| name == "host");
-        let proxy = proxy.for_host(host.map_or("", |(_, host)| host));
-
-        let client = proxy
-            .client(self.node.limits.http, None)
-            .map_err(|failure| failure.message)?;
-        let method = probe
-            .method
-            .parse::<Method>()
-            .map_err(|error| error.to_string())?;
-        let mut request = client.request(method, format!("{}{}", proxy.url(), probe.path));
-        for (name, value) in &probe.headers {
-            request = request.header(name, value);
-        }
-
-        self.traffic
-            .sampler()
-            .probes
-            .announce(&probe.path, Timestamp::now());
-        match request.send().await {
-            Ok(response) => {
-                let status = response.status().as_u16();
-                self.traffic
-                    .sampler()
-                    .probes
-                    .note_status(&probe.path, status);
-                Ok(status)
-            }
-            Err(error) => Err(proxy
-                .explain_certificate_error(&error)
-                .unwrap_or_else(|| http::failure_reason(&error.without_url()))),
+/// Notes the probe in `sent`, so that its line in the access log is not counted as a client's.
+pub(super) async fn send(
+    node: &KongNode,
+    config_watch: &PostedConfigWatch,
+    sent: &Mutex<SentProbes>,
+    probe: &Probe,
+) -> ProbeOutcome {
+    let Ok(settings) = node.read_prepared() else {
+        return ProbeOutcome::NotSent;
+    };
+    // A Kong that is configured through `POST /config` has no routes until the first such request.
+    if is_posted(node, &settings) {
+        let readiness = readiness(node, &settings).await;
+        if config_watch.awaits_config(readiness.as_ref()) {
+            return ProbeOutcome::NotSent;
         }
     }
+
+    let status = match settings.listener(Server::Proxy) {
+        Listener::Off => return ProbeOutcome::NotSent,
+        Listener::Unusable => Err(
+            "proxy_listen has no IP address without proxy_protocol; add one on 127.0.0.1".into(),
+        ),
+        Listener::Open(proxy) => request_status(probe, proxy, node.limits.http, sent).await,
+    };
+    let verdict = match status {
+        Ok(status) => probe.check(status),
+        Err(why) => Err(format!("the probe {probe} got no answer: {why}")),
+    };
+    // If Kong's container is shutting down, a failure is not the release's fault.
+    match node.unless_stopping(verdict).await {
+        Ok(()) => ProbeOutcome::Passed,
+        Err(why) => ProbeOutcome::Failed(why),
+    }
+}
+
+async fn request_status(
+    probe: &Probe,
+    proxy: Endpoint,
+    timeout: Duration,
+    sent: &Mutex<SentProbes>,
+) -> Result<u16, String> {
+    let host = probe.headers.iter().find(|(name, _)| name == "host");
+    let proxy = proxy.for_host(host.map_or("", |(_, host)| host));
+    let client = proxy.client(timeout, None).map_err(|why| why.message)?;
+    let method = probe.method.parse::<Method>();
+    let method = method.map_err(|error| error.to_string())?;
+    let mut request = client.request(method, format!("{}{}", proxy.url(), probe.path));
+    for (name, value) in &probe.headers {
+        request = request.header(name, value);
+    }
+
+    // The sampler may read the log's line before the response arrives here.
+    sent.lock().add(&probe.path, Timestamp::now());
+    let response = request.send().await.map_err(|error| {
+        let certificate_error = proxy.explain_certificate_error(&error);
+        certificate_error.unwrap_or_else(|| http::failure_reason(&error.without_url()))
+    })?;
+    let status = response.status().as_u16();
+    sent.lock().set_status(&probe.path, status);
+    Ok(status)
 }

@@ -1,11 +1,7 @@
 //! Counts the proxy's responses by route and status, from the lines of its access log.
 //!
-//! A *batch* has the responses of one route and one period. A *probe* is a request of the agent
-//! through the proxy, and counts for no route. If Kong's APIs log to the same file, their
-//! requests are left out as far as they can be recognised. With [`Sharing::Exclusive`], only the
-//! proxy writes to the file. With [`Sharing::SameFormat`], the APIs' lines look like the proxy's.
-//!
-//! A *sample* is one call of [`AccessLog::read`].
+//! The agent's own probes count for no route. If Kong's APIs log to the same file, their requests are
+//! left out as far as they can be recognised; see [`Sharing`].
 
 use std::collections::BTreeMap;
 
@@ -99,16 +95,16 @@ pub(super) struct Lines {
     pub unreadable: u64,
     /// Each line of the proxy is in `responses` or in `unreadable`.
     pub is_complete: bool,
-    /// The `unreadable` lines with a recent time in brackets, by second. Empty for [`Age::Fresh`].
+    /// The `unreadable` lines with a recent time in brackets, by second, if times matter.
     pub unreadable_by_time: BTreeMap<Timestamp, u64>,
 }
 
-/// Whether the times of lines matter.
+/// When the new lines of a log were written.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Age {
-    /// They were written since the last sample.
-    Fresh,
-    /// They were written at any time up to this one.
+pub(super) enum Written {
+    /// Their own times do not matter then.
+    SinceLastSample,
+    /// At any time up to this one, so each needs its own time.
     Before(Timestamp),
 }
 
@@ -126,7 +122,7 @@ impl AccessLog {
     /// Counts the lines that were written since the last call.
     pub fn read(
         &mut self,
-        age: Age,
+        written: Written,
         probes: &mut SentProbes,
         attribute: &mut Attribute<'_>,
     ) -> Lines {
@@ -140,7 +136,7 @@ impl AccessLog {
         let mut counter = Counter {
             log: &self.chosen,
             sharing: self.sharing,
-            age,
+            written,
             probes,
             attribute,
             own_user_agent: Finder::new(USER_AGENT.as_str()),
@@ -161,26 +157,24 @@ impl AccessLog {
                 }
             }
         });
-        let mut tally = counter.lines;
+        let mut lines = counter.lines;
         // Free the memory while there is no traffic.
-        if tally.responses == 0 {
+        if lines.responses == 0 {
             self.buffers = Buffers::default();
         }
         // In a shared file, the proxy's lines can be recognized only by a known format.
         let is_format_known = !matches!(self.chosen.format_problem, Some(NoLog::UnknownFormat(_)));
-        tally.is_complete = self.sharing == Sharing::Exclusive || is_format_known;
-        sort_batches(&mut tally.batches);
-        tally
+        lines.is_complete = self.sharing == Sharing::Exclusive || is_format_known;
+        sort_batches(&mut lines.batches);
+        lines
     }
 }
 
 /// Sorts by time. Within one time, the order of the routes makes recording them faster.
 fn sort_batches(batches: &mut [ResponseBatch]) {
     batches.sort_by_cached_key(|batch| {
-        (
-            batch.period.map_or(Timestamp(0), |period| period.earliest),
-            batch.route.unwrap_or_default(),
-        )
+        let time = batch.period.map_or(Timestamp(0), |period| period.earliest);
+        (time, batch.route.unwrap_or_default())
     });
 }
 
@@ -195,7 +189,7 @@ struct BatchKey {
 struct Counter<'a, 'f> {
     log: &'a ChosenLog,
     sharing: Sharing,
-    age: Age,
+    written: Written,
     probes: &'a mut SentProbes,
     attribute: &'a mut Attribute<'f>,
     /// Finds the agent's requests to Kong's APIs.
@@ -290,11 +284,8 @@ impl Counter<'_, '_> {
         if let Some(period) = self.parse_time(time)
             && !self.is_outdated(period)
         {
-            *self
-                .lines
-                .unreadable_by_time
-                .entry(period.earliest)
-                .or_default() += 1;
+            let by_time = &mut self.lines.unreadable_by_time;
+            *by_time.entry(period.earliest).or_default() += 1;
         }
     }
 
@@ -325,10 +316,9 @@ impl Counter<'_, '_> {
         (self.attribute)(response, admin_segment.copied())
     }
 
-    /// The time of a line, but not later than now. `None` for fresh lines, whose time does not
-    /// matter.
+    /// The time of a line, but not later than now. `None` if it does not matter.
     fn parse_time(&mut self, time: Option<&[u8]>) -> Option<Period> {
-        let Age::Before(now) = self.age else {
+        let Written::Before(now) = self.written else {
             return None;
         };
         let period = self.times.parse(time?)?;
@@ -339,7 +329,7 @@ impl Counter<'_, '_> {
     }
 
     fn is_outdated(&self, period: Period) -> bool {
-        matches!(self.age, Age::Before(now) if now.since(period.latest) > MAX_AGE_MS)
+        matches!(self.written, Written::Before(now) if now.since(period.latest) > MAX_AGE_MS)
     }
 
     fn find_or_add_batch(

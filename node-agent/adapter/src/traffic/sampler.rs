@@ -1,72 +1,57 @@
-//! Follows Kong's logs and kctl's plugin servers from one traffic sample to the next.
+//! Builds each sample of Kong's traffic from its logs, its processes, and what its APIs have said.
 //!
-//! A reload may change the logs, their format and the plugins' files, so the sampler sets up its
-//! sources again whenever the serving workers change.
-//!
-//! A *sample* has the responses, Lua errors and crashes since the last one. In all functions,
-//! `prepared` is the settings that `kong prepare` wrote, and `master` is the pid of nginx's master.
+//! A reload may change the logs, their format and the plugins' files, so the sampler sets itself up
+//! again whenever the serving workers change.
 
+mod attribution;
+mod error_logs;
 mod history;
+mod logs;
 mod lua_files;
-pub(super) mod memory;
+mod memory;
+mod server_exits;
 
-use std::path::Path;
-
+use kctl_kong::admin_api::listen::{self, Listener};
 use kctl_kong::conf::kong_env::KongEnv;
-use kctl_kong::logs::access_log::{self, NoLog};
-use kctl_kong::logs::log_file::{self, FileId, LogFile};
-use kctl_kong::logs::uncaught::{self, Module, RawError};
-use kctl_kong::logs::{entry, error_log};
-use kctl_kong::process::{self, ProcessId, plugin_servers};
+use kctl_kong::logs::uncaught::RawError;
+use kctl_kong::process::{self, ProcessId, ProcessTree};
 use kctl_kong::servers::Server;
-use kctl_log_format::{Fields, Response, split_request_line};
-use kctl_protocol::routes::RouteKey;
 use kctl_protocol::time::Timestamp;
-use kctl_reconcile::gateway::TrafficSample;
-use kctl_reconcile::traffic::responses::upstream_failures::FailureCounts;
-use kctl_rehearsal::route_table::{LoggedRequest, MethodSource};
+use kctl_protocol::traffic::BlindSpots;
+use kctl_reconcile::gateway::{ServerExit, TrafficSample};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use self::attribution::find_route_of_entry;
+use self::logs::Logs;
 pub(crate) use self::lua_files::list_modules;
-use super::listeners::{StreamListeners, has_proxy};
-use super::log_files::{CHUNK_BYTES, Sharing, name_error_logs, read_chunks};
-use super::responses::{AccessLog, Age, Lines};
+use self::memory::MemoryWatch;
+use self::server_exits::ServerExits;
+use super::gauges::Gauges;
+use super::listeners::has_proxy;
+use super::log_files::CHUNK_BYTES;
+use super::proxy_clients::list_clients;
+use super::responses::Written;
 use super::routes::Routes;
 use super::sent_probes::SentProbes;
 use super::sources::{Inputs, Sources};
-use super::stream_proxy::{Connections, StreamProxy};
+use crate::node::KongNode;
 
-/// One sample keeps at most this many of the lines that plugins logged themselves.
-const MAX_PLUGIN_LINES: usize = 32;
-
-/// The open sources of traffic samples, each with the position up to which it was read.
 #[derive(Debug, Default)]
 pub(super) struct Sampler {
-    /// When a serving worker last crashed.
-    pub crashed_at: Option<Instant>,
-
-    /// The processes for which the sources below were set up; `None` before the first sample.
-    pub(super) worker_set: Option<WorkerSet>,
-    pub(super) error_logs: Vec<LogFile>,
-    pub(super) access_log: Option<AccessLog>,
-    /// The access log of the settings, while the agent cannot read what Kong writes there.
-    unreadable_access_log: Option<LogFile>,
-    pub(super) stream_proxy: Option<StreamProxy>,
-    /// The test requests that the agent has sent through the proxy.
-    pub(super) probes: SentProbes,
-    pub(super) sources: Sources,
-    /// The Lua files of kctl's plugins, to attribute errors to them.
-    pub(super) modules: Vec<Module>,
-    /// The access log showed whether Kong had traffic before the first sample.
-    pub(super) has_history: bool,
-    /// The files of `proxy_error_log` at the last successful check that the master writes to it.
-    /// The check is repeated only if they change, as after a rotation.
-    verified_log_files: Option<Vec<FileId>>,
-    servers: Vec<WatchedServer>,
-    pub(super) raw: RawErrors,
+    /// The first sample could not tell from the logs whether Kong had traffic before.
+    pub lacks_history: bool,
+    has_sampled: bool,
+    /// The processes for which `logs` and `servers` were set up.
+    master: Option<ProcessId>,
+    workers: Vec<ProcessId>,
+    logs: Logs,
+    servers: ServerExits,
+    sources: Sources,
+    memory: MemoryWatch,
 }
 
-/// The parts of the present sample that have yet to be masked.
+/// The parts of a sample that may quote secrets, and have yet to be masked.
 #[derive(Debug, Default)]
 pub(super) struct RawErrors {
     pub uncaught: Vec<RawError>,
@@ -76,368 +61,188 @@ pub(super) struct RawErrors {
     pub exited: Vec<Server>,
 }
 
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct WorkerSet {
-    pub master: ProcessId,
-    pub workers: Vec<ProcessId>,
-}
-
-/// A plugin server of kctl that Kong's settings name.
-#[derive(Debug)]
-struct WatchedServer {
-    server: Server,
-    /// Its number of exits at the last sample.
-    exit_count: Option<u64>,
-}
-
-#[derive(Default)]
-struct ErrorLogTotals {
-    upstream_failures: FailureCounts,
-    skipped_bytes: u64,
+impl RawErrors {
+    pub fn add_exits_and_past(self, sample: &mut TrafficSample) {
+        sample.exits = Vec::from_iter(self.exited.iter().map(|server| ServerExit {
+            plugin: server.plugin.clone(),
+            release: server.digest,
+            message: format!("its server {}", server.describe_exit()),
+        }));
+        if let Some(history) = &mut sample.history {
+            for (at, error) in self.past {
+                // It may quote a secret that Kong no longer has, so the present ones do not suffice.
+                let message = error.mask(None);
+                history.errors.push((at, error.with_message(message)));
+            }
+        }
+    }
 }
 
 impl Sampler {
-    /// Opens Kong's logs. Logs that are already open keep their position.
-    pub(super) fn open_logs(&mut self, prefix: &Path, prepared: &KongEnv, master: i32) {
-        let locate = |name: &str| log_file::locate_for(master, prefix, name);
-        let mut open_logs = self.take_open_logs();
-
-        let mut error_paths = Vec::from(name_error_logs(prepared).map(locate));
-        error_paths.dedup();
-        self.error_logs = error_paths
-            .iter()
-            .map(|path| reuse_or_open(&mut open_logs, path, CHUNK_BYTES))
-            .collect();
-        self.verified_log_files = None;
-
-        // An access log is opened `history_bytes` before its end. Only the first sample needs those
-        // earlier requests.
-        let is_first_sample = self.worker_set.is_none();
-        let history_bytes = if is_first_sample { CHUNK_BYTES } else { 0 };
-
-        let is_readable = |name: &str| is_live_log(&locate(name), &open_logs, master);
-        let choice = if has_proxy(prepared) {
-            access_log::choose_readable(prefix, |key| prepared.get(key), is_readable)
-        } else {
-            Err(NoLog::NoProxy)
-        };
-        if let Ok(chosen) = &choice {
-            let file = reuse_or_open(&mut open_logs, &locate(&chosen.name), history_bytes);
-            let sharing = Sharing::of(&file, chosen, &self.error_logs, locate);
-            self.access_log = Some(AccessLog::new(file, chosen.clone(), sharing));
-        }
-        self.unreadable_access_log = match &choice {
-            Err(NoLog::Unreadable(name)) => Some(LogFile::near_end(&locate(name), 0)),
-            _ => None,
-        };
-        self.sources.set_log(choice);
-        self.open_stream_log(prefix, prepared, master, history_bytes);
-    }
-
-    /// Whether an unreadable access log has become readable. nginx can reopen its logs without new
-    /// workers.
-    pub(super) fn has_regained_access_log(&self, master: i32) -> bool {
-        let log = self.unreadable_access_log.as_ref();
-        log.is_some_and(|log| is_live_log(log.path(), &[], master))
-    }
-
-    fn open_stream_log(
+    /// Sets the sampler up again if the serving workers have changed. Call it before each sample.
+    pub fn follow_workers(
         &mut self,
-        prefix: &Path,
+        node: &KongNode,
         prepared: &KongEnv,
-        master: i32,
-        history_bytes: u64,
+        tree: &ProcessTree,
+        gauges: &Mutex<Gauges>,
     ) {
-        let former = self.stream_proxy.take();
-        let long_connection_at = former.as_ref().and_then(|proxy| proxy.long_connection_at);
-        let mut open_logs = Vec::from_iter(former.and_then(StreamProxy::into_file));
-        let Some(listeners) = StreamListeners::of(|key| prepared.get(key)) else {
+        let workers = Vec::from_iter(tree.serving());
+        if self.master == Some(tree.master) && self.workers == workers {
             return;
-        };
-        let locate = |name: &str| log_file::locate_for(master, prefix, name);
-        let is_readable = |name: &str| is_live_log(&locate(name), &open_logs, master);
-        let choice = access_log::choose_stream_log(prefix, |key| prepared.get(key), is_readable);
-        let open = |name: &str| reuse_or_open(&mut open_logs, &locate(name), history_bytes);
-        let mut proxy = StreamProxy::new(listeners, choice, open);
-        // Each reload reopens the logs, and the watch that follows must know of long connections.
-        proxy.long_connection_at = long_connection_at;
-        self.stream_proxy = Some(proxy);
+        }
+        let new_workers = workers.iter().filter(|id| !self.workers.contains(id));
+        gauges.lock().on_workers_changed(
+            tree.master,
+            prepared.worker_processes(),
+            new_workers.count(),
+        );
+        node.health.lock().hung_at = None;
+
+        // Only the first sample needs the requests from before the agent's start.
+        let history_bytes = if self.has_sampled { 0 } else { CHUNK_BYTES };
+        let log = self
+            .logs
+            .open(node.prefix(), prepared, tree.master.pid, history_bytes);
+        self.sources.log.set(log);
+        self.servers.watch(prepared);
+        // Kong loads kctl's plugins through the links in this directory.
+        let link_dir = prepared.conf.link_dir(&node.managed_path);
+        self.logs.errors.modules = link_dir.as_deref().map(list_modules).unwrap_or_default();
+        self.master = Some(tree.master);
+        self.workers = workers;
     }
 
-    /// Removes all log files from the sampler, so that the caller can reuse or close them.
-    fn take_open_logs(&mut self) -> Vec<LogFile> {
-        let mut logs = std::mem::take(&mut self.error_logs);
-        logs.extend(self.access_log.take().map(|log| log.file));
-        logs
-    }
-
-    /// Watches the servers that `prepared` names. Those already watched keep their count of exits.
-    pub(super) fn watch_servers(&mut self, prepared: &KongEnv) {
-        self.servers = plugin_servers::of(prepared)
-            .into_iter()
-            .filter_map(|server| server.managed_server())
-            .map(|server| {
-                let previous = self.servers.iter().find(|watched| watched.server == server);
-                let exit_count = previous.and_then(|watched| watched.exit_count);
-                WatchedServer { server, exit_count }
-            })
-            .collect();
-    }
-
-    /// Adds new errors, crashes and exits of servers to `sample`. Returns what the logs say about
-    /// responses.
-    pub(super) fn read_into(
+    pub fn sample(
         &mut self,
-        sample: &mut TrafficSample,
+        node: &KongNode,
+        prepared: &KongEnv,
+        tree: ProcessTree,
+        gauges: &Mutex<Gauges>,
+        routes: &Mutex<Routes>,
+        probes: &Mutex<SentProbes>,
+    ) -> (TrafficSample, RawErrors) {
+        let master = tree.master.pid;
+        let mut raw = RawErrors::default();
+        let mut sample = TrafficSample {
+            restarts: node.must_restart(),
+            config_delay_ms: prepared.config_delay_ms(),
+            ..TrafficSample::default()
+        };
+        if !self.has_sampled {
+            self.has_sampled = true;
+            self.read_past_responses(node, prepared, &tree, routes, probes, &mut sample);
+            raw.past = history::read_past_errors(&mut self.logs.errors, prepared);
+        }
+        if self.logs.has_regained_access_log(master) {
+            let log = self.logs.open(node.prefix(), prepared, master, 0);
+            self.sources.log.set(log);
+        }
+
+        let mut inputs = self.read_logs(prepared, master, routes, probes, &mut sample, &mut raw);
+        add_workers(node, tree, &raw, &mut sample);
+        sample.is_memory_explained = self.memory.is_rise_explained(node, prepared, &sample);
+        // The crashes of workers that the last reload replaced say nothing about the new ones.
+        let mut crashed_pids = sample.crashes.iter().map(|crash| crash.pid);
+        if crashed_pids.any(|pid| !sample.predecessors.contains(&pid)) {
+            node.health.lock().crashed_at = Some(Instant::now());
+        }
+
+        let mut gauges = gauges.lock();
+        gauges.drain_into(&mut sample);
+        node.health.lock().stalled_at = gauges.stalled_at;
+        inputs.counted = gauges.take_requests();
+        inputs.scrape = gauges.scrape.take();
+        gauges.needs = self.sources.combine(
+            inputs,
+            &mut *routes.lock(),
+            |ports| list_clients(master, ports),
+            &mut sample,
+            Timestamp::now(),
+        );
+        self.adapt_to_listeners(prepared, &mut sample);
+        (sample, raw)
+    }
+
+    /// Adds crashes and the logs' own problems to `sample`, and errors to `raw`. Returns what the
+    /// logs say about responses.
+    fn read_logs(
+        &mut self,
         prepared: &KongEnv,
         master: i32,
-        routes: &mut Routes,
+        routes: &Mutex<Routes>,
+        probes: &Mutex<SentProbes>,
+        sample: &mut TrafficSample,
+        raw: &mut RawErrors,
     ) -> Inputs {
+        let routes = &mut *routes.lock();
+        let logs = &mut self.logs;
         let now = Timestamp::now();
-        // Lines of a buffered log may be older than the previous sample.
-        let age = if self.sources.is_buffered() {
-            Age::Before(now)
-        } else {
-            Age::Fresh
-        };
-        self.probes.expire(now);
+        probes.lock().expire(now);
         // nginx logs an upstream's failure before the response. So if the error log is read second,
         // it has the failure behind every response that was read.
-        let lines = self.read_access_log(age, routes);
-        let connections = self.read_connections(Age::Fresh, routes);
-        let totals = self.read_error_logs(prepared, master, routes, sample);
-        self.raw.exited = self.read_exits(prepared);
+        let lines = logs.read_responses(
+            self.sources.log.date_new_lines(now),
+            &mut probes.lock(),
+            routes,
+        );
+        let connections = logs.read_connections(Written::SinceLastSample, routes);
+        let fields = logs.access.as_ref().map(|log| log.chosen.fields);
+        let entries = logs.errors.read(prepared, master, |entry| {
+            find_route_of_entry(entry, fields, routes)
+        });
+        raw.exited = self.servers.read_new(prepared);
 
-        sample.unreadable = self.find_error_log_problem(prepared, master);
-        let is_error_log_unreadable = sample.unreadable.is_some();
-        sample.log_fault = self.find_fault(is_error_log_unreadable, master);
-        if sample.unreadable.is_none() && self.error_logs.iter().any(LogFile::is_disk_full) {
-            sample.unreadable = Some("its disk is full".to_owned());
-        }
-        if sample.unreadable.is_none() && totals.skipped_bytes > 0 {
-            sample.unreadable = Some("it grows too fast to read all of it".to_owned());
-        }
+        let unreadable = logs.errors.check_readable(prepared, master);
+        sample.log_fault = logs.find_fault(unreadable.is_some(), master);
+        sample.unreadable = unreadable.or_else(|| logs.errors.explain_loss(&entries));
+        sample.crashes = entries.crashes;
+        raw.uncaught = entries.uncaught;
+        raw.logged = entries.logged;
+        // If the error log was not read in full, the failures are unknown rather than zero.
+        let are_failures_known = sample.unreadable.is_none();
         Inputs {
             lines,
-            is_disk_full: self.access_log.iter().any(|log| log.file.is_disk_full()),
+            is_disk_full: logs.access.iter().any(|log| log.file.is_disk_full()),
             connections,
-            // If the error log was not read in full, the failures are unknown rather than zero.
-            failures: sample
-                .unreadable
-                .is_none()
-                .then_some(totals.upstream_failures),
+            failures: are_failures_known.then_some(entries.upstream_failures),
             ..Inputs::default()
         }
     }
 
-    pub(super) fn read_access_log(&mut self, age: Age, routes: &mut Routes) -> Lines {
-        let Some(log) = &mut self.access_log else {
-            return Lines::default();
-        };
-        let fields = log.chosen.fields;
-        log.read(age, &mut self.probes, &mut |response, admin_segment| {
-            find_route_of_response(response, fields, admin_segment, routes)
-        })
-    }
-
-    pub(super) fn read_connections(&mut self, age: Age, routes: &Routes) -> Connections {
-        let Some(proxy) = &mut self.stream_proxy else {
-            return Connections::default();
-        };
-        proxy.read(age, Timestamp::now(), |port| {
-            routes.attribute_connection(port)
-        })
-    }
-
-    fn read_error_logs(
-        &mut self,
-        prepared: &KongEnv,
-        master: i32,
-        routes: &mut Routes,
-        sample: &mut TrafficSample,
-    ) -> ErrorLogTotals {
-        let fields = self.access_log.as_ref().map(|log| log.chosen.fields);
-        let version = prepared.dialect.version;
-        let mut totals = ErrorLogTotals::default();
-        for log in &mut self.error_logs {
-            let mut buffer = Vec::new();
-            totals.skipped_bytes += read_chunks(log, &mut buffer, |text| {
-                for entry in &entry::entries(&entry::decode(text)) {
-                    if error_log::blames_upstream(entry) {
-                        let route = find_route_of_entry(entry, fields, routes);
-                        *totals.upstream_failures.entry(route).or_default() += 1;
-                    } else if let Some(error) = uncaught::parse(entry, version, &self.modules) {
-                        self.raw.uncaught.push(error);
-                    } else {
-                        sample.crashes.extend(error_log::parse_crash(entry, master));
-                        if self.raw.logged.len() < MAX_PLUGIN_LINES {
-                            self.raw.logged.extend(uncaught::parse_plugin_log(entry));
-                        }
-                    }
-                }
-            });
+    fn adapt_to_listeners(&self, prepared: &KongEnv, sample: &mut TrafficSample) {
+        // A Kong with neither an HTTP nor a stream proxy has no requests, so its count of zero is
+        // complete.
+        sample.is_counted |= !has_proxy(prepared);
+        // The blind spots so far are about HTTP requests, which need an HTTP proxy.
+        if prepared.listener(listen::Server::Proxy) == Listener::Off {
+            sample.blind_spots = BlindSpots::default();
         }
-        totals
-    }
-
-    /// The servers that have exited since the last sample. A server restarts at
-    /// most once a second.
-    fn read_exits(&mut self, prepared: &KongEnv) -> Vec<Server> {
-        // If the clock was set back, `modified` may be in the future. `ticks_of` then returns the
-        // present, so `prepared_at` is never later than now.
-        let prepared_at = process::time_of(process::ticks_of(prepared.modified));
-        let recent_since = Timestamp::now().minus_ms(plugin_servers::RECENT_MS);
-
-        let mut new_exits = Vec::new();
-        for WatchedServer { server, exit_count } in &mut self.servers {
-            let exits = server.exits();
-            let is_new = match *exit_count {
-                Some(previous_count) => exits.count > previous_count,
-                // The server has no earlier count. Its exit is new if it is recent, and happened
-                // under the current settings.
-                None => exits.at >= recent_since && exits.at >= prepared_at,
-            };
-            *exit_count = Some(exits.count);
-            if is_new {
-                new_exits.push(server.clone());
-            }
+        if let Some(proxy) = &self.logs.stream_proxy {
+            proxy.add_blind_spots(&mut sample.blind_spots, Timestamp::now());
         }
-        new_exits
-    }
-
-    /// Finds a fault that hides a log which Kong's settings would let the agent read.
-    fn find_fault(&self, is_error_log_unreadable: bool, master: i32) -> Option<String> {
-        let access_log = self.access_log.iter().map(|log| &log.file);
-        if let Some(log) = access_log
-            .chain(&self.error_logs)
-            .find(|log| log.is_disk_full())
-        {
-            return Some(format!("the disk of {} is full", log.path().display()));
-        }
-        let mut unreadable_logs = Vec::from_iter(&self.unreadable_access_log);
-        if is_error_log_unreadable {
-            unreadable_logs.extend(self.error_logs.first());
-        }
-        let log = unreadable_logs
-            .into_iter()
-            .find(|log| !log.is_written_by(master) && log.is_lost_to(master))?;
-        Some(format!("{} was deleted or replaced", log.path().display()))
-    }
-
-    /// Explains why the agent cannot see the errors of plugins in the error log; `None` if it can.
-    /// Caches a successful check in `verified_log_files`.
-    fn find_error_log_problem(&mut self, prepared: &KongEnv, master: i32) -> Option<String> {
-        if let Some(level @ ("crit" | "alert" | "emerg")) = prepared.get("log_level") {
-            return Some(format!("log_level = {level} hides errors"));
-        }
-
-        // `open_logs` puts the HTTP proxy's log first, before that of the stream proxy.
-        let Some(proxy_log) = self.error_logs.first() else {
-            // Not reached: `open_logs` runs before the first read, and adds even an unreadable log.
-            return None;
-        };
-        let files = Vec::from_iter(proxy_log.ids());
-        let is_verified = self.verified_log_files.as_ref() == Some(&files);
-        if is_verified || proxy_log.is_written_by(master) {
-            self.verified_log_files = Some(files);
-            return None;
-        }
-        let setting = prepared.get("proxy_error_log").unwrap_or("logs/error.log");
-        Some(format!(
-            "proxy_error_log = {setting} is not a readable file that Kong writes to"
-        ))
     }
 }
 
-/// The route of a response in the access log.
-///
-/// Kong's Admin API may log to the same file. If the path looks like one of that API, such as
-/// `/plugins/1`, then `admin_segment` is its first segment. Such a response counts only if a
-/// route's path has that segment too, so a catch-all route like `/` does not get it.
-fn find_route_of_response(
-    response: &Response<'_>,
-    fields: Fields,
-    admin_segment: Option<&str>,
-    routes: &mut Routes,
-) -> Option<RouteKey> {
-    let target = response.target?;
-    if let Some(segment) = admin_segment
-        && !routes.names_segment(target, segment)
-    {
-        return None;
+/// Adds the workers and their memory to a sample that already has its log entries.
+fn add_workers(
+    node: &KongNode,
+    mut tree: ProcessTree,
+    raw: &RawErrors,
+    sample: &mut TrafficSample,
+) {
+    // List the workers again: one that started a moment ago may have written a log entry.
+    let has_entries = raw.uncaught.len() + sample.crashes.len() + raw.logged.len() > 0;
+    if has_entries && let Some(latest) = ProcessTree::of(node.prefix()) {
+        tree = latest;
     }
-    routes.attribute(&LoggedRequest {
-        method: response.method,
-        method_source: if fields.request_line {
-            MethodSource::RequestLine
-        } else {
-            MethodSource::Variable
-        },
-        host: response.host,
-        target,
-        status: Some(response.status),
-    })
-}
 
-/// The route of the request in an entry of the error log. It uses only the `fields` that the access
-/// log has too, so that both logs give the same route.
-fn find_route_of_entry(
-    entry: &entry::Entry<'_>,
-    fields: Option<Fields>,
-    routes: &mut Routes,
-) -> Option<RouteKey> {
-    let (request, host) = parse_context(entry.context)?;
-    let (method, target) = split_request_line(request.as_bytes())?;
-    let mut request = LoggedRequest {
-        method: Some(method),
-        method_source: MethodSource::RequestLine,
-        host: host.map(str::as_bytes),
-        target,
-        // The entry has no status. This is the usual answer after an upstream's failure.
-        status: Some(502),
-    };
-    // An access log without paths gives no routes to agree with.
-    if let Some(fields) = fields
-        && fields.path
-    {
-        // The error page hides every other method from `$request_method`.
-        let shows_method = fields.request_line || (fields.method && method == b"HEAD");
-        if !shows_method {
-            request.method = None;
-        }
-        if !fields.host {
-            request.host = None;
-        }
-    }
-    routes.attribute(&request)
-}
-
-/// Whether the agent can read what nginx writes to the log at `path`. After a rotation, nginx may
-/// still write to the former file, which only a log in `open_logs` follows.
-fn is_live_log(path: &Path, open_logs: &[LogFile], master: i32) -> bool {
-    let present_file = LogFile::near_end(path, 0);
-    let mut logs = open_logs.iter().chain([&present_file]);
-    logs.any(|log| log.path() == path && log.is_written_by(master))
-}
-
-/// Takes the log at `path` out of `open_logs`, or opens it `history_bytes` before its end.
-fn reuse_or_open(open_logs: &mut Vec<LogFile>, path: &Path, history_bytes: u64) -> LogFile {
-    match open_logs.iter().position(|log| log.path() == path) {
-        Some(index) => open_logs.remove(index),
-        None => LogFile::near_end(path, history_bytes),
-    }
-}
-
-/// The request line and the header `Host` in the context of an entry of the error log:
-///
-/// ```text
-/// …, server: kong, request: "GET /pay HTTP/1.1", upstream: "http://…", host: "a.example"
-/// ```
-fn parse_context(context: &str) -> Option<(&str, Option<&str>)> {
-    let (_, rest) = context.split_once(", request: \"")?;
-    let (request, rest) = rest.split_once('"')?;
-    let host = rest
-        .split_once(", host: \"")
-        .and_then(|(_, rest)| rest.split('"').next());
-    Some((request, host))
+    sample.serving = tree.serving().map(|worker| worker.pid).collect();
+    sample.draining = tree.draining().map(|worker| worker.pid).collect();
+    let serving = &sample.serving;
+    // A worker that still serves has not crashed, whatever the log says.
+    sample.crashes.retain(|crash| !serving.contains(&crash.pid));
+    sample.predecessors = node.state_file.snapshot().replaced;
+    let pids = serving.iter().copied();
+    sample.memory = pids.filter_map(process::private_memory).sum();
 }

@@ -20,9 +20,23 @@ struct SentProbe {
     sent_at: Timestamp,
 }
 
+impl SentProbe {
+    fn fits(&self, response: &Response<'_>, period: Option<Period>) -> bool {
+        response.target.is_none_or(|target| self.has_target(target))
+            && self.status.is_none_or(|status| status == response.status)
+            && period.is_none_or(|period| period.latest >= self.sent_at)
+    }
+
+    /// The log's format may lack the query.
+    fn has_target(&self, logged: &[u8]) -> bool {
+        let rest = self.target.as_bytes().strip_prefix(logged);
+        matches!(rest, Some([] | [b'?', ..]))
+    }
+}
+
 impl SentProbes {
     /// Call it before sending: the line may be read before the answer is.
-    pub fn announce(&mut self, target: &str, now: Timestamp) {
+    pub fn add(&mut self, target: &str, now: Timestamp) {
         self.0.push(SentProbe {
             target: target.to_owned(),
             status: None,
@@ -30,7 +44,7 @@ impl SentProbes {
         });
     }
 
-    pub fn note_status(&mut self, target: &str, status: u16) {
+    pub fn set_status(&mut self, target: &str, status: u16) {
         let mut unanswered = self.0.iter_mut().filter(|probe| probe.status.is_none());
         if let Some(probe) = unanswered.rfind(|probe| probe.target == target) {
             probe.status = Some(status);
@@ -44,18 +58,7 @@ impl SentProbes {
 
     /// Whether a probe explains the response. Each probe explains one.
     pub fn claim(&mut self, response: &Response<'_>, period: Option<Period>) -> bool {
-        let index = self.0.iter().position(|probe| {
-            // A format may lack the query.
-            let has_target = |target: &[u8]| {
-                matches!(
-                    probe.target.as_bytes().strip_prefix(target),
-                    Some([] | [b'?', ..])
-                )
-            };
-            response.target.is_none_or(has_target)
-                && probe.status.is_none_or(|status| status == response.status)
-                && period.is_none_or(|period| period.latest >= probe.sent_at)
-        });
+        let index = self.0.iter().position(|probe| probe.fits(response, period));
         index.map(|index| self.0.remove(index)).is_some()
     }
 }

@@ -1,4 +1,4 @@
-//! Counts the connections of Kong's *stream proxy* (TCP, TLS and UDP) by route and status.
+//! Counts the connections of Kong's stream proxy (TCP, TLS and UDP) by route and status.
 //!
 //! nginx logs a connection when it ends, with a status like that of HTTP. The log has its own
 //! reader, even if it shares a file with the HTTP proxy: the format tells their lines apart.
@@ -11,7 +11,7 @@ use kctl_protocol::traffic::BlindSpots;
 
 use super::listeners::StreamListeners;
 use super::log_files::Sharing;
-use super::responses::{AccessLog, Age, Lines};
+use super::responses::{AccessLog, Lines, Written};
 use super::sent_probes::SentProbes;
 
 /// A connection of this length may outlast a short watch, or be from before the change.
@@ -55,22 +55,22 @@ impl StreamProxy {
     /// Counts the new lines. `attribute` finds the route for a connection's port.
     pub fn read(
         &mut self,
-        age: Age,
+        written: Written,
         now: Timestamp,
-        attribute: impl Fn(Option<u16>) -> Option<RouteKey>,
+        mut attribute: impl FnMut(Option<u16>) -> Option<RouteKey>,
     ) -> Connections {
         let Ok(log) = &mut self.log else {
             return Connections::default();
         };
         let buffering = log.chosen.buffering;
-        let is_history = matches!(age, Age::Before(_));
-        let age = if buffering == Buffering::None {
-            age
+        let is_history = matches!(written, Written::Before(_));
+        let written = if buffering == Buffering::None {
+            written
         } else {
-            Age::Before(now)
+            Written::Before(now)
         };
         let mut longest_ms = 0_u64;
-        let lines = log.read(age, &mut SentProbes::default(), &mut |connection, _| {
+        let lines = log.read(written, &mut SentProbes::default(), &mut |connection, _| {
             longest_ms = longest_ms.max(connection.session_time_ms.unwrap_or_default());
             attribute(self.listeners.find_port(connection))
         });

@@ -13,7 +13,7 @@ const BROKER_REQUESTS_PER_WORKER: u64 = 2;
 
 /// The requests that are in flight without any client, estimated as the lowest reading so far.
 ///
-/// *Old workers* are those that still drain after a reload. Each keeps its request to the broker.
+/// Each old worker, which still drains after a reload, keeps its request to the broker.
 /// If the level is 5 and a reload then leaves 4 old workers, a reading of 12 has 3 from clients.
 #[derive(Debug, Default)]
 pub(super) struct IdleLevel {

@@ -1,61 +1,60 @@
-//! Requests `/status` and `/metrics` from Kong when they are due. `gauges.rs` decides that, and
-//! keeps the results.
+//! Requests `/status` and `/metrics` from Kong when they are due. The lock on the gauges is never
+//! held while Kong is asked, so a sample can see for how long a request has been waiting.
 
 use kctl_kong::admin_api::AdminApi;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_protocol::time::{Period, Timestamp};
 use kctl_reconcile::gateway::Pace;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::Kong;
+use super::Gauges;
+use crate::health::database::recheck_known_outage;
+use crate::node::KongNode;
 use crate::traffic::listeners::has_proxy;
+use crate::traffic::metrics::Scrape;
 
-impl Kong {
-    pub(crate) async fn read_gauges_if_due(&self, pace: Pace) {
-        if !self.traffic.gauges().is_reading_due(pace) {
-            return;
-        }
-        let Some(prepared) = self
-            .node
-            .read_prepared_cached()
-            .ok()
-            .filter(|prepared| has_proxy(prepared))
-        else {
-            return;
-        };
-        let Some(api) = self
-            .node
-            .status_api(&prepared)
-            .or_else(|| self.node.admin_api(&prepared))
-        else {
-            return;
-        };
-
-        self.traffic.gauges().begin_reading();
-        let gauges = api.gauges().await;
-        self.traffic.gauges().finish_reading(gauges);
-        if gauges.is_some() {
-            self.read_metrics(&prepared, &api, pace).await;
+/// Does nothing while Kong lacks its database.
+pub async fn poll(node: &KongNode, gauges: &Mutex<Gauges>, pace: Pace) {
+    let has_database = recheck_known_outage(node).await.is_none();
+    let is_due = has_database && gauges.lock().is_reading_due(pace);
+    if is_due
+        && let Ok(prepared) = node.read_prepared_cached()
+        && has_proxy(&prepared)
+        && let Some(api) = node.status_or_admin_api(&prepared)
+    {
+        let has_answered = read_status(node, &api, gauges).await;
+        if has_answered && is_scrape_due(&gauges.lock(), &prepared, pace) {
+            scrape(&api, gauges, pace).await;
         }
     }
+}
 
-    async fn read_metrics(&self, prepared: &KongEnv, api: &AdminApi, pace: Pace) {
-        let is_due = self.traffic.gauges().is_scrape_due(pace);
-        if !is_due || !has_prometheus_plugin(prepared) {
-            return;
-        }
+async fn read_status(node: &KongNode, api: &AdminApi, gauges: &Mutex<Gauges>) -> bool {
+    gauges.lock().begin_reading();
+    let answer = api.gauges().await;
+    let mut gauges = gauges.lock();
+    gauges.finish_reading(answer);
+    node.health.lock().stalled_at = gauges.stalled_at;
+    answer.is_some()
+}
 
-        let started_at = Instant::now();
-        let earliest = Timestamp::now();
-        let counters = api.scrape_responses().await.ok().flatten();
-        let period = Period {
-            earliest,
-            latest: Timestamp::now(),
-        };
-        self.traffic
-            .gauges()
-            .record_scrape(counters, started_at, period, pace);
-    }
+fn is_scrape_due(gauges: &Gauges, prepared: &KongEnv, pace: Pace) -> bool {
+    gauges.scrapes.is_due(gauges.needs.scraping, pace) && has_prometheus_plugin(prepared)
+}
+
+async fn scrape(api: &AdminApi, gauges: &Mutex<Gauges>, pace: Pace) {
+    let started_at = Instant::now();
+    let earliest = Timestamp::now();
+    let counters = api.scrape_responses().await.ok().flatten();
+    let latest = Timestamp::now();
+    let mut gauges = gauges.lock();
+    gauges.scrapes.record(started_at, counters.is_some());
+    gauges.scrape = Some(Scrape {
+        period: Period { earliest, latest },
+        counters,
+        is_during_change: pace.is_during_change(),
+    });
 }
 
 fn has_prometheus_plugin(prepared: &KongEnv) -> bool {

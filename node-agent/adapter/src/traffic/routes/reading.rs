@@ -1,10 +1,5 @@
-//! Reads Kong's routes and the configurations of watched plugins, wherever the node keeps them.
-//!
-//! A *watch* asks for the routes that a change in progress affects. The result is a table that
-//! finds the route of each logged request. `prepared` has the settings from `kong prepare`.
-//!
-//! A [`Need`] is a reason to read the routes again. It comes from requests, e.g. one that matched
-//! no route, or from a new watch. `routes().need` holds only the need from requests.
+//! Reads Kong's routes, and the plugin configurations of the changes in progress, when the
+//! `schedule` says so. The lock on the routes is never held while Kong is asked.
 
 use std::fs;
 use std::time::Duration;
@@ -20,171 +15,196 @@ use kctl_protocol::routes::RouteWatches;
 use kctl_protocol::spec::{ConfigHome, Failure};
 use kctl_rehearsal::entities::{Kind, Source};
 use kctl_rehearsal::route_table::{Inventory, PluginScopes, RouteTable, Router};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::Version;
-use super::schedule::{Need, Outcome};
+use super::Routes;
+use super::schedule::{Outcome, Reason};
+use crate::entities::{declarative_file_path, read_stored_entities};
+use crate::node::KongNode;
 use crate::traffic::listeners::{StreamListeners, has_proxy};
-use crate::{Kong, entities};
 
 /// A node whose last request is older than this counts as idle when the agent starts.
 const RECENT_TRAFFIC: Duration = Duration::from_secs(60);
 
-impl Kong {
-    pub(crate) async fn read_routes_if_log_is_recent(&self) {
-        if self
-            .find_age_of_last_request()
-            .is_some_and(|age| age < RECENT_TRAFFIC)
-        {
-            self.traffic.routes().raise_need(Need::Traffic);
-            let no_watches = RouteWatches::new();
-            self.read_routes_if_due(&no_watches).await;
-        }
+/// Changes with the configuration of a node without a database.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum ConfigVersion {
+    /// The hash that the Admin API reports.
+    Hash(String),
+    /// Of a data plane without an Admin API: the version of its cached configuration.
+    Cache(config_cache::Version),
+    /// Of any other node: a hash of the metadata of its declarative file, or else of `.kong_env`.
+    Files(u64),
+}
+
+pub async fn read_if_log_is_recent(node: &KongNode, routes: &Mutex<Routes>) {
+    if find_age_of_last_request(node).is_some_and(|age| age < RECENT_TRAFFIC) {
+        routes.lock().add_reason_to_read(Reason::Traffic);
+        read_if_due(node, routes, &RouteWatches::new()).await;
+    }
+}
+
+/// The time since an access log was last written; `None` if all are empty or cannot be found.
+fn find_age_of_last_request(node: &KongNode) -> Option<Duration> {
+    let prefix = node.prefix();
+    let prepared = node.read_prepared_cached().ok()?;
+    let master = node.running_processes().ok()?.master.pid;
+    let setting = |key: &str| prepared.get(key);
+    let mut logs = vec![access_log::choose(prefix, &prepared)];
+    if StreamListeners::of(setting).is_some() {
+        logs.push(access_log::choose_stream_log(prefix, setting, |_| true));
+    }
+    let ages = logs.into_iter().flatten().filter_map(|log| {
+        let metadata = fs::metadata(log_file::locate_for(master, prefix, &log.name)).ok()?;
+        let age = metadata.modified().ok()?.elapsed().unwrap_or_default();
+        (metadata.len() > 0).then_some(age)
+    });
+    ages.min()
+}
+
+pub async fn read_if_due(node: &KongNode, routes: &Mutex<Routes>, watches: &RouteWatches) {
+    let reason = routes.lock().find_reason_to_read(watches);
+    if !routes.lock().schedule.is_due(reason, Instant::now()) {
+        return;
+    }
+    let Ok(prepared) = node.read_prepared_cached() else {
+        let obstacle = "Kong's settings cannot be read";
+        routes.lock().affected.note_failure(watches, obstacle);
+        return;
+    };
+    // This Kong serves no clients, so an empty table is the complete answer.
+    if !has_proxy(&prepared) {
+        let no_routes = RouteTable::default();
+        let no_plugins = PluginScopes::default();
+        routes.lock().replace_table(no_routes, watches, &no_plugins);
+        return;
+    }
+    // The reading stays due, so it follows as soon as the obstacle is gone.
+    if let Some(obstacle) = find_obstacle(node, &prepared) {
+        routes.lock().affected.note_failure(watches, obstacle);
+        return;
     }
 
-    /// The time since an access log was last written; `None` if all are empty or cannot be found.
-    fn find_age_of_last_request(&self) -> Option<Duration> {
-        let prepared = self.node.read_prepared_cached().ok()?;
-        let master = self.node.running_processes().ok()?.master.pid;
-        let mut logs = vec![access_log::choose(self.node.prefix(), &prepared)];
-        if StreamListeners::of(|key| prepared.get(key)).is_some() {
-            logs.push(access_log::choose_stream_log(
-                self.node.prefix(),
-                |key| prepared.get(key),
-                |_| true,
-            ));
-        }
-        let ages = logs.into_iter().flatten().filter_map(|log| {
-            let metadata =
-                fs::metadata(log_file::locate_for(master, self.node.prefix(), &log.name)).ok()?;
-            let age = metadata.modified().ok()?.elapsed().unwrap_or_default();
-            (metadata.len() > 0).then_some(age)
-        });
-        ages.min()
+    let result = read(node, &prepared, routes, watches, reason).await;
+    let mut routes = routes.lock();
+    let outcome = result.unwrap_or_else(|failure| {
+        tracing::debug!("cannot read Kong's routes: {}", failure.message);
+        let cause = describe_briefly(failure);
+        routes.affected.note_failure(watches, &cause);
+        Outcome::Failed
+    });
+    routes.reason_to_read = Reason::Nothing;
+    routes.schedule.record(reason, outcome, Instant::now());
+}
+
+fn find_obstacle(node: &KongNode, prepared: &KongEnv) -> Option<&'static str> {
+    if prepared.dialect.version < KongVersion::new(1, 0, 0) {
+        Some("Kong is older than 1.0")
+    } else if node.running_processes().is_err() {
+        Some("Kong is not running")
+    } else if node.database_outage.ongoing().is_some() {
+        Some("Kong cannot reach its database")
+    } else {
+        None
+    }
+}
+
+async fn read(
+    node: &KongNode,
+    prepared: &KongEnv,
+    routes: &Mutex<Routes>,
+    watches: &RouteWatches,
+    reason: Reason,
+) -> Result<Outcome, Failure> {
+    // The version comes first, so that a change during the reading causes another one.
+    let version = read_config_version(node, prepared).await;
+    let is_unchanged = version.is_some() && version == routes.lock().version;
+    if is_unchanged && reason.accepts_same_version() {
+        return Ok(Outcome::SameVersion);
     }
 
-    pub(crate) async fn read_routes_if_due(&self, watches: &RouteWatches) {
-        let need = self.traffic.routes().find_need(watches);
-        if !self.traffic.routes().schedule.is_due(need, Instant::now()) {
-            return;
-        }
-        let Ok(prepared) = self.node.read_prepared_cached() else {
-            let obstacle = "Kong's settings cannot be read";
-            self.traffic.routes().note_failure(watches, obstacle);
-            return;
-        };
-        // This Kong serves no clients, so an empty table is the complete answer.
-        if !has_proxy(&prepared) {
-            self.traffic.routes().replace_table(
-                RouteTable::default(),
-                watches,
-                &PluginScopes::default(),
-            );
-            return;
-        }
-        // The reading stays due, so it follows as soon as the obstacle is gone.
-        if let Some(obstacle) = self.find_obstacle_to_routes(&prepared) {
-            self.traffic.routes().note_failure(watches, obstacle);
-            return;
-        }
+    let kong_version = prepared.dialect.version.major_minor();
+    let router = Router::of(kong_version, |key| prepared.get(key));
+    let outcome = if let Some(api) = node.admin_api(prepared) {
+        read_table(&api.open_workspaces().await?, router, routes, watches).await?
+    } else {
+        let kinds = vec![Kind::Services, Kind::Routes, Kind::Plugins];
+        let workspaces = read_stored_entities(node, prepared, kinds).await?;
+        read_table(&workspaces, router, routes, watches).await?
+    };
+    // `Skipped` means that nobody needed a new table. The old one stays, with its version.
+    if outcome != Outcome::Skipped {
+        routes.lock().version = version;
+    }
+    Ok(outcome)
+}
 
-        let result = self.read_routes(&prepared, watches, need).await;
-        let mut routes = self.traffic.routes();
-        let outcome = result.unwrap_or_else(|failure| {
-            tracing::debug!("cannot read Kong's routes: {}", failure.message);
-            routes.note_failure(watches, &describe_briefly(failure));
-            Outcome::Failed
-        });
-        routes.need.set(Need::Nothing);
-        routes.schedule.record(need, outcome, Instant::now());
+/// Reads plugins and routes together, because ids may not outlast a reload.
+async fn read_table(
+    workspaces: &[impl Source],
+    router: Router,
+    routes: &Mutex<Routes>,
+    watches: &RouteWatches,
+) -> Result<Outcome, Failure> {
+    let plugins = PluginScopes::read(workspaces, watches).await?;
+    // Unless requests call for a new table, only a watch that selects something needs one.
+    let is_idle = routes.lock().reason_to_read == Reason::Nothing;
+    let mut selectors = watches.values();
+    if is_idle && selectors.all(|selector| plugins.selects_nothing(selector)) {
+        let routes = &mut *routes.lock();
+        routes.affected.look_up(watches, &routes.table, &plugins);
+        return Ok(Outcome::Skipped);
     }
 
-    fn find_obstacle_to_routes(&self, prepared: &KongEnv) -> Option<&'static str> {
-        if prepared.dialect.version < KongVersion::new(1, 0, 0) {
-            Some("Kong is older than 1.0")
-        } else if self.node.running_processes().is_err() {
-            Some("Kong is not running")
-        } else if self.node.database_outage.ongoing().is_some() {
-            Some("Kong cannot reach its database")
-        } else {
-            None
-        }
+    let inventory = Inventory::read(workspaces, router).await?;
+    let row_count = inventory.row_count() + plugins.row_count();
+    let table = run_blocking(move || Ok(RouteTable::new(inventory))).await?;
+    let mut routes = routes.lock();
+    routes.schedule.row_count = row_count;
+    Ok(routes.replace_table(table, watches, &plugins))
+}
+
+impl Routes {
+    /// The most urgent reason, from requests or from `watches`.
+    fn find_reason_to_read(&self, watches: &RouteWatches) -> Reason {
+        let reasons = watches
+            .iter()
+            .map(|(watch, selector)| self.affected.reason_to_read(watch, selector));
+        reasons.fold(self.reason_to_read, Reason::max)
     }
 
-    async fn read_routes(
-        &self,
-        prepared: &KongEnv,
+    fn replace_table(
+        &mut self,
+        table: RouteTable,
         watches: &RouteWatches,
-        need: Need,
-    ) -> Result<Outcome, Failure> {
-        // The version comes first, so that a change during the reading causes another one.
-        let version = self.read_config_version(prepared).await;
-        let is_unchanged = version.is_some() && version == self.traffic.routes().version;
-        if is_unchanged && need.accepts_same_version() {
-            return Ok(Outcome::SameVersion);
-        }
-
-        let router = Router::of(prepared.dialect.version.major_minor(), |key| {
-            prepared.get(key)
-        });
-        let outcome = if let Some(api) = self.node.admin_api(prepared) {
-            self.read_table(&api.open_workspaces().await?, router, watches)
-                .await?
+        plugins: &PluginScopes,
+    ) -> Outcome {
+        let mut former = std::mem::replace(&mut self.table, table);
+        self.affected.collect_ambiguous(&mut former);
+        let outcome = if self.table.has_same_routes(&former) {
+            Outcome::SameRoutes
         } else {
-            let kinds = vec![Kind::Services, Kind::Routes, Kind::Plugins];
-            let workspaces = entities::read_stored_entities(&self.node, prepared, kinds).await?;
-            self.read_table(&workspaces, router, watches).await?
+            Outcome::OtherRoutes
         };
-        // `Skipped` means that nobody needed a new table. The old one stays, with its version.
-        if outcome != Outcome::Skipped {
-            self.traffic.routes().version = version;
-        }
-        Ok(outcome)
+        self.table.inherit_from(former);
+        self.affected.look_up(watches, &self.table, plugins);
+        outcome
     }
+}
 
-    /// Reads plugins and routes together, because ids may not outlast a reload.
-    async fn read_table(
-        &self,
-        workspaces: &[impl Source],
-        router: Router,
-        watches: &RouteWatches,
-    ) -> Result<Outcome, Failure> {
-        let plugins = PluginScopes::read(workspaces, watches).await?;
-        // Unless requests call for a new table, only a watch that selects something needs one.
-        let need_from_requests = self.traffic.routes().need.get();
-        let selects_nothing = watches
-            .values()
-            .all(|selector| plugins.selects_nothing(selector));
-        if need_from_requests == Need::Nothing && selects_nothing {
-            // Answer the watches from the old table.
-            self.traffic.routes().look_up(watches, &plugins);
-            return Ok(Outcome::Skipped);
+/// `None` if only reading the routes shows whether they have changed.
+async fn read_config_version(node: &KongNode, prepared: &KongEnv) -> Option<ConfigVersion> {
+    match (prepared.home(), node.admin_api(prepared)) {
+        (ConfigHome::Database, _) => None,
+        (_, Some(api)) => Some(ConfigVersion::Hash(api.configuration_hash().await.ok()??)),
+        (ConfigHome::DataPlane, None) => {
+            config_cache::read_version(node.prefix(), prepared).map(ConfigVersion::Cache)
         }
-
-        let inventory = Inventory::read(workspaces, router).await?;
-        let row_count = inventory.row_count() + plugins.row_count();
-        let table = run_blocking(move || Ok(RouteTable::new(inventory))).await?;
-        let mut routes = self.traffic.routes();
-        routes.schedule.row_count = row_count;
-        Ok(routes.replace_table(table, watches, &plugins))
-    }
-
-    /// A value that changes with Kong's configuration. With `None`, only reading the routes shows
-    /// whether they have changed.
-    async fn read_config_version(&self, prepared: &KongEnv) -> Option<Version> {
-        match (prepared.home(), self.node.admin_api(prepared)) {
-            (ConfigHome::Database, _) => None,
-            (_, Some(api)) => api.configuration_hash().await.ok()?.map(Version::Hash),
-            (ConfigHome::DataPlane, None) => {
-                config_cache::read_version(self.node.prefix(), prepared).map(Version::Cache)
-            }
-            // Without an Admin API, use the metadata of the declarative file, or of `.kong_env`.
-            (ConfigHome::File | ConfigHome::Posted, None) => {
-                let settings = KongEnv::path(self.node.prefix(), &prepared.dialect);
-                let file =
-                    entities::declarative_file_path(&self.node, prepared).unwrap_or(settings);
-                Some(Version::Files(installation::stamp([file])))
-            }
+        (ConfigHome::File | ConfigHome::Posted, None) => {
+            let settings = KongEnv::path(node.prefix(), &prepared.dialect);
+            let file = declarative_file_path(node, prepared).unwrap_or(settings);
+            Some(ConfigVersion::Files(installation::stamp([file])))
         }
     }
 }

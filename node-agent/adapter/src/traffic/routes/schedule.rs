@@ -1,9 +1,7 @@
-//! Decides when the agent reads Kong's routes. Hundreds of nodes may share one database, so the
-//! pauses grow with the number of rows, and with each reading that was of no use.
-//!
-//! The agent keeps the routes in a *table*, to attribute requests to them. A configuration may have
-//! a *version*, which shows cheaply whether a reading would find anything new.
-//! A *watch* is the leader's request for the routes that a change in progress affects.
+//! Decides when the agent reads Kong's routes, by which it attributes requests. Hundreds of nodes
+//! may share one database, so the pauses grow with the number of rows, and with each reading that
+//! was of no use. Without a database, the configuration has a version, which shows cheaply whether
+//! a reading would find anything new.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::time::Duration;
@@ -23,21 +21,22 @@ const MAX_RETRY_PAUSE: Duration = Duration::from_secs(60);
 
 /// The reason for a reading. Later variants are more urgent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Need {
+pub enum Reason {
     #[default]
     Nothing,
     /// There were requests, so the routes should stay up to date.
     Traffic,
     /// A request matched no route.
     UnknownRoute,
-    /// The metrics name a route that the table lacks.
+    /// The metrics name a route that the agent does not know.
     UnknownLabel,
-    /// The routes of a watch could not be read.
+    /// The routes that a change affects could not be read.
     FailedWatch,
+    /// The leader asks for the routes that a change affects.
     NewWatch,
 }
 
-impl Need {
+impl Reason {
     /// Whether the reading can be skipped if the configuration's version has not changed.
     ///
     /// Not for a watch, which also needs the plugins of the routes. Not for an unknown label
@@ -63,26 +62,26 @@ pub struct Schedule {
     /// How many rows the last complete reading had.
     pub row_count: usize,
     last: Option<(Instant, Outcome)>,
-    /// Readings in a row that failed, or looked for an unknown route in vain. Each doubles the
+    /// Gauges in a row that failed, or looked for an unknown route in vain. Each doubles the
     /// hurried interval.
     useless_readings: u32,
 }
 
 impl Schedule {
-    pub fn is_due(&self, need: Need, now: Instant) -> bool {
+    pub fn is_due(&self, reason: Reason, now: Instant) -> bool {
         let Some((read_at, outcome)) = self.last else {
-            return need != Need::Nothing;
+            return reason != Reason::Nothing;
         };
         let interval = self.usual_interval();
         let hurried = self.hurried_interval();
-        let pause = match (need, outcome) {
-            (Need::Nothing, _) => return false,
-            (Need::NewWatch, _) => return true,
+        let pause = match (reason, outcome) {
+            (Reason::Nothing, _) => return false,
+            (Reason::NewWatch, _) => return true,
             // The backoff ends at `MAX_RETRY_PAUSE`, or at the usual interval if that is longer.
             (_, Outcome::Failed) => hurried.min(interval.max(MAX_RETRY_PAUSE)),
             (_, Outcome::SameVersion) => VERSION_INTERVAL,
-            (Need::Traffic, _) => interval,
-            (Need::UnknownRoute | Need::UnknownLabel | Need::FailedWatch, _) => {
+            (Reason::Traffic, _) => interval,
+            (Reason::UnknownRoute | Reason::UnknownLabel | Reason::FailedWatch, _) => {
                 hurried.min(interval)
             }
         };
@@ -101,17 +100,17 @@ impl Schedule {
         (self.usual_interval() / HURRY_FACTOR).saturating_mul(backoff)
     }
 
-    pub fn record(&mut self, need: Need, outcome: Outcome, now: Instant) {
+    pub fn record(&mut self, reason: Reason, outcome: Outcome, now: Instant) {
         // Kong was not asked for routes, so no new pause begins.
         if outcome == Outcome::Skipped {
             return;
         }
-        self.useless_readings = match (need, outcome) {
+        self.useless_readings = match (reason, outcome) {
             // A rollout waits for this reading. If it has failed, retry without the earlier
             // backoff.
-            (Need::NewWatch, _) => 0,
+            (Reason::NewWatch, _) => 0,
             (_, Outcome::Failed)
-            | (Need::UnknownRoute | Need::UnknownLabel, Outcome::SameRoutes) => {
+            | (Reason::UnknownRoute | Reason::UnknownLabel, Outcome::SameRoutes) => {
                 self.useless_readings.saturating_add(1)
             }
             _ => 0,
@@ -126,24 +125,34 @@ mod tests {
 
     #[test]
     fn pauses_grow_with_the_table_and_with_useless_readings() {
-        for (row_count, need, outcome, expected) in [
-            (5, Need::Nothing, Outcome::SameRoutes, &[][..]),
-            (5, Need::Traffic, Outcome::SameRoutes, &[0, 10, 20, 30, 40]),
-            (5_000, Need::Traffic, Outcome::SameRoutes, &[0, 150]),
-            (5_000, Need::Traffic, Outcome::SameVersion, &[0, 2, 4, 6, 8]),
+        for (row_count, reason, outcome, expected) in [
+            (5, Reason::Nothing, Outcome::SameRoutes, &[][..]),
             (
                 5,
-                Need::UnknownRoute,
+                Reason::Traffic,
+                Outcome::SameRoutes,
+                &[0, 10, 20, 30, 40],
+            ),
+            (5_000, Reason::Traffic, Outcome::SameRoutes, &[0, 150]),
+            (
+                5_000,
+                Reason::Traffic,
+                Outcome::SameVersion,
+                &[0, 2, 4, 6, 8],
+            ),
+            (
+                5,
+                Reason::UnknownRoute,
                 Outcome::OtherRoutes,
                 &[0, 1, 2, 3, 4],
             ),
             (
                 5,
-                Need::UnknownRoute,
+                Reason::UnknownRoute,
                 Outcome::SameRoutes,
                 &[0, 2, 6, 14, 24],
             ),
-            (5, Need::FailedWatch, Outcome::Failed, &[0, 2, 6, 14, 30]),
+            (5, Reason::FailedWatch, Outcome::Failed, &[0, 2, 6, 14, 30]),
         ] {
             let mut schedule = Schedule {
                 row_count,
@@ -153,13 +162,13 @@ mod tests {
             let mut readings = Vec::new();
             for second in 0..200 {
                 let now = start + Duration::from_secs(second);
-                if schedule.is_due(need, now) {
-                    schedule.record(need, outcome, now);
+                if schedule.is_due(reason, now) {
+                    schedule.record(reason, outcome, now);
                     readings.push(second);
                 }
             }
             readings.truncate(5);
-            assert_eq!(readings, expected, "{need:?} {outcome:?}");
+            assert_eq!(readings, expected, "{reason:?} {outcome:?}");
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Lists the Lua files of kctl's plugins, so that an error in Kong's log can be traced to its
-//! plugin. The *link directory* has links to the releases that Kong loads.
+//! plugin.
 
 use std::fs;
 use std::path::Path;
@@ -8,7 +8,7 @@ use kctl_kong::installation::resolve;
 use kctl_kong::logs::uncaught::Module;
 use kctl_protocol::name::PluginName;
 
-/// The Lua files of all plugins in a link directory.
+/// The Lua files of all plugins in `link_dir`, which has links to the releases that Kong loads.
 pub(crate) fn list_modules(link_dir: &Path) -> Vec<Module> {
     let mut modules = Vec::new();
     for entry in read_entries(&link_dir.join("kong/plugins")) {
@@ -43,9 +43,6 @@ fn list_plugin_files(link_dir: &Path, plugin: &PluginName) -> Vec<String> {
 }
 
 /// The readable entries of a directory.
-fn read_entries(dir: &Path) -> Vec<fs::DirEntry> {
-    match fs::read_dir(dir) {
-        Ok(entries) => entries.flatten().collect(),
-        Err(_) => Vec::new(),
-    }
+fn read_entries(dir: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
+    fs::read_dir(dir).into_iter().flatten().flatten()
 }

@@ -10,7 +10,7 @@ use kctl_protocol::time::Timestamp;
 use kctl_reconcile::gateway::TrafficSample;
 use tokio::task::JoinHandle;
 
-use crate::Kong;
+use crate::node::KongNode;
 
 /// A rise is examined once it has these bytes, and this part of the former peak.
 const MIN_RISE_BYTES: u64 = 32 << 20;
@@ -23,11 +23,11 @@ const REBUILD_MS: u64 = 30_000;
 const MAX_AGE_MS: u64 = 600_000;
 
 #[derive(Debug, Default)]
-pub(crate) struct MemoryWatch {
+pub(super) struct MemoryWatch {
     /// The time and the bytes per worker of the last peak that was examined.
     peak: Option<(Timestamp, u64)>,
     /// Tells whether entities explain that peak.
-    inquiry: Option<JoinHandle<bool>>,
+    check: Option<JoinHandle<bool>>,
 }
 
 /// A rise is explained if so many entities were created since this time.
@@ -54,33 +54,37 @@ impl MemoryWatch {
             since: peak_at.minus_ms(REBUILD_MS).max(now.minus_ms(MAX_AGE_MS)),
         })
     }
-}
 
-impl Kong {
-    /// Passes on the result of the last inquiry, and starts the next one if it is due.
-    pub(crate) fn explain_memory(&self, prepared: &KongEnv, sample: &mut TrafficSample) {
-        let mut watch = self.traffic.memory();
-        if let Some(inquiry) = watch.inquiry.take_if(|inquiry| inquiry.is_finished()) {
-            sample.is_memory_explained = matches!(inquiry.now_or_never(), Some(Ok(true)));
-        }
+    /// Returns the result of the last count of new entities, once. Starts another if it is due.
+    pub fn is_rise_explained(
+        &mut self,
+        node: &KongNode,
+        prepared: &KongEnv,
+        sample: &TrafficSample,
+    ) -> bool {
+        let finished = self.check.take_if(|check| check.is_finished());
+        let is_explained = matches!(
+            finished.and_then(|check| check.now_or_never()),
+            Some(Ok(true))
+        );
         // Without a database, every load creates all entities anew.
-        if prepared.home() != ConfigHome::Database || watch.inquiry.is_some() {
-            return;
-        }
-        if let Some(needed) = watch.record(sample.memory, sample.serving.len(), Timestamp::now())
-            && let Some(api) = self.node.admin_api(prepared)
+        if prepared.home() == ConfigHome::Database
+            && self.check.is_none()
+            && let Some(needed) = self.record(sample.memory, sample.serving.len(), Timestamp::now())
+            && let Some(api) = node.admin_api(prepared)
         {
-            watch.inquiry = Some(tokio::spawn(async move {
+            self.check = Some(tokio::spawn(async move {
                 let count = api.count_new_entities(needed.since).await;
                 count.is_ok_and(|count| count >= needed.entities)
             }));
         }
+        is_explained
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::traffic::*;
+    use super::*;
 
     #[test]
     fn only_a_new_peak_needs_entities_in_proportion_to_its_rise() {

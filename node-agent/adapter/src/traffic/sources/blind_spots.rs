@@ -1,24 +1,27 @@
-//! Lists the *blind spots* of a traffic sample: the facts about requests that neither the access
-//! log nor the metrics of Kong's `prometheus` plugin show. Each has its reason, worded for the
-//! user.
+//! Lists the facts about requests that neither the access log nor the metrics of Kong's `prometheus`
+//! plugin show. Each has its reason, worded for the user.
 
 use kctl_kong::logs::access_log::ChosenLog;
 use kctl_protocol::traffic::BlindSpots;
 
-use super::{Lack, RouteLookup, Sources};
+use super::{Missing, RouteLookup, Sources};
 use crate::traffic::metrics::Coverage;
 
 const NO_METRIC_TIMES: &str = "the prometheus plugin has no latency_metrics";
 
 impl Sources {
-    pub(super) fn list_blind_spots(&self, lack: Lack, routes: &impl RouteLookup) -> BlindSpots {
+    pub(super) fn list_blind_spots(
+        &self,
+        missing: Missing,
+        routes: &impl RouteLookup,
+    ) -> BlindSpots {
         // Why the access log lacks the statuses of some requests, if it does.
-        let status_gap = self.describe_status_gap();
-        if self.prefers_metrics(lack) {
+        let status_gap = self.log.describe_status_gap();
+        if self.prefers_metrics(missing) {
             return self.list_blind_spots_of_metrics(status_gap);
         }
-        match &self.log {
-            Ok(log) if self.log_gives_statuses() => BlindSpots {
+        match &self.log.chosen {
+            Ok(log) if self.log.gives_statuses() => BlindSpots {
                 statuses: status_gap,
                 ..self.list_missing_fields(log, routes)
             },
@@ -32,7 +35,7 @@ impl Sources {
     }
 
     pub(super) fn explain_missing_grpc_statuses(&self, uses_metrics: bool) -> Option<String> {
-        match &self.log {
+        match &self.log.chosen {
             Ok(log) if !log.fields.grpc_status => log.describe_grpc_gap(),
             Ok(_) if uses_metrics => Some("the prometheus plugin has no grpc-status".to_owned()),
             Ok(_) => None,
@@ -56,8 +59,7 @@ impl Sources {
         if !log.fields.path {
             spots.paths = Some(explain_missing(log, "$request"));
         }
-        // Routes that differ only by host can be *handed over* to the metrics, which tell them
-        // apart.
+        // The metrics can take over the routes that differ only by host.
         let lacks_needed_hosts = !log.fields.host && routes.matches_by_host();
         if lacks_needed_hosts && !self.handover.is_complete {
             spots.hosts = Some(explain_missing(log, "$host"));

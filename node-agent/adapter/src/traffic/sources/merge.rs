@@ -1,46 +1,49 @@
-//! Adds the responses from the access log and from the metrics to a traffic sample, so that none is
-//! counted twice.
-//!
-//! The *metrics* are the counters of Kong's `prometheus` plugin, and a *scrape* is one reading of
-//! them. A *batch* has the responses of one route and period. The source depends on what the log
-//! does not show, its [`Lack`]:
+//! Adds the responses from the logs and from the metrics of Kong's `prometheus` plugin to a traffic
+//! sample, so that none is counted twice. The source depends on what is [`Missing`] in the access log:
 //!
 //! - `Nothing`: only the log is used.
-//! - `Hosts`: the log counts routes that differ only by host as one *group*. [`Handover`] chooses
-//!   the source for each group.
+//! - `Hosts`: the log counts routes that differ only by host together. [`Handover`] chooses the
+//!   source for each such group.
 //! - `Paths`: usable metrics give the responses by route, and the log gives the node's totals.
 //! - `Statuses`: usable metrics give both.
+//!
+//! The connections of the stream proxy count like requests, and are only in its own log.
 
+use kctl_kong::logs::access_log::Buffering;
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::Counts;
 use kctl_reconcile::gateway::{ResponseBatch, TrafficSample};
 use kctl_reconcile::traffic::responses::METRICS_SYNC_MS;
 use kctl_reconcile::traffic::responses::handover::{Handover, add_whole_groups};
+use kctl_reconcile::traffic::responses::reloads::Reloads;
 use kctl_reconcile::traffic::responses::upstream_failures::{FailureCounts, ResponseSource};
 
-use super::{Inputs, Lack, RouteLookup, Sources};
+use super::{Inputs, Missing, RouteLookup, Sources};
 use crate::traffic::metrics::{Coverage, Metrics, Scrape};
+use crate::traffic::responses::Lines;
+use crate::traffic::stream_proxy::Connections;
 
 impl Sources {
     /// Adds the responses to both parts of `sample`: the node's totals by status (`counts`), and
-    /// the responses by route (`answers`).
+    /// the responses by route (`responses`).
     pub(super) fn add_responses(
         &mut self,
         inputs: Inputs,
-        lack: Lack,
-        routes: &impl RouteLookup,
+        missing: Missing,
+        routes: &mut impl RouteLookup,
         sample: &mut TrafficSample,
         now: Timestamp,
     ) {
         let failures = inputs.failures.as_ref();
-        let is_handover_review_due = lack == Lack::Hosts && inputs.scrape.is_some();
-        let is_during_change = inputs
-            .scrape
-            .as_ref()
-            .is_some_and(|scrape| scrape.is_during_change);
+        let scraped_during_change = inputs.scrape.as_ref().map(|scrape| scrape.is_during_change);
 
-        let logged = self.prepare_lines(inputs.lines.batches, failures, now);
-        let mut scraped = if lack == Lack::Nothing {
+        let mut logged = inputs.lines.batches;
+        estimate_periods(&mut logged, self.log.buffering, &self.reloads);
+        let log_failures = &mut self.failures_for_log;
+        log_failures.explain(&mut logged, ResponseSource::Log, failures);
+        log_failures.expire(self.log.buffering.max_delay_ms(), now);
+
+        let mut scraped = if missing == Missing::Nothing {
             self.metrics = Metrics::default();
             Vec::new()
         } else {
@@ -49,7 +52,7 @@ impl Sources {
         };
 
         // After a switch to the metrics, drop the responses that the log has already given.
-        let prefers_metrics = self.prefers_metrics(lack);
+        let prefers_metrics = self.prefers_metrics(missing);
         if prefers_metrics {
             scraped.retain(|batch| batch.begins_at_or_after(self.log_used_at));
         } else if !logged.is_empty() {
@@ -57,15 +60,21 @@ impl Sources {
         }
 
         // The node's totals come from the log whenever it has statuses.
-        if prefers_metrics && lack == Lack::Statuses {
+        if prefers_metrics && missing == Missing::Statuses {
             sample.counts += self.sum_statuses(&scraped);
         } else {
             sample.counts += self.sum_statuses(&logged);
-            self.add_probe_statuses(inputs.lines.probes.into(), sample);
+            // The agent's probes are in no batch. Their statuses must match the sample's number of
+            // requests, which includes them only if the log is not buffered.
+            if !self.log.is_buffered() {
+                sample.counts += without_requests(inputs.lines.probes.into());
+            }
         }
 
-        let batches = self.merge_by_route(logged, scraped, lack, routes, now);
-        if is_handover_review_due {
+        let batches = self.merge_by_route(logged, scraped, missing, routes, now);
+        if missing == Missing::Hosts
+            && let Some(is_during_change) = scraped_during_change
+        {
             // With the new scrape, choose the source of each group for the next samples.
             self.handover
                 .review(&routes.list_groups(), is_during_change, now);
@@ -73,28 +82,16 @@ impl Sources {
         self.add_batches(batches, sample);
     }
 
-    /// Adds the statuses of the agent's own requests through the proxy, which are in no batch.
-    fn add_probe_statuses(&self, probes: Counts, sample: &mut TrafficSample) {
-        // With a buffered log, the sample's number of requests leaves out the probes. The statuses
-        // must match that number.
-        if !self.is_buffered() {
-            sample.counts += Counts {
-                requests: 0,
-                ..probes
-            };
-        }
-    }
-
     /// Takes each route's responses from one source only.
     fn merge_by_route(
         &mut self,
         mut logged: Vec<ResponseBatch>,
         scraped: Vec<ResponseBatch>,
-        lack: Lack,
+        missing: Missing,
         routes: &impl RouteLookup,
         now: Timestamp,
     ) -> Vec<ResponseBatch> {
-        if lack == Lack::Hosts {
+        if missing == Missing::Hosts {
             let has_lost_metrics =
                 self.handover.is_active() && self.metrics.coverage == Coverage::Nothing;
             if has_lost_metrics {
@@ -105,7 +102,7 @@ impl Sources {
         }
 
         self.handover = Handover::default();
-        if self.prefers_metrics(lack) {
+        if self.prefers_metrics(missing) {
             self.drop_scraped_routes(&mut logged, routes);
             logged.extend(scraped);
         }
@@ -115,20 +112,17 @@ impl Sources {
     /// Keeps only the lines of routes that have no counter in the metrics. A line without a known
     /// route is dropped too, because the metrics may have counted it.
     fn drop_scraped_routes(&self, logged: &mut Vec<ResponseBatch>, routes: &impl RouteLookup) {
-        logged.retain(|batch| {
-            batch
-                .route
-                .is_some_and(|key| !self.metrics.routes.contains(&key))
-        });
+        let scraped = &self.metrics.routes;
+        logged.retain(|batch| batch.route.is_some_and(|key| !scraped.contains(&key)));
         // Also drop the lines of each group whose routes all have counters. Listing the groups is
         // costly, so skip this in the usual case that no line is left.
         if !logged.is_empty() {
-            let covered = add_whole_groups(self.metrics.routes.clone(), &routes.list_groups());
+            let covered = add_whole_groups(scraped.clone(), &routes.list_groups());
             logged.retain(|batch| batch.route.is_some_and(|key| !covered.contains(&key)));
         }
     }
 
-    /// Adds batches to the answers by route. Skips a batch that spans a reload, because either
+    /// Adds batches to the responses by route. Skips a batch that spans a reload, because either
     /// release may have sent them.
     pub fn add_batches(&self, mut batches: Vec<ResponseBatch>, sample: &mut TrafficSample) {
         batches.retain(|batch| batch.counts.answers() > 0 && !self.may_span_reload(batch));
@@ -146,25 +140,29 @@ impl Sources {
             .is_some_and(|period| self.reloads.may_fall_into(period))
     }
 
-    /// Estimates the period of buffered lines that have none. Then marks the 5xx responses that
-    /// upstreams have caused, according to the `failures` in the error log.
-    fn prepare_lines(
-        &mut self,
-        mut batches: Vec<ResponseBatch>,
-        failures: Option<&FailureCounts>,
-        now: Timestamp,
-    ) -> Vec<ResponseBatch> {
-        if self.is_buffered() {
-            let estimate = self.reloads.estimate_period(self.buffering.max_delay_ms());
-            for batch in &mut batches {
-                batch.period = batch.period.or(estimate);
-            }
-        }
-        self.failures_for_log
-            .explain(&mut batches, ResponseSource::Log, failures);
-        self.failures_for_log
-            .expire(self.buffering.max_delay_ms(), now);
-        batches
+    /// Dates the new connections, and marks the 5xx that upstreams have caused.
+    pub(super) fn take_connections(&mut self, inputs: &mut Inputs, now: Timestamp) -> Lines {
+        let Connections {
+            mut lines,
+            buffering,
+        } = std::mem::take(&mut inputs.connections);
+        estimate_periods(&mut lines.batches, buffering, &self.reloads);
+        // The error log names no route for a connection, so these failures fit any stream route.
+        let failures = &mut self.failures_for_connections;
+        failures.explain(
+            &mut lines.batches,
+            ResponseSource::Log,
+            inputs.failures.as_ref(),
+        );
+        failures.expire(buffering.max_delay_ms(), now);
+        lines
+    }
+
+    pub(super) fn add_connections(&self, lines: Lines, sample: &mut TrafficSample) {
+        sample.is_counted |= lines.responses > 0;
+        sample.counts.requests += lines.responses;
+        sample.counts += self.sum_statuses(&lines.batches);
+        self.add_batches(lines.batches, sample);
     }
 
     /// Turns a scrape into the responses since the previous one, and marks the 5xx responses
@@ -173,16 +171,14 @@ impl Sources {
         &mut self,
         scrape: Option<Scrape>,
         failures: Option<&FailureCounts>,
-        routes: &impl RouteLookup,
+        routes: &mut impl RouteLookup,
         now: Timestamp,
     ) -> Vec<ResponseBatch> {
         let has_scraped = scrape.is_some();
-        let mut batches = scrape
-            .and_then(|scrape| {
-                self.metrics
-                    .compare(scrape, |label| routes.find_by_label(label))
-            })
-            .unwrap_or_default();
+        let mut batches = match scrape {
+            Some(scrape) => self.metrics.compare(scrape, routes),
+            None => Vec::new(),
+        };
         self.failures_for_metrics
             .explain(&mut batches, ResponseSource::Metrics, failures);
         if has_scraped {
@@ -192,15 +188,27 @@ impl Sources {
     }
 
     /// Sums the statuses for the node's totals. Skips batches from before the latest reload.
-    pub(super) fn sum_statuses(&self, batches: &[ResponseBatch]) -> Counts {
+    fn sum_statuses(&self, batches: &[ResponseBatch]) -> Counts {
         let since_reload = batches.iter().filter(|batch| match batch.period {
             Some(period) => self.reloads.is_after_latest(period),
             None => true,
         });
-        Counts {
-            // The sample has its number of requests already.
-            requests: 0,
-            ..since_reload.map(|batch| Counts::from(batch.counts)).sum()
+        without_requests(since_reload.map(|batch| Counts::from(batch.counts)).sum())
+    }
+}
+
+/// Gives a period to the buffered lines that have no time of their own.
+fn estimate_periods(batches: &mut [ResponseBatch], buffering: Buffering, reloads: &Reloads) {
+    if buffering != Buffering::None {
+        let estimate = reloads.estimate_period(buffering.max_delay_ms());
+        for batch in batches {
+            batch.period = batch.period.or(estimate);
         }
     }
+}
+
+/// The sample has its number of requests already.
+fn without_requests(mut counts: Counts) -> Counts {
+    counts.requests = 0;
+    counts
 }

@@ -13,7 +13,7 @@ use kctl_protocol::traffic::BlindSpots;
 
 use super::super::listeners::StreamListeners;
 use super::super::log_files::Sharing;
-use super::super::responses::{AccessLog, Age};
+use super::super::responses::{AccessLog, Written};
 use super::super::sent_probes::SentProbes;
 use super::super::stream_proxy::StreamProxy;
 use super::*;
@@ -38,7 +38,7 @@ struct World {
 }
 
 impl RouteLookup for World {
-    fn find_by_label(&self, label: &str) -> Option<RouteKey> {
+    fn find_by_label(&mut self, label: &str) -> Option<RouteKey> {
         label.parse().ok()
     }
 
@@ -83,7 +83,7 @@ impl Node {
             |_| true,
         );
         let mut sources = Sources::default();
-        sources.set_log(chosen.clone());
+        sources.log.set(chosen.clone());
         sources.begin(Timestamp(0), None);
         let writer = File::create(&path).unwrap();
         let listen = |key: &str| (key == "stream_listen").then_some("[::]:7, [::]:8 udp");
@@ -118,13 +118,9 @@ impl Node {
         self.now = self.now.plus_ms(1_000);
         let now = self.now;
         self.writer.write_all(text.as_bytes()).unwrap();
-        let age = if self.sources.is_buffered() {
-            Age::Before(now)
-        } else {
-            Age::Fresh
-        };
+        let written = self.sources.log.date_new_lines(now);
         let lines = self.log.as_mut().map(|log| {
-            log.read(age, &mut self.probes, &mut |response, _| {
+            log.read(written, &mut self.probes, &mut |response, _| {
                 str::from_utf8(&response.target?[1..]).ok()?.parse().ok()
             })
         });
@@ -145,7 +141,9 @@ impl Node {
             lines: lines.unwrap_or_default(),
             connections: self
                 .stream_proxy
-                .read(Age::Fresh, now, |port| port.map(RouteKey::from)),
+                .read(Written::SinceLastSample, now, |port| {
+                    port.map(RouteKey::from)
+                }),
             failures: Some(std::mem::take(&mut self.failures)),
             counted: self.has_counter.then_some(counted),
             scrape,
@@ -161,7 +159,7 @@ impl Node {
             ..ProxyClients::default()
         };
         self.sources
-            .combine(inputs, &self.world, |_| clients, &mut sample, now);
+            .combine(inputs, &mut self.world, |_| clients, &mut sample, now);
         sample
     }
 
@@ -261,8 +259,8 @@ fn a_probe_counts_for_no_route() {
     // The recorder subtracts a probe that is logged at once.
     for (setting, denials) in [("log plain", 1), ("log plain buffer=1m flush=1s", 0)] {
         let mut node = Node::start(setting);
-        node.probes.announce("/1?key", node.now);
-        node.probes.note_status("/1?key", 401);
+        node.probes.add("/1?key", node.now);
+        node.probes.set_status("/1?key", 401);
         let sample = node.sample(2, "200 /1\n401 /1\n");
         assert_eq!(sum_route(&sample, 1), RouteCounts::of(1, 200, None));
         assert_eq!(sample.counts.client_errors, denials);

@@ -1,0 +1,58 @@
+//! Notices the exits of kctl's plugin servers, which run the plugins that are not written in Lua.
+
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::process::{self, plugin_servers};
+use kctl_kong::servers::Server;
+use kctl_protocol::time::Timestamp;
+
+#[derive(Debug, Default)]
+pub(super) struct ServerExits {
+    servers: Vec<WatchedServer>,
+}
+
+#[derive(Debug)]
+struct WatchedServer {
+    server: Server,
+    /// Its number of exits at the last sample.
+    exit_count: Option<u64>,
+}
+
+impl ServerExits {
+    /// Watches the servers that `prepared` names. Those already watched keep their count of exits.
+    pub fn watch(&mut self, prepared: &KongEnv) {
+        self.servers = plugin_servers::of(prepared)
+            .into_iter()
+            .filter_map(|server| server.managed_server())
+            .map(|server| {
+                let previous = self.servers.iter().find(|watched| watched.server == server);
+                let exit_count = previous.and_then(|watched| watched.exit_count);
+                WatchedServer { server, exit_count }
+            })
+            .collect();
+    }
+
+    /// The servers that have exited since the last sample. A server restarts at
+    /// most once a second.
+    pub fn read_new(&mut self, prepared: &KongEnv) -> Vec<Server> {
+        // If the clock was set back, `modified` may be in the future. `ticks_of` then returns the
+        // present, so `prepared_at` is never later than now.
+        let prepared_at = process::time_of(process::ticks_of(prepared.modified));
+        let recent_since = Timestamp::now().minus_ms(plugin_servers::RECENT_MS);
+
+        let mut new_exits = Vec::new();
+        for WatchedServer { server, exit_count } in &mut self.servers {
+            let exits = server.exits();
+            let is_new = match *exit_count {
+                Some(previous_count) => exits.count > previous_count,
+                // The server has no earlier count. Its exit is new if it is recent, and happened
+                // under the current settings.
+                None => exits.at >= recent_since && exits.at >= prepared_at,
+            };
+            *exit_count = Some(exits.count);
+            if is_new {
+                new_exits.push(server.clone());
+            }
+        }
+        new_exits
+    }
+}

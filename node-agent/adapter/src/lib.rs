@@ -44,13 +44,13 @@ use kctl_protocol::spec::Failure;
 use parking_lot::Mutex;
 
 use self::changes::state::ChangeState;
-use self::entities::state::EntityState;
+use self::entities::{DataPlanes, FileWriter, Listings, PostedConfigWatch};
 use self::node::KongNode;
 use self::notices::Notices;
 pub use self::preflight::boot_check::LoadVerdict;
 use self::runtime::state::RuntimeState;
 use self::secrets::SecretState;
-use self::traffic::state::TrafficState;
+use self::traffic::TrafficState;
 
 /// Limits on time and memory.
 #[derive(Clone, Copy, Debug)]
@@ -86,7 +86,10 @@ pub struct Kong {
 
     changes: ChangeState,
     runtime: RuntimeState,
-    entities: EntityState,
+    listings: Listings,
+    posted: PostedConfigWatch,
+    data_planes: DataPlanes,
+    file_writer: FileWriter,
     traffic: TrafficState,
 }
 
@@ -111,7 +114,10 @@ impl Kong {
             secrets: Mutex::default(),
             changes: ChangeState::default(),
             runtime: RuntimeState::default(),
-            entities: EntityState::default(),
+            listings: Listings::default(),
+            posted: PostedConfigWatch::default(),
+            data_planes: DataPlanes::default(),
+            file_writer: FileWriter::default(),
             traffic: TrafficState::default(),
         }
     }

@@ -6,16 +6,15 @@ use std::io::Write as _;
 use kctl_kong::admin_api::scrape;
 use kctl_kong::logs::access_log::{choose_readable, choose_stream_log};
 use kctl_kong::logs::log_file::LogFile;
-use kctl_log_format::Period;
 use kctl_protocol::routes::RouteCounts;
+use kctl_protocol::time::Period;
 use kctl_protocol::timeline::Counts;
 use kctl_protocol::traffic::BlindSpots;
 
 use super::super::listeners::StreamListeners;
 use super::super::log_files::Sharing;
-use super::super::responses::{AccessLog, Age};
+use super::super::responses::{AccessLog, Written};
 use super::super::sent_probes::SentProbes;
-use super::super::silence::Clients;
 use super::super::stream_proxy::StreamProxy;
 use super::*;
 
@@ -39,7 +38,7 @@ struct World {
 }
 
 impl RouteLookup for World {
-    fn find_by_label(&self, label: &str) -> Option<RouteKey> {
+    fn find_by_label(&mut self, label: &str) -> Option<RouteKey> {
         label.parse().ok()
     }
 
@@ -51,17 +50,8 @@ impl RouteLookup for World {
         self.has_grpc_routes
     }
 
-    fn list_groups(&self) -> Groups {
+    fn list_groups(&self) -> RouteGroups {
         vec![(GROUP, vec![1, 2]), (34, vec![3, 4]), (23, vec![2, 3])]
-    }
-}
-
-impl Witness for World {
-    fn list_clients(&self) -> Clients {
-        Clients {
-            is_any_open: self.has_clients,
-            ..Clients::default()
-        }
     }
 }
 
@@ -93,7 +83,7 @@ impl Node {
             |_| true,
         );
         let mut sources = Sources::default();
-        sources.set_log(chosen.clone());
+        sources.log.set(chosen.clone());
         sources.begin(Timestamp(0), None);
         let writer = File::create(&path).unwrap();
         let listen = |key: &str| (key == "stream_listen").then_some("[::]:7, [::]:8 udp");
@@ -128,13 +118,9 @@ impl Node {
         self.now = self.now.plus_ms(1_000);
         let now = self.now;
         self.writer.write_all(text.as_bytes()).unwrap();
-        let age = if self.sources.is_buffered() {
-            Age::Before(now)
-        } else {
-            Age::Fresh
-        };
+        let written = self.sources.log.date_new_lines(now);
         let lines = self.log.as_mut().map(|log| {
-            log.read(age, &mut self.probes, &mut |response, _| {
+            log.read(written, &mut self.probes, &mut |response, _| {
                 str::from_utf8(&response.target?[1..]).ok()?.parse().ok()
             })
         });
@@ -155,7 +141,9 @@ impl Node {
             lines: lines.unwrap_or_default(),
             connections: self
                 .stream_proxy
-                .read(Age::Fresh, now, |port| port.map(RouteKey::from)),
+                .read(Written::SinceLastSample, now, |port| {
+                    port.map(RouteKey::from)
+                }),
             failures: Some(std::mem::take(&mut self.failures)),
             counted: self.has_counter.then_some(counted),
             scrape,
@@ -166,8 +154,12 @@ impl Node {
             least_in_flight: Some(0),
             ..TrafficSample::default()
         };
+        let clients = ProxyClients {
+            is_any_open: self.world.has_clients,
+            ..ProxyClients::default()
+        };
         self.sources
-            .combine(inputs, &self.world, &self.world, &mut sample, now);
+            .combine(inputs, &mut self.world, |_| clients, &mut sample, now);
         sample
     }
 
@@ -187,11 +179,11 @@ impl Node {
 }
 
 fn sum_route(sample: &TrafficSample, route: RouteKey) -> RouteCounts {
-    let answers = sample
-        .answers
+    let batches = sample
+        .responses
         .iter()
-        .filter(|answers| answers.route == Some(route));
-    answers.map(|answers| answers.counts).sum()
+        .filter(|batch| batch.route == Some(route));
+    batches.map(|batch| batch.counts).sum()
 }
 
 fn metric(route: RouteKey, code: u16, source: &str, total: u64) -> String {
@@ -243,9 +235,9 @@ fn buffered_lines_stay_on_their_side_of_a_reload() {
         }
     );
     let times: Vec<_> = sample
-        .answers
+        .responses
         .iter()
-        .map(|answers| answers.sent_at.unwrap().0)
+        .map(|batch| batch.period.unwrap().earliest.0)
         .collect();
     assert_eq!(times, [99_000, 101_500]);
 }
@@ -257,7 +249,7 @@ fn lines_without_a_time_count_once_no_old_worker_can_have_written_them() {
     node.settle(0, "");
     node.old_worker = None;
     let sample = node.sample(0, "500 /1\n");
-    assert_eq!((sample.counts.answers(), sample.answers.len()), (0, 0));
+    assert_eq!((sample.counts.answers(), sample.responses.len()), (0, 0));
     assert!(sample.blind_spots.statuses.is_some());
     assert_eq!(node.settle(1, "200 /1\n").counts.successes, 1);
 }
@@ -267,8 +259,8 @@ fn a_probe_counts_for_no_route() {
     // The recorder subtracts a probe that is logged at once.
     for (setting, denials) in [("log plain", 1), ("log plain buffer=1m flush=1s", 0)] {
         let mut node = Node::start(setting);
-        node.probes.announce("/1?key", node.now);
-        node.probes.note_status("/1?key", 401);
+        node.probes.add("/1?key", node.now);
+        node.probes.set_status("/1?key", 401);
         let sample = node.sample(2, "200 /1\n401 /1\n");
         assert_eq!(sum_route(&sample, 1), RouteCounts::of(1, 200, None));
         assert_eq!(sample.counts.client_errors, denials);
@@ -325,7 +317,10 @@ fn without_a_log_the_metrics_give_routes_and_times() {
     let counts = sum_route(&sample, 1);
     assert_eq!((counts.server_errors, counts.upstream_errors), (3, 2));
     assert_eq!(counts.slower, [3, 3, 0, 0, 0, 0, 0, 0]);
-    assert_eq!(sample.answers[0].sent_at, Some(Timestamp(101_000)));
+    assert_eq!(
+        sample.responses[0].period.unwrap().earliest,
+        Timestamp(101_000)
+    );
     assert_eq!(sample.blind_spots, BlindSpots::default());
     assert!(sample.are_statuses_delayed);
 

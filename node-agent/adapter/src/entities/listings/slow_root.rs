@@ -1,4 +1,4 @@
-//! Decides when an observation may reuse the *root*, Kong's answer to `GET /`, on a node whose
+//! Decides when an observation may reuse Kong's answer to `GET /`, the [`Root`], on a node whose
 //! configuration has no version.
 //!
 //! Kong reads all plugin entities from its database for that answer. With thousands of them, asking

@@ -2,44 +2,36 @@
 //!
 //! A change passes through these modules:
 //!
-//! - `scratch_setup` runs the *preflight*: a test of the new plugins in a temporary prefix.
+//! - `preflight` tests the new plugins in a temporary Kong.
 //! - `rehearse` compares the former and the new release there, on the same requests.
 //! - `enact` checks the node, edits kong.conf, and rolls back after a failure.
 //! - `reload` makes Kong load the edited file.
-//! - `prove` runs the *proof*: a check that Kong's new workers run the wanted releases.
-//!
-//! If Kong is down, `next_start` writes the change for Kong's next start instead. The other modules
-//! each handle one special case, such as the *servers*: the processes that run plugins in Go.
+//! - `prove` checks that Kong's new workers run the wanted releases.
 //!
 //! `wanted` is the whole list of plugins after a change, and `before` is the list to roll back to.
 //! `unless_stopping` holds a result back while Kong's container shuts down, so that the agent
 //! reports no failure that the shutdown has caused.
 
-mod conf_files;
-mod dropped_values;
-mod enact;
+pub(crate) mod dropped_values;
+pub(crate) mod enact;
 pub(crate) mod preconditions;
 pub(crate) mod prove;
 mod reload;
-mod restart;
-mod schema_change;
-pub(crate) mod server_groups;
-pub(crate) mod state;
-mod without_spec;
+pub(crate) mod restart;
+pub(crate) mod schema_change;
 
 use async_trait::async_trait;
-use kctl_kong::logs::error_log::ErrorLog;
-use kctl_protocol::codes::Code;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::rehearsal::RehearsalReport;
 use kctl_protocol::spec::{Failure, PreflightCheck};
 use kctl_reconcile::gateway::{
-    ChangeRehearsal, Changes, ConfigChecks, EnactError, Entities, Intent, Preflight, Progress,
-    Rehearsal, RehearsalReports,
+    ChangeRehearsal, Changes, ConfigChecks, EnactError, Intent, Preflight, Progress, Rehearsal,
+    RehearsalReports,
 };
 use kctl_reconcile::wanted::{PreviewedPlugins, ProvenPlugins, WantedPlugins};
 
 use crate::Kong;
+use crate::rehearse::sides::read_proven_plugins;
 
 #[async_trait]
 impl Changes for Kong {
@@ -49,8 +41,8 @@ impl Changes for Kong {
         mode: Preflight,
         plugins: &ConfigChecks,
     ) -> Result<PreflightCheck, Failure> {
-        let preflight = self.run_preflight(wanted, mode, plugins);
-        let (_, result) = tokio::join!(self.read_secrets(), preflight);
+        let preflight = self.tester.preflight(wanted, mode, plugins);
+        let (_, result) = tokio::join!(self.secrets.read(), preflight);
         self.node.unless_stopping(result).await
     }
 
@@ -61,13 +53,15 @@ impl Changes for Kong {
         plugins: &ConfigChecks,
         rehearsal: Rehearsal<'_>,
     ) -> Result<(PreflightCheck, RehearsalReports), Failure> {
-        let preflight = self.run_preflight_and_rehearsal(wanted, mode, plugins, rehearsal);
-        let (_, result) = tokio::join!(self.read_secrets(), preflight);
+        let preflight = self
+            .tester
+            .preflight_with_rehearsal(wanted, mode, plugins, rehearsal);
+        let (_, result) = tokio::join!(self.secrets.read(), preflight);
         self.node.unless_stopping(result).await
     }
 
     fn proven_plugins(&self) -> Option<ProvenPlugins> {
-        self.read_proven_plugins()
+        read_proven_plugins(&self.node)
     }
 
     async fn rehearse_change(
@@ -76,7 +70,8 @@ impl Changes for Kong {
         proven: &ProvenPlugins,
         previewed: Option<&PreviewedPlugins>,
     ) -> RehearsalReport {
-        self.compare_gateways(change, proven, previewed).await
+        let report = self.tester.rehearse_change(change, proven, previewed).await;
+        report.unwrap_or_else(|obstacle| change.report_obstacle(obstacle.to_string()))
     }
 
     async fn preflight_start(
@@ -85,9 +80,8 @@ impl Changes for Kong {
         mode: Preflight,
         plugin: &PluginName,
     ) -> Result<PreflightCheck, Failure> {
-        self.preflight_for_next_start(wanted, plugin, mode)
-            .await
-            .map(|start| start.check)
+        let start = self.tester.test_next_start(wanted, plugin, mode).await?;
+        Ok(start.check)
     }
 
     /// Writes the change of `plugin` for the next start of a Kong that is down.
@@ -96,24 +90,9 @@ impl Changes for Kong {
         wanted: &WantedPlugins,
         plugin: &PluginName,
     ) -> Result<(), Failure> {
-        // A Kong that has never started has no output of `kong prepare`.
-        let prepared = self.node.read_prepared().ok();
-        self.set_up_servers(wanted).await?;
-
-        // A plugin that is added or upgraded needs a test and its migrations. A removal does not.
-        if wanted.listed.contains_key(plugin) {
-            self.test_and_migrate_for_next_start(wanted, plugin).await?;
-        }
-
-        // Note where the error logs end now, so the proof of the next start skips older errors.
-        let logs = prepared
-            .map(|prepared| prepared.error_logs(self.node.prefix()))
-            .unwrap_or_default();
-        self.node
-            .state_file
-            .record_log_ends(ErrorLog::from_now(&logs).marks())?;
-
-        self.warn_if_start_command_is_hidden()?;
+        self.tester
+            .clear_way_for_start(&self.migrator, wanted, plugin)
+            .await?;
         self.configure_next_start(wanted).await.map(drop)
     }
 
@@ -125,42 +104,18 @@ impl Changes for Kong {
         intent: &Intent,
         progress: Progress<'_>,
     ) -> Result<(), EnactError> {
-        let _change_guard = self.changes.lock().await;
-        self.node
-            .detect_version()
+        let mut changer = self.changer.lock().await;
+        changer
+            .enact(wanted, before, intent, progress, &self.data_planes)
             .await
-            .map_err(EnactError::Refused)?;
-
-        // Read three things while the old release still runs:
-        // - The secrets that a failure may quote.
-        // - The configured values for which the new release has no field.
-        // - The configuration that each data plane runs, to tell later which ones are behind: a new
-        //   schema changes what they receive. The change continues even if this request fails.
-        let record_planes =
-            tokio::time::timeout(self.optional_request_timeout(intent.purpose), async {
-                tokio::join!(self.record_data_planes(), self.read_secrets())
-            });
-        let (dropped_values, _planes_result) = tokio::join!(
-            self.find_dropped_values(wanted, before, intent),
-            record_planes
-        );
-
-        let result = self
-            .change_plugins_locked(wanted, before, intent.purpose, progress)
-            .await;
-        self.node.unless_stopping(result).await?;
-
-        self.notices.replace_dropped_values(intent, dropped_values);
-        self.learn_running_schemas().await;
-        Ok(())
     }
 
     async fn maintain_servers(&self) {
-        self.keep_or_remove_servers().await;
+        self.servers.keep_or_remove().await;
     }
 
     fn give_up_proof(&self) {
-        self.changes.give_up_proof();
+        self.proof_given_up.notify_waiters();
     }
 
     async fn roll_back(
@@ -168,59 +123,18 @@ impl Changes for Kong {
         before: &WantedPlugins,
         progress: Progress<'_>,
     ) -> Result<(), Failure> {
-        let _change_guard = self.changes.lock().await;
+        let changer = self.changer.lock().await;
         self.node.detect_version().await?;
-        self.roll_back_locked(before, progress).await
+        changer.roll_back(before, progress).await
     }
 
     async fn finish_migrations(&self) -> Result<(), Failure> {
         // A change in progress may bring migrations that this request is not about. Skip it; the
         // leader asks again.
-        let Some(_change_guard) = self.changes.try_lock() else {
+        let Ok(_changer) = self.changer.try_lock() else {
             return Ok(());
         };
-        self.read_secrets().await;
-        self.finish_migrations_if_due().await
-    }
-}
-
-impl Kong {
-    /// Records a warning if this is kctl's first change on the node, and the agent cannot see the
-    /// command that starts Kong. That command might set `KONG_PLUGINS`, which overrides kong.conf.
-    fn warn_if_start_command_is_hidden(&self) -> Result<(), Failure> {
-        // The first change adds kctl's directory of links to releases to kong.conf.
-        let (_, link_dir) = self.read_configured_plugins()?;
-        let is_first_change = link_dir.is_none();
-        let running_processes = None;
-        self.record_start_visibility(is_first_change, running_processes);
-        Ok(())
-    }
-
-    /// Tests and migrates `plugin` while Kong is down. If another problem will still keep Kong from
-    /// starting, records that problem for the node's status.
-    async fn test_and_migrate_for_next_start(
-        &self,
-        wanted: &WantedPlugins,
-        plugin: &PluginName,
-    ) -> Result<(), Failure> {
-        let start = self
-            .preflight_for_next_start(wanted, plugin, Preflight::Parse)
-            .await?;
-        let running_processes = None;
-        let cli = self.node.cli(running_processes)?;
-        let (_, edited) = self.read_and_edit_conf(&self.change_for(wanted))?;
-        let migration = self
-            .migrate_up(&[plugin], &edited, &cli, &start.environment)
-            .await;
-
-        let obstacle = match migration {
-            Ok(()) => start.other_plugins_failure,
-            // The user has to run the migrations by hand. Install the release anyway, because `kong
-            // migrations` may need it.
-            Err(failure) if failure.code == Code::MIGRATIONS_NOT_OURS => Some(failure),
-            Err(failure) => return Err(failure),
-        };
-        self.notices.set_start_obstacle(obstacle);
-        Ok(())
+        self.secrets.read().await;
+        self.migrator.finish_if_due().await
     }
 }

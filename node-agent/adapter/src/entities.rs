@@ -151,7 +151,7 @@ impl Configurations for Kong {
         edit: &Edit,
         kong_differs: bool,
     ) -> Result<BTreeMap<String, Failure>, Failure> {
-        let _change_guard = self.changes.lock().await;
+        let _change_guard = self.changer.lock().await;
         self.file_writer
             .write(&self.node, &self.listings, edit, kong_differs)
             .await

@@ -4,17 +4,15 @@
 //! May use: `kctl-protocol`, `kctl-kong-config`, `kctl-package`, `kctl-net`, `kctl-conf-editor`,
 //! `kctl-log-format`, `kctl-rehearsal`, `kctl-host`, `kctl-reconcile`, `kctl-kong`.
 //!
-//! `changes`, `entities`, `runtime` and `traffic` each implement the traits of one job, and
-//! `installation` tells them how to run Kong. Each of the five keeps its locks in its own
-//! `state.rs`, where no other job can reach them. `api_clients`, `conf_edit` and `secrets` serve
-//! all jobs.
+//! [`Kong`] only creates one object for each job, and passes calls on to them. All jobs read Kong
+//! through `node`.
 //!
 //! Kong's configuration exists in three places, which may differ: in kong.conf, in the *prepared*
 //! files that `kong prepare` renders into the prefix, and in the running workers. A reload
 //! (SIGHUP) loads the prepared files.
 //!
 //! Before a change, the *preflight* tests the plugins in a second, *scratch* Kong. After it, the
-//! *proof* checks that the new workers run them. The *dialect* has the features of Kong's version.
+//! *proof* checks that the new workers run them.
 
 pub mod adapter_state;
 mod changes;
@@ -24,10 +22,12 @@ mod health;
 mod migrate;
 mod node;
 mod notices;
+mod outside_loop;
 mod preflight;
 mod rehearse;
 mod render;
 mod runtime;
+mod scratch_kong;
 mod secrets;
 mod servers;
 mod traffic;
@@ -35,21 +35,25 @@ mod traffic;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kctl_conf_editor::dialect::Dialect;
 use kctl_kong::conf::file;
 use kctl_kong::config::KongConfig;
-use kctl_kong::identity::Identity;
-use kctl_kong::scratch::{self, preflight::SCRATCH_KONG_MEMORY};
-use kctl_protocol::spec::Failure;
+use kctl_kong::scratch;
+use kctl_kong::scratch::preflight::SCRATCH_KONG_MEMORY;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
-use self::changes::state::ChangeState;
+use self::changes::enact::Changer;
 use self::entities::{DataPlanes, FileWriter, Listings, PostedConfigWatch};
+use self::migrate::Migrator;
 use self::node::KongNode;
 use self::notices::Notices;
+use self::preflight::ScratchTester;
 pub use self::preflight::boot_check::LoadVerdict;
-use self::runtime::state::RuntimeState;
-use self::secrets::SecretState;
+use self::render::ConfRenderer;
+use self::runtime::observe::Observer;
+use self::runtime::upgrade_watch::UpgradeWatch;
+use self::secrets::SecretReader;
+use self::servers::PluginServers;
 use self::traffic::TrafficState;
 
 /// Limits on time and memory.
@@ -71,7 +75,6 @@ impl Default for Limits {
             command: Duration::from_secs(60),
             proof: Duration::from_secs(30),
             http: Duration::from_secs(5),
-
             scratch_memory: SCRATCH_KONG_MEMORY,
         }
     }
@@ -81,11 +84,17 @@ impl Default for Limits {
 #[derive(Debug)]
 pub struct Kong {
     node: Arc<KongNode>,
-    notices: Notices,
-    secrets: Mutex<SecretState>,
+    secrets: Arc<SecretReader>,
+    renderer: Arc<ConfRenderer>,
+    tester: Arc<ScratchTester>,
 
-    changes: ChangeState,
-    runtime: RuntimeState,
+    servers: Arc<PluginServers>,
+    migrator: Arc<Migrator>,
+    observer: Observer,
+    /// The lock allows one change at a time.
+    changer: tokio::sync::Mutex<Changer>,
+    /// Tells the change that holds that lock to stop waiting for its proof, and to roll back.
+    proof_given_up: Arc<Notify>,
     listings: Listings,
     posted: PostedConfigWatch,
     data_planes: DataPlanes,
@@ -108,45 +117,32 @@ impl Kong {
     /// For use beside an agent that may be working on the same node: does not delete that agent's
     /// temporary files.
     pub fn without_cleanup(config: KongConfig, limits: Limits) -> Self {
+        let node = Arc::new(KongNode::open(config, limits));
+        let notices = Arc::new(Mutex::new(Notices::default()));
+        let upgrade = Arc::new(Mutex::new(UpgradeWatch::default()));
+        let secrets = Arc::new(SecretReader::new(&node));
+        let renderer = Arc::new(ConfRenderer::new(&node, &upgrade));
+        let tester = Arc::new(ScratchTester::new(&node, &renderer, &notices));
+        let servers = Arc::new(PluginServers::new(&node, &secrets));
+        let migrator = Arc::new(Migrator::new(&node, &renderer));
+        let changer = Changer::new(
+            &node, &secrets, &renderer, &tester, &servers, &migrator, &notices,
+        );
         Self {
-            node: Arc::new(KongNode::open(config, limits)),
-            notices: Notices::default(),
-            secrets: Mutex::default(),
-            changes: ChangeState::default(),
-            runtime: RuntimeState::default(),
+            observer: Observer::new(&node, &renderer, &servers, &migrator, &notices, &upgrade),
+            proof_given_up: changer.proof_given_up.clone(),
+            changer: changer.into(),
+            node,
+            secrets,
+            renderer,
+            tester,
+            servers,
+            migrator,
             listings: Listings::default(),
             posted: PostedConfigWatch::default(),
             data_planes: DataPlanes::default(),
             file_writer: FileWriter::default(),
             traffic: TrafficState::default(),
         }
-    }
-
-    /// The user and the variables of Kong's master.
-    pub fn identity(&self) -> Arc<Identity> {
-        self.node.identity()
-    }
-
-    /// Runs `kong version` and nothing else, without the cache.
-    ///
-    /// # Errors
-    /// Those of running Kong; `KONG_VERSION_UNKNOWN`, `KONG_VERSION_UNSUPPORTED`.
-    pub async fn run_version(&self) -> Result<Dialect, Failure> {
-        self.node.run_version().await
-    }
-
-    /// Fills the caches, so that a command with `--local` starts faster. Ignores errors; they show
-    /// when the agent asks again.
-    ///
-    /// If the command changes plugins or rehearses (`for_change`), this also starts to render
-    /// Kong's settings in the background, because the change will need them.
-    pub async fn warm_up(self: &Arc<Self>, for_change: bool) {
-        let on_version = || {
-            if for_change {
-                let kong = self.clone();
-                tokio::spawn(async move { kong.render_ahead().await });
-            }
-        };
-        self.node.warm_up(on_version).await;
     }
 }

@@ -8,88 +8,56 @@
 //! Between the two, the flag `migrating` is set in the agent's state file.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_conf_editor::node_conf::NodeConf;
-use kctl_kong::environment::{Environment, variable};
-use kctl_kong::installation::cli::Cli;
+use kctl_kong::environment::variable;
 use kctl_kong::installation::migrations::Migrations;
-use kctl_kong::installation::resolve::{self, resolve};
+use kctl_kong::installation::resolve;
 use kctl_protocol::codes::Code;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::{ConfigHome, Failure};
 use kctl_reconcile::wanted::WantedPlugins;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::Kong;
+use crate::node::KongNode;
+use crate::render::{ConfRenderer, KongCommand};
 
 /// Kong finds the list of migrations under either name.
 const MODULES: [&str; 2] = ["migrations", "migrations.init"];
 /// Time until a `finish` that failed is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 
-impl Kong {
-    /// Runs the new migrations of the plugins that change from `before` to `wanted`. `conf` is the
-    /// edited kong.conf.
-    pub(crate) async fn migrate(
-        &self,
-        wanted: &WantedPlugins,
-        before: &WantedPlugins,
-        conf: &[u8],
-        cli: &Cli,
-        environment: &Environment,
-    ) -> Result<(), Failure> {
-        let plugins = self.choose_plugins_and_record_rollback_targets(wanted, before);
-        self.migrate_up(&plugins, conf, cli, environment).await
-    }
+#[derive(Debug)]
+pub(crate) struct Migrator {
+    node: Arc<KongNode>,
+    renderer: Arc<ConfRenderer>,
+    /// When and why the last `kong migrations finish` failed. Observations read it meanwhile.
+    finish_failure: Mutex<Option<(Instant, Failure)>>,
+}
 
-    /// Returns the plugins that need `kong migrations up`: those that get another release.
-    ///
-    /// A rollback is the exception. When a plugin goes from a fully migrated 1.0 to 2.0, this
-    /// records 1.0 as its *rollback target*. A later return to 1.0 then skips the command, because
-    /// the database has had all migrations of 1.0.
-    fn choose_plugins_and_record_rollback_targets<'a>(
-        &self,
-        wanted: &'a WantedPlugins,
-        before: &WantedPlugins,
-    ) -> Vec<&'a PluginName> {
-        // A release is fully migrated only while no `kong migrations finish` is outstanding.
-        let is_fully_migrated = !self.node.state_file.snapshot().migrating;
-        let mut to_migrate = Vec::new();
-        for (plugin, release) in &wanted.listed {
-            let running_digest = before.listed.get(plugin).map(|release| release.digest);
-            if running_digest == Some(release.digest) {
-                continue;
-            }
-
-            let rollback_targets = &mut self.changes.migration_facts().rollback_targets;
-            let is_rollback = rollback_targets.get(plugin) == Some(&release.digest);
-            if !is_rollback {
-                to_migrate.push(plugin);
-            }
-
-            // The next rollback would return to the release that runs now.
-            if is_fully_migrated && let Some(digest) = running_digest {
-                rollback_targets.insert(plugin.clone(), digest);
-            } else {
-                rollback_targets.remove(plugin);
-            }
+impl Migrator {
+    pub fn new(node: &Arc<KongNode>, renderer: &Arc<ConfRenderer>) -> Self {
+        Self {
+            node: node.clone(),
+            renderer: renderer.clone(),
+            finish_failure: Mutex::default(),
         }
-        to_migrate
     }
 
     /// Runs `kong migrations up` for those of `plugins` that have migrations.
-    pub(crate) async fn migrate_up(
+    pub(crate) async fn up(
         &self,
         plugins: &[&PluginName],
         conf: &[u8],
-        cli: &Cli,
-        environment: &Environment,
+        command: &KongCommand,
     ) -> Result<(), Failure> {
-        let Some(migrations) = self.plan_migrations(plugins, conf, cli, environment)? else {
+        let Some(migrations) = plan_migrations(&self.node, plugins, conf, command)? else {
             return Ok(());
         };
-        self.changes.migration_facts().finish_failure = None;
+        *self.finish_failure.lock() = None;
         // `up` calls this to record that a `finish` is outstanding.
         let record_unfinished = || self.node.state_file.set_migrating(true);
         migrations.up(record_unfinished).await
@@ -97,34 +65,32 @@ impl Kong {
 
     /// Runs `kong migrations finish` for the releases that Kong is verified to run. Does nothing
     /// during an edit of kong.conf, or shortly after a failed attempt.
-    pub(crate) async fn finish_migrations_if_due(&self) -> Result<(), Failure> {
+    pub(crate) async fn finish_if_due(&self) -> Result<(), Failure> {
         let state = self.node.state_file.snapshot();
         let failed_recently = self
-            .changes
-            .migration_facts()
             .finish_failure
+            .lock()
             .as_ref()
             .is_some_and(|(at, _)| at.elapsed() < RETRY_INTERVAL);
         let is_editing_conf = state.pending.is_some();
         if !state.migrating || is_editing_conf || failed_recently {
             return Ok(());
         }
-        let Some(verification) = state.proof else {
+        let Some(proof) = state.proof else {
             // The agent has not verified which releases Kong runs.
             return Ok(());
         };
 
-        let result = self.finish(&verification.wanted).await;
-        self.changes.migration_facts().finish_failure = match &result {
-            Ok(_) => None,
-            Err(failure) => Some((Instant::now(), failure.clone())),
-        };
+        let result = self.finish(&proof.wanted).await;
+        *self.finish_failure.lock() = result
+            .clone()
+            .err()
+            .map(|failure| (Instant::now(), failure));
         let is_finished = result?;
         if is_finished {
-            self.node.state_file.set_migrating(false)
-        } else {
-            Ok(())
+            self.node.state_file.set_migrating(false)?;
         }
+        Ok(())
     }
 
     /// Runs `kong migrations finish` if necessary. Returns whether nothing is left to finish.
@@ -139,40 +105,28 @@ impl Kong {
             return Ok(false);
         }
 
-        let cli = self.node.cli(Some(&tree))?;
-        let environment = self
-            .infer_environment(
-                &cli,
-                &conf.text,
-                &prepared,
-                running_plugins,
-                Some(tree.master),
-            )
+        let command = self
+            .renderer
+            .infer_command(&conf.text, &prepared, running_plugins, Some(&tree))
             .await?;
         let plugins: Vec<_> = running_plugins.listed.keys().collect();
-        match self.plan_migrations(&plugins, &conf.text, &cli, &environment)? {
+        match plan_migrations(&self.node, &plugins, &conf.text, &command)? {
             Some(migrations) => migrations.finish().await,
             None => Ok(true),
         }
     }
 
     /// Whether `kong migrations finish` is outstanding, and has not failed on this node.
-    pub fn has_migrations_to_finish(&self) -> bool {
-        self.node.state_file.snapshot().migrating
-            && self.changes.migration_facts().finish_failure.is_none()
-    }
-
-    /// Whether a change of Kong or of its database is in progress.
-    pub fn is_changing(&self) -> bool {
-        self.changes.try_lock().is_none()
+    pub fn can_finish(&self) -> bool {
+        self.node.state_file.snapshot().migrating && self.finish_failure.lock().is_none()
     }
 
     /// The warning to report while this node's migrations are not finished.
-    pub fn unfinished_migrations(&self) -> Option<Failure> {
+    pub fn warn_if_unfinished(&self) -> Option<Failure> {
         if !self.node.state_file.snapshot().migrating {
             return None;
         }
-        let reason = match &self.changes.migration_facts().finish_failure {
+        let reason = match &*self.finish_failure.lock() {
             Some((_, failure)) => failure.message.clone(),
             None => {
                 "kctl finishes those of the installed releases once every node of the group runs them"
@@ -182,58 +136,55 @@ impl Kong {
         let message = format!("migrations of plugins are not finished; {reason}");
         Some(Failure::new(Code::MIGRATIONS_UNFINISHED, message))
     }
+}
 
-    /// Gathers the inputs of `kong migrations`. Returns `None` if the node has no database, or if
-    /// none of `plugins` has migrations.
-    fn plan_migrations<'a>(
-        &'a self,
-        plugins: &[&PluginName],
-        conf: &'a [u8],
-        cli: &'a Cli,
-        environment: &Environment,
-    ) -> Result<Option<Migrations<'a>>, Failure> {
-        let dialect = self.node.dialect();
-        let directory = self.node.working_dir();
-        let parsed = NodeConf::parse(conf, dialect.grammar)?;
-        let home = ConfigHome::from_settings(|key| {
-            environment
-                .get(&variable(key))
-                .cloned()
-                .or_else(|| parsed.get(key))
-        });
-        if !dialect.can_list_migrations() || home != ConfigHome::Database {
-            return Ok(None);
-        }
-
-        let path = parsed.get("lua_package_path").unwrap_or_default();
-        let migrations = Migrations {
-            cli,
-            prefix: self.node.prefix(),
-            conf,
-            environment: resolve::with_absolute_lua_path(
-                environment,
-                conf,
-                dialect.grammar,
-                &directory,
-            ),
-            dialect,
-            limit: self.node.limits.command,
-            planned: plugins
-                .iter()
-                .map(ToString::to_string)
-                .filter(|plugin| has_migrations(plugin, &path, &directory))
-                .collect(),
-        };
-        if migrations.planned.is_empty() {
-            return Ok(None);
-        }
-        Ok(Some(migrations))
+/// Gathers the inputs of `kong migrations`. Returns `None` if the node has no database, or if
+/// none of `plugins` has migrations.
+fn plan_migrations<'a>(
+    node: &'a KongNode,
+    plugins: &[&PluginName],
+    conf: &'a [u8],
+    command: &'a KongCommand,
+) -> Result<Option<Migrations<'a>>, Failure> {
+    let KongCommand { cli, environment } = command;
+    let dialect = node.dialect();
+    let directory = node.working_dir();
+    let parsed = NodeConf::parse(conf, dialect.grammar)?;
+    let home = ConfigHome::from_settings(|key| {
+        environment
+            .get(&variable(key))
+            .cloned()
+            .or_else(|| parsed.get(key))
+    });
+    if !dialect.can_list_migrations() || home != ConfigHome::Database {
+        return Ok(None);
     }
+
+    let path = parsed.get("lua_package_path").unwrap_or_default();
+    let migrations = Migrations {
+        cli,
+        prefix: node.prefix(),
+        conf,
+        environment: resolve::with_absolute_lua_path(
+            environment,
+            conf,
+            dialect.grammar,
+            &directory,
+        ),
+        dialect,
+        limit: node.limits.command,
+        planned: plugins
+            .iter()
+            .map(ToString::to_string)
+            .filter(|plugin| has_migrations(plugin, &path, &directory))
+            .collect(),
+    };
+    Ok((!migrations.planned.is_empty()).then_some(migrations))
 }
 
 fn has_migrations(plugin: &str, lua_path: &str, working_dir: &Path) -> bool {
     MODULES.iter().any(|part| {
         let module = format!("kong.plugins.{plugin}.{part}");
-        resolve(lua_path, working_dir, &module).is_some()
+        resolve::resolve(lua_path, working_dir, &module).is_some()
     })
 }

@@ -12,7 +12,6 @@ use std::sync::Arc;
 use kctl_conf_editor::dialect::ReloadMethod;
 use kctl_conf_editor::kong_conf::ManagedLuaPath;
 use kctl_kong::admin_api::LastOutage;
-use kctl_kong::conf::effective::EnvironmentCache;
 use kctl_kong::conf::file::ConfFile;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::conf::targets::KnownTargets;
@@ -44,8 +43,6 @@ pub(crate) struct KongNode {
     /// The latest outage of the database that a request to Kong's APIs has met.
     pub database_outage: LastOutage,
     pub health: Mutex<Health>,
-    /// The `KONG_*` variables that Kong's commands need to render the running settings.
-    pub environment: EnvironmentCache,
     /// Where the symbolic links to kong.conf and to the declarative file lead.
     pub targets: KnownTargets,
     /// The plugins in a data plane's cached configuration.
@@ -70,7 +67,7 @@ impl KongNode {
             managed_path,
             database_outage: LastOutage::default(),
             health: Mutex::default(),
-            environment: EnvironmentCache::default(),
+
             config_cache: ConfigCache::default(),
             identity: IdentityCache::default(),
             working_dir: WorkingDirCache::default(),

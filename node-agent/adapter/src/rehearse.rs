@@ -1,20 +1,20 @@
-//! Gathers the inputs of a *rehearsal* from this node, and runs it beside the preflight. A rehearsal
-//! sends the same requests through the former and the new release; see `scratch/rehearsal.rs`.
+//! Rehearses an upgrade on this node: sends the same requests through the former and the new
+//! release, in temporary Kongs without a network. `kctl_kong::scratch::rehearsal` runs these Kongs.
 //!
-//! If it cannot run, the preflight alone decides, and the report says why. `change` rehearses
-//! configurations, removals and coming releases, without a preflight.
+//! The rehearsal runs beside the preflight, the test that the new release loads. If it cannot run,
+//! the preflight alone decides, and the report says why.
 //!
-//! The *preflight* tests that the new release loads. Both run in *scratch* (temporary) Kongs, and
-//! those of a rehearsal are *sealed* off from the network. The *plan* has the requests, and a
-//! *document*: the declarative configuration with their routes.
+//! A [`Plan`] has the requests, and a declarative configuration (`document`) with their routes.
 
 mod change;
+mod document;
 mod obstacle;
 mod proxy;
 mod setup;
-mod sides;
+pub(crate) mod sides;
 
-use kctl_kong::scratch::rehearsal::Setup;
+use kctl_kong::process::ProcessTree;
+use kctl_kong::scratch::rehearsal::{Setup, Side};
 use kctl_kong::scratch::share;
 use kctl_protocol::rehearsal::RehearsalReport;
 use kctl_protocol::spec::{Failure, PreflightCheck};
@@ -26,12 +26,19 @@ use kctl_rehearsal::planner::{Tasks, rewrite_configs};
 use serde_json::Value;
 use tokio::sync::Notify;
 
-use self::obstacle::{Obstacle, explain_failed_start};
-use self::setup::{fit_to_schemas, list_plugins_in_use, list_tested_modules};
-use crate::{Kong, entities};
+use self::document::fit_document;
+use self::obstacle::{Obstacle, check_can_rehearse, explain_failed_start};
+use self::setup::{add_node_settings, list_go_plugins, list_plugins_in_use, list_tested_modules};
+use crate::conf_edit::edit_conf_for;
+use crate::entities::plan_rehearsal;
+use crate::node::KongNode;
+use crate::preflight::ScratchTester;
+use crate::preflight::late_defaults::read_prepared_if_cached;
+use crate::preflight::partials::merge_coming_configs;
+use crate::scratch_kong::ScratchKong;
 
-impl Kong {
-    pub(crate) async fn run_preflight_and_rehearsal(
+impl ScratchTester {
+    pub(crate) async fn preflight_with_rehearsal(
         &self,
         wanted: &WantedPlugins,
         mode: Preflight,
@@ -43,7 +50,7 @@ impl Kong {
         let cancel = rehearsal.cancel.child_token();
         let preflight_ended = Notify::new();
         let preflight = async {
-            let result = self.run_preflight(wanted, mode, checks).await;
+            let result = self.preflight(wanted, mode, checks).await;
             preflight_ended.notify_one();
             result.inspect_err(|_| cancel.cancel())
         };
@@ -61,7 +68,7 @@ impl Kong {
         rehearsal: Rehearsal<'_>,
         preflight_ended: &Notify,
     ) -> RehearsalReports {
-        let plan = match self.plan_for_node(wanted, rehearsal).await {
+        let plan = match plan_for_node(&self.node, wanted, rehearsal).await {
             Ok(plan) => plan,
             Err(failure) => return report_obstacle(&failure.into(), &Plan::default(), rehearsal),
         };
@@ -70,80 +77,98 @@ impl Kong {
             return compare(&plan, rehearsal.tasks, &[], &[]).reports;
         }
 
-        let first_document = self.fit_document(plan.new_document(), wanted);
-        let mut result = self.compare_releases(&plan, wanted, rehearsal).await;
-        // The new release fails to start if the document has values for which it has no field. And
-        // it may have got defaults that a cached configuration lacks. `fit_document` mends both
-        // once it knows the release's schema. So learn that, and retry if the document changes.
-        let has_failed_to_start = matches!(result, Err(Obstacle::NewRelease(_)));
-        if has_failed_to_start || self.read_prepared_if_cached().is_some() {
-            // The preflight usually learns it. Only otherwise does another scratch Kong boot.
+        let known_schemas = self.node.schemas().of(wanted);
+        let document = fit_document(&self.node, plan.new_document(), &known_schemas);
+        let mut result = self
+            .compare_releases(&plan, &document, wanted, rehearsal)
+            .await;
+
+        // The schema of a new release is unknown until some Kong has loaded it. Without the schema,
+        // `document` may have values that keep the release from starting. It may also get defaults
+        // that a node which reloads from its cache would lack.
+        let has_failed_to_start = matches!(result, Err(Obstacle::Start(Side::New, ..)));
+        if has_failed_to_start || read_prepared_if_cached(&self.node).is_some() {
+            // The preflight usually learns the schema. Only otherwise does another Kong boot.
             preflight_ended.notified().await;
             self.boot_to_learn_schemas(&[wanted]).await;
-            if self.fit_document(plan.new_document(), wanted) != first_document {
-                result = self.compare_releases(&plan, wanted, rehearsal).await;
+            let learnt_schemas = self.node.schemas().of(wanted);
+            let refitted = fit_document(&self.node, plan.new_document(), &learnt_schemas);
+            if refitted != document {
+                result = self
+                    .compare_releases(&plan, &refitted, wanted, rehearsal)
+                    .await;
             }
         }
         result.unwrap_or_else(|obstacle| report_obstacle(&obstacle, &plan, rehearsal))
     }
 
-    async fn plan_for_node(
-        &self,
-        wanted: &WantedPlugins,
-        rehearsal: Rehearsal<'_>,
-    ) -> Result<Plan, Failure> {
-        let prepared = self.node.read_prepared()?;
-        let mut plan = entities::plan_rehearsal(&self.node, &prepared, rehearsal.tasks).await?;
-        let coming = Box::pin(self.merge_coming_configs(&prepared, wanted)).await?;
-        rewrite_configs(&mut plan, &coming);
-        Ok(self.add_node_settings(plan, &prepared))
-    }
-
     async fn compare_releases(
         &self,
         plan: &Plan,
+        new_document: &Value,
         wanted: &WantedPlugins,
-        rehearsal: Rehearsal<'_>,
+        Rehearsal { before, tasks, .. }: Rehearsal<'_>,
     ) -> Result<RehearsalReports, Obstacle> {
-        self.check_can_rehearse()?;
-        let former =
-            self.set_up_releases(plan, &plan.document, rehearsal.before, rehearsal.tasks)?;
-        let new = self.set_up_releases(plan, plan.new_document(), wanted, rehearsal.tasks)?;
-        let command = self.find_kong_command(&new.conf, wanted).await?;
-        let comparison = self
-            .build_rehearser(&command)
-            .compare(&former, &new, plan, rehearsal.tasks)
-            .await;
-        comparison
-            .map(|comparison| comparison.reports)
-            .map_err(|(side, error)| explain_failed_start(side, error, plan))
+        let node = &self.node;
+        check_can_rehearse(node)?;
+        let former_document = fit_document(node, &plan.document, &node.schemas().of(before));
+        let former = set_up_releases(node, plan, former_document, before, tasks)?;
+        let new = set_up_releases(node, plan, new_document.clone(), wanted, tasks)?;
+        let scratch = self.scratch_kong(&new.conf, wanted).await?;
+        match scratch
+            .rehearser()
+            .compare(&former, &new, plan, tasks)
+            .await
+        {
+            Ok(comparison) => Ok(comparison.reports),
+            Err((side, error)) => Err(explain_failed_start(side, error, plan)),
+        }
     }
 
-    fn set_up_releases(
+    /// `conf` is the text of a kong.conf that lists `plugins`.
+    async fn scratch_kong(
         &self,
-        plan: &Plan,
-        document: &Value,
+        conf: &[u8],
         plugins: &WantedPlugins,
-        tasks: &Tasks,
-    ) -> Result<Setup, Failure> {
-        let (_, conf) = self.read_and_edit_conf(&self.change_for(plugins))?;
-        let plugins_in_use = list_plugins_in_use(plan, &self.node.dialect());
-        Ok(Setup {
-            conf,
-            document: self.fit_document(document, plugins),
-            go_plugins: self.list_go_plugins(plugins, &self.node.config.lua_dir, &plugins_in_use),
-            plugins_in_use: Some(plugins_in_use),
-            tested: list_tested_modules(plugins, tasks.keys()),
-        })
+    ) -> Result<ScratchKong<'_>, Failure> {
+        let tree = ProcessTree::of(self.node.prefix());
+        let prepared = self.node.read_prepared()?;
+        let command = self
+            .renderer
+            .infer_command(conf, &prepared, plugins, tree.as_ref())
+            .await?;
+        Ok(ScratchKong::new(&self.node, command).await)
     }
+}
 
-    /// The document with the values that these releases would get on this node.
-    fn fit_document(&self, document: &Value, plugins: &WantedPlugins) -> Value {
-        let schemas = self.node.schemas().of(plugins);
-        let mut document = document.clone();
-        self.imitate_cache(&mut document, &schemas);
-        fit_to_schemas(document, &schemas)
-    }
+async fn plan_for_node(
+    node: &KongNode,
+    wanted: &WantedPlugins,
+    rehearsal: Rehearsal<'_>,
+) -> Result<Plan, Failure> {
+    let prepared = node.read_prepared()?;
+    let mut plan = plan_rehearsal(node, &prepared, rehearsal.tasks).await?;
+    let coming = Box::pin(merge_coming_configs(node, &prepared, wanted)).await?;
+    rewrite_configs(&mut plan, &coming);
+    Ok(add_node_settings(node, plan, &prepared))
+}
+
+fn set_up_releases(
+    node: &KongNode,
+    plan: &Plan,
+    document: Value,
+    plugins: &WantedPlugins,
+    tasks: &Tasks,
+) -> Result<Setup, Failure> {
+    let (_, conf) = edit_conf_for(node, plugins)?;
+    let plugins_in_use = list_plugins_in_use(plan, &node.dialect());
+    Ok(Setup {
+        conf,
+        document,
+        go_plugins: list_go_plugins(node, plugins, &node.config.lua_dir, &plugins_in_use),
+        plugins_in_use: Some(plugins_in_use),
+        tested: list_tested_modules(plugins, tasks.keys()),
+    })
 }
 
 /// Reports each plugin as not rehearsed, unless it is known to have no configuration.
@@ -153,9 +178,8 @@ fn report_obstacle(obstacle: &Obstacle, plan: &Plan, rehearsal: Rehearsal<'_>) -
         let coverage = plan.coverage.get(plugin);
         let report = match coverage.map(|coverage| coverage.configurations) {
             Some(0) => RehearsalReport::default(),
-            Some(count) => RehearsalReport::not_rehearsed(count, obstacle.to_string()),
-            // The planning has failed, so the configurations were not counted.
-            None => RehearsalReport::not_rehearsed(0, obstacle.to_string()),
+            // If the planning has failed, the configurations were not counted.
+            count => RehearsalReport::not_rehearsed(count.unwrap_or(0), obstacle.to_string()),
         };
         reports.insert(plugin.clone(), report);
     }

@@ -1,11 +1,11 @@
-//! Observes the node's Kong without changing it.
+//! Implements [`Runtime`], through which the agent observes the node's Kong without changing it.
 
-mod observe;
+pub(crate) mod observe;
 mod post_watch;
 mod rejection_watch;
-pub(crate) mod state;
-mod upgrade;
-mod upgrade_watch;
+
+pub(crate) mod upgrade;
+pub(crate) mod upgrade_watch;
 
 use async_trait::async_trait;
 use kctl_kong::process::{ProcessTree, supervised};
@@ -15,21 +15,19 @@ use kctl_reconcile::gateway::{KongObservation, Runtime};
 use kctl_reconcile::wanted::WantedPlugins;
 
 use crate::Kong;
+use crate::changes::prove::current_state::prove_current_state;
 
 #[async_trait]
 impl Runtime for Kong {
     async fn observe(&self) -> KongObservation {
-        let observation = self.build_observation().await;
-        supervised::wait_if_stopping(
-            self.node.prefix(),
-            observation.trouble.is_some() || !observation.facts.ready,
-        )
-        .await;
+        let observation = self.observer.observe(&self.listings, &self.posted).await;
+        let has_problem = observation.trouble.is_some() || !observation.facts.ready;
+        supervised::wait_if_stopping(self.node.prefix(), has_problem).await;
         observation
     }
 
     fn mark_secret(&self, fields: &SecretFields) {
-        self.secrets.lock().marked.clone_from(fields);
+        self.secrets.marked.lock().clone_from(fields);
     }
 
     fn old_workers(&self) -> u32 {
@@ -40,7 +38,7 @@ impl Runtime for Kong {
     async fn prove_running(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
         self.node.detect_version().await?;
         self.node
-            .unless_stopping(self.prove_current_state(wanted).await)
+            .unless_stopping(prove_current_state(&self.node, wanted).await)
             .await
     }
 }

@@ -4,6 +4,7 @@
 //! A repeated error needs neither a reading nor the masker: it gets the words of an earlier one.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_kong::environment::variable;
@@ -15,9 +16,11 @@ use kctl_protocol::spec::Failure;
 use kctl_reconcile::gateway::UncaughtError;
 use kctl_reconcile::traffic::tally::pattern;
 use kctl_rehearsal::entities::Kind;
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
-use crate::{Kong, entities};
+use crate::entities::read_stored_entities;
+use crate::node::KongNode;
 
 /// About 100 times as long as Kong needs to send a row, so readings take about 1% of the time.
 const PAUSE_PER_ROW: Duration = Duration::from_millis(30);
@@ -28,19 +31,45 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// After so many kinds of errors in one interval, the errors of one line count as one kind.
 const MAX_KINDS: usize = 200;
 
-#[derive(Debug, Default)]
-pub(crate) struct SecretState {
-    pub marked: SecretFields,
-    paused_until: Option<Instant>,
-    /// The masked words of recent errors, by their plugin and kind.
-    words: HashMap<(String, KongText), String>,
-    words_expire_at: Option<Instant>,
+/// Changes, observations and traffic samples share one reader, so its state is behind locks.
+#[derive(Debug)]
+pub(crate) struct SecretReader {
+    node: Arc<KongNode>,
+    /// The fields that users have marked as secret.
+    pub marked: Mutex<SecretFields>,
+    paused_until: Mutex<Option<Instant>>,
+    recent: Mutex<RecentErrors>,
 }
 
-impl Kong {
+#[derive(Debug, Default)]
+struct RecentErrors {
+    /// Their masked words, by their plugin and kind.
+    words: HashMap<(String, KongText), String>,
+    expire_at: Option<Instant>,
+}
+
+impl RecentErrors {
+    fn forget_if_expired(&mut self) {
+        if self.expire_at < Some(Instant::now()) {
+            self.words.clear();
+            self.expire_at = Some(Instant::now() + INTERVAL);
+        }
+    }
+}
+
+impl SecretReader {
+    pub fn new(node: &Arc<KongNode>) -> Self {
+        Self {
+            node: node.clone(),
+            marked: Mutex::default(),
+            paused_until: Mutex::default(),
+            recent: Mutex::default(),
+        }
+    }
+
     /// Teaches the masker what Kong has now. `None` if that is impossible, or too costly so soon.
-    pub(crate) async fn read_secrets(&self) -> Option<Reading> {
-        let is_paused = self.secrets.lock().paused_until > Some(Instant::now());
+    pub(crate) async fn read(&self) -> Option<Reading> {
+        let is_paused = *self.paused_until.lock() > Some(Instant::now());
         let is_in_trouble = self.node.health.lock().has_broken_workers()
             || self.node.database_outage.ongoing().is_some();
         if is_paused || is_in_trouble {
@@ -51,7 +80,7 @@ impl Kong {
         let pause = reading.as_ref().map_or(INTERVAL, |reading| {
             PAUSE_PER_ROW.mul_f32(reading.rows.saturating_sub(FREE_ROWS) as f32)
         });
-        self.secrets.lock().paused_until = Some(Instant::now() + pause);
+        *self.paused_until.lock() = Some(Instant::now() + pause);
         reading
     }
 
@@ -64,23 +93,18 @@ impl Kong {
         }
         learn_variables(&variables, &[]);
 
-        let marked = self.secrets.lock().marked.clone();
+        let marked = self.marked.lock().clone();
         if let Some(api) = self.node.admin_api(&prepared) {
             let workspaces = api.open_workspaces().await?;
             return Reading::take(&workspaces, Some(&api), &marked, &variables).await;
         }
-        let stores =
-            entities::read_stored_entities(&self.node, &prepared, Kind::ALL.into()).await?;
+        let stores = read_stored_entities(&self.node, &prepared, Kind::ALL.into()).await?;
         Reading::take(&stores, None, &marked, &variables).await
     }
 
     pub(crate) async fn mask_errors(&self, errors: Vec<RawError>) -> Vec<UncaughtError> {
-        if self.secrets.lock().words_expire_at < Some(Instant::now()) {
-            let mut state = self.secrets.lock();
-            state.words.clear();
-            state.words_expire_at = Some(Instant::now() + INTERVAL);
-        }
-        let is_flood = self.secrets.lock().words.len() >= MAX_KINDS;
+        self.recent.lock().forget_if_expired();
+        let is_flood = self.recent.lock().words.len() >= MAX_KINDS;
         let to_key = |RawError { place, text, .. }: &RawError| {
             let kind = if is_flood {
                 format!("{}:{}", place.file, place.line)
@@ -93,11 +117,11 @@ impl Kong {
         let mut reading = None;
         if keys
             .iter()
-            .any(|key| !self.secrets.lock().words.contains_key(key))
+            .any(|key| !self.recent.lock().words.contains_key(key))
         {
-            reading = self.read_secrets().await;
+            reading = self.read().await;
         }
-        let words = &mut self.secrets.lock().words;
+        let words = &mut self.recent.lock().words;
         let mask = |(key, error): (_, RawError)| {
             let message = words
                 .entry(key)

@@ -77,10 +77,16 @@ impl Traffic for Kong {
     async fn sample_traffic(&self) -> Option<TrafficSample> {
         let (mut sample, mut raw) = self.traffic.take_sample(&self.node)?;
         if !raw.past.is_empty() || !raw.exited.is_empty() {
-            self.read_secrets().await;
+            self.secrets.read().await;
         }
-        sample.errors = self.mask_errors(std::mem::take(&mut raw.uncaught)).await;
-        sample.logged = self.mask_errors(std::mem::take(&mut raw.logged)).await;
+        sample.errors = self
+            .secrets
+            .mask_errors(std::mem::take(&mut raw.uncaught))
+            .await;
+        sample.logged = self
+            .secrets
+            .mask_errors(std::mem::take(&mut raw.logged))
+            .await;
         raw.add_exits_and_past(&mut sample);
         Some(sample)
     }

@@ -8,6 +8,7 @@
 //! | [`reconcile`], [`action`], [`wanted`] | What the agent does next, and which plugins Kong gets |
 //! | [`attempts`], [`repairs`] | When it tries again, and when it gives up |
 //! | [`ledger_state`], [`next_start`], [`takeovers`] | What it remembers over a restart |
+//! | [`managed_settings`], [`migrated_releases`] | Which settings a change may alter, and which plugins it migrates |
 //! | [`boot_plan`] | Which plugins a Kong that starts now loads |
 //! | [`entity_task`], [`config_task`] | Which plugin configurations it may write |
 //! | [`status`], [`traffic`] | What it reports |
@@ -21,6 +22,8 @@ pub mod config_task;
 pub mod entity_task;
 pub mod gateway;
 pub mod ledger_state;
+pub mod managed_settings;
+pub mod migrated_releases;
 pub mod next_start;
 pub mod reconcile;
 pub mod repairs;

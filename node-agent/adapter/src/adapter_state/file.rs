@@ -1,10 +1,8 @@
 //! Keeps [`AdapterState`] in `kong.json`, so that the agent can resume a change after a crash.
 //!
 //! A change calls `record_intent` before it edits kong.conf, `record_reload` before it signals
-//! nginx, and `record_proof` once it has verified the new workers. Each write has a *step* name,
-//! such as `kong.sending`, by which tests inject faults.
-//!
-//! A *link directory* has links to the releases that one configuration of Kong loads.
+//! nginx, and `record_proof` once it has verified the new workers. Each write has a name, such as
+//! `kong.sending`, by which tests inject faults.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

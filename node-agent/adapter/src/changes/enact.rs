@@ -2,41 +2,127 @@
 //!
 //! 1. Check everything that can be checked without changing the node.
 //! 2. Start plugin servers, and run database migrations.
-//! 3. Edit kong.conf, and prepare the prefix from it.
-//! 4. Reload Kong, and prove that it runs the wanted plugins.
-//!
-//! To *prepare* means to render kong.conf into the files that nginx reads, as `kong prepare` does.
-//! To *prove* means to verify that Kong's workers run the given releases (`prove.rs`).
+//! 3. Edit kong.conf, and render nginx's files from it, as `kong prepare` does.
+//! 4. Reload Kong, and prove that its workers run the wanted releases.
 //!
 //! If a step fails before Kong gets the signal to reload, restoring the files is enough. After the
 //! signal, Kong may run the change, so the rollback reloads and proves too.
 //!
-//! A *repair* takes the same steps to bring Kong back to its last proven state. It has nothing to
-//! roll back to. If it fails, the agent tries again, a limited number of times.
+//! If `wanted` equals `before`, the change repairs a Kong that has drifted, and has nothing to roll
+//! back to. If it fails, the agent tries again, a limited number of times.
 //!
-//! Each failure is mapped to what the caller should do: `Waiting` means that it retries later, and
-//! `Refused` that the change has failed for good while Kong is unchanged.
+//! `Waiting` tells the caller to retry later. `Refused` says that the change has failed for good,
+//! and that Kong is unchanged.
 
-pub(crate) mod database;
+mod database;
+mod direct;
 mod plan;
 mod rollback;
+
+use std::sync::Arc;
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::{Failure, Purpose, StepWord};
 use kctl_reconcile::gateway::EnactError::{self, Refused, Waiting};
-use kctl_reconcile::gateway::Progress;
+use kctl_reconcile::gateway::{Intent, Progress};
+use kctl_reconcile::migrated_releases::MigratedReleases;
 use kctl_reconcile::wanted::WantedPlugins;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::timeout;
 
+use self::database::reload_through_outages;
 use self::plan::ChangePlan;
+use super::dropped_values::{find_dropped_values, optional_request_timeout};
+use super::prove::current_state::{prove_current_state, prove_once_started};
 use super::reload::ReloadFailure;
 use crate::entities::memory_only::IfBroken;
-use crate::entities::warn_of_way_back;
-use crate::{Kong, entities};
+use crate::entities::{
+    DataPlanes, check_posted_config_allows, is_posted, save_ways_back, warn_of_way_back,
+};
+use crate::migrate::Migrator;
+use crate::node::KongNode;
+use crate::notices::Notices;
+use crate::preflight::ScratchTester;
+use crate::render::ConfRenderer;
+use crate::render::fast_prepare::fast_prepare;
+use crate::render::prepare::prepare;
+use crate::secrets::SecretReader;
+use crate::servers::{PluginServers, start_servers};
 
-impl Kong {
-    /// Takes Kong from `before` to `wanted`. The caller holds the change lock.
-    pub(super) async fn change_plugins_locked(
-        &self,
+/// Writes Kong's files, and reloads Kong.
+#[derive(Debug)]
+pub(crate) struct Changer {
+    pub(super) node: Arc<KongNode>,
+    secrets: Arc<SecretReader>,
+    renderer: Arc<ConfRenderer>,
+    tester: Arc<ScratchTester>,
+    pub(super) servers: Arc<PluginServers>,
+    migrator: Arc<Migrator>,
+    pub(super) notices: Arc<Mutex<Notices>>,
+    migrated_releases: MigratedReleases,
+    /// Ends the wait for the new workers, so that the change rolls back.
+    pub proof_given_up: Arc<Notify>,
+}
+
+impl Changer {
+    pub fn new(
+        node: &Arc<KongNode>,
+        secrets: &Arc<SecretReader>,
+        renderer: &Arc<ConfRenderer>,
+        tester: &Arc<ScratchTester>,
+        servers: &Arc<PluginServers>,
+        migrator: &Arc<Migrator>,
+        notices: &Arc<Mutex<Notices>>,
+    ) -> Self {
+        Self {
+            node: node.clone(),
+            secrets: secrets.clone(),
+            renderer: renderer.clone(),
+            tester: tester.clone(),
+            servers: servers.clone(),
+            migrator: migrator.clone(),
+            notices: notices.clone(),
+            migrated_releases: MigratedReleases::default(),
+            proof_given_up: Arc::default(),
+        }
+    }
+
+    /// Takes Kong from `before` to `wanted`, and reports the values that this takes out of effect.
+    pub async fn enact(
+        &mut self,
+        wanted: &WantedPlugins,
+        before: &WantedPlugins,
+        intent: &Intent,
+        progress: Progress<'_>,
+        data_planes: &DataPlanes,
+    ) -> Result<(), EnactError> {
+        self.node.detect_version().await.map_err(Refused)?;
+
+        // Read three things while the old release still runs:
+        // - The secrets that a failure may quote.
+        // - The configured values for which the new release has no field.
+        // - The configuration that each data plane runs, to tell later which ones are behind: a new
+        //   schema changes what they receive. The change continues even if this request fails.
+        let reads = async { tokio::join!(data_planes.record(&self.node), self.secrets.read()) };
+        let reads = timeout(optional_request_timeout(&self.node, intent.purpose), reads);
+        let dropped_values = find_dropped_values(&self.node, &self.secrets, wanted, before, intent);
+        let (dropped_values, _planes_result) = tokio::join!(dropped_values, reads);
+
+        let result = self
+            .change_plugins(wanted, before, intent.purpose, progress)
+            .await;
+        self.node.unless_stopping(result).await?;
+
+        self.notices
+            .lock()
+            .replace_dropped_values(intent, dropped_values);
+        self.node.learn_running_schemas().await;
+        Ok(())
+    }
+
+    async fn change_plugins(
+        &mut self,
         wanted: &WantedPlugins,
         before: &WantedPlugins,
         purpose: Purpose,
@@ -46,23 +132,28 @@ impl Kong {
         if is_repair {
             // It may be enough to start a plugin server again, so do that before the first proof.
             // Any other change starts its servers only after the checks below.
-            self.start_servers(wanted).await.map_err(Waiting)?;
+            start_servers(&self.node, wanted).await.map_err(Waiting)?;
         }
         // Kong may already run the change, for example if the agent crashed after the reload.
         // Its workers may still be starting then, so this proof waits for them.
-        if self.prove_once_started(wanted).await.is_ok() {
+        if prove_once_started(&self.node, wanted).await.is_ok() {
             return Ok(());
         }
 
         let plan = self.check_and_plan(wanted, before, purpose).await?;
 
         progress(StepWord::Configuring);
-        self.start_servers(wanted).await.map_err(Refused)?;
+        start_servers(&self.node, wanted).await.map_err(Refused)?;
         // Migrate before kong.conf names the release, so that a Kong that starts in between finds
         // the plugin's tables. A rescue (an urgent return to an earlier release) skips this: that
         // release has run on this database, and open migrations of other plugins must not delay it.
         if purpose != Purpose::Rescue {
-            self.migrate(wanted, before, &plan.edited, &plan.cli, &plan.environment)
+            let is_fully_migrated = !self.node.state_file.snapshot().migrating;
+            let plugins = self
+                .migrated_releases
+                .begin_change(wanted, before, is_fully_migrated);
+            self.migrator
+                .up(&plugins, &plan.edited, &plan.command)
                 .await
                 .map_err(wait_or_refuse)?;
         }
@@ -70,7 +161,7 @@ impl Kong {
 
         // If only the files differed from the running Kong, no reload is needed.
         // The first proof has waited for starting workers, so this one checks only once.
-        if self.prove_current_state(wanted).await.is_ok() {
+        if prove_current_state(&self.node, wanted).await.is_ok() {
             return Ok(());
         }
         self.reload_or_undo(&plan, progress).await
@@ -85,18 +176,16 @@ impl Kong {
         // During the seconds of preparing, a Kong without a database may have received another
         // configuration through `POST /config`. Wait if that uses a plugin that the reload drops,
         // or if the Admin API is too broken to tell.
-        if let Err(failure) = entities::check_posted_config_allows(
-            &self.node,
-            &plan.prepared,
-            &plan.names,
-            IfBroken::Wait,
-        )
-        .await
+        if let Err(failure) =
+            check_posted_config_allows(&self.node, &plan.prepared, &plan.names, IfBroken::Wait)
+                .await
         {
             self.restore_files(plan).await;
             return Err(Waiting(failure));
         }
-        let recheck = self.recheck_defaults(plan.wanted, plan.before, &plan.prepared);
+        let recheck = self
+            .tester
+            .recheck_defaults(plan.wanted, plan.before, &plan.prepared);
         // A rescue ends certain harm, so a missing default must not hold it up.
         if plan.purpose != Purpose::Rescue
             && let Err(failure) = Box::pin(recheck).await
@@ -105,7 +194,7 @@ impl Kong {
             return Err(Refused(failure));
         }
 
-        match self.reload_until_proven_or_given_up(plan, progress).await {
+        match self.reload_until_given_up(plan, progress).await {
             Ok(()) => Ok(()),
             Err(ReloadFailure::NotSent(failure)) => {
                 self.restore_files(plan).await;
@@ -120,10 +209,9 @@ impl Kong {
 
     /// Edits kong.conf, and renders the prefix from it. Restores both if Kong rejects the file.
     async fn write_and_prepare(&self, plan: &ChangePlan<'_>) -> Result<(), Failure> {
-        self.notices
-            .set_reverted_file(warn_of_way_back(&plan.rewrites));
-        entities::save_ways_back(&self.node, &plan.rewrites, plan.before, plan.wanted)?;
-        self.write_conf_and_declarative_file(&plan.change, plan.wanted)?;
+        self.notices.lock().reverted_file = warn_of_way_back(&plan.rewrites);
+        save_ways_back(&self.node, &plan.rewrites, plan.before, plan.wanted)?;
+        self.write_files(&plan.change, plan.wanted)?;
 
         // `fast_prepare` avoids `kong prepare` by replacing one Lua path in the rendered files.
         // That is valid only if no other program has edited kong.conf since the plan.
@@ -132,12 +220,12 @@ impl Kong {
                 .node
                 .read_conf()
                 .is_ok_and(|conf| conf.text == plan.edited)
-            && self.fast_prepare(path_replacement)
+            && fast_prepare(&self.node, path_replacement)
         {
             return Ok(());
         }
 
-        let result = self.prepare(&plan.cli, &plan.environment).await;
+        let result = prepare(&self.node, &plan.command).await;
         if result.is_err() {
             self.restore_files(plan).await;
         }
@@ -145,7 +233,7 @@ impl Kong {
     }
 
     /// Reloads and proves, but stops as soon as the agent gives up the proof.
-    async fn reload_until_proven_or_given_up(
+    async fn reload_until_given_up(
         &self,
         plan: &ChangePlan<'_>,
         progress: Progress<'_>,
@@ -156,8 +244,7 @@ impl Kong {
                 plan.wanted,
                 &new_releases,
                 plan.purpose,
-                &plan.cli,
-                &plan.environment,
+                &plan.command,
                 progress,
             )
         };
@@ -167,7 +254,7 @@ impl Kong {
             if plan.is_repair() {
                 reload_once().await
             } else {
-                self.reload_through_outages(plan.wanted, reload_once).await
+                reload_through_outages(&self.node, plan.wanted, reload_once).await
             }
         };
 
@@ -176,8 +263,8 @@ impl Kong {
             result = reload => result,
             // The agent gives up only while the proof runs, which is safe to drop. Kong has the
             // signal by then, so this counts as a reload.
-            () = self.changes.proof_given_up() => {
-                self.changes.count_reload();
+            () = self.proof_given_up.notified() => {
+                self.notices.lock().reloads += 1;
                 let message = "the change was taken back during its proof";
                 Err(ReloadFailure::Sent(Failure::new(Code::SUPERSEDED, message)))
             }
@@ -192,7 +279,7 @@ impl Kong {
         progress: Progress<'_>,
     ) -> EnactError {
         progress(StepWord::RollingBack);
-        if let Err(obstacle) = self.roll_back_locked(plan.before, progress).await {
+        if let Err(obstacle) = self.roll_back(plan.before, progress).await {
             let message = format!(
                 "the rollback is waiting ({obstacle}); the change failed: {}",
                 failure.message
@@ -200,9 +287,7 @@ impl Kong {
             return EnactError::RollbackPending(Failure { message, ..failure });
         }
 
-        if failure.code == Code::IN_USE_NOT_ENABLED
-            && entities::is_posted(&self.node, &plan.prepared)
-        {
+        if failure.code == Code::IN_USE_NOT_ENABLED && is_posted(&self.node, &plan.prepared) {
             // During the reload, `POST /config` brought a configuration that uses a removed plugin.
             // Retry later, because the next configuration may not use the plugin.
             return Waiting(failure);

@@ -1,12 +1,10 @@
 //! Checks that run before a reload, because Kong would reject it or would ignore the edit.
 //!
 //! Throughout, `names` is the list of plugins that Kong would have after the reload, and `prepared`
-//! holds the settings from the last `kong prepare`. A plugin is *in use* if Kong has an *entity*
-//! for it: a stored configuration of that plugin.
+//! holds the settings from the last `kong prepare`.
 
 use std::collections::BTreeSet;
 
-use kctl_conf_editor::kong_conf::ConfChange;
 use kctl_kong::admin_api::Root;
 use kctl_kong::conf::file::ConfFile;
 use kctl_kong::conf::kong_env::KongEnv;
@@ -16,172 +14,152 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
 use kctl_reconcile::wanted::WantedPlugins;
 
+use crate::entities::read_declared_plugins;
 use crate::health::unless_unresponsive;
-use crate::{Kong, entities};
+use crate::node::KongNode;
 
-impl Kong {
-    /// Checks that Kong takes the settings that kctl edits from kong.conf, and not from variables.
-    pub(crate) fn check_conf_is_in_effect(
-        &self,
-        conf: &ConfFile,
-        prepared: &KongEnv,
-        wanted: &WantedPlugins,
-    ) -> Result<(), Failure> {
-        overrides::check_directives(
-            conf,
-            prepared,
-            &self.node.managed_path,
-            &self.names_that_may_differ(wanted),
-        )?;
-        overrides::check_nginx(conf, prepared, &self.managed_nginx_settings(conf, wanted))?;
-        overrides::check_servers(conf, prepared, wanted)
-    }
+/// Checks that Kong takes the settings that kctl edits from kong.conf, and not from variables.
+pub(crate) fn check_conf_is_in_effect(
+    node: &KongNode,
+    conf: &ConfFile,
+    prepared: &KongEnv,
+    wanted: &WantedPlugins,
+) -> Result<(), Failure> {
+    // The running Kong and kong.conf may differ in the plugins of `wanted`, and in those of an
+    // interrupted edit by the agent.
+    let mut names = node.state_file.snapshot().unproven_names();
+    let plugins = wanted.listed.keys().chain(&wanted.unlisted);
+    names.extend(plugins.map(ToString::to_string));
+    overrides::check_directives(conf, prepared, &node.managed_path, &names)?;
 
-    /// Names that may differ between the running Kong and kong.conf: those in `wanted`, and those
-    /// of an interrupted edit by the agent.
-    fn names_that_may_differ(&self, wanted: &WantedPlugins) -> BTreeSet<String> {
-        let ConfChange { add, remove, .. } = self.change_for(wanted);
-        [
-            add,
-            remove,
-            self.node.state_file.snapshot().unproven_names(),
-        ]
-        .into_iter()
-        .flatten()
-        .collect()
-    }
+    // They may also differ in kctl's nginx settings: those in its lines, and those of its releases.
+    let mut settings = &conf.conf.nginx() - &conf.conf.users_nginx();
+    settings.extend(wanted.nginx());
+    settings.extend(node.last_proven_plugins().nginx());
+    overrides::check_nginx(conf, prepared, &settings)?;
+    overrides::check_servers(conf, prepared, wanted)
+}
 
-    /// Checks the conditions outside the files for a reload with the plugins `names`: the
-    /// certificates of the APIs, the database, and the entities.
-    pub(crate) async fn check_reload_preconditions(
-        &self,
-        prepared: &KongEnv,
-        tree: &ProcessTree,
-        names: &[String],
-    ) -> Result<(), Failure> {
-        self.node.check_certificates(prepared).await?;
+/// Checks the conditions outside the files for a reload with the plugins `names`: the
+/// certificates of the APIs, the database, and the entities.
+pub(super) async fn check_reload_preconditions(
+    node: &KongNode,
+    prepared: &KongEnv,
+    tree: &ProcessTree,
+    names: &[String],
+) -> Result<(), Failure> {
+    node.check_certificates(prepared).await?;
 
-        let (database, in_use) = tokio::join!(
-            self.check_database_by_any_api(prepared),
-            self.check_used_plugins_are_listed(prepared, tree, names)
-        );
-        database?;
-        in_use
-    }
-
-    /// Runs the `checks` before a reload that lists the plugins `names`, but skips them if the
-    /// workers do not answer.
-    pub(crate) async fn check_if_responsive(
-        &self,
-        prepared: &KongEnv,
-        names: &[String],
-        checks: impl Future<Output = Result<(), Failure>>,
-    ) -> Result<(), Failure> {
-        let keeps_all_plugins = prepared
-            .plugins()
-            .is_ok_and(|running| running.iter().all(|name| names.contains(name)));
-        if !keeps_all_plugins {
-            // Kong may still use the plugin that the reload drops, so the checks must pass.
-            return checks.await;
-        }
-        match unless_unresponsive(&self.node, prepared, checks).await {
-            // Crashing workers break connections instead of hanging, which counts as no answer too.
-            Some(Err(failure))
-                if failure.code == Code::ADMIN_API_UNREACHABLE
-                    && self.node.health.lock().has_crashes() =>
-            {
-                Ok(())
-            }
-            Some(result) => result,
-            None => Ok(()),
-        }
-    }
-
-    /// Asks the Admin API, or else the Status API. Passes if Kong has neither.
-    async fn check_database_by_any_api(&self, prepared: &KongEnv) -> Result<(), Failure> {
-        match self.node.admin_or_status_api(prepared) {
+    let database = async {
+        match node.admin_or_status_api(prepared) {
             Some(api) => api.check_database().await,
             None => Ok(()),
         }
+    };
+    let in_use = check_used_plugins_are_listed(node, prepared, tree, names);
+    let (database, in_use) = tokio::join!(database, in_use);
+    database?;
+    in_use
+}
+
+/// Runs the `checks` before a reload that lists the plugins `names`, but skips them if the
+/// workers do not answer.
+pub(super) async fn check_if_responsive<T: Default>(
+    node: &KongNode,
+    prepared: &KongEnv,
+    names: &[String],
+    checks: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let keeps_all_plugins = prepared
+        .plugins()
+        .is_ok_and(|running| running.iter().all(|name| names.contains(name)));
+    if !keeps_all_plugins {
+        // Kong may still use the plugin that the reload drops, so the checks must pass.
+        return checks.await;
     }
-
-    /// Checks that `names` has every plugin that an entity uses. Kong rejects any other list, and
-    /// is in a worse state after such a reload.
-    pub(crate) async fn check_used_plugins_are_listed(
-        &self,
-        prepared: &KongEnv,
-        tree: &ProcessTree,
-        names: &[String],
-    ) -> Result<(), Failure> {
-        // Without a database, the entities are in Kong's declarative configuration.
-        if let Some(declared) = entities::read_declared_plugins(&self.node, prepared)? {
-            let missing = &declared.names() - &prepared.dialect.expand_bundled(names);
-            return if missing.is_empty() {
-                Ok(())
-            } else {
-                let no_advice = None;
-                Err(in_use_failure(&missing, &declared.place, no_advice))
-            };
+    match unless_unresponsive(node, prepared, checks).await {
+        // Crashing workers break connections instead of hanging, which counts as no answer too.
+        Some(Err(failure))
+            if failure.code == Code::ADMIN_API_UNREACHABLE && node.health.lock().has_crashes() =>
+        {
+            Ok(T::default())
         }
+        Some(result) => result,
+        None => Ok(T::default()),
+    }
+}
 
-        // Otherwise ask the Admin API, whose `GET /` lists the plugins in use.
-        let Some(api) = self.node.admin_api(prepared) else {
-            return Ok(());
-        };
-        let root = match api.root().await {
-            Ok(root) => root,
-            // Allow the reload without the check, because it may repair the Admin API.
-            Err(failure)
-                if matches!(
-                    failure.code,
-                    Code::ADMIN_API_BROKEN | Code::ADMIN_API_REFUSED
-                ) =>
-            {
-                return Ok(());
-            }
-            // Allow the reload here too. `kong reload` tests the database with its own connection.
-            Err(failure) if failure.code == Code::DATABASE_UNREACHABLE => return Ok(()),
-            Err(failure) => return Err(failure),
-        };
-
-        let missing = self.find_unlisted_in_use(&root, prepared, names);
+/// Checks that `names` has every plugin that is configured in Kong. Kong rejects any other list, and
+/// is in a worse state after such a reload.
+pub(super) async fn check_used_plugins_are_listed(
+    node: &KongNode,
+    prepared: &KongEnv,
+    tree: &ProcessTree,
+    names: &[String],
+) -> Result<(), Failure> {
+    // Without a database, the entities are in Kong's declarative configuration.
+    if let Some(declared) = read_declared_plugins(node, prepared)? {
+        let missing = &declared.names() - &prepared.dialect.expand_bundled(names);
         if missing.is_empty() {
             return Ok(());
         }
-        tracing::debug!(master = tree.master.pid, ?missing, "in use but not listed");
-        // Look for Kubernetes objects behind these entities. They only improve the advice, so a
-        // failure to read them is ignored.
-        let objects_by_plugin = api.find_uses(&missing).await.unwrap_or_default();
-        let advice = objects_by_plugin
-            .values()
-            .find_map(|objects| objects.advice());
-        Err(in_use_failure(&missing, "an entity in Kong", advice))
+        return Err(in_use_failure(&missing, &declared.place, None));
     }
 
-    /// The plugins that have entities, and that Kong would not load with the list `names`.
-    fn find_unlisted_in_use(
-        &self,
-        root: &Root,
-        prepared: &KongEnv,
-        names: &[String],
-    ) -> BTreeSet<String> {
-        let lists_bundled = names.iter().any(|name| name == "bundled");
-        let pending_edit = self.node.state_file.snapshot().pending.unwrap_or_default();
+    // Otherwise ask the Admin API, whose `GET /` lists the plugins in use.
+    let Some(api) = node.admin_api(prepared) else {
+        return Ok(());
+    };
+    let root = match api.root().await {
+        Ok(root) => root,
+        Err(failure) => {
+            return match failure.code {
+                // Allow the reload without the check, because it may repair the Admin API.
+                Code::ADMIN_API_BROKEN | Code::ADMIN_API_REFUSED => Ok(()),
+                // `kong reload` tests the database with its own connection.
+                Code::DATABASE_UNREACHABLE => Ok(()),
+                _ => Err(failure),
+            };
+        }
+    };
 
-        // The Admin API calls the plugins in use "enabled".
-        let mut missing = root.enabled.clone();
-        missing.retain(|name| {
-            let is_bundled = lists_bundled && prepared.dialect.bundles(name);
-            // Kong may load a plugin that its list does not name, as when Enterprise streams it.
-            // A plugin that the agent's unfinished edit has taken off the list is loaded and
-            // unlisted too, but the reload would drop it.
-            let loads_implicitly =
-                root.loads_implicitly(name, lists_bundled) && !pending_edit.removed.contains(name);
-            let would_load = names.contains(name) || is_bundled || loads_implicitly;
-            !would_load
-        });
-        missing
+    let missing = find_unlisted_in_use(node, &root, prepared, names);
+    if missing.is_empty() {
+        return Ok(());
     }
+    tracing::debug!(master = tree.master.pid, ?missing, "in use but not listed");
+    // Look for Kubernetes objects behind these entities. They only improve the advice, so a
+    // failure to read them is ignored.
+    let objects_by_plugin = api.find_uses(&missing).await.unwrap_or_default();
+    let advice = objects_by_plugin
+        .values()
+        .find_map(|objects| objects.advice());
+    Err(in_use_failure(&missing, "an entity in Kong", advice))
+}
+
+/// The plugins that have entities, and that Kong would not load with the list `names`.
+fn find_unlisted_in_use(
+    node: &KongNode,
+    root: &Root,
+    prepared: &KongEnv,
+    names: &[String],
+) -> BTreeSet<String> {
+    let lists_bundled = names.iter().any(|name| name == "bundled");
+    let pending_edit = node.state_file.snapshot().pending.unwrap_or_default();
+
+    // The Admin API calls the plugins in use "enabled".
+    let mut missing = root.enabled.clone();
+    missing.retain(|name| {
+        let is_bundled = lists_bundled && prepared.dialect.bundles(name);
+        // Kong may load a plugin that its list does not name, as when Enterprise streams it.
+        // A plugin that the agent's unfinished edit has taken off the list is loaded and
+        // unlisted too, but the reload would drop it.
+        let loads_implicitly =
+            root.loads_implicitly(name, lists_bundled) && !pending_edit.removed.contains(name);
+        let would_load = names.contains(name) || is_bundled || loads_implicitly;
+        !would_load
+    });
+    missing
 }
 
 /// The error for plugins that `place` uses, but that the new list lacks.
@@ -192,11 +170,7 @@ pub(crate) fn in_use_failure(
     advice: Option<String>,
 ) -> Failure {
     let advice = advice.as_deref().unwrap_or("remove it there first");
-    let names = missing
-        .iter()
-        .map(String::as_str)
-        .collect::<Vec<_>>()
-        .join(", ");
+    let names = Vec::from_iter(missing.iter().map(String::as_str)).join(", ");
     let message =
         format!("{names} would be in use but not enabled: {place} still uses it; {advice}");
     Failure::new(Code::IN_USE_NOT_ENABLED, message).with_plugins(missing)

@@ -14,11 +14,12 @@
 //! wanted. This file has the checks that both use.
 //!
 //! `wanted.listed` are the plugins that Kong must load, and `wanted.unlisted` those that it must
-//! not. The *link directory* is kctl's entry on the Lua path, with links to the wanted releases;
-//! each change gets a new one. `prepared` has the settings that `kong prepare` wrote.
+//! not. `wanted.link_dir` is kctl's entry on the Lua path, with links to the wanted releases; each
+//! change gets a new one. `prepared` has the settings that `kong prepare` wrote.
 
-mod after_reload;
-mod current_state;
+pub(crate) mod after_reload;
+pub(crate) mod before_reload;
+pub(crate) mod current_state;
 
 use std::time::Duration;
 
@@ -33,8 +34,9 @@ use kctl_protocol::plural;
 use kctl_protocol::spec::Failure;
 use kctl_reconcile::wanted::WantedPlugins;
 
-pub(super) use self::after_reload::ReloadBaseline;
-use crate::Kong;
+use crate::node::KongNode;
+use crate::servers::checks::prove_server;
+use crate::servers::choose_servers;
 
 /// Time between two checks of the processes.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -46,91 +48,89 @@ const MAX_ANSWERS: usize = 8;
 /// Rounding may move a file's time and a process's start by one clock tick each.
 const ROUNDING_TICKS: u64 = 2;
 
-impl Kong {
-    /// Asks several workers of the running Kong which plugins they have loaded.
-    async fn check_loaded_plugins(
-        &self,
-        wanted: &WantedPlugins,
-        prepared: &KongEnv,
-        tree: &ProcessTree,
-    ) -> Result<(), Failure> {
-        // Without an Admin API, the proof rests on the processes, the files and the log.
-        let Some(api) = self.node.admin_api(prepared) else {
-            return Ok(());
+/// Asks several workers of the running Kong which plugins they have loaded.
+async fn check_loaded_plugins(
+    node: &KongNode,
+    wanted: &WantedPlugins,
+    prepared: &KongEnv,
+    tree: &ProcessTree,
+) -> Result<(), Failure> {
+    // Without an Admin API, the proof rests on the processes, the files and the log.
+    let Some(api) = node.admin_api(prepared) else {
+        return Ok(());
+    };
+    let count = (tree.serving().count() * ANSWERS_PER_WORKER).clamp(MIN_ANSWERS, MAX_ANSWERS);
+    // Concurrent requests are more likely to reach several workers.
+    let requests = std::iter::repeat_with(|| check_one_worker(node, wanted, &api)).take(count);
+    futures_util::future::try_join_all(requests).await.map(drop)
+}
+
+async fn check_one_worker(
+    node: &KongNode,
+    wanted: &WantedPlugins,
+    api: &AdminApi,
+) -> Result<(), Failure> {
+    let root = api.root().await?;
+
+    // Only the names are checked here. `check_files` proves which releases they are.
+    let not_taken = |message: String| Err(Failure::new(Code::RELOAD_NOT_TAKEN, message));
+    let is_loaded = |plugin: &&PluginName| root.available.contains_key(plugin.as_str());
+    if let Some(plugin) = wanted.listed.keys().find(|plugin| !is_loaded(plugin)) {
+        return not_taken(format!("the running Kong has not loaded {plugin}"));
+    }
+    if let Some(plugin) = wanted.unlisted.iter().find(is_loaded) {
+        return not_taken(format!("the running Kong still has {plugin} loaded"));
+    }
+
+    // A worker that was started with another directory runs another release, whatever its
+    // version says.
+    if let Some(path) = &root.lua_package_path
+        && node.managed_path.link_dir_in(path) != wanted.link_dir
+    {
+        return not_taken(format!(
+            "the running Kong was loaded with lua_package_path {path}"
+        ));
+    }
+    Ok(())
+}
+
+/// Checks that Lua finds the files of the expected releases, and that the workers can read
+/// them. For a release in Go, checks its plugin server instead.
+fn check_files(
+    node: &KongNode,
+    wanted: &WantedPlugins,
+    prepared: &KongEnv,
+    tree: &ProcessTree,
+) -> Result<(), Failure> {
+    let path = node.running_lua_path(prepared);
+    let worker_user: Option<WorkerUser> = tree
+        .serving()
+        .next()
+        .and_then(|worker| process::credentials(worker.pid));
+
+    for server in choose_servers(node, wanted) {
+        prove_server(node, &server, prepared, tree)?;
+    }
+    for (plugin, release) in &wanted.listed {
+        if !release.runtime.is_lua() {
+            continue;
+        }
+        // A release that is used in place has no link, so it may be anywhere on the path.
+        let link_dir = if release.method.is_in_place() {
+            None
+        } else {
+            wanted.link_dir.as_deref()
         };
-        let count = (tree.serving().count() * ANSWERS_PER_WORKER).clamp(MIN_ANSWERS, MAX_ANSWERS);
-        // Concurrent requests are more likely to reach several workers.
-        let requests = std::iter::repeat_with(|| self.check_one_worker(wanted, &api)).take(count);
-        futures_util::future::try_join_all(requests).await.map(drop)
+        resolve::check_plugin_files(
+            &path,
+            &node.working_dir(),
+            link_dir,
+            plugin,
+            release,
+            worker_user.as_ref(),
+        )?;
     }
-
-    async fn check_one_worker(
-        &self,
-        wanted: &WantedPlugins,
-        api: &AdminApi,
-    ) -> Result<(), Failure> {
-        let root = api.root().await?;
-
-        // Only the names are checked here. `check_files` proves which releases they are.
-        let not_taken = |message: String| Err(Failure::new(Code::RELOAD_NOT_TAKEN, message));
-        let is_loaded = |plugin: &&PluginName| root.available.contains_key(plugin.as_str());
-        if let Some(plugin) = wanted.listed.keys().find(|plugin| !is_loaded(plugin)) {
-            return not_taken(format!("the running Kong has not loaded {plugin}"));
-        }
-        if let Some(plugin) = wanted.unlisted.iter().find(is_loaded) {
-            return not_taken(format!("the running Kong still has {plugin} loaded"));
-        }
-
-        // A worker that was started with another directory runs another release, whatever its
-        // version says.
-        if let Some(path) = &root.lua_package_path
-            && self.node.managed_path.link_dir_in(path) != wanted.link_dir
-        {
-            return not_taken(format!(
-                "the running Kong was loaded with lua_package_path {path}"
-            ));
-        }
-        Ok(())
-    }
-
-    /// Checks that Lua finds the files of the expected releases, and that the workers can read
-    /// them. For a release in Go, checks its plugin server instead.
-    fn check_files(
-        &self,
-        wanted: &WantedPlugins,
-        prepared: &KongEnv,
-        tree: &ProcessTree,
-    ) -> Result<(), Failure> {
-        let path = self.node.running_lua_path(prepared);
-        let worker_user: Option<WorkerUser> = tree
-            .serving()
-            .next()
-            .and_then(|worker| process::credentials(worker.pid));
-
-        for server in self.choose_servers(wanted) {
-            self.prove_server(&server, prepared, tree)?;
-        }
-        for (plugin, release) in &wanted.listed {
-            if !release.runtime.is_lua() {
-                continue;
-            }
-            // A release that is used in place has no link, so it may be anywhere on the path.
-            let link_dir = if release.method.is_in_place() {
-                None
-            } else {
-                wanted.link_dir.as_deref()
-            };
-            resolve::check_plugin_files(
-                &path,
-                &self.node.working_dir(),
-                link_dir,
-                plugin,
-                release,
-                worker_user.as_ref(),
-            )?;
-        }
-        Ok(())
-    }
+    Ok(())
 }
 
 /// Checks that all workers started after the prefix was prepared, and so have loaded `prepared`.
@@ -178,8 +178,6 @@ fn is_reload_unfinished(reason: &str) -> bool {
 }
 
 fn not_ready(reason: &str) -> Failure {
-    Failure::new(
-        Code::NOT_READY,
-        format!("Kong says it is not ready: {reason}"),
-    )
+    let message = format!("Kong says it is not ready: {reason}");
+    Failure::new(Code::NOT_READY, message)
 }

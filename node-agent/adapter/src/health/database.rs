@@ -4,7 +4,7 @@ use kctl_kong::admin_api::AdminApi;
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
 
-use crate::health::unless_unresponsive;
+use super::unless_unresponsive;
 use crate::node::KongNode;
 
 /// Asks Kong whether it reaches its database, and updates the known outage with the

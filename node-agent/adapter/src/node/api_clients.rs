@@ -1,6 +1,6 @@
 //! Creates the clients for the Admin API and the Status API of the node's Kong.
 //!
-//! Their addresses come from the *prepared* configuration, which `kong prepare` has rendered.
+//! Their addresses come from the settings that `kong prepare` has rendered.
 
 use kctl_kong::admin_api::AdminApi;
 use kctl_kong::conf::kong_env::KongEnv;

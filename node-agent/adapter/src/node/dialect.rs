@@ -3,15 +3,10 @@
 //! | Cached value | Source | Out of date after a change of |
 //! |---|---|---|
 //! | Version | `kong version` | Kong's files, or its master process |
-//! | *Distribution*: bundled plugins, Lua search path | A second command | Kong's files |
-//! | *Shipped* rocks and modules | Kong's LuaRocks tree | Its rocks, or the distribution |
-//!
-//! A *stamp* is a hash of the metadata of files, which reveals such a change.
+//! | [`Distribution`]: bundled plugins, Lua search path | A second command | Kong's files |
+//! | The rocks and modules that Kong ships | Kong's LuaRocks tree | Its rocks, or the search path |
 //!
 //! The result is a [`Dialect`]: the file format, commands and bundled plugins of that Kong.
-//!
-//! The cache is one [`VersionAnswer`], and the [`Installation`] in it
-//! says where Kong's files are.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -59,14 +54,9 @@ impl KongNode {
             .await
             .inspect_err(|_| self.invalidate_version())?;
 
-        let mut answer = VersionAnswer {
-            installation,
-            stamp: Some(stamp),
-            dialect,
-            distribution: None,
-            shipped: None,
-        };
+        let mut answer = VersionAnswer::incomplete(installation, dialect);
         self.add_distribution(&mut answer, stamp).await;
+        answer.stamp = Some(stamp);
 
         let dialect = answer.dialect.clone();
         *self.version_answer.lock() = Some(answer);
@@ -83,7 +73,8 @@ impl KongNode {
             answer.distribution.clone_from(&previous.distribution);
             answer.shipped.clone_from(&previous.shipped);
         }
-        if !answer.has_distribution_for(stamp)
+        let cached_for = answer.distribution.as_ref().map(|cached| cached.stamp);
+        if cached_for != Some(stamp.files)
             && let Some(value) = self.query_distribution(&answer.dialect).await
         {
             answer.distribution = Some(Stamped {
@@ -106,13 +97,8 @@ impl KongNode {
     }
 
     async fn query_distribution(&self, dialect: &Dialect) -> Option<Distribution> {
-        Distribution::ask(
-            &self.plain_cli(),
-            self.prefix(),
-            dialect,
-            self.limits.command,
-        )
-        .await
+        let cli = self.plain_cli();
+        Distribution::ask(&cli, self.prefix(), dialect, self.limits.command).await
     }
 
     /// Fills the cache by asking for the version and the distribution concurrently, and calls
@@ -126,15 +112,8 @@ impl KongNode {
             let Ok(dialect) = self.run_version().await else {
                 return;
             };
-            *self.version_answer.lock() = Some(VersionAnswer {
-                installation,
-                // `dialect()` returns this version at once. But without a stamp, `detect_version`
-                // does not reuse the incomplete answer.
-                stamp: None,
-                dialect,
-                distribution: None,
-                shipped: None,
-            });
+            // `dialect()` returns this version at once, but `detect_version` does not reuse it yet.
+            *self.version_answer.lock() = Some(VersionAnswer::incomplete(installation, dialect));
             on_version();
         };
         let ((), distribution) = tokio::join!(cache_version, self.query_distribution(&newest));

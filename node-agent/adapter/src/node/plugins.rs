@@ -1,12 +1,15 @@
-//! Which plugins Kong runs, and where it finds their files.
+//! Which plugins Kong runs, their schemas, and where it finds their files.
 
 use kctl_kong::conf::kong_env::{self, KongEnv};
 use kctl_kong::entities::schemas::SchemaStore;
 use kctl_kong::installation::resolve;
 use kctl_kong::process::ProcessTree;
+use kctl_kong_config::schema::Schema;
+use kctl_protocol::name::PluginName;
 use kctl_reconcile::wanted::WantedPlugins;
 
 use super::KongNode;
+use crate::health::unless_unresponsive;
 
 impl KongNode {
     /// The plugins of the last proof. Empty unless it covers Kong's present workers.
@@ -14,6 +17,27 @@ impl KongNode {
         let state = self.state_file.snapshot();
         let proof = ProcessTree::of(self.prefix()).and_then(|tree| state.proof_of(&tree));
         proof.map(|proof| proof.wanted.clone()).unwrap_or_default()
+    }
+
+    /// The plugins of the last proof, even if Kong is down or has other workers now.
+    pub fn last_proven_plugins(&self) -> WantedPlugins {
+        let proof = self.state_file.snapshot().proof;
+        proof.map(|proof| proof.wanted).unwrap_or_default()
+    }
+
+    /// The saved schema of the release that `plugin` has in `plugins`.
+    pub fn schema_of(&self, plugin: &PluginName, plugins: &WantedPlugins) -> Option<Schema> {
+        self.schemas().get(&plugins.listed.get(plugin)?.digest)
+    }
+
+    /// Asks the running Kong for the schemas of its releases, and saves them. Ignores failures.
+    pub async fn learn_running_schemas(&self) {
+        if let Ok(prepared) = self.read_prepared()
+            && let Some(api) = self.admin_api(&prepared)
+        {
+            let plugins = self.running_plugins();
+            unless_unresponsive(self, &prepared, self.schemas().learn(&api, &plugins)).await;
+        }
     }
 
     pub fn schemas(&self) -> SchemaStore {

@@ -1,6 +1,4 @@
 //! What Kong has said about its version and its libraries. `dialect.rs` fills and uses it.
-//!
-//! A *stamp* is a hash of the metadata of files, which shows when an answer is out of date.
 
 use std::sync::Arc;
 
@@ -13,11 +11,12 @@ use kctl_protocol::spec::KongLibraries;
 /// Identifies the files and the master that an answer is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Stamp {
+    /// A hash of the metadata of Kong's files.
     pub files: u64,
     pub master: Option<ProcessId>,
 }
 
-/// A cached value, with the stamp of the files that it came from.
+/// A cached value, with a hash of the metadata of the files that it came from.
 #[derive(Clone, Debug)]
 pub(super) struct Stamped<T> {
     pub stamp: u64,
@@ -29,7 +28,7 @@ pub(super) struct Stamped<T> {
 pub(super) struct VersionAnswer {
     pub installation: Installation,
     /// `None` makes the next detection ask again: a later `kong version` has failed, or
-    /// `Kong::warm_up` has not got the distribution.
+    /// `warm_up` has not got the distribution.
     pub stamp: Option<Stamp>,
     pub dialect: Dialect,
     pub distribution: Option<Stamped<Distribution>>,
@@ -37,9 +36,14 @@ pub(super) struct VersionAnswer {
 }
 
 impl VersionAnswer {
-    pub fn has_distribution_for(&self, stamp: Stamp) -> bool {
-        self.distribution
-            .as_ref()
-            .is_some_and(|cached| cached.stamp == stamp.files)
+    /// An answer that has only the version, and is not valid yet.
+    pub fn incomplete(installation: Installation, dialect: Dialect) -> Self {
+        Self {
+            installation,
+            stamp: None,
+            dialect,
+            distribution: None,
+            shipped: None,
+        }
     }
 }

@@ -1,5 +1,6 @@
-//! Gives the preflight's copies of configurations the values of their [`Partials`]. Kong's validator
-//! looks a link up, and would not find it in a scratch Kong.
+//! Gives the configurations that a temporary Kong will test the values of their partials: the blocks
+//! of values that several of Kong's configurations link to. Kong's validator looks a link up, and
+//! would not find it in the temporary Kong.
 
 use std::collections::BTreeMap;
 
@@ -11,72 +12,71 @@ use kctl_reconcile::wanted::WantedPlugins;
 use kctl_rehearsal::entities::{Kind, Partials};
 use serde_json::Value;
 
-use crate::{Kong, entities};
+use crate::entities::find_coming_configs;
+use crate::node::KongNode;
 
 const LINKS: &str = "partials";
 
-impl Kong {
-    /// The values of [`entities::find_coming_configs`], with the partials that Kong has for them now.
-    pub(crate) async fn merge_coming_configs(
-        &self,
-        prepared: &KongEnv,
-        wanted: &WantedPlugins,
-    ) -> Result<BTreeMap<String, Value>, Failure> {
-        let mut coming = entities::find_coming_configs(&self.node, prepared, wanted).await;
-        if coming.is_empty() {
-            return Ok(coming);
-        }
-        let Some(api) = self.node.admin_api(prepared) else {
-            return Ok(coming);
-        };
-        let names: Vec<_> = wanted.listed.keys().collect();
-        let loaded = api.entities_of(&names).await?;
-        let mut rewritten = Vec::new();
-        for mut entity in loaded.into_iter().flatten() {
-            if let Some(config) = coming.get(&entity.id) {
-                entity.body = replace_config(&entity.body, config);
-                rewritten.push(entity);
-            }
-        }
-        self.merge_partials(prepared, &mut rewritten).await?;
-        for entity in rewritten {
-            let row: Value = serde_json::from_str(&entity.body).unwrap_or_default();
-            coming.insert(entity.id, row["config"].clone());
-        }
-        Ok(coming)
+/// The configurations that the next reload takes from an edited declarative file, by their id, with
+/// the partials that Kong has for them now.
+pub(crate) async fn merge_coming_configs(
+    node: &KongNode,
+    prepared: &KongEnv,
+    wanted: &WantedPlugins,
+) -> Result<BTreeMap<String, Value>, Failure> {
+    let mut coming = find_coming_configs(node, prepared, wanted).await;
+    if coming.is_empty() {
+        return Ok(coming);
     }
+    let Some(api) = node.admin_api(prepared) else {
+        return Ok(coming);
+    };
+    let names: Vec<_> = wanted.listed.keys().collect();
+    let loaded = api.entities_of(&names).await?;
+    let mut rewritten = Vec::new();
+    for mut entity in loaded.into_iter().flatten() {
+        if let Some(config) = coming.get(&entity.id) {
+            entity.body = replace_config(&entity.body, config);
+            rewritten.push(entity);
+        }
+    }
+    merge_partials(node, prepared, &mut rewritten).await?;
+    for entity in rewritten {
+        let row: Value = serde_json::from_str(&entity.body).unwrap_or_default();
+        coming.insert(entity.id, row["config"].clone());
+    }
+    Ok(coming)
+}
 
-    pub(super) async fn merge_partials(
-        &self,
-        prepared: &KongEnv,
-        entities: &mut [Entity],
-    ) -> Result<(), Failure> {
-        let mut partials = Partials::default();
-        if let Some(api) = self.node.admin_api(prepared) {
-            if !entities.iter().any(may_have_links) {
-                return Ok(());
-            }
-            for workspace in api.open_workspaces().await? {
-                partials.read(&workspace).await;
-            }
-        } else {
-            let kinds = [Kind::Partials, Kind::PartialLinks];
-            let Some(workspaces) =
-                config_cache::read_workspaces(self.node.prefix(), prepared, &kinds)
-            else {
-                return Ok(());
-            };
-            for workspace in &workspaces {
-                partials.read(workspace).await;
-            }
+pub(super) async fn merge_partials(
+    node: &KongNode,
+    prepared: &KongEnv,
+    entities: &mut [Entity],
+) -> Result<(), Failure> {
+    let mut partials = Partials::default();
+    if let Some(api) = node.admin_api(prepared) {
+        if !entities.iter().any(may_have_links) {
+            return Ok(());
         }
-        for entity in entities {
-            let mut row = serde_json::from_str(&entity.body).unwrap_or_default();
-            partials.merge_into(&mut row);
-            entity.body = row.to_string();
+        for workspace in api.open_workspaces().await? {
+            partials.read(&workspace).await;
         }
-        Ok(())
+    } else {
+        let kinds = [Kind::Partials, Kind::PartialLinks];
+        let Some(workspaces) = config_cache::read_workspaces(node.prefix(), prepared, &kinds)
+        else {
+            return Ok(());
+        };
+        for workspace in &workspaces {
+            partials.read(workspace).await;
+        }
     }
+    for entity in entities {
+        let mut row = serde_json::from_str(&entity.body).unwrap_or_default();
+        partials.merge_into(&mut row);
+        entity.body = row.to_string();
+    }
+    Ok(())
 }
 
 /// Removes the links that could not be merged, and exempts their blocks from the check. Returns

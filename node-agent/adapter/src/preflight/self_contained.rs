@@ -1,8 +1,8 @@
 //! Tells whether an upgrade can be tested without Kong's bundled plugins.
 //!
-//! A release is *self-contained* if it brings no library, no database tables (`daos.lua`) and no
-//! Admin API endpoints (`api.lua`), and names no other plugin's module. These are the usual ways in
-//! which it could keep another plugin from loading.
+//! That needs releases that bring no library, no database tables (`daos.lua`) and no Admin API
+//! endpoints (`api.lua`), and name no other plugin's module. These are the usual ways in which one
+//! plugin keeps another from loading.
 //! The check of the workers after each reload still covers all plugins.
 
 use std::path::Path;
@@ -15,40 +15,38 @@ use kctl_protocol::name::PluginName;
 use kctl_reconcile::gateway::Preflight;
 use kctl_reconcile::wanted::WantedPlugins;
 
-use crate::Kong;
+use crate::node::KongNode;
 
-impl Kong {
-    /// Whether `wanted` only replaces self-contained releases with others. `prepared` has the
-    /// settings from the last `kong prepare`.
-    pub(crate) fn is_self_contained_upgrade(
-        &self,
-        wanted: &WantedPlugins,
-        prepared: &KongEnv,
-    ) -> bool {
-        // Only the bundled plugins of the running Kong are known to load.
-        let is_kong_replaced = self.node.installed_at() > prepared.modified;
-        // With `Boot`, the user asks to start a temporary Kong for every test.
-        let is_full_test_configured = self.node.config.preflight == Preflight::Boot;
-        if is_kong_replaced || is_full_test_configured {
-            return false;
-        }
-
-        let running = self.node.running_plugins();
-        let has_same_plugins = running.listed.keys().eq(wanted.listed.keys());
-        if !has_same_plugins {
-            return false;
-        }
-        let mut upgraded_plugins = wanted
-            .listed
-            .keys()
-            .filter(|plugin| running.listed.get(plugin) != wanted.listed.get(plugin));
-        upgraded_plugins.all(|plugin| {
-            let overrides_bundled_plugin = prepared.dialect.bundles(plugin.as_str());
-            !overrides_bundled_plugin
-                && has_self_contained_release(&running, plugin)
-                && has_self_contained_release(wanted, plugin)
-        })
+/// Whether `wanted` only replaces self-contained releases with others. `prepared` has the
+/// settings from the last `kong prepare`.
+pub(super) fn is_self_contained_upgrade(
+    node: &KongNode,
+    wanted: &WantedPlugins,
+    prepared: &KongEnv,
+) -> bool {
+    // Only the bundled plugins of the running Kong are known to load.
+    let is_kong_replaced = node.installed_at() > prepared.modified;
+    // With `Boot`, the user asks to start a temporary Kong for every test.
+    let is_full_test_configured = node.config.preflight == Preflight::Boot;
+    if is_kong_replaced || is_full_test_configured {
+        return false;
     }
+
+    let running = node.running_plugins();
+    let has_same_plugins = running.listed.keys().eq(wanted.listed.keys());
+    if !has_same_plugins {
+        return false;
+    }
+    let mut upgraded_plugins = wanted
+        .listed
+        .keys()
+        .filter(|plugin| running.listed.get(plugin) != wanted.listed.get(plugin));
+    upgraded_plugins.all(|plugin| {
+        let overrides_bundled_plugin = prepared.dialect.bundles(plugin.as_str());
+        !overrides_bundled_plugin
+            && has_self_contained_release(&running, plugin)
+            && has_self_contained_release(wanted, plugin)
+    })
 }
 
 fn has_self_contained_release(plugins: &WantedPlugins, plugin: &PluginName) -> bool {

@@ -1,32 +1,35 @@
-//! Runs one *preflight*: a test of the edited kong.conf in a *scratch* (temporary) prefix, before
-//! the running Kong gets it. The scratch Kong has the variables and the limits of this node.
+//! Runs one test of the edited kong.conf in a temporary Kong, before the running Kong gets it.
 //!
 //! `wanted` is the list of plugins to test, and `prepared` has the settings from the last
-//! `kong prepare`. An *entity* is a stored configuration of a plugin.
-
-use std::path::Path;
+//! `kong prepare`.
 
 use futures_util::future::join;
 use kctl_conf_editor::dialect::PreflightSupport;
-use kctl_kong::conf::effective;
 use kctl_kong::conf::file::ConfFile;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::environment::Environment;
 use kctl_kong::installation::cli::Cli;
 use kctl_kong::process::{ProcessTree, start_environment};
-use kctl_kong::scratch::launcher::Launcher;
 use kctl_kong::scratch::preflight::{Checked, ExistingConfigs, PreflightRunner};
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::{Failure, PreflightCheck};
 use kctl_reconcile::gateway::Preflight;
 use kctl_reconcile::wanted::WantedPlugins;
 
-use crate::entities::warn_of_way_back;
+use super::ScratchTester;
+use super::self_contained::is_self_contained_upgrade;
+use crate::changes::preconditions::check_conf_is_in_effect;
+use crate::changes::restart::check_can_restart;
+use crate::changes::schema_change::{find_declarative_file, fit_declarative_file};
+use crate::conf_edit::edit_conf_for;
+use crate::entities::{check_reload_keeps_entities, read_declared_plugins, warn_of_way_back};
 use crate::health::database::find_outage;
 use crate::health::unless_unresponsive;
-use crate::{Kong, entities};
+use crate::render::KongCommand;
+use crate::scratch_kong::ScratchKong;
+use crate::servers::checks::test_servers;
 
-impl Kong {
+impl ScratchTester {
     /// Tests the plugins of `wanted` and their `existing_configs` in a scratch prefix.
     pub(super) async fn test_in_scratch(
         &self,
@@ -35,11 +38,11 @@ impl Kong {
         existing_configs: &[ExistingConfigs],
     ) -> Result<PreflightCheck, Failure> {
         let dialect = self.node.detect_version().await?;
-        let (conf, edited) = self.read_and_edit_conf(&self.change_for(wanted))?;
+        let (conf, edited) = edit_conf_for(&self.node, wanted)?;
         if dialect.preflight_support == PreflightSupport::None {
             return Ok(PreflightCheck::Skipped);
         }
-        self.test_servers(wanted, &edited).await?;
+        test_servers(&self.node, wanted, &edited).await?;
 
         let tree = ProcessTree::of(self.node.prefix());
         let prepared = self.node.read_prepared().ok();
@@ -54,87 +57,58 @@ impl Kong {
             // Kong was never started here, so there are no running settings to preserve.
             None => Environment::new(),
         };
-        let environment = entities::add_licence(&self.node, environment).await;
+        let scratch = ScratchKong::new(&self.node, KongCommand { cli, environment }).await;
 
-        let directory = self.node.working_dir();
-        let declarative_file = prepared
-            .as_ref()
-            .and_then(|prepared| entities::declarative_file_path(&self.node, prepared));
-        let new_declarative_text = self.edit_declarative_text(wanted, existing_configs)?;
+        let declarative_file = find_declarative_file(&self.node);
+        // A value that the new release has no field for, and that kctl may not drop, must stay in the
+        // declarative file. Kong then rejects the change.
+        let new_declarative_text = if existing_configs
+            .iter()
+            .any(|configs| configs.has_unknown_fields)
+        {
+            None
+        } else {
+            fit_declarative_file(&self.node, wanted)?.map(|(_, text)| text)
+        };
         let schemas = self.node.schemas();
         let runner = PreflightRunner {
             declarative_file: declarative_file.as_deref(),
             new_declarative_text: new_declarative_text.as_deref(),
             save_schemas: Some((&schemas, wanted)),
             existing_configs,
-            ..self.preflight_runner(&cli, &environment, &directory, mode)
+            ..scratch.runner(mode)
         };
 
-        let quick_test = self.try_quick_test(&runner, &edited, wanted, prepared.as_ref());
-        let result = match quick_test.await {
-            Some(result) => result,
-            None => runner.test_change(&edited, &conf.text).await,
-        };
+        // An upgrade that can affect neither configurations nor other plugins needs no test with
+        // Kong's bundled plugins, which saves time.
+        if let Some(prepared) = &prepared
+            && are_known_to_be_unused(existing_configs)
+            && is_self_contained_upgrade(&self.node, wanted, prepared)
+        {
+            let quick_test = runner.test_without_bundled_plugins(&edited, wanted);
+            // Meanwhile test nginx's configuration, whose result is cached for the reload.
+            let (result, ()) = join(quick_test, self.renderer.test_nginx_ahead(prepared)).await;
+            // Without a result, the full test decides.
+            if let Some(result) = result {
+                return self.conclude(result).await;
+            }
+        }
+        self.conclude(runner.test_change(&edited, &conf.text).await)
+            .await
+    }
+
+    async fn conclude(&self, result: Result<Checked, Failure>) -> Result<PreflightCheck, Failure> {
         match result {
             Ok(checked) => Ok(self.record_skipped_checks(checked)),
-            Err(failure) => Err(self.attribute_database_failure(failure).await),
-        }
-    }
-
-    /// The text of the declarative file without the values that the new releases have no field for;
-    /// `None` to test the file unchanged.
-    fn edit_declarative_text(
-        &self,
-        wanted: &WantedPlugins,
-        existing_configs: &[ExistingConfigs],
-    ) -> Result<Option<String>, Failure> {
-        // `has_unknown_fields` marks such a value that kctl may not drop. It must stay in the file,
-        // so that Kong rejects the change.
-        let must_keep_value = existing_configs
-            .iter()
-            .any(|configs| configs.has_unknown_fields);
-        if must_keep_value {
-            return Ok(None);
-        }
-        Ok(self.fit_declarative_file(wanted)?.map(|(_, text)| text))
-    }
-
-    /// Tests without Kong's bundled plugins, which is faster. That is enough for an upgrade that
-    /// can affect neither configurations nor other plugins. Returns `None` if the full test is
-    /// needed.
-    async fn try_quick_test(
-        &self,
-        runner: &PreflightRunner<'_>,
-        edited: &[u8],
-        wanted: &WantedPlugins,
-        prepared: Option<&KongEnv>,
-    ) -> Option<Result<Checked, Failure>> {
-        // Only a Kong that was prepared before can have plugins to upgrade.
-        let prepared = prepared?;
-        let is_enough = are_known_to_be_unused(runner.existing_configs)
-            && self.is_self_contained_upgrade(wanted, prepared);
-        if !is_enough {
-            return None;
-        }
-        let quick_test = runner.test_without_bundled_plugins(edited, wanted);
-        // Meanwhile test nginx's configuration, whose result is cached for the reload.
-        let (result, ()) = join(quick_test, self.test_nginx_ahead(prepared)).await;
-        result
-    }
-
-    /// Tells an outage of Kong's database from a fault of the release. Other failures pass through.
-    async fn attribute_database_failure(&self, failure: Failure) -> Failure {
-        if failure.code != Code::DATABASE_UNREACHABLE {
-            return failure;
-        }
-        if let Some(outage) = find_outage(&self.node).await {
-            return outage;
-        }
-        // The running Kong reaches its database, so the error is about another database that the
-        // plugin uses.
-        Failure {
-            code: Code::PREFLIGHT_FAILED,
-            ..failure
+            // If the running Kong reaches its database, the error is about another one that the plugin
+            // uses, and so is the fault of the release.
+            Err(failure) if failure.code == Code::DATABASE_UNREACHABLE => {
+                let code = Code::PREFLIGHT_FAILED;
+                Err(find_outage(&self.node)
+                    .await
+                    .unwrap_or(Failure { code, ..failure }))
+            }
+            Err(failure) => Err(failure),
         }
     }
 
@@ -148,15 +122,15 @@ impl Kong {
         tree: Option<&ProcessTree>,
     ) -> Result<(), Failure> {
         // Kong would reject the reload if its declarative configuration cannot be read.
-        entities::read_declared_plugins(&self.node, prepared)?;
+        read_declared_plugins(&self.node, prepared)?;
 
-        let entities_check = entities::check_reload_keeps_entities(&self.node, prepared, wanted);
+        let entities_check = check_reload_keeps_entities(&self.node, prepared, wanted);
         // The check needs Kong's workers, so it is skipped if they do not answer.
         if let Some(result) = unless_unresponsive(&self.node, prepared, entities_check).await {
-            self.notices.set_reverted_file(warn_of_way_back(&result?));
+            self.notices.lock().reverted_file = warn_of_way_back(&result?);
         }
-        self.check_can_restart(prepared, tree)?;
-        self.check_conf_is_in_effect(conf, prepared, wanted)
+        check_can_restart(&self.node, prepared, tree)?;
+        check_conf_is_in_effect(&self.node, conf, prepared, wanted)
     }
 
     /// Infers the variables that Kong's commands need. Fails if Kong's own variables would override
@@ -172,15 +146,17 @@ impl Kong {
         let start_variables = start_environment::of(tree);
         start_environment::check_no_override(&start_variables, wanted)?;
 
-        let master = tree.map(|tree| tree.master);
         let environment = self
-            .infer_environment(cli, edited, prepared, wanted, master)
+            .renderer
+            .infer_environment(cli, edited, prepared, wanted, tree)
             .await?;
         if let Some(tree) = tree {
-            self.check_keeps_nginx_conf(cli, tree)?;
+            self.renderer.check_keeps_nginx_conf(cli, tree)?;
         }
         // Remember whether Kong gets settings from variables that the agent cannot see.
-        self.node.environment.record_visibility(&start_variables);
+        self.renderer
+            .environment
+            .record_visibility(&start_variables);
         Ok(environment)
     }
 
@@ -188,81 +164,15 @@ impl Kong {
     /// Returns the check that did run.
     pub(crate) fn record_skipped_checks(&self, checked: Checked) -> PreflightCheck {
         let check = checked.check;
-        self.notices.set_skipped_checks(checked.into_warning());
+        self.notices.lock().skipped_checks = checked.into_warning();
         check
-    }
-
-    /// The settings of Kong's next start that are not in kong.conf: those that only the prepared
-    /// configuration has, overridden by `start_variables`. Adds the licence for a scratch Kong.
-    pub(crate) async fn next_start_environment(
-        &self,
-        cli: &Cli,
-        conf: &ConfFile,
-        wanted: &WantedPlugins,
-        start_variables: &Environment,
-    ) -> Result<Environment, Failure> {
-        let start_variables = &cli.identity.without_root_variables(start_variables);
-        let Ok(prepared) = self.node.read_prepared() else {
-            return Ok(start_variables.clone());
-        };
-        let edited = self.apply_change(conf, &self.change_for(wanted))?;
-        let managed_keys = self.changing_keys(&edited, wanted, &prepared)?;
-        let renderer = effective::Renderer {
-            cli,
-            prefix: self.node.prefix(),
-            timeout: self.node.limits.command,
-            managed_keys: &managed_keys,
-        };
-        let (mut differing_keys, _) = renderer.render(&edited, start_variables, &prepared).await?;
-
-        // These keys would lose their prepared values. Preserve those, unless kong.conf sets the
-        // key. A key that an older Kong did not know has no prepared value, and keeps its default.
-        differing_keys.retain(|key| conf.conf.get(key).is_none() && prepared.get(key).is_some());
-        let mut environment = prepared.as_environment(&differing_keys);
-        environment.extend(start_variables.clone());
-        Ok(entities::add_licence(&self.node, environment).await)
-    }
-
-    /// A preflight of the plugins alone, with this node's limits. Callers add the configurations.
-    pub(crate) fn preflight_runner<'a>(
-        &'a self,
-        cli: &'a Cli,
-        environment: &'a Environment,
-        directory: &'a Path,
-        mode: Preflight,
-    ) -> PreflightRunner<'a> {
-        let stricter_mode = mode.max(self.node.config.preflight);
-        PreflightRunner::new(
-            self.launcher(cli, environment, directory),
-            stricter_mode.into(),
-        )
-    }
-
-    /// What starts scratch Kongs on this node, with its limits.
-    pub(crate) fn launcher<'a>(
-        &'a self,
-        cli: &'a Cli,
-        environment: &'a Environment,
-        working_dir: &'a Path,
-    ) -> Launcher<'a> {
-        Launcher {
-            cli,
-            dialect: self.node.dialect(),
-            prefix: self.node.prefix(),
-            working_dir,
-            environment,
-            timeout: self.node.limits.command,
-            required_memory: self.node.limits.scratch_memory,
-        }
     }
 }
 
 /// Whether the Admin API was asked about the changed plugins, and has no configuration of any.
 fn are_known_to_be_unused(existing_configs: &[ExistingConfigs]) -> bool {
-    !existing_configs.is_empty() && existing_configs.iter().all(is_known_to_be_unused)
-}
-
-fn is_known_to_be_unused(configs: &ExistingConfigs) -> bool {
-    let was_admin_api_asked = configs.node_api.is_some();
-    was_admin_api_asked && configs.entities.is_empty()
+    !existing_configs.is_empty()
+        && existing_configs
+            .iter()
+            .all(|configs| configs.node_api.is_some() && configs.entities.is_empty())
 }

@@ -17,41 +17,35 @@ use kctl_rehearsal::compare::{compare_change, report_unrun_change};
 use kctl_rehearsal::plan::Plan;
 use serde_json::json;
 
-use super::obstacle::{Obstacle, explain_failed_start};
-use super::sides::Sides;
-use crate::{Kong, entities};
+use super::obstacle::{Obstacle, check_can_rehearse, explain_failed_start};
+use super::setup::add_node_settings;
+use super::sides::{Sides, build_sides};
+use crate::entities::plan_change_rehearsal;
+use crate::node::KongNode;
+use crate::preflight::ScratchTester;
 
-impl Kong {
-    pub(crate) async fn compare_gateways(
-        &self,
-        change: &ChangeRehearsal,
-        proven: &ProvenPlugins,
-        previewed: Option<&PreviewedPlugins>,
-    ) -> RehearsalReport {
-        self.plan_and_run_change(change, proven, previewed)
-            .await
-            .unwrap_or_else(|obstacle| change.report_obstacle(obstacle.to_string()))
-    }
-
-    async fn plan_and_run_change(
+impl ScratchTester {
+    pub async fn rehearse_change(
         &self,
         change: &ChangeRehearsal,
         proven: &ProvenPlugins,
         previewed: Option<&PreviewedPlugins>,
     ) -> Result<RehearsalReport, Obstacle> {
         let prepared = self.node.read_prepared_cached()?;
-        let plan = Box::pin(entities::plan_change_rehearsal(&self.node, change)).await?;
-        let plan = self.add_node_settings(plan, &prepared);
-        if plan.requests.is_empty() && !self.may_break_other_plugins(&change.request, &prepared) {
+        let plan = Box::pin(plan_change_rehearsal(&self.node, change)).await?;
+        let plan = add_node_settings(&self.node, plan, &prepared);
+        if plan.requests.is_empty()
+            && !may_break_other_plugins(&self.node, &change.request, &prepared)
+        {
             return Ok(report_unrun_change(&plan));
         }
 
-        self.check_can_rehearse()?;
-        let sides = self.build_sides(&plan, change, proven, previewed, &prepared)?;
+        check_can_rehearse(&self.node)?;
+        let sides = build_sides(&self.node, &plan, change, proven, previewed, &prepared)?;
         // With the unedited file, the variables come from the cache that reloads also use.
         let conf = self.node.read_conf()?.text;
-        let command = self.find_kong_command(&conf, &proven.plugins).await?;
-        let rehearser = self.build_rehearser(&command);
+        let scratch = self.scratch_kong(&conf, &proven.plugins).await?;
+        let rehearser = scratch.rehearser();
         let intended = change.request.intended;
         let result = if plan.requests.is_empty() {
             Box::pin(test_loading(&rehearser, sides, &plan)).await
@@ -61,7 +55,7 @@ impl Kong {
 
         match result {
             Ok(report) => Ok(report),
-            // Other failures may come from the seal, or from the missing database.
+            // Other failures may come from the missing network or database.
             Err((Side::New, StartError::Failed(failure)))
                 if previewed.is_some() && failure.code == Code::MISSING_DEPENDENCY =>
             {
@@ -73,17 +67,21 @@ impl Kong {
             Err((side, error)) => Err(explain_failed_start(side, error, &plan)),
         }
     }
+}
 
-    /// Whether a plugin goes while a custom one stays or comes, which could require its modules.
-    fn may_break_other_plugins(&self, request: &RehearsalRequest, prepared: &KongEnv) -> bool {
-        let dialect = self.node.dialect();
-        let mut staying = dialect.expand_bundled(&prepared.plugins().unwrap_or_default());
-        for plugin in &request.removed {
-            staying.remove(plugin.as_str());
-        }
-        let keeps_custom_plugin = staying.iter().any(|name| !dialect.bundles(name));
-        !request.removed.is_empty() && (keeps_custom_plugin || !request.releases.is_empty())
+/// Whether a plugin goes while a custom one stays or comes, which could require its modules.
+fn may_break_other_plugins(
+    node: &KongNode,
+    request: &RehearsalRequest,
+    prepared: &KongEnv,
+) -> bool {
+    let dialect = node.dialect();
+    let mut staying = dialect.expand_bundled(&prepared.plugins().unwrap_or_default());
+    for plugin in &request.removed {
+        staying.remove(plugin.as_str());
     }
+    let keeps_custom_plugin = staying.iter().any(|name| !dialect.bundles(name));
+    !request.removed.is_empty() && (keeps_custom_plugin || !request.releases.is_empty())
 }
 
 /// For a plan without requests: tests only that the new side's plugins load and start.

@@ -7,11 +7,11 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
 use kctl_rehearsal::plan::{Plan, Subject};
 
-use crate::Kong;
+use crate::node::KongNode;
 
 /// Why a rehearsal did not run. Users see each message after the words "not rehearsed, because".
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Obstacle {
+pub(crate) enum Obstacle {
     #[error("that needs Kong 3.0 or later")]
     OldKong,
     #[error("the memory limit leaves no room for a scratch Kong")]
@@ -23,29 +23,21 @@ pub(super) enum Obstacle {
     Unlicensed,
     #[error("{}", .0.message)]
     Node(#[from] Failure),
-    /// The Kong cannot be sealed, or its plugins need something that the seal denies.
+    /// The Kong cannot be cut off from the network, or its plugins need something that it then lacks.
     #[error("{0}")]
     Seal(StartError),
-    #[error("the former release does not start in a sealed Kong without a database: {0}")]
-    FormerRelease(String),
-    #[error("the new release does not start in a sealed Kong without a database: {0}")]
-    NewRelease(String),
-    #[error("the present gateway does not start in a sealed Kong without a database: {0}")]
-    FormerGateway(String),
-    #[error("the changed gateway does not start in a sealed Kong without a database: {0}")]
-    NewGateway(String),
+    #[error("{1} does not start in a sealed Kong without a database: {2}")]
+    Start(Side, &'static str, String),
 }
 
-impl Kong {
-    pub(super) fn check_can_rehearse(&self) -> Result<(), Obstacle> {
-        if !self.node.dialect().is_3_or_later() {
-            return Err(Obstacle::OldKong);
-        }
-        if memory::available() <= self.node.limits.scratch_memory {
-            return Err(Obstacle::Memory);
-        }
-        Ok(())
+pub(super) fn check_can_rehearse(node: &KongNode) -> Result<(), Obstacle> {
+    if !node.dialect().is_3_or_later() {
+        return Err(Obstacle::OldKong);
     }
+    if memory::available() <= node.limits.scratch_memory {
+        return Err(Obstacle::Memory);
+    }
+    Ok(())
 }
 
 /// Says why a scratch Kong did not start.
@@ -56,15 +48,11 @@ pub(super) fn explain_failed_start(side: Side, error: StartError, plan: &Plan) -
     if is_about_licence(&failure.message) {
         return Obstacle::Unlicensed;
     }
-    let message = failure.message;
-    match (&plan.subject, side) {
-        (Subject::Releases | Subject::ReleasesAndValues(_), Side::Former) => {
-            Obstacle::FormerRelease(message)
-        }
-        (Subject::Releases | Subject::ReleasesAndValues(_), Side::New) => {
-            Obstacle::NewRelease(message)
-        }
-        (Subject::Configurations(_), Side::Former) => Obstacle::FormerGateway(message),
-        (Subject::Configurations(_), Side::New) => Obstacle::NewGateway(message),
-    }
+    let subject = match (&plan.subject, side) {
+        (Subject::Releases | Subject::ReleasesAndValues(_), Side::Former) => "the former release",
+        (Subject::Releases | Subject::ReleasesAndValues(_), Side::New) => "the new release",
+        (Subject::Configurations(_), Side::Former) => "the present gateway",
+        (Subject::Configurations(_), Side::New) => "the changed gateway",
+    };
+    Obstacle::Start(side, subject, failure.message)
 }

@@ -1,7 +1,7 @@
-//! Builds the two *sides* of a rehearsed change: the present gateway, and the changed one.
+//! Sets up the two Kongs that rehearse a change: the present gateway, and the changed one.
 //!
-//! Their plugins and Lua paths come from the *prepared* settings, which Kong runs with. If kctl has
-//! installed no plugin on a node, kong.conf may lack both: they can be defaults or variables.
+//! Their plugins and Lua paths come from the output of `kong prepare`, which Kong runs with. If kctl
+//! has installed no plugin on a node, kong.conf may lack both: they can be defaults or variables.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -15,8 +15,10 @@ use kctl_reconcile::wanted::{PreviewedPlugins, ProvenPlugins, WantedPlugins};
 use kctl_rehearsal::plan::Plan;
 use serde_json::Value;
 
-use super::setup::{fit_to_schemas, list_plugins_in_use, list_tested_modules};
-use crate::Kong;
+use super::document::fit_to_schemas;
+use super::setup::{list_go_plugins, list_plugins_in_use, list_tested_modules};
+use crate::conf_edit::{change_for, read_and_edit_conf};
+use crate::node::KongNode;
 
 pub(super) struct Sides {
     pub former: Setup,
@@ -33,96 +35,93 @@ struct SideCode<'a> {
     lua_path: String,
 }
 
-impl Kong {
-    pub(crate) fn read_proven_plugins(&self) -> Option<ProvenPlugins> {
-        let prepared = self.node.read_prepared_cached().ok()?;
-        let proof = self.node.state_file.snapshot().proof;
-        let plugins = proof.map(|proof| proof.wanted).unwrap_or_default();
-        if plugins.link_dir != self.node.managed_path.link_dir_in(prepared.lua_path()) {
-            return None;
-        }
-        Some(ProvenPlugins {
-            plugins,
-            users_lua_path: self.node.users_lua_path(&prepared),
-        })
+pub(crate) fn read_proven_plugins(node: &KongNode) -> Option<ProvenPlugins> {
+    let prepared = node.read_prepared_cached().ok()?;
+    let plugins = node.last_proven_plugins();
+    if plugins.link_dir != node.managed_path.link_dir_in(prepared.lua_path()) {
+        return None;
     }
+    Some(ProvenPlugins {
+        plugins,
+        users_lua_path: node.users_lua_path(&prepared),
+    })
+}
 
-    pub(super) fn build_sides(
-        &self,
-        plan: &Plan,
-        change: &ChangeRehearsal,
-        proven: &ProvenPlugins,
-        previewed: Option<&PreviewedPlugins>,
-        prepared: &KongEnv,
-    ) -> Result<Sides, Failure> {
-        let former = SideCode {
-            managed: &proven.plugins,
-            lua_dir: &self.node.config.lua_dir,
-            names: BTreeSet::from_iter(prepared.plugins()?),
-            lua_path: prepared.lua_path().to_owned(),
-        };
-        let new = match previewed {
-            Some(previewed) => self.describe_previewed_code(&former, previewed)?,
-            None => former.clone(),
-        };
-        let new_document = fit_to_schemas(plan.new_document().clone(), &change.coming_schemas);
-        Ok(Sides {
-            former: self.set_up_side(plan, plan.document.clone(), &former, &new)?,
-            new: self.set_up_side(plan, new_document, &new, &former)?,
-        })
-    }
+pub(super) fn build_sides(
+    node: &KongNode,
+    plan: &Plan,
+    change: &ChangeRehearsal,
+    proven: &ProvenPlugins,
+    previewed: Option<&PreviewedPlugins>,
+    prepared: &KongEnv,
+) -> Result<Sides, Failure> {
+    let former = SideCode {
+        managed: &proven.plugins,
+        lua_dir: &node.config.lua_dir,
+        names: BTreeSet::from_iter(prepared.plugins()?),
+        lua_path: prepared.lua_path().to_owned(),
+    };
+    let new = match previewed {
+        Some(previewed) => describe_previewed_code(node, &former, previewed)?,
+        None => former.clone(),
+    };
+    let new_document = fit_to_schemas(plan.new_document().clone(), &change.coming_schemas);
+    Ok(Sides {
+        former: set_up_side(node, plan, plan.document.clone(), &former, &new)?,
+        new: set_up_side(node, plan, new_document, &new, &former)?,
+    })
+}
 
-    fn describe_previewed_code<'a>(
-        &self,
-        former: &SideCode<'_>,
-        previewed: &'a PreviewedPlugins,
-    ) -> Result<SideCode<'a>, Failure> {
-        let PreviewedPlugins { plugins, lua_dir } = previewed;
-        let mut names = former.names.clone();
-        names.extend(plugins.listed.keys().map(ToString::to_string));
-        for plugin in &plugins.unlisted {
-            names.remove(plugin.as_str());
-        }
-        let mut lua_path = self.node.managed_path.strip_from(&former.lua_path);
-        if let Some(link_dir) = &plugins.link_dir {
-            lua_path.insert_str(0, &ManagedLuaPath::new(lua_dir).entries(link_dir)?);
-        }
-        Ok(SideCode {
-            managed: plugins,
-            lua_dir,
-            names,
-            lua_path,
-        })
+fn describe_previewed_code<'a>(
+    node: &KongNode,
+    former: &SideCode<'_>,
+    previewed: &'a PreviewedPlugins,
+) -> Result<SideCode<'a>, Failure> {
+    let PreviewedPlugins { plugins, lua_dir } = previewed;
+    let mut names = former.names.clone();
+    names.extend(plugins.listed.keys().map(ToString::to_string));
+    for plugin in &plugins.unlisted {
+        names.remove(plugin.as_str());
     }
+    let mut lua_path = node.managed_path.strip_from(&former.lua_path);
+    if let Some(link_dir) = &plugins.link_dir {
+        lua_path.insert_str(0, &ManagedLuaPath::new(lua_dir).entries(link_dir)?);
+    }
+    Ok(SideCode {
+        managed: plugins,
+        lua_dir,
+        names,
+        lua_path,
+    })
+}
 
-    fn set_up_side(
-        &self,
-        plan: &Plan,
-        document: Value,
-        code: &SideCode<'_>,
-        other_side: &SideCode<'_>,
-    ) -> Result<Setup, Failure> {
-        // The plan names the plugins of both sides.
-        let absent = &other_side.names - &code.names;
-        let plugins_in_use = &list_plugins_in_use(plan, &self.node.dialect()) - &absent;
-        let tested = plan
-            .coverage
-            .keys()
-            .filter(|plugin| !absent.contains(plugin.as_str()));
-        // The editor accepts only the node's own link directories.
-        let edit = ConfChange {
-            link_dir: None,
-            ..self.change_for(code.managed)
-        };
-        let (_, conf) = self.read_and_edit_conf(&edit)?;
-        Ok(Setup {
-            conf: replace_code_settings(&conf, &code.names, &code.lua_path)?,
-            document,
-            go_plugins: self.list_go_plugins(code.managed, code.lua_dir, &plugins_in_use),
-            plugins_in_use: Some(plugins_in_use),
-            tested: list_tested_modules(code.managed, tested),
-        })
-    }
+fn set_up_side(
+    node: &KongNode,
+    plan: &Plan,
+    document: Value,
+    code: &SideCode<'_>,
+    other_side: &SideCode<'_>,
+) -> Result<Setup, Failure> {
+    // The plan names the plugins of both sides.
+    let absent = &other_side.names - &code.names;
+    let plugins_in_use = &list_plugins_in_use(plan, &node.dialect()) - &absent;
+    let tested = plan
+        .coverage
+        .keys()
+        .filter(|plugin| !absent.contains(plugin.as_str()));
+    // The editor accepts only the node's own link directories.
+    let edit = ConfChange {
+        link_dir: None,
+        ..change_for(node, code.managed)
+    };
+    let (_, conf) = read_and_edit_conf(node, &edit)?;
+    Ok(Setup {
+        conf: replace_code_settings(&conf, &code.names, &code.lua_path)?,
+        document,
+        go_plugins: list_go_plugins(node, code.managed, code.lua_dir, &plugins_in_use),
+        plugins_in_use: Some(plugins_in_use),
+        tested: list_tested_modules(code.managed, tested),
+    })
 }
 
 /// The text of a kong.conf with these plugins and this Lua path.

@@ -1,10 +1,8 @@
-//! A fast replacement for `kong prepare`, for a change that only switches to another link
-//! directory.
+//! A fast replacement for `kong prepare`, for a change that alters only one path.
 //!
-//! A *link directory* (`gen/N`) holds links to the releases that Kong loads, and each change gets a
-//! new one. The *prepared files* are those that `kong prepare` renders from kong.conf into Kong's
-//! prefix. In most upgrades, the directory's path is all that changes in these files, so the agent
-//! replaces that text itself. If in doubt, the caller runs the command instead.
+//! Kong loads kctl's releases through a directory of links (`gen/N`), and each change gets a new one.
+//! In most upgrades, that path is all that changes in the files that `kong prepare` renders, so the
+//! agent replaces the text itself. If in doubt, the caller runs the command instead.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::io::{self, Write as _};
@@ -18,19 +16,22 @@ use kctl_kong::conf::kong_env::{self, KongEnv};
 use kctl_kong::conf::rendered;
 use kctl_kong::process::ProcessTree;
 
-use crate::Kong;
+use super::ConfRenderer;
+use super::prepare::prepared_path;
+use crate::node::KongNode;
 
 /// The name under which tests can inject a fault here.
 const STEP: &str = "kong.repoint";
 
-/// A directory to replace in the prepared files, and its replacement. Both end with a slash.
+/// A directory to replace in the prepared files, and its replacement. Both end with a slash, which
+/// keeps `gen/1` from matching `gen/12`.
 #[derive(Debug)]
 pub(crate) struct PathReplacement {
     from: String,
     to: String,
 }
 
-impl Kong {
+impl ConfRenderer {
     /// Plans the shortcut for the change from `conf` to `edited`. Returns `None` if `kong prepare`
     /// might change more than the link directory, or if nginx rejects the prepared files.
     pub(crate) async fn plan_fast_prepare(
@@ -40,15 +41,15 @@ impl Kong {
         prepared: &KongEnv,
         tree: &ProcessTree,
     ) -> Option<PathReplacement> {
-        let from = self.link_dir_with_slash(&prepared.conf)?;
         let edited_conf = NodeConf::parse(edited, prepared.dialect.grammar).ok()?;
-        let to = self.link_dir_with_slash(&edited_conf)?;
+        let old_dir = prepared.conf.link_dir(&self.node.managed_path)?;
+        let new_dir = edited_conf.link_dir(&self.node.managed_path)?;
+        let PathReplacement { from, to } = PathReplacement::between(&old_dir, &new_dir);
 
         let repointed_text = str::from_utf8(&conf.text).ok()?.replace(&from, &to);
         let changes_only_link_dir = from != to && repointed_text.as_bytes() == edited;
 
-        let is_prefix_up_to_date = self.is_prefix_up_to_date(conf, prepared);
-        if !changes_only_link_dir || !is_prefix_up_to_date {
+        if !changes_only_link_dir || !is_prefix_up_to_date(&self.node, conf, prepared) {
             return None;
         }
         // Kong encrypts values from vaults with the hash of `.kong_env`, which an edit would
@@ -65,75 +66,56 @@ impl Kong {
             .await
             .then_some(PathReplacement { from, to })
     }
+}
 
-    /// The link directory on the Lua path of `conf`. The slash keeps `gen/1` from matching
-    /// `gen/12`.
-    fn link_dir_with_slash(&self, conf: &NodeConf) -> Option<String> {
-        let link_dir = conf.link_dir(&self.node.managed_path)?;
-        Some(format!("{}/", link_dir.to_str()?))
+/// Whether the prepared files come from the current kong.conf and the installed Kong.
+fn is_prefix_up_to_date(node: &KongNode, conf: &ConfFile, prepared: &KongEnv) -> bool {
+    let has_unfinished_change = node.state_file.snapshot().pending.is_some();
+    let inputs_changed_at = conf.modified.max(node.installed_at());
+    if has_unfinished_change || inputs_changed_at > prepared.modified {
+        return false;
     }
+    let (Ok(conf_plugins), Ok(prepared_plugins)) = (conf.conf.plugins(), prepared.plugins()) else {
+        return false;
+    };
+    conf_plugins == prepared_plugins
+&& conf.conf.nginx().is_subset(&prepared.conf.nginx())
+// The files that the settings name, such as certificates, are inputs too.
+    && prepared.has_same_files(node.prefix())
+}
 
-    /// Whether the prepared files come from the current kong.conf and the installed Kong.
-    fn is_prefix_up_to_date(&self, conf: &ConfFile, prepared: &KongEnv) -> bool {
-        let has_unfinished_change = self.node.state_file.snapshot().pending.is_some();
-        if has_unfinished_change {
-            return false;
-        }
-        let inputs_changed_at = conf.modified.max(self.node.installed_at());
-        if inputs_changed_at > prepared.modified {
-            return false;
-        }
-        let (Ok(conf_plugins), Ok(prepared_plugins)) = (conf.conf.plugins(), prepared.plugins())
-        else {
-            return false;
-        };
-        let are_settings_prepared =
-            conf_plugins == prepared_plugins && conf.conf.nginx().is_subset(&prepared.conf.nginx());
-        if !are_settings_prepared {
-            return false;
-        }
-        // The files that the settings name, such as certificates, are inputs too.
-        prepared.has_same_files(self.node.prefix())
-    }
-
-    /// Points the prepared files at another link directory. Returns true only if both the nginx
-    /// configuration and `.kong_env` name the new directory afterwards.
-    pub(crate) fn fast_prepare(&self, replacement: &PathReplacement) -> bool {
-        if !self.edit_prepared(replacement) {
-            return false;
-        }
-        let nginx_has_new_dir = kong_env::rendered_lua_path(self.node.prefix())
-            .is_some_and(|path| path.contains(&replacement.to));
-        if !nginx_has_new_dir {
-            return false;
-        }
-        self.node
+/// Points the prepared files at another link directory. Returns true only if both the nginx
+/// configuration and `.kong_env` name the new directory afterwards.
+pub(crate) fn fast_prepare(node: &KongNode, replacement: &PathReplacement) -> bool {
+    let new_dir = &replacement.to;
+    edit_prepared(node, replacement)
+        && kong_env::rendered_lua_path(node.prefix()).is_some_and(|path| path.contains(new_dir))
+        && node
             .read_prepared()
-            .is_ok_and(|prepared| prepared.lua_path().contains(&replacement.to))
-    }
+            .is_ok_and(|prepared| prepared.lua_path().contains(new_dir))
+}
 
-    /// Replaces a directory in the prepared files, and returns whether they could be written.
-    pub(crate) fn edit_prepared(&self, replacement: &PathReplacement) -> bool {
-        self.rewrite_prepared_files(replacement)
-            .inspect_err(|error| tracing::debug!(%error, "cannot edit the prepared files"))
-            .is_ok()
-    }
+/// Replaces a directory in the prepared files, and returns whether they could be written.
+pub(crate) fn edit_prepared(node: &KongNode, replacement: &PathReplacement) -> bool {
+    rewrite_prepared_files(node, replacement)
+        .inspect_err(|error| tracing::debug!(%error, "cannot edit the prepared files"))
+        .is_ok()
+}
 
-    fn rewrite_prepared_files(&self, replacement: &PathReplacement) -> io::Result<()> {
-        for path in sorted_entries(self.node.prefix()) {
-            if path
-                .file_name()
-                .is_some_and(|name| rendered::is_rendered_by_kong(&name.to_string_lossy()))
-            {
-                replacement.apply_to(&path)?;
-            }
+fn rewrite_prepared_files(node: &KongNode, replacement: &PathReplacement) -> io::Result<()> {
+    for path in sorted_entries(node.prefix()) {
+        if path
+            .file_name()
+            .is_some_and(|name| rendered::is_rendered_by_kong(&name.to_string_lossy()))
+        {
+            replacement.apply_to(&path)?;
         }
-        fault_point(STEP, "rendered")?;
-
-        // `.kong_env` is last, because it tells what the prefix is prepared for.
-        replacement.apply_to(&self.prepared_path())?;
-        fault_point(STEP, "done")
     }
+    fault_point(STEP, "rendered")?;
+
+    // `.kong_env` is last, because it tells what the prefix is prepared for.
+    replacement.apply_to(&prepared_path(node))?;
+    fault_point(STEP, "done")
 }
 
 impl PathReplacement {

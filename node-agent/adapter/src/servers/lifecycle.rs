@@ -1,28 +1,26 @@
 //! Keeps each plugin server (the process of a plugin in Go) running while one of Kong's workers may
 //! use it, and removes it after the last such worker has ended (invariant I23 in ARCHITECTURE.md).
 //!
-//! The agent calls this before every observation. For each server's directory (its *home*), it
-//! updates the record of the workers that may use the server (its *clients*). A server without
-//! clients is removed, unless kong.conf or the output of `kong prepare` still names it.
-
-use std::path::PathBuf;
+//! The agent calls this before every observation. It updates each server's record of the workers
+//! that may use it (`clients`). It removes the directory (`home`) of a server without such workers,
+//! unless kong.conf or the output of `kong prepare` still names it.
 
 use kctl_host::blocking::run_blocking;
 use kctl_kong::process::ProcessTree;
 use kctl_kong::servers::{self, Clients, Server};
 use kctl_protocol::runtime::spawn_blocking;
-use kctl_protocol::spec::Failure;
 
-use super::prepared_servers;
-use crate::Kong;
+use super::groups::move_once;
+use super::{PluginServers, choose_servers_for, configured_homes, prepared_servers};
 use crate::changes::prove::check_workers_loaded;
+use crate::node::KongNode;
 
-impl Kong {
+impl PluginServers {
     /// Keeps every server running that has clients, and removes the unused ones.
-    pub(crate) async fn keep_or_remove_servers(&self) {
-        self.stop_former_servers().await;
+    pub(crate) async fn keep_or_remove(&self) {
+        stop_former_servers(&self.node).await;
 
-        // `kctl doctor` *renews* a server by adding a successor, and holds a lock until kong.conf
+        // `kctl doctor` replaces a server by adding a successor, and holds a lock until kong.conf
         // names it. Check the locks before reading kong.conf, or the successor could seem unused.
         let homes = Server::homes(&self.node.config.lua_dir);
         let mut existing_servers = homes.iter().filter_map(|home| Server::load(home));
@@ -33,9 +31,11 @@ impl Kong {
         // Without a readable kong.conf, a configured server could seem unused, so none is removed.
         let is_conf_known =
             self.node.detect_version().await.is_ok() && self.node.read_conf().is_ok();
-        let configured_homes = self.configured_homes();
+        let configured_homes = configured_homes(&self.node);
         let tree = ProcessTree::of(self.node.prefix());
-        let serving = tree.as_ref().and_then(|tree| self.serving_servers(tree));
+        let serving = tree
+            .as_ref()
+            .and_then(|tree| serving_servers(&self.node, tree));
 
         for home in homes {
             // While Kong is down (`tree` is `None`), the agent starts no server. Kong's next start
@@ -48,67 +48,13 @@ impl Kong {
                 }
             }
 
-            let is_unused = is_conf_known && !configured_homes.contains(&home);
-            if is_unused && let Err(failure) = self.remove_server(home).await {
-                tracing::warn!(%failure, "could not remove an old plugin server");
+            if is_conf_known && !configured_homes.contains(&home) {
+                self.groups.lock().forget(&home);
+                if let Err(failure) = run_blocking(move || servers::remove(&home)).await {
+                    tracing::warn!(%failure, "could not remove an old plugin server");
+                }
             }
         }
-    }
-
-    /// After the agent has moved to another Lua directory, stops the servers in the previous one,
-    /// once no worker can use them.
-    async fn stop_former_servers(&self) {
-        let homes = self
-            .node
-            .config
-            .former_lua_dir
-            .as_deref()
-            .map(Server::homes)
-            .unwrap_or_default();
-        for server in homes
-            .iter()
-            .filter_map(|home| Server::load(home))
-            .filter(|server| server.listens_since().is_some())
-        {
-            if self.configured_homes().contains(&server.home()) {
-                continue;
-            }
-            let may_have_clients = ProcessTree::of(self.node.prefix())
-                .is_some_and(|tree| !self.has_only_verified_workers(&tree));
-            if !may_have_clients {
-                let _panicked = spawn_blocking(move || server.stop()).await;
-            }
-        }
-    }
-
-    /// Whether no change is in progress, no old worker remains, and the agent has verified what all
-    /// workers run.
-    fn has_only_verified_workers(&self, tree: &ProcessTree) -> bool {
-        let state = self.node.state_file.snapshot();
-        let is_reload_over = tree.is_settled() && tree.draining().next().is_none();
-        if !is_reload_over || state.pending.is_some() {
-            return false;
-        }
-        // A *proof* records the workers that the agent has verified, and their plugins.
-        state.proof_of(tree).is_some()
-    }
-
-    /// The servers of the workers that take new connections; `None` if they are unknown, as during
-    /// a reload.
-    ///
-    /// It must not read the processes again. `kctl doctor` may have reloaded Kong since `tree` was
-    /// read, and the server of its workers would then seem to have no clients.
-    fn serving_servers(&self, tree: &ProcessTree) -> Option<Vec<Server>> {
-        if !tree.is_settled() {
-            return None;
-        }
-        if let Some(proof) = self.node.state_file.snapshot().proof_of(tree) {
-            return Some(self.choose_servers_for(&proof.wanted, Some(tree)));
-        }
-        // Without a proof, trust the output of `kong prepare` if these workers have loaded it.
-        let prepared = self.node.read_prepared().ok()?;
-        let is_loaded = check_workers_loaded(&prepared, tree).is_ok();
-        is_loaded.then(|| prepared_servers(&prepared))
     }
 
     /// Starts the server's keeper, the process that restarts it, if that is missing. If the server
@@ -124,19 +70,59 @@ impl Kong {
                     "started the keeper of a plugin server again"
                 );
                 // Forget the last move into Kong's cgroups, so that it is repeated below.
-                self.changes.server_groups().forget(&server.home());
+                self.groups.lock().forget(&server.home());
             }
             // No keeper had to be started.
             Ok(false) => {}
             Err(failure) => tracing::debug!(%failure, "cannot start the keeper of a plugin server"),
         }
-        self.move_server_to_cgroups(server, tree.master).await;
+        move_once(&self.groups, server.clone(), tree.master).await;
     }
+}
 
-    async fn remove_server(&self, home: PathBuf) -> Result<(), Failure> {
-        self.changes.server_groups().forget(&home);
-        run_blocking(move || servers::remove(&home)).await
+/// After the agent has moved to another Lua directory, stops the servers in the previous one,
+/// once no worker can use them.
+async fn stop_former_servers(node: &KongNode) {
+    let Some(former_dir) = &node.config.former_lua_dir else {
+        return;
+    };
+    let homes = Server::homes(former_dir);
+    for server in homes.iter().filter_map(|home| Server::load(home)) {
+        if server.listens_since().is_none() || configured_homes(node).contains(&server.home()) {
+            continue;
+        }
+        let may_have_clients = ProcessTree::of(node.prefix())
+            .is_some_and(|tree| !has_only_verified_workers(node, &tree));
+        if !may_have_clients {
+            let _panicked = spawn_blocking(move || server.stop()).await;
+        }
     }
+}
+
+/// Whether no change is in progress, no old worker remains, and the agent has verified what all
+/// workers run.
+fn has_only_verified_workers(node: &KongNode, tree: &ProcessTree) -> bool {
+    let state = node.state_file.snapshot();
+    let is_reload_over = tree.is_settled() && tree.draining().next().is_none();
+    is_reload_over && state.pending.is_none() && state.proof_of(tree).is_some()
+}
+
+/// The servers of the workers that take new connections; `None` if they are unknown, as during
+/// a reload.
+///
+/// It must not read the processes again. `kctl doctor` may have reloaded Kong since `tree` was
+/// read, and the server of its workers would then seem to have no clients.
+fn serving_servers(node: &KongNode, tree: &ProcessTree) -> Option<Vec<Server>> {
+    if !tree.is_settled() {
+        return None;
+    }
+    if let Some(proof) = node.state_file.snapshot().proof_of(tree) {
+        return Some(choose_servers_for(node, &proof.wanted, Some(tree)));
+    }
+    // Without a proof, trust the output of `kong prepare` if these workers have loaded it.
+    let prepared = node.read_prepared().ok()?;
+    let is_loaded = check_workers_loaded(&prepared, tree).is_ok();
+    is_loaded.then(|| prepared_servers(&prepared))
 }
 
 /// Updates and returns the record of the workers that may use `server`. `serving` lists the servers
@@ -146,29 +132,15 @@ fn update_clients(server: &Server, tree: &ProcessTree, serving: Option<&[Server]
     let Some(serving) = serving else {
         return recorded;
     };
-    // A *retired* server is limited to a fixed list of old workers.
-    let is_retired = matches!(recorded, Clients::Only(_));
-
-    if serving.contains(server) {
-        if is_retired {
-            // Another program has reloaded Kong with a former kong.conf, which names this server.
-            return save_clients(server, Clients::Any);
-        }
-        return recorded;
-    }
-    if is_retired {
-        return recorded;
-    }
-    // Do not retire a server without workers: `kctl doctor` may be about to reload Kong with it.
-    if !recorded.may_any_run(tree) {
-        return recorded;
-    }
-    // A reload has replaced the server, but its old workers still run.
-    save_clients(server, recorded.retire(tree))
-}
-
-/// Records `clients`, and returns them even if the write fails.
-fn save_clients(server: &Server, clients: Clients) -> Clients {
+    let is_limited_to_old_workers = matches!(recorded, Clients::Only(_));
+    let clients = match (serving.contains(server), is_limited_to_old_workers) {
+        // Another program has reloaded Kong with a former kong.conf, which names this server.
+        (true, true) => Clients::Any,
+        // A reload has replaced the server, but its old workers still run. A server without workers
+        // stays as it is: `kctl doctor` may be about to reload Kong with it.
+        (false, false) if recorded.may_any_run(tree) => recorded.retire(tree),
+        _ => return recorded,
+    };
     if let Err(failure) = server.record_clients(&clients) {
         tracing::debug!(%failure, "cannot record the workers of a plugin server");
     }
@@ -192,7 +164,7 @@ mod tests {
     use super::*;
     use crate::Limits;
 
-    fn create_adapter(directory: &Path) -> Kong {
+    fn open_node(directory: &Path) -> KongNode {
         let config = KongConfig {
             bin: directory.join("kong"),
             conf: directory.join("kong.conf"),
@@ -207,7 +179,7 @@ mod tests {
             credentials: Credentials::default(),
             server_env: BTreeMap::new(),
         };
-        Kong::without_cleanup(config, Limits::default())
+        KongNode::open(config, Limits::default())
     }
 
     fn build_tree(worker: ProcessId) -> ProcessTree {
@@ -226,7 +198,7 @@ mod tests {
     #[test]
     fn workers_keep_their_server_if_kongs_processes_have_changed_since_they_were_read() {
         let directory = tempfile::tempdir().unwrap();
-        let kong = create_adapter(directory.path());
+        let node = open_node(directory.path());
         let plugin = "my-auth".parse().unwrap();
         let release = ReleaseRef {
             runtime: Runtime::Go,
@@ -241,7 +213,7 @@ mod tests {
             let worker = ProcessId { pid, started: 0 };
             let server = first.successor();
             server
-                .set_up(None, &BTreeMap::new(), kong.node.prefix())
+                .set_up(None, &BTreeMap::new(), node.prefix())
                 .unwrap();
             server
                 .record_clients(&Clients::Only([worker].into()))
@@ -250,8 +222,8 @@ mod tests {
         });
 
         for (server, tree) in servers {
-            kong.node.state_file.record_proof(&tree, &wanted).unwrap();
-            assert_eq!(kong.serving_servers(&tree), Some(vec![server]));
+            node.state_file.record_proof(&tree, &wanted).unwrap();
+            assert_eq!(serving_servers(&node, &tree), Some(vec![server]));
         }
     }
 }

@@ -7,33 +7,41 @@ use kctl_kong::process::{ProcessTree, plugin_servers};
 use kctl_protocol::spec::Failure;
 use tokio::time::Instant;
 
-use crate::Kong;
+use crate::node::KongNode;
+use crate::secrets::SecretReader;
 
 /// Time between two checks. A server may log every connection.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(3);
 
-impl Kong {
+/// The last check for servers that are down.
+#[derive(Debug, Default)]
+pub(super) struct ServerOutages {
+    checked_at: Option<Instant>,
+    failures: Vec<Failure>,
+}
+
+impl ServerOutages {
     /// One failure for each server that is down. While servers may still be starting, the last
     /// result stands.
-    pub(crate) async fn server_outages(
-        &self,
+    pub(crate) async fn check(
+        &mut self,
+        node: &KongNode,
+        secrets: &SecretReader,
         prepared: &KongEnv,
         tree: &ProcessTree,
     ) -> Vec<Failure> {
-        let mut last = self.runtime.server_outages().await;
-        let is_due = last.checked_at.is_none_or(|at| at.elapsed() >= INTERVAL);
+        let is_due = self.checked_at.is_none_or(|at| at.elapsed() >= INTERVAL);
         if is_due && plugin_servers::start_time_left(tree).is_zero() {
-            let directory = self.node.working_dir();
-            let find =
-                || plugin_servers::find_outages(prepared, tree, self.node.prefix(), &directory);
+            let directory = node.working_dir();
+            let find = || plugin_servers::find_outages(prepared, tree, node.prefix(), &directory);
             let mut outages = find().await;
             // A server's last words may quote a value that the agent has yet to read.
-            if outages.len() > last.failures.len() && self.read_secrets().await.is_some() {
+            if outages.len() > self.failures.len() && secrets.read().await.is_some() {
                 outages = find().await;
             }
-            last.checked_at = Some(Instant::now());
-            last.failures = outages.into_iter().map(|outage| outage.failure).collect();
+            self.checked_at = Some(Instant::now());
+            self.failures = outages.into_iter().map(|outage| outage.failure).collect();
         }
-        last.failures.clone()
+        self.failures.clone()
     }
 }

@@ -6,10 +6,7 @@
 //! with that of another.
 //!
 //! So right before each reload, the agent starts a successor of every server that is in use, and
-//! writes its socket into kong.conf and the prepared files.
-//! A server's *home* is its directory, and its *clients* are the workers that may use it.
-//!
-//! The *prepared files* are the output of `kong prepare`, which the next reload loads.
+//! writes its directory (`home`) into kong.conf and into the output of `kong prepare`.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -19,39 +16,40 @@ use futures_util::future::join_all;
 use kctl_conf_editor::kong_conf::ConfChange;
 use kctl_host::blocking::run_blocking;
 use kctl_host::guarded;
-use kctl_kong::environment::Environment;
-use kctl_kong::installation::cli::Cli;
 use kctl_kong::process::ProcessTree;
 use kctl_kong::servers::{self, Clients, Server};
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::{Failure, Purpose};
 
-use super::prepared_servers;
-use crate::Kong;
-use crate::render::fast_prepare::PathReplacement;
+use super::groups::move_or_stop;
+use super::{PluginServers, prepared_servers, settings_of};
+use crate::conf_edit::write_conf;
+use crate::node::KongNode;
+use crate::render::KongCommand;
+use crate::render::fast_prepare::{PathReplacement, edit_prepared};
+use crate::render::prepare::prepare;
 
-/// How long a *rescue*, an urgent rollback, waits for a new server.
+/// How long an urgent rollback waits for a new server.
 const RESCUE_START_TIMEOUT: Duration = Duration::from_secs(3);
 
-impl Kong {
+impl PluginServers {
     /// Replaces each prepared server that a worker may use, also in kong.conf. Returns the servers
     /// for the next workers. If a new server does not start, a rollback goes on with the current
     /// one, and any other change fails.
     ///
     /// # Errors
     /// Those of [`Server::set_up`] and [`Server::start`], and of editing and preparing kong.conf.
-    pub(crate) async fn renew_servers(
+    pub(crate) async fn renew(
         &self,
         purpose: Purpose,
-        cli: &Cli,
-        environment: &Environment,
+        command: &KongCommand,
     ) -> Result<Vec<Server>, Failure> {
         let prepared = self.node.read_prepared()?;
         let current = prepared_servers(&prepared);
         if current.is_empty() {
             return Ok(current);
         }
-        self.check_in_lua_dir(&current)?;
+        check_in_lua_dir(&self.node, &current)?;
         let tree = self.node.running_processes()?;
         // The locks tell other processes that successors are being set up.
         let _locks: Vec<_> = current.iter().map(Server::lock_for_renewal).collect();
@@ -59,7 +57,7 @@ impl Kong {
         let renewals = current.iter().cloned().map(|server| {
             let tree = tree.clone();
             let prefix = self.node.prefix().to_owned();
-            run_blocking(move || renew(server, &tree, &prefix, purpose))
+            run_blocking(move || renew_one(server, &tree, &prefix, purpose))
         });
         let next = join_all(renewals)
             .await
@@ -67,89 +65,83 @@ impl Kong {
             .collect::<Result<Vec<_>, _>>()?;
 
         if next != current {
-            self.write_servers_to_conf(&next)?;
+            write_servers_to_conf(&self.node, &next)?;
             // Editing the prepared files is faster than `kong prepare`. But Kong encrypts values
             // from vaults with the hash of `.kong_env`, which an edit would change.
-            let has_edit_succeeded =
-                !prepared.has_vault_references() && self.replace_homes_in_prepared(&current, &next);
+            let has_edit_succeeded = !prepared.has_vault_references()
+                && current.iter().zip(&next).all(|(from, to)| {
+                    edit_prepared(
+                        &self.node,
+                        &PathReplacement::between(&from.home(), &to.home()),
+                    )
+                });
             if !has_edit_succeeded {
-                self.prepare(cli, environment).await?;
+                prepare(&self.node, command).await?;
             }
         }
 
         // Servers belong in the cgroup of Kong's master. Moving one there may restart it, so move
-        // only those that no present worker uses: `renew` has reserved them for later workers.
+        // only those that no present worker uses: `renew_one` has reserved them for later workers.
         let only_future_workers = Clients::forked_after(&tree);
-        let without_present_clients = next
-            .iter()
-            .filter(|server| server.clients() == only_future_workers);
-        self.move_servers_before_reload(without_present_clients.cloned().collect(), tree.master)
-            .await?;
+        let mut unused = next.clone();
+        unused.retain(|server| server.clients() == only_future_workers);
+        move_or_stop(&self.groups, unused, tree.master).await?;
         Ok(next)
     }
+}
 
-    fn write_servers_to_conf(&self, servers: &[Server]) -> Result<(), Failure> {
-        // Repeat the present value, because `None` would remove kctl's entry from the Lua path.
-        let link_dir = self
-            .node
-            .read_conf()?
-            .conf
-            .link_dir(&self.node.managed_path);
-        self.write_conf(&ConfChange {
+fn write_servers_to_conf(node: &KongNode, servers: &[Server]) -> Result<(), Failure> {
+    // Repeat the present value, because `None` would remove kctl's entry from the Lua path.
+    let link_dir = node.read_conf()?.conf.link_dir(&node.managed_path);
+    write_conf(
+        node,
+        &ConfChange {
             link_dir,
-            servers: Some(self.settings_of(servers)),
+            servers: Some(settings_of(node, servers)),
             ..ConfChange::default()
-        })
-    }
+        },
+    )
+}
 
-    /// Replaces the home of each `current` server with that of its successor in the prepared files.
-    /// Returns whether all edits succeeded.
-    fn replace_homes_in_prepared(&self, current: &[Server], successors: &[Server]) -> bool {
-        current.iter().zip(successors).all(|(from, to)| {
-            self.edit_prepared(&PathReplacement::between(&from.home(), &to.home()))
-        })
-    }
+/// Checks that all `servers` are in the agent's own directory.
+///
+/// Kong's user can write the prepared files, and must not choose the programs that root runs.
+fn check_in_lua_dir(node: &KongNode, servers: &[Server]) -> Result<(), Failure> {
+    let homes = Server::homes(&node.config.lua_dir);
+    let Some(foreign) = servers
+        .iter()
+        .find(|server| !homes.contains(&server.home()))
+    else {
+        return Ok(());
+    };
+    let message = format!(
+        "the prepared configuration names the plugin server in {}, which is not in {}",
+        foreign.home().display(),
+        node.config.lua_dir.display()
+    );
+    Err(Failure::new(Code::NOT_ARMED, message))
+}
 
-    /// Checks that all `servers` are in the agent's own directory.
-    ///
-    /// Kong's user can write the prepared files, and must not choose the programs that root runs.
-    fn check_in_lua_dir(&self, servers: &[Server]) -> Result<(), Failure> {
-        let homes = Server::homes(&self.node.config.lua_dir);
-        let Some(foreign) = servers
-            .iter()
-            .find(|server| !homes.contains(&server.home()))
-        else {
-            return Ok(());
-        };
-        let message = format!(
-            "the prepared configuration names the plugin server in {}, which is not in {}",
-            foreign.home().display(),
-            self.node.config.lua_dir.display()
-        );
-        Err(Failure::new(Code::NOT_ARMED, message))
-    }
-
-    /// Checks that this process runs as the owner of the existing servers. Otherwise `kctl doctor`
-    /// would add servers which that owner cannot remove.
-    pub(crate) fn check_owns_servers(&self) -> Result<(), Failure> {
-        let mut owners = Server::homes(&self.node.config.lua_dir)
-            .into_iter()
-            .filter_map(|home| find_owner(&home));
-        let Some(owner) = owners.find(|owner| *owner != rustix::process::geteuid().as_raw()) else {
-            return Ok(());
-        };
-        let message = format!(
-            "a reload replaces the plugin servers in {}, which belong to user {owner}; \
-             run the command as that user",
-            self.node.config.lua_dir.display()
-        );
-        Err(Failure::new(Code::WRONG_USER, message))
-    }
+/// Checks that this process runs as the owner of the existing servers. Otherwise `kctl doctor`
+/// would add servers which that owner cannot remove.
+pub(crate) fn check_owns_servers(node: &KongNode) -> Result<(), Failure> {
+    let mut owners = Server::homes(&node.config.lua_dir)
+        .into_iter()
+        .filter_map(|home| find_owner(&home));
+    let Some(owner) = owners.find(|owner| *owner != rustix::process::geteuid().as_raw()) else {
+        return Ok(());
+    };
+    let message = format!(
+        "a reload replaces the plugin servers in {}, which belong to user {owner}; \
+         run the command as that user",
+        node.config.lua_dir.display()
+    );
+    Err(Failure::new(Code::WRONG_USER, message))
 }
 
 /// Returns the server for the next workers: a newly started successor if workers already use
 /// `current`, and otherwise `current` itself. Blocks while the successor starts.
-fn renew(
+fn renew_one(
     current: Server,
     tree: &ProcessTree,
     prefix: &Path,
@@ -210,16 +202,12 @@ fn share_or_fail(
 /// Warns if a rollback has let old and new workers share `server`. A wrong configuration may
 /// outlast the old workers, so the warning stays until Kong restarts with another master.
 pub(super) fn shared_server_warning(server: &Server, tree: &ProcessTree) -> Option<Failure> {
-    let Clients::Shared {
-        master,
-        why: reason,
-    } = server.clients()
-    else {
+    let Clients::Shared { master, why } = server.clients() else {
         return None;
     };
     let message = format!(
         "a route may get another route's configuration of {}, so restart Kong; \
-         a rollback had to go on without a new server: {reason}",
+         a rollback had to go on without a new server: {why}",
         server.plugin
     );
     (master == tree.master).then(|| Failure::new(Code::PLUGIN_SERVER_SHARED, message))

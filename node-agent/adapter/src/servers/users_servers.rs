@@ -1,9 +1,7 @@
-//! Describes the plugin servers that the user has set up without kctl. A *plugin server* is the
-//! process of a plugin in Go, which Kong calls through a Unix socket.
+//! Describes the plugin servers (processes of plugins in Go) that the user has set up without kctl.
 //!
-//! In a *takeover* (`kctl plugin install --replace`), kctl replaces such a server with its own. It
-//! keeps the priority and the arguments that are found here, and shows the warnings about what it
-//! cannot keep. `prepared` has the settings that `kong prepare` last wrote.
+//! `kctl plugin install --replace` replaces such a server with one of kctl. It keeps the priority and
+//! the arguments that are found here, and shows the warnings about what it cannot keep.
 
 mod arguments;
 
@@ -23,11 +21,12 @@ use procfs::process::Process;
 use tokio::net::UnixStream;
 use tokio::time::Instant;
 
+use super::checks::query_plugin;
+use super::identity::pick_server_variables;
 use super::outages::INTERVAL;
-use crate::Kong;
-use crate::runtime::state::{FoundServers, Priority};
+use crate::node::KongNode;
 
-/// The time limit for a server's query command. It is short, because the agent's loop waits.
+/// The time limit for asking a server's executable. It is short, because the agent's loop waits.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Variables that a shell, OpenResty or systemd gives every process.
@@ -46,26 +45,33 @@ const AMBIENT_VARIABLES: [&str; 12] = [
     "USER",
 ];
 
-impl Kong {
+/// The last search for the user's servers.
+#[derive(Debug, Default)]
+pub(super) struct UsersServers {
+    searched_at: Option<Instant>,
+    worker_pids: Vec<i32>,
+    /// Kong reads priorities only at a reload, so these are valid while `worker_pids` run.
+    priorities: BTreeMap<PluginName, FoundServer>,
+    servers: BTreeMap<PluginName, FoundServer>,
+}
+
+impl UsersServers {
     /// The user's servers, by plugin. Repeats the search after a reload, or after [`INTERVAL`].
-    pub(crate) async fn find_users_servers(
-        &self,
+    pub async fn find(
+        &mut self,
+        node: &KongNode,
         prepared: &KongEnv,
         tree: &ProcessTree,
     ) -> BTreeMap<PluginName, FoundServer> {
-        let mut last_search = self.runtime.found_servers().await;
         let worker_pids: Vec<i32> = tree.serving().map(|worker| worker.pid).collect();
-        if last_search.worker_pids != worker_pids {
-            *last_search = FoundServers {
+        if self.worker_pids != worker_pids {
+            *self = Self {
                 worker_pids,
-                ..FoundServers::default()
+                ..Self::default()
             };
         }
-        if last_search
-            .searched_at
-            .is_some_and(|at| at.elapsed() < INTERVAL)
-        {
-            return last_search.servers.clone();
+        if self.searched_at.is_some_and(|at| at.elapsed() < INTERVAL) {
+            return self.servers.clone();
         }
 
         let listed = prepared.plugins().unwrap_or_default();
@@ -73,139 +79,116 @@ impl Kong {
             let Some(plugin) = find_users_plugin(&server, &listed) else {
                 continue;
             };
-            let priority = match last_search.priorities.get(&plugin) {
-                Some(priority) => *priority,
-                None => self.find_priority(&server, &plugin, prepared, tree).await,
+            let priority = match self.priorities.get(&plugin) {
+                Some(priority) => priority.clone(),
+                None => describe_priority(node, &server, &plugin, prepared, tree).await,
             };
-            let report = self
-                .describe_server(&server, &plugin, priority, prepared.role())
-                .await;
-            last_search.priorities.insert(plugin.clone(), priority);
-            last_search.servers.insert(plugin, report);
+            let mut report = priority.clone();
+            // In Kong's hybrid mode, a control plane runs no server.
+            if prepared.role() != KongRole::ControlPlane {
+                describe_process(node, &server, &plugin, &mut report).await;
+            }
+            self.priorities.insert(plugin.clone(), priority);
+            self.servers.insert(plugin, report);
         }
-        last_search.searched_at = Some(Instant::now());
-        last_search.servers.clone()
+        self.searched_at = Some(Instant::now());
+        self.servers.clone()
     }
+}
 
-    /// Asks the Admin API. Without an answer, runs the server's *query command*, with which Kong
-    /// itself learns about the plugin.
-    async fn find_priority(
-        &self,
-        server: &PluginServer,
-        plugin: &PluginName,
-        prepared: &KongEnv,
-        tree: &ProcessTree,
-    ) -> Priority {
-        if let Some(api) = self.node.admin_api(prepared)
-            && let Some(priority) = api.priority_of(plugin.as_str()).await
-        {
-            return Priority::Known(priority);
-        }
-        let Some(query) = &server.query else {
-            return Priority::Unknown;
-        };
-        let description = self
-            .query_plugin(query, plugin.as_str(), Some(tree), QUERY_TIMEOUT)
-            .await;
-        let priority = match description {
-            Ok(Some(description)) => description["Priority"].as_i64(),
-            Ok(None) | Err(_) => None,
-        };
-        let Some(priority) = priority.and_then(|number| number.try_into().ok()) else {
-            return Priority::Unknown;
-        };
-        // A plugin may take its priority from a variable. So the answer is certain only if the
-        // query ran with the same variables as Kong.
-        if self.knows_kongs_variables() {
-            Priority::Known(priority)
-        } else {
-            Priority::Likely(priority)
-        }
+/// A report with only the plugin's priority. Asks the Admin API, or else the server's executable, as
+/// Kong itself does.
+async fn describe_priority(
+    node: &KongNode,
+    server: &PluginServer,
+    plugin: &PluginName,
+    prepared: &KongEnv,
+    tree: &ProcessTree,
+) -> FoundServer {
+    let mut report = FoundServer::default();
+    if let Some(api) = node.admin_api(prepared) {
+        report.priority = api.priority_of(plugin.as_str()).await;
     }
-
-    /// The agent knows Kong's environment if it has read it from the running master process, or if
-    /// `kctl node-agent run` has started both the agent and Kong.
-    fn knows_kongs_variables(&self) -> bool {
-        self.node.identity().source == Source::Master || supervised::is_supervised()
-    }
-
-    async fn describe_server(
-        &self,
-        server: &PluginServer,
-        plugin: &PluginName,
-        priority: Priority,
-        role: KongRole,
-    ) -> FoundServer {
-        let mut report = FoundServer::default();
-        if let Priority::Known(number) | Priority::Likely(number) = priority {
-            report.priority = Some(number);
-        }
-        if let Priority::Likely(number) = priority {
+    if report.priority.is_none()
+        && let Some(query) = &server.query
+        && let Ok(Some(description)) =
+            query_plugin(node, query, plugin.as_str(), Some(tree), QUERY_TIMEOUT).await
+        && let Some(Ok(number)) = description["Priority"].as_i64().map(i32::try_from)
+    {
+        report.priority = Some(number);
+        // A plugin may take its priority from a variable.
+        if !knows_kongs_variables(node) {
             report.warnings.push(format!(
                 "kctl cannot read Kong's variables; without them, {plugin} has the priority {number}"
             ));
         }
-        // In Kong's hybrid mode, a control plane runs no server.
-        if role != KongRole::ControlPlane {
-            self.describe_process(server, plugin, &mut report).await;
-        }
+    }
+    report
+}
+
+/// The agent knows Kong's environment if it has read it from the running master process, or if
+/// `kctl node-agent run` has started both the agent and Kong.
+fn knows_kongs_variables(node: &KongNode) -> bool {
+    node.identity().source == Source::Master || supervised::is_supervised()
+}
+
+/// Adds the server's arguments to `report`, and warnings about its directory and variables.
+async fn describe_process(
+    node: &KongNode,
+    server: &PluginServer,
+    plugin: &PluginName,
+    report: &mut FoundServer,
+) {
+    let process = find_listener(&node.working_dir().join(&server.socket)).await;
+    let directory = process
+        .as_ref()
+        .and_then(|process| process.cwd().ok())
+        .unwrap_or_else(|| node.working_dir());
+    // A server in `/` is unlikely to depend on its directory: daemons start there by default.
+    if directory != Path::new("/") {
+        report.warnings.push(format!(
+            "the new server does not run in {}, where the present one may read files",
+            directory.display()
+        ));
+    }
+
+    if let Some(command) = find_command(process.as_ref(), server, plugin) {
+        let real_args = arguments::make_portable(&command, &directory);
+        let reported_args = arguments::mask_secrets(&real_args);
+        // A takeover cannot reuse the reported arguments if a secret is missing from them.
+        let is_any_masked = reported_args != real_args;
+        report.has_all_args = !is_any_masked;
+        report.args = reported_args;
+    }
+
+    if let Some(process) = &process {
         report
+            .warnings
+            .extend(describe_lost_variables(node, process, plugin));
     }
+}
 
-    /// Adds the server's arguments to `report`, and warnings about its directory and variables.
-    async fn describe_process(
-        &self,
-        server: &PluginServer,
-        plugin: &PluginName,
-        report: &mut FoundServer,
-    ) {
-        let process = find_listener(&self.node.working_dir().join(&server.socket)).await;
-        let directory = process
-            .as_ref()
-            .and_then(|process| process.cwd().ok())
-            .unwrap_or_else(|| self.node.working_dir());
-        // A server in `/` is unlikely to depend on its directory: daemons start there by default.
-        if directory != Path::new("/") {
-            report.warnings.push(format!(
-                "the new server does not run in {}, where the present one may read files",
-                directory.display()
-            ));
-        }
-
-        if let Some(command) = find_command(process.as_ref(), server, plugin) {
-            let real_args = arguments::make_portable(&command, &directory);
-            let reported_args = arguments::mask_secrets(&real_args);
-            // A takeover cannot reuse the reported arguments if a secret is missing from them.
-            let is_any_masked = reported_args != real_args;
-            report.has_all_args = !is_any_masked;
-            report.args = reported_args;
-        }
-
-        if let Some(process) = &process {
-            report
-                .warnings
-                .extend(self.describe_lost_variables(process, plugin));
-        }
+/// A warning about the variables of `process` that kctl's server would not get, if any.
+fn describe_lost_variables(
+    node: &KongNode,
+    process: &Process,
+    plugin: &PluginName,
+) -> Option<String> {
+    let kept = pick_server_variables(node, plugin, &node.identity().likely_variables());
+    let mut lost: Vec<String> = utf8_variables(process.environ().ok()?)
+        .filter(|(name, value)| kept.get(name) != Some(value))
+        .map(|(name, _)| name)
+        .filter(|name| !belongs_to_process(name) && !AMBIENT_VARIABLES.contains(&name.as_str()))
+        .collect();
+    lost.sort();
+    if lost.is_empty() {
+        return None;
     }
-
-    /// A warning about the variables of `process` that kctl's server would not get, if any.
-    fn describe_lost_variables(&self, process: &Process, plugin: &PluginName) -> Option<String> {
-        let kept = self.pick_server_variables(plugin, &self.node.identity().likely_variables());
-        let mut lost: Vec<String> = utf8_variables(process.environ().ok()?)
-            .filter(|(name, value)| kept.get(name) != Some(value))
-            .map(|(name, _)| name)
-            .filter(|name| !belongs_to_process(name) && !AMBIENT_VARIABLES.contains(&name.as_str()))
-            .collect();
-        lost.sort();
-        if lost.is_empty() {
-            return None;
-        }
-        Some(format!(
-            "the new server lacks the variables {}; \
-             set them in the agent's [kong.server_env.{plugin}]",
-            lost.join(", ")
-        ))
-    }
+    Some(format!(
+        "the new server lacks the variables {}; \
+         set them in the agent's [kong.server_env.{plugin}]",
+        lost.join(", ")
+    ))
 }
 
 /// The plugin among the `listed` ones that `server` runs; `None` for a server of kctl. Kong's

@@ -2,24 +2,29 @@
 //! later steps need.
 //!
 //! A failed check gives `Waiting` if the agent should retry later, and `Refused` if the change has
-//! failed for good. A *repair* is a change that brings Kong back to its last verified state. The
-//! *prepared* configuration is the output of the last `kong prepare`.
+//! failed for good.
 
 use kctl_conf_editor::kong_conf::ConfChange;
 use kctl_host::durable::{self, ensure_free};
 use kctl_kong::conf::kong_env::KongEnv;
-use kctl_kong::environment::Environment;
-use kctl_kong::installation::cli::Cli;
-use kctl_kong::process::ProcessTree;
+use kctl_kong::process::start_command;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::spec::{Failure, Purpose};
 use kctl_reconcile::gateway::EnactError::{self, Refused, Waiting};
 use kctl_reconcile::wanted::WantedPlugins;
 
+use super::Changer;
+use crate::changes::preconditions::{
+    check_conf_is_in_effect, check_if_responsive, check_reload_preconditions,
+};
+use crate::changes::restart::check_can_restart;
+use crate::conf_edit::{change_for, parse_plugin_names, read_and_edit_conf};
 use crate::entities::memory_only::IfBroken;
 use crate::entities::rewrites::Rewrites;
+use crate::entities::{check_posted_config_allows, check_reload_keeps_entities};
+use crate::node::KongNode;
+use crate::render::KongCommand;
 use crate::render::fast_prepare::PathReplacement;
-use crate::{Kong, entities};
 
 /// Bytes for the files that one reload writes. Other changes need much more free space, so that
 /// this much is left for their rollback.
@@ -36,36 +41,30 @@ pub(super) struct ChangePlan<'a> {
     pub edited: Vec<u8>,
     /// The plugins that `edited` lists.
     pub names: Vec<String>,
-    /// The prepared configuration before the change.
+    /// The settings of the last `kong prepare` before the change.
     pub prepared: KongEnv,
     /// Set if replacing a path in the prepared files is enough, so that `kong prepare` need not
     /// run.
     pub replacement: Option<PathReplacement>,
     /// The edits of the declarative file that the releases of `before` reject.
     pub rewrites: Rewrites,
-    pub cli: Cli,
-    pub environment: Environment,
+    pub command: KongCommand,
 }
 
 impl ChangePlan<'_> {
+    /// Whether the change only brings Kong back to its last verified state.
     pub fn is_repair(&self) -> bool {
         self.wanted == self.before
     }
 
     pub fn new_go_releases(&self) -> Vec<Digest> {
-        self.wanted
-            .go_releases()
-            .map(|(_, release)| release.digest)
-            .filter(|digest| {
-                self.before
-                    .go_releases()
-                    .all(|(_, old)| old.digest != *digest)
-            })
-            .collect()
+        let mut digests = Vec::from_iter(self.wanted.go_releases().map(|(_, new)| new.digest));
+        digests.retain(|new| self.before.go_releases().all(|(_, old)| old.digest != *new));
+        digests
     }
 }
 
-impl Kong {
+impl Changer {
     /// Runs all checks before the first write, so that a failed one leaves nothing to roll back.
     pub(super) async fn check_and_plan<'a>(
         &self,
@@ -73,56 +72,62 @@ impl Kong {
         before: &'a WantedPlugins,
         purpose: Purpose,
     ) -> Result<ChangePlan<'a>, EnactError> {
-        let tree = self.node.running_processes().map_err(Waiting)?;
-        let prepared = self.node.read_prepared().map_err(Refused)?;
-        let change = self.change_for(wanted);
-        let (conf, edited) = self.read_and_edit_conf(&change).map_err(Refused)?;
+        let node = &self.node;
+        let tree = node.running_processes().map_err(Waiting)?;
+        let prepared = node.read_prepared().map_err(Refused)?;
+        let change = change_for(node, wanted);
+        let (conf, edited) = read_and_edit_conf(node, &change).map_err(Refused)?;
 
         // Refuse if the disk is full, a needed restart is impossible, or variables override the
         // edit.
-        self.check_disk_space(purpose).map_err(Refused)?;
-        self.check_can_restart(&prepared, Some(&tree))
-            .map_err(Refused)?;
-        self.check_conf_is_in_effect(&conf, &prepared, wanted)
-            .map_err(Refused)?;
+        check_disk_space(node, purpose).map_err(Refused)?;
+        check_can_restart(node, &prepared, Some(&tree)).map_err(Refused)?;
+        check_conf_is_in_effect(node, &conf, &prepared, wanted).map_err(Refused)?;
 
         // A configuration from `POST /config` must not use a plugin that the reload drops.
-        let names = self.parse_plugin_names(&edited).map_err(Refused)?;
-        entities::check_posted_config_allows(&self.node, &prepared, &names, IfBroken::Wait)
+        let names = parse_plugin_names(node, &edited).map_err(Refused)?;
+        check_posted_config_allows(node, &prepared, &names, IfBroken::Wait)
             .await
             .map_err(Waiting)?;
 
-        // Kong's database must be up, and no entity may use a plugin that the reload drops. To save
-        // time, look meanwhile for a shortcut in place of `kong prepare`.
-        let is_repair = wanted == before;
-        let (replacement, preconditions) = tokio::join!(
-            self.plan_fast_prepare(&conf, &edited, &prepared, &tree),
-            self.check_database_and_used_plugins(&prepared, &tree, &names, is_repair)
-        );
+        // Kong's database must be up, and no entity may use a plugin that the reload drops. A new
+        // release may fix workers that hang, so it may go ahead without their answers.
+        let preconditions = async {
+            let checks = check_reload_preconditions(node, &prepared, &tree, &names);
+            if wanted == before {
+                checks.await
+            } else {
+                check_if_responsive(node, &prepared, &names, checks).await
+            }
+        };
+        // To save time, look meanwhile for a shortcut in place of `kong prepare`.
+        let shortcut = self
+            .renderer
+            .plan_fast_prepare(&conf, &edited, &prepared, &tree);
+        let (replacement, preconditions) = tokio::join!(shortcut, preconditions);
         preconditions.map_err(Waiting)?;
 
         // A reload reads the declarative file again, which must not change the running entities.
-        // This check is skipped if Kong's workers do not answer and the reload drops no plugin.
-        let mut rewrites = Rewrites::new();
-        let entities_check = async {
-            rewrites = entities::check_reload_keeps_entities(&self.node, &prepared, wanted).await?;
-            Ok(())
-        };
-        self.check_if_responsive(&prepared, &names, entities_check)
+        let entities_check = check_reload_keeps_entities(node, &prepared, wanted);
+        let rewrites = check_if_responsive(node, &prepared, &names, entities_check)
             .await
             .map_err(Refused)?;
 
         // Find the `KONG_*` variables with which `kong prepare` keeps all other running settings.
-        let cli = self.node.cli(Some(&tree)).map_err(Refused)?;
-        let environment = self
-            .infer_environment(&cli, &edited, &prepared, wanted, Some(tree.master))
+        let command = self
+            .renderer
+            .infer_command(&edited, &prepared, wanted, Some(&tree))
             .await
             .map_err(Refused)?;
-        self.check_keeps_nginx_conf(&cli, &tree).map_err(Refused)?;
+        self.renderer
+            .check_keeps_nginx_conf(&command.cli, &tree)
+            .map_err(Refused)?;
 
         // The first change on a node warns if the agent cannot see the command that starts Kong.
         let is_first_change = before.listed.is_empty() && !wanted.listed.is_empty();
-        self.record_start_visibility(is_first_change, Some(&tree));
+        let is_start_unseen =
+            is_first_change && !start_command::is_visible(node.prefix(), Some(&tree));
+        self.notices.lock().is_start_unseen = is_start_unseen;
         Ok(ChangePlan {
             wanted,
             before,
@@ -133,34 +138,16 @@ impl Kong {
             prepared,
             replacement,
             rewrites,
-            cli,
-            environment,
+            command,
         })
     }
+}
 
-    /// These checks need answers from Kong's workers. A new release may fix workers that hang, so
-    /// it may go ahead without their answers. A repair brings no new release, and always waits.
-    async fn check_database_and_used_plugins(
-        &self,
-        prepared: &KongEnv,
-        tree: &ProcessTree,
-        names: &[String],
-        is_repair: bool,
-    ) -> Result<(), Failure> {
-        let checks = self.check_reload_preconditions(prepared, tree, names);
-        if is_repair {
-            checks.await
-        } else {
-            self.check_if_responsive(prepared, names, checks).await
-        }
-    }
-
-    fn check_disk_space(&self, purpose: Purpose) -> Result<(), Failure> {
-        let bytes = if purpose.goes_back() {
-            ROLLBACK_DISK_SPACE
-        } else {
-            durable::HEADROOM
-        };
-        ensure_free(&[self.node.prefix(), &self.node.config.state_dir], bytes)
-    }
+fn check_disk_space(node: &KongNode, purpose: Purpose) -> Result<(), Failure> {
+    let bytes = if purpose.goes_back() {
+        ROLLBACK_DISK_SPACE
+    } else {
+        durable::HEADROOM
+    };
+    ensure_free(&[node.prefix(), &node.config.state_dir], bytes)
 }

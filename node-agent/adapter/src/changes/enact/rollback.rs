@@ -1,141 +1,91 @@
 //! Undoes a failed change of Kong's plugins. `before` is the list of plugins to return to.
 //!
-//! If Kong has not got the signal to reload, restoring the files is enough. Otherwise the rollback
-//! also reloads Kong, and *proves* (verifies) that its workers run `before`.
-//!
-//! The files are kong.conf and the *prepared* configuration, which `kong prepare` renders from it.
-//! A *posted* configuration is one that a Kong without a database received through `POST /config`.
+//! If Kong has not got the signal to reload, it is enough to restore kong.conf, and to run
+//! `kong prepare` again. Otherwise the rollback also reloads Kong, and verifies that its workers run
+//! `before`.
 
 use kctl_conf_editor::kong_conf::ConfChange;
 use kctl_kong::conf::kong_env::KongEnv;
-use kctl_kong::environment::Environment;
-use kctl_kong::installation::cli::Cli;
 use kctl_kong::logs::error_log::ErrorLog;
 use kctl_kong::process::ProcessTree;
 use kctl_protocol::codes::Code;
-use kctl_protocol::digest::Digest;
 use kctl_protocol::spec::{Failure, Purpose, StepWord};
 use kctl_reconcile::gateway::Progress;
 use kctl_reconcile::wanted::WantedPlugins;
 
+use super::Changer;
 use super::plan::ChangePlan;
-use crate::changes::prove::ReloadBaseline;
+use crate::changes::preconditions::{check_if_responsive, check_used_plugins_are_listed};
+use crate::changes::prove::after_reload::prove_reload;
+use crate::changes::prove::before_reload::BeforeReload;
+use crate::changes::prove::current_state::prove_once_started;
 use crate::changes::reload::ReloadFailure;
+use crate::changes::restart::restart;
+use crate::conf_edit::{change_for, parse_plugin_names, read_and_edit_conf};
+use crate::entities::check_posted_config_allows;
 use crate::entities::memory_only::IfBroken;
-use crate::{Kong, entities};
+use crate::node::KongNode;
+use crate::render::KongCommand;
+use crate::render::prepare::prepare;
+use crate::servers::start_servers;
 
-/// A broken Admin API does not stop a rollback, because the reload may repair it.
-const IGNORE_ADMIN_API_5XX: IfBroken = IfBroken::Reload;
-
-impl Kong {
-    /// Takes Kong back to `before`. The caller holds the change lock.
-    pub(crate) async fn roll_back_locked(
+impl Changer {
+    /// Takes Kong back to `before`.
+    pub(crate) async fn roll_back(
         &self,
         before: &WantedPlugins,
         progress: Progress<'_>,
     ) -> Result<(), Failure> {
+        let node = &self.node;
         // There is nothing to undo if the files and the workers match `before` already.
-        if self.prove_once_started(before).await.is_ok() {
+        if prove_once_started(node, before).await.is_ok() {
             return Ok(());
         }
 
-        let change = self.rollback_change(before);
-        let prepared = self.node.read_prepared()?;
-        let processes = ProcessTree::of(self.node.prefix());
+        let change = rollback_change(node, before);
+        let prepared = node.read_prepared()?;
+        let processes = ProcessTree::of(node.prefix());
         let is_running = processes.is_some();
-        let (_, restored_conf) = self.read_and_edit_conf(&change)?;
-        let names = self.parse_plugin_names(&restored_conf)?;
+        let (_, restored_conf) = read_and_edit_conf(node, &change)?;
+        let names = parse_plugin_names(node, &restored_conf)?;
 
-        if is_running {
-            self.check_can_restore_files(&prepared, &names).await?;
+        // kong.conf must keep a plugin that a configuration from `POST /config` is known to use, because
+        // that one outlasts a restart. A broken Admin API is no obstacle: the reload may repair it.
+        let check_posted = || check_posted_config_allows(node, &prepared, &names, IfBroken::Reload);
+        if is_running
+            && let Err(failure) = check_posted().await
+            && failure.code == Code::IN_USE_NOT_ENABLED
+        {
+            return Err(failure);
         }
 
         // Restore the files before requiring a running Kong, so that its next start uses the former
         // configuration.
-        let cli = self.node.cli(processes.as_ref())?;
-        let master = processes.as_ref().map(|tree| tree.master);
-        let environment = self
-            .infer_environment(&cli, &restored_conf, &prepared, before, master)
+        let command = self
+            .renderer
+            .infer_command(&restored_conf, &prepared, before, processes.as_ref())
             .await?;
-        self.write_conf_and_declarative_file(&change, before)?;
-        self.prepare(&cli, &environment).await?;
-        self.start_servers(before).await?;
+        self.write_files(&change, before)?;
+        prepare(node, &command).await?;
+        start_servers(node, before).await?;
 
-        if !is_running && self.may_be_down_from_own_restart() {
-            return self
-                .start_and_prove(before, &cli, &prepared, &environment, progress)
-                .await;
+        // The failed change may have stopped Kong in order to restart it. The rollback starts Kong
+        // only then, and not if others have stopped it.
+        let may_have_stopped_kong =
+            node.must_restart() || node.state_file.snapshot().stopped_by_us();
+        if !is_running && may_have_stopped_kong {
+            return start_and_prove(node, before, &command, &prepared, progress).await;
         }
 
-        self.check_can_reload_restored_files(&prepared, &names)
-            .await?;
-        let new_go_releases: &[Digest] = &[];
-        self.reload(
-            before,
-            new_go_releases,
-            Purpose::Rescue,
-            &cli,
-            &environment,
-            progress,
-        )
-        .await
-        .map_err(ReloadFailure::into_failure)
-    }
+        // A rejected reload leaves Kong in a worse state, so check that it would accept the plugins.
+        let tree = node.running_processes()?;
+        check_posted().await?;
+        let check = check_used_plugins_are_listed(node, &prepared, &tree, &names);
+        check_if_responsive(node, &prepared, &names, check).await?;
 
-    /// Whether the failed change may have stopped Kong in order to restart it. The rollback starts
-    /// Kong only then, and not if others have stopped it.
-    fn may_be_down_from_own_restart(&self) -> bool {
-        let restarts_for_every_change = self.node.must_restart();
-        restarts_for_every_change || self.node.state_file.snapshot().stopped_by_us()
-    }
-
-    /// Checks that kong.conf may go back to the plugins `names`. It must keep a plugin that a
-    /// posted configuration is known to use, because that configuration outlasts a restart.
-    async fn check_can_restore_files(
-        &self,
-        prepared: &KongEnv,
-        names: &[String],
-    ) -> Result<(), Failure> {
-        let check =
-            entities::check_posted_config_allows(&self.node, prepared, names, IGNORE_ADMIN_API_5XX);
-        match check.await {
-            Err(failure) if failure.code == Code::IN_USE_NOT_ENABLED => Err(failure),
-            // A configuration that cannot be read stops only the reload, which checks it again.
-            _ => Ok(()),
-        }
-    }
-
-    /// Checks that Kong runs and would accept the plugins `names`, because a rejected reload leaves
-    /// it in a worse state.
-    async fn check_can_reload_restored_files(
-        &self,
-        prepared: &KongEnv,
-        names: &[String],
-    ) -> Result<(), Failure> {
-        let tree = self.node.running_processes()?;
-        entities::check_posted_config_allows(&self.node, prepared, names, IGNORE_ADMIN_API_5XX)
-            .await?;
-        // This check is skipped if the workers do not answer and the reload drops no plugin.
-        let check = self.check_used_plugins_are_listed(prepared, &tree, names);
-        self.check_if_responsive(prepared, names, check).await
-    }
-
-    /// Starts a Kong that is down, and verifies that it runs `plugins`.
-    async fn start_and_prove(
-        &self,
-        plugins: &WantedPlugins,
-        cli: &Cli,
-        prepared: &KongEnv,
-        environment: &Environment,
-        progress: Progress<'_>,
-    ) -> Result<(), Failure> {
-        progress(StepWord::Reloading);
-        let log = ErrorLog::from_now(&prepared.error_logs(self.node.prefix()));
-        let mut baseline = ReloadBaseline::down(log);
-        self.node.state_file.record_restart()?;
-        self.restart(cli, prepared, environment).await?;
-        progress(StepWord::Proving);
-        self.prove_reload(plugins, &mut baseline).await
+        self.reload(before, &[], Purpose::Rescue, &command, progress)
+            .await
+            .map_err(ReloadFailure::into_failure)
     }
 
     /// Restores the files after a failure that came before the reload signal. They then match the
@@ -147,26 +97,35 @@ impl Kong {
     }
 
     async fn try_restore_files(&self, plan: &ChangePlan<'_>) -> Result<(), Failure> {
-        self.write_conf_and_declarative_file(&self.rollback_change(plan.before), plan.before)?;
-        self.prepare(&plan.cli, &plan.environment).await?;
+        self.write_files(&rollback_change(&self.node, plan.before), plan.before)?;
+        prepare(&self.node, &plan.command).await?;
         self.node.state_file.clear_pending_edit()
     }
+}
 
-    /// The edit that restores `before`. The state file's `pending` record has the plugin names that
-    /// the failed edit added and removed. Those are reverted too, unless that contradicts `before`.
-    fn rollback_change(&self, before: &WantedPlugins) -> ConfChange {
-        let mut change = self.change_for(before);
-        let pending = self.node.state_file.snapshot().pending.unwrap_or_default();
-        for name in pending.added {
-            if !change.add.contains(&name) {
-                change.remove.insert(name);
-            }
-        }
-        for name in pending.removed {
-            if !change.remove.contains(&name) {
-                change.add.insert(name);
-            }
-        }
-        change
-    }
+/// Starts a Kong that is down, and verifies that it runs `plugins`.
+async fn start_and_prove(
+    node: &KongNode,
+    plugins: &WantedPlugins,
+    command: &KongCommand,
+    prepared: &KongEnv,
+    progress: Progress<'_>,
+) -> Result<(), Failure> {
+    progress(StepWord::Reloading);
+    let log = ErrorLog::from_now(&prepared.error_logs(node.prefix()));
+    let mut before_start = BeforeReload::down(log);
+    node.state_file.record_restart()?;
+    restart(node, command, prepared).await?;
+    progress(StepWord::Proving);
+    prove_reload(node, plugins, &mut before_start).await
+}
+
+/// The edit that restores `before`. The state file's `pending` record has the plugin names that
+/// the failed edit added and removed. Those are reverted too, unless that contradicts `before`.
+fn rollback_change(node: &KongNode, before: &WantedPlugins) -> ConfChange {
+    let mut change = change_for(node, before);
+    let pending = node.state_file.snapshot().pending.unwrap_or_default();
+    change.remove.extend(&pending.added - &change.add);
+    change.add.extend(&pending.removed - &change.remove);
+    change
 }

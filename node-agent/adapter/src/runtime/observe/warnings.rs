@@ -4,14 +4,14 @@
 use std::sync::LazyLock;
 
 use kctl_conf_editor::dialect::{Dialect, PreflightSupport};
-use kctl_kong::process::{ProcessTree, start_command, supervised};
+use kctl_kong::process::supervised;
 use kctl_kong::scratch::rehearsal::find_seal_failure;
 use kctl_protocol::attention::{MAX_NAMED, join_names};
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::{Failure, KongState};
 use kctl_reconcile::gateway::KongObservation;
 
-use crate::Kong;
+use super::Observer;
 
 /// The kernel does not change while the agent runs.
 static SEAL_FAILURE: LazyLock<Option<Failure>> = LazyLock::new(find_seal_failure);
@@ -36,7 +36,7 @@ pub(super) fn list_limitations(dialect: &Dialect, restarts: bool) -> Vec<Failure
     limitations
 }
 
-impl Kong {
+impl Observer {
     /// Adds the warnings that earlier changes and preflights have left.
     pub(super) fn add_warnings(&self, observation: &mut KongObservation) {
         let warnings = &mut observation.warnings;
@@ -45,22 +45,11 @@ impl Kong {
         }
         if observation.facts.state != KongState::Down {
             // Kong has started, so the reason why it could not is out of date.
-            self.notices.set_start_obstacle(None);
-            warnings.extend(self.unfinished_migrations());
+            self.notices.lock().start_obstacle = None;
+            warnings.extend(self.migrator.warn_if_unfinished());
         }
-        warnings.extend(self.notices.warnings());
+        warnings.extend(self.notices.lock().warnings());
         warnings.extend(SEAL_FAILURE.clone());
-    }
-
-    /// Records whether to warn that Kong's start command is not visible. Only the first change on a
-    /// node warns.
-    pub(crate) fn record_start_visibility(
-        &self,
-        is_first_change: bool,
-        tree: Option<&ProcessTree>,
-    ) {
-        let should_warn = is_first_change && !start_command::is_visible(self.node.prefix(), tree);
-        self.notices.set_start_unseen(should_warn);
     }
 
     /// The warning that a `KONG_PLUGINS` may override `names`, the list in kong.conf, at Kong's
@@ -71,7 +60,7 @@ impl Kong {
             return None;
         }
 
-        let hidden_keys = self.node.environment.hidden_keys();
+        let hidden_keys = self.renderer.environment.hidden_keys();
         let (code, reason) = if !hidden_keys.is_empty() {
             let reason = format!(
                 "Kong's {} did not come from today's kong.conf, but from an earlier line or from \
@@ -79,7 +68,7 @@ impl Kong {
                 join_names(&hidden_keys)
             );
             (Code::START_ENVIRONMENT_HIDDEN, reason)
-        } else if self.notices.is_start_unseen() {
+        } else if self.notices.lock().is_start_unseen {
             (
                 Code::START_UNSEEN,
                 "kctl cannot see how Kong is started; if that sets KONG_PLUGINS".to_owned(),

@@ -1,0 +1,96 @@
+//! Sets up a temporary Kong with the user, the variables and the limits of this node's Kong.
+
+use std::path::PathBuf;
+
+use kctl_kong::conf::effective::Renderer;
+use kctl_kong::conf::file::ConfFile;
+use kctl_kong::environment::Environment;
+use kctl_kong::installation::cli::Cli;
+use kctl_kong::scratch::launcher::Launcher;
+use kctl_kong::scratch::preflight::PreflightRunner;
+use kctl_kong::scratch::rehearsal::{Confinement, Rehearser};
+use kctl_protocol::spec::Failure;
+use kctl_reconcile::gateway::Preflight;
+use kctl_reconcile::wanted::WantedPlugins;
+
+use crate::conf_edit::{apply_change, change_for};
+use crate::entities::add_licence;
+use crate::node::KongNode;
+use crate::render::{KongCommand, changing_keys};
+
+pub(crate) struct ScratchKong<'a> {
+    node: &'a KongNode,
+    pub command: KongCommand,
+    working_dir: PathBuf,
+}
+
+impl<'a> ScratchKong<'a> {
+    /// Adds the node's licence of Kong Enterprise to the variables of `command`.
+    pub async fn new(node: &'a KongNode, mut command: KongCommand) -> Self {
+        command.environment = add_licence(node, command.environment).await;
+        Self {
+            node,
+            command,
+            working_dir: node.working_dir(),
+        }
+    }
+
+    /// A Kong with the settings of the node's next start. Besides kong.conf, these are the
+    /// `start_variables`, and the settings that only the output of `kong prepare` has.
+    pub async fn like_next_start(
+        node: &'a KongNode,
+        cli: Cli,
+        conf: &ConfFile,
+        wanted: &WantedPlugins,
+        start_variables: &Environment,
+    ) -> Result<Self, Failure> {
+        let start_variables = cli.identity.without_root_variables(start_variables);
+        let mut environment = Environment::new();
+        if let Ok(prepared) = node.read_prepared() {
+            let edited = apply_change(node, conf, &change_for(node, wanted))?;
+            let renderer = Renderer {
+                cli: &cli,
+                prefix: node.prefix(),
+                timeout: node.limits.command,
+                managed_keys: &changing_keys(node, &edited, wanted, &prepared)?,
+            };
+            let (mut lost_keys, _) = renderer
+                .render(&edited, &start_variables, &prepared)
+                .await?;
+
+            // These keys would lose their prepared values. Preserve those, unless kong.conf sets the
+            // key. A key that an older Kong did not know has no prepared value, and keeps its default.
+            lost_keys.retain(|key| conf.conf.get(key).is_none() && prepared.get(key).is_some());
+            environment = prepared.as_environment(&lost_keys);
+        }
+        environment.extend(start_variables);
+        Ok(Self::new(node, KongCommand { cli, environment }).await)
+    }
+
+    /// A test of the plugins alone, in `mode` or in the node's stricter one. Callers add the
+    /// configurations.
+    pub fn runner(&self, mode: Preflight) -> PreflightRunner<'_> {
+        let stricter_mode = mode.max(self.node.config.preflight);
+        PreflightRunner::new(self.launcher(), stricter_mode.into())
+    }
+
+    pub fn rehearser(&self) -> Rehearser<'_> {
+        Rehearser {
+            launcher: self.launcher(),
+            confinement: Confinement::Sealed,
+            log_level: "warn",
+        }
+    }
+
+    fn launcher(&self) -> Launcher<'_> {
+        Launcher {
+            cli: &self.command.cli,
+            dialect: self.node.dialect(),
+            prefix: self.node.prefix(),
+            working_dir: &self.working_dir,
+            environment: &self.command.environment,
+            timeout: self.node.limits.command,
+            required_memory: self.node.limits.scratch_memory,
+        }
+    }
+}

@@ -6,8 +6,9 @@
 //! 2. A [`Load`], before nginx's master gets the signal (HUP) to reload.
 //! 3. A [`Proof`], once the new workers are verified to run the wanted plugins.
 //!
-//! Each configuration loads its plugins from a *link directory* of its own, which has a link to each
-//! release. The times of the loads tell which of these directories old workers may still read from.
+//! Each configuration loads its plugins from a *link directory* of its own, which has a link to
+//! each release. The times of the loads tell which of these directories old workers may still read
+//! from.
 //!
 //! Losing the file is safe: the adapter then observes Kong again, reloads once more than needed, or
 //! keeps a link directory longer. Most fields describe one nginx master process, and are reset when

@@ -7,6 +7,7 @@
 //!
 //! Between the two, the flag `migrating` is set in the agent's state file.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,10 +83,8 @@ impl Migrator {
         };
 
         let result = self.finish(&proof.wanted).await;
-        *self.finish_failure.lock() = result
-            .clone()
-            .err()
-            .map(|failure| (Instant::now(), failure));
+        let failure = result.as_ref().err().cloned();
+        *self.finish_failure.lock() = failure.map(|failure| (Instant::now(), failure));
         let is_finished = result?;
         if is_finished {
             self.node.state_file.set_migrating(false)?;
@@ -161,25 +160,22 @@ fn plan_migrations<'a>(
     }
 
     let path = parsed.get("lua_package_path").unwrap_or_default();
-    let migrations = Migrations {
+    let mut planned = BTreeSet::from_iter(plugins.iter().map(ToString::to_string));
+    planned.retain(|plugin| has_migrations(plugin, &path, &directory));
+    if planned.is_empty() {
+        return Ok(None);
+    }
+    let environment =
+        resolve::with_absolute_lua_path(environment, conf, dialect.grammar, &directory);
+    Ok(Some(Migrations {
         cli,
         prefix: node.prefix(),
         conf,
-        environment: resolve::with_absolute_lua_path(
-            environment,
-            conf,
-            dialect.grammar,
-            &directory,
-        ),
+        environment,
         dialect,
         limit: node.limits.command,
-        planned: plugins
-            .iter()
-            .map(ToString::to_string)
-            .filter(|plugin| has_migrations(plugin, &path, &directory))
-            .collect(),
-    };
-    Ok((!migrations.planned.is_empty()).then_some(migrations))
+        planned,
+    }))
 }
 
 fn has_migrations(plugin: &str, lua_path: &str, working_dir: &Path) -> bool {

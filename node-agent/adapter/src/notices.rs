@@ -12,7 +12,8 @@ pub(crate) struct Notices {
     pub start_obstacle: Option<Failure>,
     /// What the last preflight could not check.
     pub skipped_checks: Option<Failure>,
-    /// Says that the last change has reverted edits of the declarative file, or that its undo would.
+    /// Says that the last change has reverted edits of the declarative file, or that its undo
+    /// would.
     pub reverted_file: Option<Failure>,
     /// The configured values for which the latest releases have no field.
     pub dropped_values: Vec<DroppedValues>,

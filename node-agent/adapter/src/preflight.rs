@@ -1,8 +1,8 @@
 //! Tests a list of plugins in a temporary Kong, before the running Kong gets the list. This module
 //! gathers the inputs from the node; `kctl_kong::scratch::preflight` has the checks themselves.
 //!
-//! Throughout, `wanted` is the list of plugins to test, and `checks` names the plugins whose existing
-//! configurations are tested too.
+//! Throughout, `wanted` is the list of plugins to test, and `checks` names the plugins whose
+//! existing configurations are tested too.
 
 pub(crate) mod boot_check;
 mod existing_configs;
@@ -107,11 +107,12 @@ impl ScratchTester {
         result
     }
 
+    /// Starts a temporary Kong for each list that has a release whose schema is unknown.
     pub(crate) async fn boot_to_learn_schemas(&self, plugin_lists: &[&WantedPlugins]) {
         for plugins in plugin_lists {
             if self.node.schemas().count_unknown(plugins) > 0 {
-                // The boot check saves the schemas. Its verdict does not matter here, and it makes
-                // up for no check that the preflight has skipped.
+                // The test saves the schemas. Its result does not matter here, and it must not
+                // clear the warning about the checks that the preflight has skipped.
                 let skipped = self.notices.lock().skipped_checks.clone();
                 let _verdict = self.test_in_scratch(plugins, Preflight::Boot, &[]).await;
                 if skipped.is_some() {
@@ -154,7 +155,8 @@ impl ScratchTester {
         Ok(check)
     }
 
-    /// Tests `wanted` with `all_configs`, and warns if they lack the values of one of Kong's partials.
+    /// Tests `wanted` with `all_configs`, and warns if they lack the values of one of Kong's
+    /// partials.
     async fn test_with_partials(
         &self,
         wanted: &WantedPlugins,

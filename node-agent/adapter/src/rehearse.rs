@@ -115,11 +115,8 @@ impl ScratchTester {
         let former = set_up_releases(node, plan, former_document, before, tasks)?;
         let new = set_up_releases(node, plan, new_document.clone(), wanted, tasks)?;
         let scratch = self.scratch_kong(&new.conf, wanted).await?;
-        match scratch
-            .rehearser()
-            .compare(&former, &new, plan, tasks)
-            .await
-        {
+        let rehearser = scratch.rehearser();
+        match rehearser.compare(&former, &new, plan, tasks).await {
             Ok(comparison) => Ok(comparison.reports),
             Err((side, error)) => Err(explain_failed_start(side, error, plan)),
         }

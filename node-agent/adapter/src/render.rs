@@ -4,8 +4,8 @@
 //! variables and an nginx template. If the agent ran it with other variables or another template
 //! than Kong's start did, a reload would silently change more than the plugins.
 //!
-//! A trial `prepare` in a temporary prefix shows whether that would happen. Its result is kept while
-//! the master, the settings and the template stay the same.
+//! A trial `prepare` in a temporary prefix shows whether that would happen. Its result is kept
+//! while the master, the settings and the template stay the same.
 //!
 //! `prepared` has the settings of the last real `kong prepare`, from `.kong_env`.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]

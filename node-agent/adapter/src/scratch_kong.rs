@@ -58,8 +58,9 @@ impl<'a> ScratchKong<'a> {
                 .render(&edited, &start_variables, &prepared)
                 .await?;
 
-            // These keys would lose their prepared values. Preserve those, unless kong.conf sets the
-            // key. A key that an older Kong did not know has no prepared value, and keeps its default.
+            // These keys would lose their prepared values. Preserve those, unless kong.conf sets
+            // the key. A key that an older Kong did not know has no prepared value, and keeps its
+            // default.
             lost_keys.retain(|key| conf.conf.get(key).is_none() && prepared.get(key).is_some());
             environment = prepared.as_environment(&lost_keys);
         }

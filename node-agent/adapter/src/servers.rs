@@ -73,13 +73,9 @@ impl PluginServers {
     ) {
         let node = &self.node;
         let warnings = &mut observation.warnings;
-        warnings.extend(
-            self.outages
-                .lock()
-                .await
-                .check(node, &self.secrets, prepared, tree)
-                .await,
-        );
+        let mut outages = self.outages.lock().await;
+        warnings.extend(outages.check(node, &self.secrets, prepared, tree).await);
+        drop(outages);
         for server in plugin_servers::of(prepared) {
             if let Some(server) = server.managed_server()
                 && let Err(failure) = check_usable(node, &server, prepared, tree)
@@ -250,7 +246,8 @@ pub(crate) fn releases_with_servers_in(node: &KongNode, conf: &NodeConf) -> BTre
 }
 
 /// Chooses among the servers in `homes` that have the same release as `fallback`: the one whose
-/// clients take connections, or else the first. Returns `fallback` if the release has no server yet.
+/// clients take connections, or else the first. Returns `fallback` if the release has no server
+/// yet.
 fn choose_server(fallback: Server, homes: &[PathBuf], tree: Option<&ProcessTree>) -> Server {
     let candidates = Vec::from_iter(homes.iter().filter_map(|home| fallback.sibling_at(home)));
     let in_use = candidates.iter().find(|server| {

@@ -1,8 +1,8 @@
 //! Finds the configured values for which a new release has no field, to show them to the user.
 //!
 //! Such a value stays in the database, but Kong no longer shows it. The agent records the paths of
-//! these hidden fields, so that the test of a later release that has them again does not report them
-//! as missing.
+//! these hidden fields, so that the test of a later release that has them again does not report
+//! them as missing.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -41,8 +41,7 @@ struct Summary {
     count: u64,
 }
 
-/// The time limit for a request to Kong that a change can do without. Except in a rescue, it is
-/// as long as the limit for verifying a reload.
+/// The time limit for a request to Kong that a change can do without.
 pub(super) fn optional_request_timeout(node: &KongNode, purpose: Purpose) -> Duration {
     if purpose == Purpose::Rescue {
         RESCUE_TIMEOUT

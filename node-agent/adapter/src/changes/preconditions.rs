@@ -89,8 +89,8 @@ pub(super) async fn check_if_responsive<T: Default>(
     }
 }
 
-/// Checks that `names` has every plugin that is configured in Kong. Kong rejects any other list, and
-/// is in a worse state after such a reload.
+/// Checks that `names` has every plugin that is configured in Kong. Kong rejects any other list,
+/// and is in a worse state after such a reload.
 pub(super) async fn check_used_plugins_are_listed(
     node: &KongNode,
     prepared: &KongEnv,

@@ -67,7 +67,8 @@ pub(crate) fn fit_declarative_file(
     let Some((path, text)) = read_declarative_file(node) else {
         return Ok(None);
     };
-    // A release that returns may reject edits that the owner of the file has made for its successor.
+    // A release that returns may reject edits that the owner of the file has made for its
+    // successor.
     let reverted = revert_for(node, wanted, &text).unwrap_or_else(|| text.clone());
     // If kctl cannot edit its entries, leave them unchanged. Kong then accepts or rejects them.
     let fitted = refit(&reverted, &managed, &node.schemas().of(wanted)).unwrap_or(reverted);

@@ -53,7 +53,8 @@ impl ScratchTester {
 
             self.boot_to_learn_schemas(&[wanted]).await;
             let check = || self.check_defaults_of(plugin, wanted, &running, &prepared);
-            // Only the running release's schema tells a user's null from a late default.
+            // Only the running release's schema tells a null that the user has set from a missing
+            // default. Learning it starts another Kong, so first try without it.
             if check().await.is_err() {
                 self.boot_to_learn_schemas(&[&running]).await;
                 check().await?;
@@ -87,6 +88,8 @@ impl ScratchTester {
         Ok(())
     }
 
+    /// Fails if the release of `plugin` in `wanted` would lack one of its defaults after the
+    /// reload.
     async fn check_defaults_of(
         &self,
         plugin: &PluginName,
@@ -110,11 +113,8 @@ impl ScratchTester {
 
         let mut late = BTreeSet::new();
         for config in read_cached_configs(&self.node, plugin, prepared).await {
-            late.extend(late_defaults::find(
-                running_schema.as_ref(),
-                &coming_schema,
-                &config,
-            ));
+            let fields = late_defaults::find(running_schema.as_ref(), &coming_schema, &config);
+            late.extend(fields);
         }
         if late.is_empty() {
             return Ok(());
@@ -131,6 +131,7 @@ fn has_cached_config(node: &KongNode, prepared: &KongEnv) -> bool {
     is_data_plane || is_posted(node, prepared)
 }
 
+/// The settings of the last `kong prepare`, if this node reloads its configuration from a cache.
 pub(crate) fn read_prepared_if_cached(node: &KongNode) -> Option<KongEnv> {
     let prepared = node.read_prepared().ok()?;
     has_cached_config(node, &prepared).then_some(prepared)

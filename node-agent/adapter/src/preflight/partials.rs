@@ -1,6 +1,6 @@
-//! Gives the configurations that a temporary Kong will test the values of their partials: the blocks
-//! of values that several of Kong's configurations link to. Kong's validator looks a link up, and
-//! would not find it in the temporary Kong.
+//! Gives the configurations that a temporary Kong will test the values of their partials: the
+//! blocks of values that several of Kong's configurations link to. Kong's validator looks a link
+//! up, and would not find it in the temporary Kong.
 
 use std::collections::BTreeMap;
 

@@ -60,8 +60,8 @@ impl ScratchTester {
         let scratch = ScratchKong::new(&self.node, KongCommand { cli, environment }).await;
 
         let declarative_file = find_declarative_file(&self.node);
-        // A value that the new release has no field for, and that kctl may not drop, must stay in the
-        // declarative file. Kong then rejects the change.
+        // A value that the new release has no field for, and that kctl may not drop, must stay in
+        // the declarative file. Kong then rejects the change.
         let new_declarative_text = if existing_configs
             .iter()
             .any(|configs| configs.has_unknown_fields)
@@ -100,8 +100,8 @@ impl ScratchTester {
     async fn conclude(&self, result: Result<Checked, Failure>) -> Result<PreflightCheck, Failure> {
         match result {
             Ok(checked) => Ok(self.record_skipped_checks(checked)),
-            // If the running Kong reaches its database, the error is about another one that the plugin
-            // uses, and so is the fault of the release.
+            // If the running Kong reaches its database, the error is about another one that the
+            // plugin uses, and so is the fault of the release.
             Err(failure) if failure.code == Code::DATABASE_UNREACHABLE => {
                 let code = Code::PREFLIGHT_FAILED;
                 Err(find_outage(&self.node)

@@ -23,7 +23,8 @@ pub(crate) enum Obstacle {
     Unlicensed,
     #[error("{}", .0.message)]
     Node(#[from] Failure),
-    /// The Kong cannot be cut off from the network, or its plugins need something that it then lacks.
+    /// The Kong cannot be cut off from the network, or its plugins need something that it then
+    /// lacks.
     #[error("{0}")]
     Seal(StartError),
     #[error("{1} does not start in a sealed Kong without a database: {2}")]

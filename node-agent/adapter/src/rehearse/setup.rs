@@ -1,5 +1,5 @@
-//! Gathers what every rehearsal needs from this node: its settings, and the plugins that each of the
-//! two temporary Kongs loads.
+//! Gathers what every rehearsal needs from this node: its settings, and the plugins that each of
+//! the two temporary Kongs loads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

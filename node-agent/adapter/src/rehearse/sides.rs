@@ -1,7 +1,8 @@
 //! Sets up the two Kongs that rehearse a change: the present gateway, and the changed one.
 //!
-//! Their plugins and Lua paths come from the output of `kong prepare`, which Kong runs with. If kctl
-//! has installed no plugin on a node, kong.conf may lack both: they can be defaults or variables.
+//! Their plugins and Lua paths come from the output of `kong prepare`, which Kong runs with. If
+//! kctl has installed no plugin on a node, kong.conf may lack both: they can be defaults or
+//! variables.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,8 +1,8 @@
 //! A fast replacement for `kong prepare`, for a change that alters only one path.
 //!
-//! Kong loads kctl's releases through a directory of links (`gen/N`), and each change gets a new one.
-//! In most upgrades, that path is all that changes in the files that `kong prepare` renders, so the
-//! agent replaces the text itself. If in doubt, the caller runs the command instead.
+//! Kong loads kctl's releases through a directory of links (`gen/N`), and each change gets a new
+//! one. In most upgrades, that path is all that changes in the files that `kong prepare` renders,
+//! so the agent replaces the text itself. If in doubt, the caller runs the command instead.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::io::{self, Write as _};

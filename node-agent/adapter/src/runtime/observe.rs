@@ -48,26 +48,7 @@ use crate::servers::{PluginServers, releases_with_servers_in};
 /// needs memory for its own set, and for that of its rollback.
 const WORKER_SETS_PER_CHANGE: u64 = 2;
 
-/// Counts the worker sets that earlier reloads have left, and checks whether they take the memory
-/// that another reload needs.
-fn observe_old_workers(prepared: &KongEnv, tree: &ProcessTree, observation: &mut KongObservation) {
-    let workers_per_set = prepared
-        .worker_processes()
-        .unwrap_or_else(|| tree.serving().count())
-        .max(1);
-    observation.old_worker_sets = tree.draining().count().div_ceil(workers_per_set);
-
-    // Without old workers, waiting frees no memory.
-    if observation.old_worker_sets > 0 {
-        let bytes_per_set: u64 = tree
-            .serving()
-            .filter_map(|worker| private_memory(worker.pid))
-            .sum();
-        observation.lacks_memory =
-            memory::available_to(tree.master.pid) < WORKER_SETS_PER_CHANGE * bytes_per_set;
-    }
-}
-
+/// Observations may overlap, so each watch has a lock. None waits for a change in progress.
 #[derive(Debug)]
 pub(crate) struct Observer {
     node: Arc<KongNode>,
@@ -111,10 +92,7 @@ impl Observer {
         let node = &self.node;
         let mut observation = KongObservation::default();
         let installed_version = observe_installation(node, &mut observation).await;
-        observation
-            .facts
-            .dropped
-            .clone_from(&self.notices.lock().dropped_values);
+        observation.facts.dropped = self.notices.lock().dropped_values.clone();
         observation.facts.architecture = Architecture::native_name().into();
         observation.facts.reloads = self.notices.lock().reloads;
 
@@ -134,7 +112,8 @@ impl Observer {
         match node.read_prepared() {
             Ok(prepared) => {
                 observe_prepared(node, &prepared, &mut observation);
-                // A Kong that is down or suspended does not answer, and waiting would block the agent.
+                // A Kong that is down or suspended does not answer, and waiting would block the
+                // agent.
                 if let Some(tree) = tree.as_ref().filter(|tree| !tree.stopped) {
                     observe_apis(node, listings, posted, &prepared, &mut observation).await;
                     observe_declarative_file(node, listings, &prepared, &mut observation);
@@ -273,8 +252,8 @@ fn observe_processes(
     }
 }
 
-/// Reports the prepared list of plugins, and where it is set. This is a guess: a `KONG_PLUGINS` with
-/// the same list as kong.conf cannot be detected.
+/// Reports the prepared list of plugins, and where it is set. This is a guess: a `KONG_PLUGINS`
+/// with the same list as kong.conf cannot be detected.
 fn observe_plugin_list(
     node: &KongNode,
     conf_sets_plugins: bool,
@@ -337,5 +316,25 @@ fn observe_declarative_file(
         Some(Err(failure)) => observation.warnings.push(failure),
         // The node has no declarative file.
         None => {}
+    }
+}
+
+/// Counts the worker sets that earlier reloads have left, and checks whether they take the memory
+/// that another reload needs.
+fn observe_old_workers(prepared: &KongEnv, tree: &ProcessTree, observation: &mut KongObservation) {
+    let workers_per_set = prepared
+        .worker_processes()
+        .unwrap_or_else(|| tree.serving().count())
+        .max(1);
+    observation.old_worker_sets = tree.draining().count().div_ceil(workers_per_set);
+
+    // Without old workers, waiting frees no memory.
+    if observation.old_worker_sets > 0 {
+        let bytes_per_set: u64 = tree
+            .serving()
+            .filter_map(|worker| private_memory(worker.pid))
+            .sum();
+        observation.lacks_memory =
+            memory::available_to(tree.master.pid) < WORKER_SETS_PER_CHANGE * bytes_per_set;
     }
 }

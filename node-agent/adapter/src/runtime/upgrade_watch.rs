@@ -1,5 +1,5 @@
-//! Notices that a package upgrade has replaced Kong on the disk, while the former version still runs,
-//! and warns about it. `upgrade.rs` tests whether the new Kong would start.
+//! Notices that a package upgrade has replaced Kong on the disk, while the former version still
+//! runs, and warns about it. `upgrade.rs` tests whether the new Kong would start.
 
 use std::fmt;
 

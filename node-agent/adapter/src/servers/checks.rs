@@ -1,9 +1,9 @@
-//! Checks that Kong gets a plugin in Go from kctl's server: before a change ([`test_servers`]), after
-//! a reload ([`prove_server`]), and whenever the agent observes Kong ([`check_usable`]).
+//! Checks that Kong gets a plugin in Go from kctl's server: before a change ([`test_servers`]),
+//! after a reload ([`prove_server`]), and whenever the agent observes Kong ([`check_usable`]).
 //!
-//! Kong reaches a plugin server through a unix socket. It learns the server's plugins by running the
-//! command in `pluginserver_NAME_query_cmd`. Three things can get in the way: a Lua plugin of the
-//! same name, a server of the user with the same plugin, and workers that cannot connect.
+//! Kong reaches a plugin server through a unix socket. It learns the server's plugins by running
+//! the command in `pluginserver_NAME_query_cmd`. Three things can get in the way: a Lua plugin of
+//! the same name, a server of the user with the same plugin, and workers that cannot connect.
 //!
 //! `prepared` has the settings in Kong's `.kong_env`, and `tree` its master and workers.
 

@@ -1,5 +1,5 @@
-//! Moves the processes of plugins in Go (plugin servers) into the control groups (cgroups) of Kong's
-//! master.
+//! Moves the processes of plugins in Go (plugin servers) into the control groups (cgroups) of
+//! Kong's master.
 //!
 //! systemd ends all processes in a unit's group together. Without the move, a server that the agent
 //! has started would end with the agent's unit or with the caller of `--local`, while Kong still
@@ -58,15 +58,15 @@ pub(super) async fn move_once(moves: &Mutex<GroupMoves>, server: Server, master:
 
 /// Moves `servers`, which no worker uses yet, right before a reload.
 ///
-/// Only root may move a process to another unit. So the agent stops each server that it cannot move.
-/// Kong's master starts it again during the reload, and thus inside its own groups.
+/// Only root may move a process to another unit. So the agent stops each server that it cannot
+/// move. Kong's master starts it again during the reload, and thus inside its own groups.
 pub(super) async fn move_or_stop(
     moves: &Mutex<GroupMoves>,
     mut servers: Vec<Server>,
     master: ProcessId,
 ) -> Result<(), Failure> {
-    // If a server that was stopped for the last reload is still down, the master has failed to start
-    // it. The coming reload is then the rollback, which must not fail in the same way.
+    // If a server that was stopped for the last reload is still down, the master has failed to
+    // start it. The coming reload is then the rollback, which must not fail in the same way.
     let stopped_last_time = std::mem::take(&mut moves.lock().stopped);
     let is_any_still_down = stopped_last_time
         .iter()

@@ -1,7 +1,7 @@
 //! Describes the plugin servers (processes of plugins in Go) that the user has set up without kctl.
 //!
-//! `kctl plugin install --replace` replaces such a server with one of kctl. It keeps the priority and
-//! the arguments that are found here, and shows the warnings about what it cannot keep.
+//! `kctl plugin install --replace` replaces such a server with one of kctl. It keeps the priority
+//! and the arguments that are found here, and shows the warnings about what it cannot keep.
 
 mod arguments;
 
@@ -96,8 +96,8 @@ impl UsersServers {
     }
 }
 
-/// A report with only the plugin's priority. Asks the Admin API, or else the server's executable, as
-/// Kong itself does.
+/// A report with only the plugin's priority. Asks the Admin API, or else the server's executable,
+/// as Kong itself does.
 async fn describe_priority(
     node: &KongNode,
     server: &PluginServer,

@@ -75,7 +75,6 @@ impl Changer {
 
         let change = change_for(&self.node, wanted);
         let (conf, preview) = read_and_edit_conf(&self.node, &change)?;
-
         self.write_files(&change, wanted)?;
         Ok(preview != conf.text)
     }

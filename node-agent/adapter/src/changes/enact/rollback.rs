@@ -1,8 +1,8 @@
 //! Undoes a failed change of Kong's plugins. `before` is the list of plugins to return to.
 //!
 //! If Kong has not got the signal to reload, it is enough to restore kong.conf, and to run
-//! `kong prepare` again. Otherwise the rollback also reloads Kong, and verifies that its workers run
-//! `before`.
+//! `kong prepare` again. Otherwise the rollback also reloads Kong, and verifies that its workers
+//! run `before`.
 
 use kctl_conf_editor::kong_conf::ConfChange;
 use kctl_kong::conf::kong_env::KongEnv;
@@ -49,8 +49,9 @@ impl Changer {
         let (_, restored_conf) = read_and_edit_conf(node, &change)?;
         let names = parse_plugin_names(node, &restored_conf)?;
 
-        // kong.conf must keep a plugin that a configuration from `POST /config` is known to use, because
-        // that one outlasts a restart. A broken Admin API is no obstacle: the reload may repair it.
+        // kong.conf must keep a plugin that a configuration from `POST /config` is known to use,
+        // because that one outlasts a restart. A broken Admin API is no obstacle: the reload may
+        // repair it.
         let check_posted = || check_posted_config_allows(node, &prepared, &names, IfBroken::Reload);
         if is_running
             && let Err(failure) = check_posted().await
@@ -77,7 +78,8 @@ impl Changer {
             return start_and_prove(node, before, &command, &prepared, progress).await;
         }
 
-        // A rejected reload leaves Kong in a worse state, so check that it would accept the plugins.
+        // A rejected reload leaves Kong in a worse state, so check that it would accept the
+        // plugins.
         let tree = node.running_processes()?;
         check_posted().await?;
         let check = check_used_plugins_are_listed(node, &prepared, &tree, &names);

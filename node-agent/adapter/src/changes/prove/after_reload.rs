@@ -1,7 +1,7 @@
 //! Verifies that a reload has worked, by comparing Kong with its state before the signal.
 //!
-//! It polls until new workers have replaced the old ones, and pass all checks. It gives up at once on
-//! an error that waiting cannot fix, and otherwise at the time limit.
+//! It polls until new workers have replaced the old ones, and pass all checks. It gives up at once
+//! on an error that waiting cannot fix, and otherwise at the time limit.
 
 use std::time::Duration;
 

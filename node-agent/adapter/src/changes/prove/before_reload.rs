@@ -70,7 +70,8 @@ impl BeforeReload {
         !self.has_worker(worker) && worker.started + 1 >= self.at
     }
 
-    /// The size of the old set of workers. A Kong that was down had no workers, but needs at least one.
+    /// The size of the old set of workers. A Kong that was down had no workers, but needs at least
+    /// one.
     pub(super) fn worker_count(&self) -> usize {
         self.tree.serving().count().max(1)
     }

@@ -4,8 +4,8 @@
 //! tells whether Kong is ready. A node may lack either API, and neither is asked while Kong's
 //! database is down. If Kong cannot tell the loaded plugins for these reasons, they are inferred.
 //!
-//! `prepared` is the settings that `kong prepare` last wrote. An observation's `trouble` is its first
-//! failure.
+//! `prepared` is the settings that `kong prepare` last wrote. An observation's `trouble` is its
+//! first failure.
 
 use std::collections::BTreeMap;
 
@@ -85,7 +85,8 @@ pub(super) async fn observe_apis(
     };
 }
 
-/// The answer to `GET /`, and Kong's readiness. Each is `None` if its API is missing or was not asked.
+/// The answer to `GET /`, and Kong's readiness. Each is `None` if its API is missing or was not
+/// asked.
 async fn ask_apis(
     node: &KongNode,
     listings: &Listings,
@@ -145,8 +146,8 @@ fn observe_loaded_plugins(
     }
 }
 
-/// Infers the loaded plugins without the Admin API: from what the agent has verified these workers to
-/// run, or from files that were prepared before they started. `None` when neither is known.
+/// Infers the loaded plugins without the Admin API: from what the agent has verified these workers
+/// to run, or from files that were prepared before they started. `None` when neither is known.
 fn infer_loaded_plugins(
     node: &KongNode,
     prepared: &KongEnv,

@@ -1,18 +1,16 @@
-//! Deletes Kong's plugin entities for a removal, or re-creates (*attaches*) them for an undo.
+//! Deletes a plugin's entities in Kong for its removal, or re-creates them for an undo.
 //!
-//! The leader gives this task to one node of a group, the *applier*. The node may write only while
-//! it has a *lease*, which each acknowledged heartbeat renews. Each round lists (*scans*) all
-//! entities of the plugin, writes what the task permits, and reports the scan. The rounds go on
-//! after the last write, because the leader waits for scans that find nothing to do.
+//! The leader gives this task to one node of a group, which may write only while its lease lasts.
+//! Each round lists all entities of the plugin, writes what the task permits, and reports this scan.
+//! The rounds go on after the last write, because the leader waits for scans that find nothing to do.
 //!
 //! Deleting an entity takes three steps, so that every deleted entity can be restored:
 //!
 //! 1. A round finds the entity, and saves a copy in the control plane.
-//! 2. The leader *records* its id in the Raft log, which adds the id to `task.delete`.
+//! 2. The leader records its id in the Raft log, which adds the id to `task.delete`.
 //! 3. A later round deletes it.
 //!
-//! An *entity* is one configuration of the plugin. A task with `scan_only` only reports them.
-//!
+//! A task with `scan_only` only reports the entities, and one with ids in `attach` re-creates them.
 //! A node has one task for each operation. All share one scan, and are reported together.
 
 use std::collections::BTreeMap;
@@ -51,84 +49,124 @@ pub(crate) async fn run(
     reports: watch::Sender<Vec<EntityReport>>,
     shutdown: CancellationToken,
 ) {
-    let mut applier = Applier {
+    let applier = Applier {
         gateway,
         store,
         lease,
-        workers: Vec::new(),
     };
+    let mut jobs = Vec::new();
     loop {
-        let tasks: Vec<EntityTask> = accepted
-            .borrow_and_update()
-            .iter()
-            .flat_map(NodeSpec::entity_tasks)
-            .cloned()
-            .collect();
-        applier.assign_workers(&tasks);
+        jobs = update_jobs(jobs, accepted.borrow_and_update().as_ref());
         let round_start = Instant::now();
-        applier.run_round(&tasks).await;
-        let pause = applier.choose_pause(&tasks, round_start.elapsed());
-        applier.publish(&reports);
+        applier.run_round(&mut jobs).await;
+        let pause = if jobs.iter().any(Job::awaits_only_empty_scans) {
+            // Hurry, but pause as long as the round took, to limit the load on the Admin API.
+            round_start
+                .elapsed()
+                .clamp(MIN_SCAN_INTERVAL, SCAN_INTERVAL)
+        } else {
+            SCAN_INTERVAL
+        };
+        let stays_idle = jobs.is_empty() && reports.borrow().is_empty();
+        if !stays_idle {
+            reports.send_replace(jobs.iter().map(|job| job.report.clone()).collect());
+        }
 
         // Sleep until the spec changes or the pause ends. All arms are cancel-safe.
         tokio::select! {
             () = shutdown.cancelled() => return,
             changed = accepted.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(pause), if !tasks.is_empty() => {}
+            () = tokio::time::sleep(pause), if !jobs.is_empty() => {}
         }
     }
+}
+
+/// A task, with what its rounds have found so far.
+struct Job {
+    task: EntityTask,
+    report: EntityReport,
+    /// The entities that were saved last, with their digest, so that the next scan does not send
+    /// them again.
+    saved: Option<(Vec<Entity>, Digest)>,
+    /// The entities to re-create by their ids, with the task that they were fetched for.
+    fetched: Option<(EntityTask, BTreeMap<String, Entity>)>,
+}
+
+impl Job {
+    /// Whether only one or two more empty scans are needed to prove that nothing is left.
+    fn awaits_only_empty_scans(&self) -> bool {
+        let has_round_succeeded = self.report.waiting.is_none();
+        // `saved` is the copy of the entities that the leader has yet to record, if there are any.
+        let is_all_recorded = self.report.saved.is_none();
+        deletes(&self.task)
+            && has_round_succeeded
+            && is_all_recorded
+            && !self.report.proves_deletion()
+    }
+}
+
+fn deletes(task: &EntityTask) -> bool {
+    !task.scan_only && task.attach.is_empty()
+}
+
+/// One job for each task of `spec`. A task that goes on keeps its job, and so its counts of scans.
+fn update_jobs(mut former_jobs: Vec<Job>, spec: Option<&NodeSpec>) -> Vec<Job> {
+    let mut jobs = Vec::new();
+    for task in spec.into_iter().flat_map(NodeSpec::entity_tasks).cloned() {
+        let report = EntityReport::for_task(&task);
+        let position = former_jobs
+            .iter()
+            .position(|job| job.report.is_for_same_task(&report));
+        jobs.push(match position {
+            Some(position) => Job {
+                task,
+                ..former_jobs.swap_remove(position)
+            },
+            None => Job {
+                task,
+                report,
+                saved: None,
+                fetched: None,
+            },
+        });
+    }
+    jobs
 }
 
 struct Applier {
     gateway: Arc<dyn Entities>,
     store: Arc<dyn SavedEntities>,
     lease: Lease,
-    /// One for each task, in the order of the tasks.
-    workers: Vec<EntityWorker>,
 }
 
 impl Applier {
-    /// A task that goes on keeps its worker, and so its counts of scans.
-    fn assign_workers(&mut self, tasks: &[EntityTask]) {
-        let mut former_workers = std::mem::take(&mut self.workers);
-        for task in tasks {
-            let report = EntityReport::for_task(task);
-            let position = former_workers
-                .iter()
-                .position(|worker| worker.report.is_for_same_task(&report));
-            let worker = match position {
-                Some(position) => former_workers.swap_remove(position),
-                None => EntityWorker {
-                    gateway: Arc::clone(&self.gateway),
-                    store: Arc::clone(&self.store),
-                    lease: self.lease.clone(),
-                    report,
-                    saved: None,
-                    fetched: None,
-                },
-            };
-            self.workers.push(worker);
-        }
-    }
-
     /// A failed round is retried, so its error is the reason why a task waits.
-    async fn run_round(&mut self, tasks: &[EntityTask]) {
-        if tasks.is_empty() {
+    async fn run_round(&self, jobs: &mut [Job]) {
+        if jobs.is_empty() {
             return;
         }
-        let scans = match self.scan(tasks).await {
+        let scans = match self.scan(jobs).await {
             Ok(scans) => scans,
             Err(failure) => {
-                for worker in &mut self.workers {
-                    worker.report.waiting = Some(failure.clone());
+                for job in jobs {
+                    job.report.waiting = Some(failure.clone());
                 }
                 return;
             }
         };
 
+        let removals = jobs.iter().filter(|job| deletes(&job.task));
+        let removed = &Vec::from_iter(removals.map(|job| job.task.plugin.to_string()));
         let mut rounds = Vec::new();
-        for ((worker, task), entities_in_kong) in self.workers.iter_mut().zip(tasks).zip(scans) {
-            rounds.push(worker.run_round(task, tasks, entities_in_kong));
+        for (job, entities) in jobs.iter_mut().zip(scans) {
+            rounds.push(async move {
+                let outcome = if job.task.attach.is_empty() {
+                    self.save_and_delete(job, entities, removed).await
+                } else {
+                    self.restore(job, entities).await
+                };
+                job.report.waiting = outcome.err();
+            });
         }
         while !rounds.is_empty() {
             let later_rounds = rounds.split_off(rounds.len().min(MAX_CONCURRENT_TASKS));
@@ -137,144 +175,66 @@ impl Applier {
         }
     }
 
-    async fn scan(&self, tasks: &[EntityTask]) -> Result<Vec<Vec<Entity>>, Failure> {
+    async fn scan(&self, jobs: &[Job]) -> Result<Vec<Vec<Entity>>, Failure> {
         ensure_lease_lasts(&self.lease)?;
-        let plugins: Vec<_> = tasks.iter().map(|task| &task.plugin).collect();
+        let plugins: Vec<_> = jobs.iter().map(|job| &job.task.plugin).collect();
         self.gateway.scan_each(&plugins).await
     }
 
-    fn choose_pause(&self, tasks: &[EntityTask], round_time: Duration) -> Duration {
-        let is_nearly_done = tasks
-            .iter()
-            .zip(&self.workers)
-            .any(|(task, worker)| awaits_only_empty_scans(task, &worker.report));
-        if is_nearly_done {
-            // Hurry, but pause as long as the round took, to limit the load on the Admin API.
-            round_time.clamp(MIN_SCAN_INTERVAL, SCAN_INTERVAL)
-        } else {
-            SCAN_INTERVAL
-        }
-    }
-
-    fn publish(&self, reports: &watch::Sender<Vec<EntityReport>>) {
-        let stays_idle = self.workers.is_empty() && reports.borrow().is_empty();
-        if !stays_idle {
-            let latest = self.workers.iter().map(|worker| worker.report.clone());
-            reports.send_replace(latest.collect());
-        }
-    }
-}
-
-/// Works on one task under one grant.
-struct EntityWorker {
-    gateway: Arc<dyn Entities>,
-    store: Arc<dyn SavedEntities>,
-    lease: Lease,
-    report: EntityReport,
-    /// The entities that were saved last, with their digest, so that the next scan does not send
-    /// them again.
-    saved: Option<(Vec<Entity>, Digest)>,
-    /// The entities to re-create, with the task that they were fetched for.
-    fetched: Option<(EntityTask, BTreeMap<String, Entity>)>,
-}
-
-impl EntityWorker {
-    /// Deletes or re-creates what is due after a scan, and updates the report.
-    async fn run_round(
-        &mut self,
-        task: &EntityTask,
-        all_tasks: &[EntityTask],
-        entities_in_kong: Vec<Entity>,
-    ) {
-        let outcome = if task.attach.is_empty() {
-            self.save_and_delete(task, all_tasks, entities_in_kong)
-                .await
-        } else {
-            self.restore(task, entities_in_kong).await
-        };
-        self.report.waiting = outcome.err();
-    }
-
-    /// Does one round of an abort or undo.
-    async fn restore(
-        &mut self,
-        task: &EntityTask,
-        entities_in_kong: Vec<Entity>,
-    ) -> Result<(), Failure> {
-        let refused = self.attach(task, &entities_in_kong).await?;
-        // A data plane is *late* while it lacks the current configuration.
-        self.report.late = self.gateway.find_late_data_planes().await?;
-        record_attach_scan(&mut self.report, task, entities_in_kong, refused);
-        Ok(())
-    }
-
-    /// Does one round of a removal, with the entities that the scan has listed.
+    /// Does one round of a removal, with the `entities` that Kong has now. `removed` has all plugins
+    /// that are being removed.
     async fn save_and_delete(
-        &mut self,
-        task: &EntityTask,
-        all_tasks: &[EntityTask],
-        entities_in_kong: Vec<Entity>,
+        &self,
+        job: &mut Job,
+        entities: Vec<Entity>,
+        removed: &[String],
     ) -> Result<(), Failure> {
-        if !task.scan_only {
-            self.check_orderings(task, all_tasks).await?;
+        let task = &job.task;
+        let plugin = &task.plugin;
+        if deletes(task) {
+            self.check_orderings(task, removed).await?;
         }
 
         // Check that the entities can be deleted. In Kong's hybrid mode, this also returns the data
         // planes that lack the current configuration.
-        self.report.late = self
-            .gateway
-            .check_can_detach(&task.plugin, &entities_in_kong)
-            .await?;
+        job.report.late = self.gateway.check_can_detach(plugin, &entities).await?;
 
         // Delete nothing that the ingress controller would re-create. Still report the scan, so
         // that the leader learns of these entities even if the removal is at a later step.
-        if !task.scan_only
-            && let Some(advice) = ingress::Objects::of(&entities_in_kong).advice()
+        if deletes(task)
+            && let Some(advice) = ingress::Objects::of(&entities).advice()
         {
             let nothing_saved = None;
-            record_scan(&mut self.report, entities_in_kong, nothing_saved);
-            let message = format!(
-                "the ingress controller configures {}: {advice}",
-                task.plugin
-            );
+            record_scan(&mut job.report, entities, nothing_saved);
+            let message = format!("the ingress controller configures {plugin}: {advice}");
             return Err(Failure::new(Code::DECLARED_IN_FILE, message));
         }
 
         // Save the entities that the task does not name yet. A later round may delete them.
-        let unrecorded: Vec<_> = unrecorded_entities(task, &entities_in_kong)
-            .cloned()
-            .collect();
-        let saved = if unrecorded.is_empty() {
-            None
-        } else {
-            Some(self.save(task, unrecorded).await?)
+        let unrecorded = Vec::from_iter(unrecorded_entities(task, &entities).cloned());
+        let saved = match &job.saved {
+            _ if unrecorded.is_empty() => None,
+            Some((saved, digest)) if *saved == unrecorded => Some(*digest),
+            _ => {
+                let digest = self.store.save(task, &unrecorded).await?;
+                job.saved = Some((unrecorded, digest));
+                Some(digest)
+            }
         };
-        for entity in entities_in_kong
-            .iter()
-            .filter(|entity| may_delete(task, entity))
-        {
+        for entity in entities.iter().filter(|entity| may_delete(task, entity)) {
             ensure_lease_lasts(&self.lease)?;
             self.gateway.delete_entity(&entity.id).await?;
-            tracing::info!(plugin = %task.plugin, id = %entity.id, "plugin configuration deleted");
+            tracing::info!(%plugin, id = %entity.id, "plugin configuration deleted");
         }
-        record_scan(&mut self.report, entities_in_kong, saved);
+        record_scan(&mut job.report, entities, saved);
         Ok(())
     }
 
     /// Kong may reject a whole configuration in which an `ordering` names a plugin that it lacks.
-    async fn check_orderings(
-        &self,
-        task: &EntityTask,
-        all_tasks: &[EntityTask],
-    ) -> Result<(), Failure> {
+    async fn check_orderings(&self, task: &EntityTask, removed: &[String]) -> Result<(), Failure> {
         let mut dependents = self.gateway.find_orderings(&task.plugin).await?;
         // Plugins that are removed together must not wait for each other.
-        for removal in all_tasks
-            .iter()
-            .filter(|other| other.attach.is_empty() && !other.scan_only)
-        {
-            dependents.retain(|dependent| dependent.plugin != removal.plugin.as_str());
-        }
+        dependents.retain(|dependent| !removed.contains(&dependent.plugin));
         if dependents.is_empty() {
             return Ok(());
         }
@@ -288,47 +248,43 @@ impl EntityWorker {
         Err(Failure::new(Code::NAMED_IN_ORDERING, message))
     }
 
-    /// Sends the entities to the control plane. Returns the digest under which it stores them.
-    async fn save(
-        &mut self,
-        task: &EntityTask,
-        unrecorded: Vec<Entity>,
-    ) -> Result<Digest, Failure> {
-        if let Some((entities, digest)) = &self.saved
-            && *entities == unrecorded
-        {
-            return Ok(*digest);
-        }
-        let digest = self.store.save(task, &unrecorded).await?;
-        self.saved = Some((unrecorded, digest));
-        Ok(digest)
+    /// Does one round of an abort or undo, with the `entities` that Kong has now.
+    async fn restore(&self, job: &mut Job, entities: Vec<Entity>) -> Result<(), Failure> {
+        let refused = self.create_missing(job, &entities).await?;
+        job.report.late = self.gateway.find_late_data_planes().await?;
+        record_attach_scan(&mut job.report, &job.task, entities, refused);
+        Ok(())
     }
 
-    /// Re-creates missing entities. Returns the entities that Kong rejects.
-    async fn attach(
-        &mut self,
-        task: &EntityTask,
-        entities_in_kong: &[Entity],
+    /// Returns the entities that Kong rejects, by id.
+    async fn create_missing(
+        &self,
+        job: &mut Job,
+        entities: &[Entity],
     ) -> Result<BTreeMap<String, Failure>, Failure> {
+        let task = &job.task;
         let mut refused = BTreeMap::new();
-        let missing = missing_ids(task, entities_in_kong);
+        let missing = missing_ids(task, entities);
         if missing.is_empty() {
             return Ok(refused);
         }
-
-        self.fetch_copies_unless_cached(task).await?;
+        let copies = match job.fetched.take() {
+            Some((fetched_for, copies)) if fetched_for == *task => copies,
+            _ => {
+                let copies = self.store.fetch(task).await?.into_iter();
+                copies.map(|copy| (copy.id.clone(), copy)).collect()
+            }
+        };
+        let (_, copies) = job.fetched.insert((task.clone(), copies));
 
         // Record what the data planes run before the first write, to tell later which ones are
         // behind.
         self.gateway.record_data_planes().await?;
         for id in missing {
             ensure_lease_lasts(&self.lease)?;
-            let Some(entity) = self.find_copy(&id) else {
-                let why = Failure::new(
-                    Code::ENTITY_NOT_SAVED,
-                    "the control plane has no copy of this plugin configuration",
-                );
-                refused.insert(id, why);
+            let Some(entity) = copies.get(&id) else {
+                let message = "the control plane has no copy of this plugin configuration";
+                refused.insert(id, Failure::new(Code::ENTITY_NOT_SAVED, message));
                 continue;
             };
             match self.gateway.put_entity(entity).await {
@@ -343,35 +299,4 @@ impl EntityWorker {
         }
         Ok(refused)
     }
-
-    /// Fetches the copies that the control plane has saved of the entities to re-create.
-    async fn fetch_copies_unless_cached(&mut self, task: &EntityTask) -> Result<(), Failure> {
-        let is_fetched = self
-            .fetched
-            .as_ref()
-            .is_some_and(|(fetched_task, _)| fetched_task == task);
-        if !is_fetched {
-            let fetched = self.store.fetch(task).await?;
-            let by_id = fetched
-                .into_iter()
-                .map(|entity| (entity.id.clone(), entity))
-                .collect();
-            self.fetched = Some((task.clone(), by_id));
-        }
-        Ok(())
-    }
-
-    fn find_copy(&self, id: &str) -> Option<&Entity> {
-        let (_task, copies_by_id) = self.fetched.as_ref()?;
-        copies_by_id.get(id)
-    }
-}
-
-/// Whether only one or two more empty scans are needed to prove that nothing is left.
-fn awaits_only_empty_scans(task: &EntityTask, report: &EntityReport) -> bool {
-    let deletes = !task.scan_only && task.attach.is_empty();
-    let has_round_succeeded = report.waiting.is_none();
-    // `saved` is the copy of the entities that the leader has yet to record, if there are any.
-    let is_all_recorded = report.saved.is_none();
-    deletes && has_round_succeeded && is_all_recorded && !report.proves_deletion()
 }

@@ -1,21 +1,18 @@
-//! Compares the plugin configurations that kctl manages with Kong's, under a lease, and writes the
-//! differences.
+//! Compares the plugin configurations that kctl manages with Kong's, and writes the differences.
 //!
-//! The leader gives this *task* to a node in its spec (its desired state). The *lease* is the time
-//! for which the node may write.
-//!
-//! A *round* is one comparison with its writes. Each starts from what Kong has now, so a crash of
-//! the agent, of Kong or of the control plane needs no repair: the next round finds what is left.
+//! The leader gives this task to a node in its spec, and the node works on it in rounds. Each round
+//! starts from what Kong has now, so a crash of the agent, of Kong or of the control plane needs no
+//! repair: the next round finds what is left.
 //!
 //! [`kctl_kong_config::writes`] decides what a round writes and what it reports as drift. It writes
-//! only after the leader has confirmed that the node still has the task. On nodes without a
-//! database, every agent writes its own declarative file.
+//! only under the lease, and after the leader has confirmed that the node still has the task. On
+//! nodes without a database, every agent writes its own declarative file.
 
 pub mod exchange;
-mod permission;
 mod question;
 mod rehearsal;
 mod round;
+mod validation;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -89,11 +86,10 @@ async fn run_and_report_round(
     report: &watch::Sender<Option<ConfigReport>>,
 ) -> Duration {
     // Continue the last report if it is about the same task, which the grant identifies.
-    let last_report = report
-        .borrow()
-        .clone()
-        .filter(|report| report.grant == task.grant);
-    let mut next_report = last_report.unwrap_or_else(|| ConfigReport::for_task(task));
+    let mut next_report = match &*report.borrow() {
+        Some(last) if last.grant == task.grant => last.clone(),
+        _ => ConfigReport::for_task(task),
+    };
     let outcome = worker.run_round(task, spec, &mut next_report).await;
     let pause = choose_pause(&outcome, &next_report);
     // A failed round is retried, so its error is the reason why the task waits.

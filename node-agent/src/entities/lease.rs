@@ -30,3 +30,28 @@ pub(super) fn ensure_lease_lasts(lease: &Lease) -> Result<(), Failure> {
         )),
     }
 }
+
+/// Follows the lease during a series of writes. The first lapse ends the series, even if the lease
+/// is renewed later: meanwhile, another node can have got the task.
+pub(super) struct UnbrokenLease<'a> {
+    lease: &'a Lease,
+    until: Option<Instant>,
+}
+
+impl<'a> UnbrokenLease<'a> {
+    pub fn new(lease: &'a Lease) -> Self {
+        let until = *lease.borrow();
+        Self { lease, until }
+    }
+
+    /// As [`ensure_lease_lasts`], but also fails if the lease may have lapsed since the last call.
+    pub fn extend(&mut self) -> Result<(), Failure> {
+        if self.until.is_none_or(|until| until <= Instant::now()) {
+            let message = "the connection to the control plane was lost for too long";
+            return Err(Failure::new(Code::LEASE_LOST, message));
+        }
+        ensure_lease_lasts(self.lease)?;
+        self.until = *self.lease.borrow();
+        Ok(())
+    }
+}

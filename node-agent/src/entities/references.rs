@@ -1,5 +1,5 @@
-//! Lists the entities that use a plugin, when the leader asks for the preview of a removal. An
-//! *entity* is a plugin configuration in Kong.
+//! Lists the configurations of a plugin in Kong, its entities, when the leader asks for the preview
+//! of a removal.
 //!
 //! The leader's request to finish database migrations is handled here too, and shares the limit on
 //! concurrent requests.
@@ -17,6 +17,7 @@ use kctl_protocol::proto::agent as pb;
 use kctl_protocol::spec::{Entity, Failure};
 use kctl_reconcile::gateway::{Gateway, POSTED_CONFIG_NAME};
 use tokio::sync::Semaphore;
+use tokio::time::timeout;
 
 /// Time limit for listing the entities, including the wait for another request to end.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(4);
@@ -47,23 +48,20 @@ impl References {
 
     /// Answers within a few seconds, even if Kong does not.
     pub async fn find(&self, request: &pb::FindReferences) -> pb::References {
-        let outcome = tokio::time::timeout(SCAN_TIMEOUT, self.scan(&request.plugin))
-            .await
-            .unwrap_or_else(|_elapsed| {
-                let message =
-                    format!("the Admin API did not list its plugins within {SCAN_TIMEOUT:?}");
-                Err(Failure::new(Code::ADMIN_API_UNREACHABLE, message))
-            });
-        let (entities, orderings) = match outcome {
-            Ok(found) => found,
-            Err(why) => {
-                return pb::References {
-                    id: request.id,
-                    failure: Some((&why).into()),
-                    ..pb::References::default()
-                };
-            }
+        let found = self.try_find(request).await;
+        found.unwrap_or_else(|why| pb::References {
+            id: request.id,
+            failure: Some((&why).into()),
+            ..pb::References::default()
+        })
+    }
+
+    async fn try_find(&self, request: &pb::FindReferences) -> Result<pb::References, Failure> {
+        let Ok(scan) = timeout(SCAN_TIMEOUT, self.scan(&request.plugin)).await else {
+            let message = format!("the Admin API did not list its plugins within {SCAN_TIMEOUT:?}");
+            return Err(Failure::new(Code::ADMIN_API_UNREACHABLE, message));
         };
+        let (entities, orderings) = scan?;
 
         let first_entities = &entities[..entities.len().min(MAX_ENTITIES)];
         let names = self.look_up_names(first_entities).await;
@@ -72,7 +70,7 @@ impl References {
         let is_in_file = declared_in
             .as_ref()
             .is_some_and(|place| place != POSTED_CONFIG_NAME);
-        pb::References {
+        Ok(pb::References {
             id: request.id,
             total: u32::try_from(entities.len()).unwrap_or(u32::MAX),
             first: first_entities
@@ -86,7 +84,7 @@ impl References {
                 .map(|dependent| dependent.description)
                 .collect(),
             declared_in: declared_in.unwrap_or_default(),
-        }
+        })
     }
 
     /// Finishes Kong's pending migrations at the leader's request, unless another request runs.
@@ -123,18 +121,16 @@ impl References {
         let mut names = BTreeMap::new();
         let lookups = async {
             for target in unique_targets {
-                let Target {
-                    workspace,
-                    kind,
-                    id,
-                } = target;
-                if let Ok(Some(name)) = self.gateway.name_of(workspace, kind, id).await {
+                let lookup = self
+                    .gateway
+                    .name_of(target.workspace, target.kind, target.id);
+                if let Ok(Some(name)) = lookup.await {
                     names.insert(target, name);
                 }
             }
         };
         // After the time limit, keep the names found so far.
-        drop(tokio::time::timeout(NAME_LOOKUP_TIMEOUT, lookups).await);
+        drop(timeout(NAME_LOOKUP_TIMEOUT, lookups).await);
         names
     }
 }

@@ -2,7 +2,6 @@
 //! when an undo re-creates them. Both directions stream the encoded entities in chunks.
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use kctl_protocol::codec::chunks;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
@@ -11,8 +10,7 @@ use kctl_protocol::proto::agent::{EntityWork, SaveEntitiesHeader, SaveEntitiesMe
 use kctl_protocol::saved_entities::{check_size, decode, encode};
 use kctl_protocol::spec::{Entity, EntityTask, Failure};
 
-use crate::leader;
-use crate::leader::LeaderClient;
+use crate::leader::{self, LeaderClient};
 
 #[async_trait]
 pub trait SavedEntities: Send + Sync {
@@ -38,23 +36,18 @@ impl LeaderClient {
 #[async_trait]
 impl SavedEntities for LeaderClient {
     async fn save(&self, task: &EntityTask, entities: &[Entity]) -> Result<Digest, Failure> {
-        let bytes: Bytes = encode(entities)?;
+        let bytes = encode(entities)?;
         let header = SaveEntitiesHeader {
             work: Some(self.entity_request(task)),
             size: bytes.len() as u64,
         };
-        let chunks = chunks(&bytes).map(|chunk| Part::Chunk(chunk.to_vec()));
-        let parts: Vec<_> = std::iter::once(Part::Header(header))
-            .chain(chunks)
-            .collect();
+        let mut parts = vec![Part::Header(header)];
+        parts.extend(chunks(&bytes).map(|chunk| Part::Chunk(chunk.to_vec())));
         let messages = parts
             .into_iter()
             .map(|part| SaveEntitiesMessage { part: Some(part) });
-        let response = self
-            .client()
-            .await?
-            .save_entities(tokio_stream::iter(messages))
-            .await;
+        let mut client = self.client().await?;
+        let response = client.save_entities(tokio_stream::iter(messages)).await;
         let digest = response.map_err(leader::fault)?.into_inner().digest;
         digest
             .parse()
@@ -63,11 +56,8 @@ impl SavedEntities for LeaderClient {
 
     async fn fetch(&self, task: &EntityTask) -> Result<Vec<Entity>, Failure> {
         let mut client = self.client().await?;
-        let mut stream = client
-            .fetch_entities(self.entity_request(task))
-            .await
-            .map_err(leader::fault)?
-            .into_inner();
+        let response = client.fetch_entities(self.entity_request(task)).await;
+        let mut stream = response.map_err(leader::fault)?.into_inner();
         let mut bytes = Vec::new();
         while let Some(chunk) = stream.message().await.map_err(leader::fault)? {
             check_size(bytes.len() + chunk.data.len())?;

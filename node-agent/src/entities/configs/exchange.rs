@@ -1,7 +1,7 @@
 //! The calls to the leader for the work on plugin configurations.
 //!
 //! Configurations are not part of the spec, so the agent fetches them separately, as JSON in
-//! chunks. The same goes for a *question*: the leader's request to compare configurations with
+//! chunks. The same goes for the leader's questions, which ask to compare configurations with
 //! Kong's without writing them.
 
 use async_trait::async_trait;
@@ -17,8 +17,7 @@ use kctl_protocol::proto::agent::{
 use kctl_protocol::spec::Failure;
 use tonic::Streaming;
 
-use crate::leader;
-use crate::leader::LeaderClient;
+use crate::leader::{self, LeaderClient};
 
 /// The port to the leader. Tests have their own implementation.
 #[async_trait]
@@ -114,19 +113,14 @@ impl Exchange for LeaderClient {
             question,
             failure,
         };
-        let bytes = bytes.into();
-        let chunks = chunks(&bytes).map(|chunk| Part::Chunk(chunk.to_vec()));
-        let parts: Vec<_> = std::iter::once(Part::Header(header))
-            .chain(chunks)
-            .collect();
+        let mut parts = vec![Part::Header(header)];
+        parts.extend(chunks(&bytes.into()).map(|chunk| Part::Chunk(chunk.to_vec())));
         let messages = parts
             .into_iter()
             .map(|part| ConfigAnswerMessage { part: Some(part) });
         let mut client = self.client().await?;
-        client
-            .answer_configs(tokio_stream::iter(messages))
-            .await
-            .map_err(leader::fault)?;
+        let response = client.answer_configs(tokio_stream::iter(messages)).await;
+        response.map_err(leader::fault)?;
         Ok(())
     }
 }

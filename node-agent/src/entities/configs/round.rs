@@ -48,12 +48,13 @@ pub(super) struct ConfigWorker {
     /// The permission to write, which each acknowledged heartbeat renews.
     lease: Lease,
     is_passive: bool,
-    /// The set, with the task that it was fetched for.
+    /// The configurations of the revision, with the task that they were fetched for.
     cached_set: Option<(ConfigTask, ConfigSet)>,
     last_idle_round: Option<IdleRound>,
     /// The last task whose revision is completely in Kong. Any later difference is drift.
     finished_task: Option<FinishedTask>,
-    refusal_pause: RefusalPause,
+    /// For a while after this, the configurations that Kong has refused are not written again.
+    refusal_pause_began_at: Option<Instant>,
 }
 
 /// Whether a round has tried to change any of Kong's entities.
@@ -72,23 +73,6 @@ struct IdleRound {
     ended_at: Instant,
 }
 
-/// The pause during which the configurations that Kong has refused are not written again.
-#[derive(Default)]
-struct RefusalPause {
-    started_at: Option<Instant>,
-}
-
-impl RefusalPause {
-    fn is_running(&self) -> bool {
-        self.started_at
-            .is_some_and(|at| at.elapsed() < REFUSAL_RETRY_PAUSE)
-    }
-
-    fn restart(&mut self) {
-        self.started_at = Some(Instant::now());
-    }
-}
-
 impl ConfigWorker {
     pub fn new(
         gateway: Arc<dyn Configurations>,
@@ -104,7 +88,7 @@ impl ConfigWorker {
             cached_set: None,
             last_idle_round: None,
             finished_task: None,
-            refusal_pause: RefusalPause::default(),
+            refusal_pause_began_at: None,
         }
     }
 
@@ -130,8 +114,13 @@ impl ConfigWorker {
             return Ok(RoundOutcome::WroteNothing);
         }
 
-        self.fetch_set_unless_cached(task).await?;
-        let outcome = self.compare_and_write(task, spec, report).await?;
+        let mut set = match self.cached_set.take() {
+            Some((fetched_for, set)) if fetched_for == *task => set,
+            _ => self.exchange.fetch_set(task).await?,
+        };
+        let outcome = self.compare_and_write(task, &mut set, spec, report).await;
+        self.cached_set = Some((task.clone(), set));
+        let outcome = outcome?;
         report.late = self.find_late_planes(task, spec).await?;
 
         // A write makes `digest` outdated, so only a round without one lets later ones stop early.
@@ -141,11 +130,11 @@ impl ConfigWorker {
         Ok(outcome)
     }
 
-    /// Compares the cached set with Kong's entities, writes the permitted changes, and reports
-    /// both.
+    /// Compares the set with Kong's entities, writes the permitted changes, and reports both.
     async fn compare_and_write(
         &mut self,
         task: &ConfigTask,
+        set: &mut ConfigSet,
         spec: &NodeSpec,
         report: &mut ConfigReport,
     ) -> Result<RoundOutcome, Failure> {
@@ -153,14 +142,14 @@ impl ConfigWorker {
         // `remaining`, `write` is off as soon as an earlier round has finished the revision.
         let remaining = remaining_task(task, self.finished_task.as_ref());
         if !remaining.write {
-            self.mark_revision_applied(&remaining, report);
+            // Kong has the revision, so later differences count as drift.
+            set.mark_applied(|id| {
+                remaining.refused.contains_key(id) || report.refused.contains_key(id)
+            });
         }
-        let Some((_, set)) = &self.cached_set else {
-            // Not reached: the caller has fetched the set.
-            return Ok(RoundOutcome::WroteNothing);
-        };
 
-        let is_pause_over = !self.refusal_pause.is_running();
+        let pause_began_at = self.refusal_pause_began_at;
+        let is_pause_over = pause_began_at.is_none_or(|at| at.elapsed() >= REFUSAL_RETRY_PAUSE);
         let refusals_to_skip = if is_pause_over {
             BTreeMap::new()
         } else {
@@ -170,20 +159,20 @@ impl ConfigWorker {
             .compare(&remaining, set, spec, refusals_to_skip)
             .await?;
 
-        let outcome = self
-            .write_due_changes(&remaining, &mut diff, report)
-            .await?;
+        let writes = order(&diff.writes.due);
+        report.pending = u32::try_from(writes.len()).unwrap_or(u32::MAX);
+        let outcome = self.write_changes(&remaining, &writes, &mut diff).await?;
         // If the pause was over, this round has retried any earlier refusals, so the next pause
         // begins. A new refusal gets a full pause too.
         if is_pause_over || has_new_refusal(&diff, report) {
-            self.refusal_pause.restart();
+            self.refusal_pause_began_at = Some(Instant::now());
         }
 
         if outcome == RoundOutcome::Wrote {
             report_healed_drift(report, &diff.writes, &remaining, set);
             // Usually only the next round finds that the revision is finished. But a small edit of
             // the declarative file is read back at once.
-            if remaining.write && self.has_kong_loaded_edit(&diff).await {
+            if remaining.write && self.has_kong_loaded_edit(&diff.writes).await {
                 diff.writes.due.clear();
                 report.pending = 0;
                 self.finished_task = Some(FinishedTask {
@@ -208,37 +197,17 @@ impl ConfigWorker {
         Ok(outcome)
     }
 
-    /// Makes the writes that are due, and adds Kong's refusals to `diff`.
-    async fn write_due_changes(
-        &self,
-        task: &ConfigTask,
-        diff: &mut RoundDiff,
-        report: &mut ConfigReport,
-    ) -> Result<RoundOutcome, Failure> {
-        let writes = order(&diff.writes.due);
-        report.pending = u32::try_from(writes.len()).unwrap_or(u32::MAX);
-        let (outcome, refused_writes) = self.write_changes(task, &writes, diff).await?;
-        diff.writes.refused.extend(refused_writes);
-        Ok(outcome)
-    }
-
     /// Checks a small edit of the declarative file entity by entity, so that the user need not wait
     /// for the next comparison. Returns true only if Kong has every change.
-    async fn has_kong_loaded_edit(&self, diff: &RoundDiff) -> bool {
-        let Writes {
-            due,
-            refused,
-            file_edit,
-            ..
-        } = &diff.writes;
-        let Some(edit) = file_edit else {
+    async fn has_kong_loaded_edit(&self, writes: &Writes) -> bool {
+        let Some(edit) = &writes.file_edit else {
             return false;
         };
-        if !refused.is_empty() || due.len() > MAX_READ_BACK {
+        if !writes.refused.is_empty() || writes.due.len() > MAX_READ_BACK {
             return false;
         }
 
-        for change in due {
+        for change in &writes.due {
             let entity = self.gateway.read_entity(&change.id).await;
             let schema = edit.schemas.get(&change.plugin);
             let is_made = entity.is_some_and(|entity| change.is_made_in(&entity, schema));
@@ -247,26 +216,6 @@ impl ConfigWorker {
             }
         }
         true
-    }
-
-    /// Tells the cached set that Kong has its revision, so that later differences count as drift.
-    fn mark_revision_applied(&mut self, task: &ConfigTask, report: &ConfigReport) {
-        if let Some((_, set)) = &mut self.cached_set {
-            let was_refused =
-                |id: &str| task.refused.contains_key(id) || report.refused.contains_key(id);
-            set.mark_applied(was_refused);
-        }
-    }
-
-    async fn fetch_set_unless_cached(&mut self, task: &ConfigTask) -> Result<(), Failure> {
-        let is_cached = self
-            .cached_set
-            .as_ref()
-            .is_some_and(|(fetched_task, _)| fetched_task == task);
-        if !is_cached {
-            self.cached_set = Some((task.clone(), self.exchange.fetch_set(task).await?));
-        }
-        Ok(())
     }
 
     /// Whether a recent idle round has compared the same task with the same entities.
@@ -321,8 +270,6 @@ impl ConfigWorker {
 }
 
 fn has_new_refusal(diff: &RoundDiff, last_report: &ConfigReport) -> bool {
-    diff.writes
-        .refused
-        .keys()
-        .any(|id| !last_report.refused.contains_key(id))
+    let mut refused_ids = diff.writes.refused.keys();
+    refused_ids.any(|id| !last_report.refused.contains_key(id))
 }

@@ -48,12 +48,13 @@ impl ConfigWorker {
             revision: task.revision,
             withdrawn: task.except.clone(),
         };
-        let stays_behind = |file: &FileProgress| self.is_passive && file.is_behind(task, set);
+        let must_record = file.is_some_and(|file| {
+            let stays_behind = self.is_passive && file.is_behind(task, set);
+            file != reached && !stays_behind
+        });
         Ok(RoundDiff {
             writes: writes::plan(set, &kong, &duty),
-            file_progress: file
-                .filter(|file| *file != reached && !stays_behind(file))
-                .map(|_| reached),
+            file_progress: must_record.then_some(reached),
             kong,
         })
     }

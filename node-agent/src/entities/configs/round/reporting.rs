@@ -1,8 +1,7 @@
-//! Fills in the report for the leader after a *round*: one comparison of kctl's plugin
-//! configurations (the *set*) with Kong's entities, and the writes that followed.
+//! Fills in the report for the leader, after a revision's plugin configurations were compared with
+//! Kong's entities and the differences were written.
 //!
-//! The leader's *task* names a *revision*, one version of the set. A difference that the revision
-//! did not cause is *drift*, and overwriting it is *healing*.
+//! A difference that the revision did not cause is drift. Overwriting it heals it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,30 +49,23 @@ pub(super) fn report_differences(
     set: &ConfigSet,
     spec: &NodeSpec,
 ) {
-    let Writes {
-        due,
-        refused,
-        mut drift,
-        untagged,
-        recreated,
-        ..
-    } = writes;
-    let unwritten = due
-        .iter()
-        .filter(|change| !refused.contains_key(&change.id));
+    let refused = writes.refused;
+    let mut drift = writes.drift;
+    let due = writes.due.iter();
+    let unwritten = due.filter(|change| !refused.contains_key(&change.id));
     let differing = drift.len() + refused.len() + unwritten.clone().count();
     report.differing = u32::try_from(differing).unwrap_or(u32::MAX);
 
     // All differences are counted above, but only the first few are described.
     let undescribed = drift.split_off(drift.len().min(MAX_DESCRIPTIONS));
-    report.other_edits = [recreated, shorten(undescribed)].concat();
+    report.other_edits = [writes.recreated, shorten(undescribed)].concat();
     let texts = drift.iter().map(|drift| drift.text.clone());
     report.first = texts
         .chain(unwritten.map(|change| describe(change, Tense::Present)))
         .take(MAX_DESCRIPTIONS)
         .collect();
     report.drift = drift;
-    report.untagged = untagged;
+    report.untagged = writes.untagged;
 
     report.lacking = find_lacking_configs(&refused, task, set, spec);
     report.refused = refused;

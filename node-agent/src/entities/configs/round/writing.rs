@@ -1,7 +1,7 @@
-//! Writes the differences that a comparison of plugin configurations has found *due*: through the
-//! Admin API or, if Kong has no database, into its declarative file.
+//! Writes the differences that a comparison of plugin configurations has found: through the Admin
+//! API or, if Kong has no database, into its declarative file.
 //!
-//! The node may write only while it has the leader's *task*. So it first asks the leader to confirm
+//! The node may write only while it has the leader's task. So it first asks the leader to confirm
 //! the task, and stops its requests to the Admin API when its lease lapses.
 
 use std::collections::{BTreeMap, HashMap};
@@ -14,11 +14,11 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::configs::ConfigTask;
 use kctl_protocol::spec::{Entity, Failure};
 use kctl_reconcile::config_task::must_confirm_task;
-use serde_json::Value;
+use parking_lot::Mutex;
 
 use super::diff::RoundDiff;
 use super::{ConfigWorker, RoundOutcome};
-use crate::entities::configs::permission::WriteWindow;
+use crate::entities::lease::UnbrokenLease;
 
 /// How many independent writes run at the same time. decK uses the same number.
 const CONCURRENT_WRITES: usize = 10;
@@ -26,58 +26,45 @@ const CONCURRENT_WRITES: usize = 10;
 /// Why Kong does not accept some configurations, by their ids.
 type Refusals = BTreeMap<String, Failure>;
 
-/// Kong's answer to one write.
-enum WriteOutcome {
-    Accepted,
-    Refused { id: String, why: Failure },
-}
-
 impl ConfigWorker {
-    /// Makes the writes unless a person has put the task on hold. Also returns the configurations
-    /// that Kong refuses, by id.
+    /// Makes the writes unless a person has put the task on hold, and adds Kong's refusals to `diff`.
     pub(super) async fn write_changes(
         &self,
         task: &ConfigTask,
         writes: &[Write],
-        diff: &RoundDiff,
-    ) -> Result<(RoundOutcome, Refusals), Failure> {
-        let changes_entities = !writes.is_empty() && !task.held;
-        // The file may need an edit although the running Kong has the right entities. Only a change
-        // of those entities counts as `RoundOutcome::Wrote`.
-        let edit = if task.held {
-            None
-        } else {
-            diff.writes.file_edit.as_ref()
-        };
+        diff: &mut RoundDiff,
+    ) -> Result<RoundOutcome, Failure> {
+        // The file may need an edit although the running Kong has the right entities.
+        let changes_entities = !writes.is_empty();
+        let will_write = changes_entities || diff.writes.file_edit.is_some();
+        if task.held || !will_write {
+            return Ok(RoundOutcome::WroteNothing);
+        }
 
-        // The *window* is the time in which this node may write. It closes for good if the lease
-        // lapses, because another node may get the task then. Open it before the leader's
-        // confirmation, so that no lapse after the confirmation goes unnoticed.
-        let window = WriteWindow::new(&self.lease);
-        let will_write = changes_entities || edit.is_some();
+        // Follow the lease from before the confirmation, so that no later lapse goes unnoticed.
+        // Concurrent writes share it.
+        let lease = Mutex::new(UnbrokenLease::new(&self.lease));
         // Every round that writes must ask: the leader can reassign a task while the lease lasts.
         if must_confirm_task(will_write) {
             self.exchange.confirm(task).await?;
         }
-
-        let refused = match edit {
+        let refused = match &diff.writes.file_edit {
             Some(edit) => self.gateway.declare(edit, changes_entities).await?,
-            None if changes_entities => self.write_through_api(writes, diff, &window).await?,
-            None => Refusals::new(),
+            None => self.write_through_api(writes, diff, &lease).await?,
         };
-        let outcome = if changes_entities {
+        diff.writes.refused.extend(refused);
+        Ok(if changes_entities {
             RoundOutcome::Wrote
         } else {
             RoundOutcome::WroteNothing
-        };
-        Ok((outcome, refused))
+        })
     }
 
     async fn write_through_api(
         &self,
         writes: &[Write],
         diff: &RoundDiff,
-        window: &WriteWindow<'_>,
+        lease: &Mutex<UnbrokenLease<'_>>,
     ) -> Result<Refusals, Failure> {
         // Record what the data planes run before entities change, to tell later which ones are
         // behind.
@@ -86,42 +73,21 @@ impl ConfigWorker {
         let rows = diff.kong.rows.iter();
         let mut unwritten_rows: HashMap<_, _> = rows.map(|row| (&row.id, row)).collect();
         for batch in split_into_batches(writes, &diff.writes.due) {
-            let refused_in_batch = self
-                .write_batch(batch, &mut unwritten_rows, diff, window)
-                .await?;
-            refused.extend(refused_in_batch);
-        }
-        Ok(refused)
-    }
-
-    /// Makes writes that cannot conflict with each other. Returns those that Kong rejects.
-    async fn write_batch(
-        &self,
-        batch: &[Write],
-        unwritten_rows: &mut HashMap<&String, &Row>,
-        diff: &RoundDiff,
-        window: &WriteWindow<'_>,
-    ) -> Result<Refusals, Failure> {
-        let mut requests = Vec::new();
-        for write in batch {
-            let compared_row = unwritten_rows.remove(&write.id);
-            requests.push(async move {
-                let change = &diff.writes.due[write.change];
-                if let Some(row) = compared_row {
-                    self.ensure_unchanged(row, change, &diff.kong).await?;
-                }
-                self.write_entity(write, change, window).await
-            });
-        }
-        let answers: Vec<_> = stream::iter(requests)
-            .buffer_unordered(CONCURRENT_WRITES)
-            .collect()
-            .await;
-
-        let mut refused = BTreeMap::new();
-        for answer in answers {
-            if let WriteOutcome::Refused { id, why } = answer? {
-                refused.insert(id, why);
+            let mut requests = Vec::new();
+            for write in batch {
+                let compared_row = unwritten_rows.remove(&write.id);
+                requests.push(async move {
+                    let change = &diff.writes.due[write.change];
+                    if let Some(row) = compared_row {
+                        self.ensure_unchanged(row, change, &diff.kong).await?;
+                    }
+                    lease.lock().extend()?;
+                    self.write_entity(write, change).await
+                });
+            }
+            let outcomes = stream::iter(requests).buffer_unordered(CONCURRENT_WRITES);
+            for outcome in outcomes.collect::<Vec<_>>().await {
+                refused.extend(outcome?);
             }
         }
         Ok(refused)
@@ -146,34 +112,32 @@ impl ConfigWorker {
         Err(Failure::new(Code::CONFIG_CHANGED, message))
     }
 
-    /// Writes or deletes one entity. An error is transient, and the caller tries again later.
-    async fn write_entity(
-        &self,
-        write: &Write,
-        change: &Change,
-        window: &WriteWindow<'_>,
-    ) -> Result<WriteOutcome, Failure> {
-        // Move the window's end to that of the renewed lease, or fail if it has already closed.
-        window.extend()?;
+    /// Writes or deletes one entity, and returns its refusal, if any. An error is transient, and the
+    /// caller tries again later.
+    async fn write_entity(&self, write: &Write, change: &Change) -> Result<Refusals, Failure> {
         let Some(body) = &write.body else {
             self.gateway.delete_entity(&write.id).await?;
             tracing::info!(id = %write.id, "plugin configuration deleted");
-            return Ok(WriteOutcome::Accepted);
+            return Ok(Refusals::new());
         };
 
         let body = body.to_value();
-        match self.gateway.put_entity(&to_entity(&body)).await {
+        let entity = Entity {
+            id: body["id"].as_str().unwrap_or_default().to_owned(),
+            body: body.to_string(),
+            ..Entity::default()
+        };
+        match self.gateway.put_entity(&entity).await {
             Ok(()) => {
                 tracing::info!(id = %write.id, "plugin configuration written");
-                Ok(WriteOutcome::Accepted)
+                Ok(Refusals::new())
             }
             Err(why) if why.code == Code::ENTITY_REFUSED => {
                 let subject = change.names.subject(&change.plugin);
                 let why =
                     Failure::new(Code::CONFIG_REJECTED, format!("{subject}: {}", why.message));
                 tracing::warn!(id = %write.id, %why, "Kong rejects a plugin configuration");
-                let id = write.id.clone();
-                Ok(WriteOutcome::Refused { id, why })
+                Ok(Refusals::from([(write.id.clone(), why)]))
             }
             Err(transient) => Err(transient),
         }
@@ -194,13 +158,4 @@ fn split_into_batches<'a>(writes: &'a [Write], changes: &[Change]) -> Vec<&'a [W
     let can_share_batch =
         |a: &Write, b: &Write| is_deletion(a) == is_deletion(b) && !is_named(a) && !is_named(b);
     writes.chunk_by(can_share_batch).collect()
-}
-
-fn to_entity(body: &Value) -> Entity {
-    let id = body["id"].as_str().unwrap_or_default().to_owned();
-    Entity {
-        id,
-        body: body.to_string(),
-        ..Entity::default()
-    }
 }

@@ -22,12 +22,13 @@ const EDIT_TRIES: usize = 3;
 
 /// The edit that makes the configuration file match `wanted`.
 pub(crate) fn change_for(node: &KongNode, wanted: &WantedPlugins) -> ConfChange {
+    let servers = choose_servers(node, wanted);
     ConfChange {
         add: wanted.listed.keys().map(ToString::to_string).collect(),
         remove: wanted.unlisted.iter().map(ToString::to_string).collect(),
         link_dir: wanted.link_dir.clone(),
         nginx: Some(wanted.nginx()),
-        servers: Some(settings_of(node, &choose_servers(node, wanted))),
+        servers: Some(settings_of(node.dialect().version, &servers)),
     }
 }
 

@@ -15,6 +15,7 @@ mod test_run;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kctl_kong::entities::schemas::SchemaStore;
 use kctl_kong::scratch::preflight::{ExistingConfigs, is_about_configs};
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
@@ -89,7 +90,7 @@ impl ScratchTester {
         if checks.values().any(|check| !check.may_drop_values) {
             plugin_lists.push(&running);
         }
-        let unknown_before = count_unknown_schemas(&self.node, &plugin_lists);
+        let unknown_before = count_unknown_schemas(&self.node.schemas(), &plugin_lists);
 
         let result = self.test_with_existing_configs(wanted, mode, checks).await;
         let depends_on_schemas = match &result {
@@ -100,7 +101,7 @@ impl ScratchTester {
         };
         if depends_on_schemas {
             self.boot_to_learn_schemas(&plugin_lists).await;
-            if count_unknown_schemas(&self.node, &plugin_lists) < unknown_before {
+            if count_unknown_schemas(&self.node.schemas(), &plugin_lists) < unknown_before {
                 return self.test_with_existing_configs(wanted, mode, checks).await;
             }
         }
@@ -135,10 +136,11 @@ impl ScratchTester {
             _ => return self.test_in_scratch(wanted, mode, &[]).await,
         };
 
+        let stricter_mode = mode.max(self.node.config.preflight);
         let reading = read_existing_configs(&self.node, &prepared, wanted, checks);
         let reason_to_skip = match unless_unresponsive(&self.node, &prepared, reading).await {
             Some(Ok(configs)) => return self.test_with_partials(wanted, mode, configs).await,
-            Some(Err(failure)) if can_skip_configs(&self.node, &failure, mode, checks) => {
+            Some(Err(failure)) if can_skip_configs(&failure, stricter_mode, checks) => {
                 format!("Kong's Admin API failed ({})", failure.code)
             }
             Some(Err(failure)) => return Err(failure),
@@ -177,8 +179,7 @@ impl ScratchTester {
     }
 }
 
-fn count_unknown_schemas(node: &KongNode, plugin_lists: &[&WantedPlugins]) -> usize {
-    let schemas = node.schemas();
+fn count_unknown_schemas(schemas: &SchemaStore, plugin_lists: &[&WantedPlugins]) -> usize {
     plugin_lists
         .iter()
         .map(|plugins| schemas.count_unknown(plugins))
@@ -186,18 +187,11 @@ fn count_unknown_schemas(node: &KongNode, plugin_lists: &[&WantedPlugins]) -> us
 }
 
 /// Whether the preflight may pass although reading the configurations ended with `failure`.
-fn can_skip_configs(
-    node: &KongNode,
-    failure: &Failure,
-    mode: Preflight,
-    checks: &ConfigChecks,
-) -> bool {
+fn can_skip_configs(failure: &Failure, mode: Preflight, checks: &ConfigChecks) -> bool {
     // An outage is transient, so the agent retries later instead of skipping the check.
     if failure.code == Code::DATABASE_UNREACHABLE {
         return false;
     }
     let is_rollback = checks.values().all(|check| check.goes_back);
-    // The stricter of the requested mode and the node's configured one applies.
-    let only_parses = mode.max(node.config.preflight) == Preflight::Parse;
-    is_rollback || only_parses
+    is_rollback || mode == Preflight::Parse
 }

@@ -1,7 +1,8 @@
-//! Decides when the agent reads Kong's secrets: before a change, and after a new kind of error.
+//! Decides when the agent reads the secret values in Kong, so that it can mask them in the errors
+//! that it reports: before a change, and after a new kind of error.
 //!
-//! Others write to Kong too, so only a reading after an error knows all that the error may quote.
-//! A repeated error needs neither a reading nor the masker: it gets the words of an earlier one.
+//! Other programs write to Kong too, so only a reading after an error finds all that the error may
+//! quote. An error that repeats needs no reading: it gets the masked message of the earlier one.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -26,7 +27,7 @@ use crate::node::KongNode;
 const PAUSE_PER_ROW: Duration = Duration::from_millis(30);
 /// So few rows cost too little for a pause.
 const FREE_ROWS: usize = 100;
-/// The pause after a failed reading, and the time for which the words of an error are reused.
+/// The pause after a failed reading, and the time for which a masked message is reused.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// After so many kinds of errors in one interval, the errors of one line count as one kind.
 const MAX_KINDS: usize = 200;
@@ -43,15 +44,15 @@ pub(crate) struct SecretReader {
 
 #[derive(Debug, Default)]
 struct RecentErrors {
-    /// Their masked words, by their plugin and kind.
-    words: HashMap<(String, KongText), String>,
+    /// Their masked messages, by their plugin and kind.
+    messages: HashMap<(String, KongText), String>,
     expire_at: Option<Instant>,
 }
 
 impl RecentErrors {
     fn forget_if_expired(&mut self) {
         if self.expire_at < Some(Instant::now()) {
-            self.words.clear();
+            self.messages.clear();
             self.expire_at = Some(Instant::now() + INTERVAL);
         }
     }
@@ -67,7 +68,8 @@ impl SecretReader {
         }
     }
 
-    /// Teaches the masker what Kong has now. `None` if that is impossible, or too costly so soon.
+    /// Adds the secrets that Kong has now to those that are masked. `None` if Kong is in trouble,
+    /// or if the last reading was too recent.
     pub(crate) async fn read(&self) -> Option<Reading> {
         let is_paused = *self.paused_until.lock() > Some(Instant::now());
         let is_in_trouble = self.node.health.lock().has_broken_workers()
@@ -104,30 +106,32 @@ impl SecretReader {
 
     pub(crate) async fn mask_errors(&self, errors: Vec<RawError>) -> Vec<UncaughtError> {
         self.recent.lock().forget_if_expired();
-        let is_flood = self.recent.lock().words.len() >= MAX_KINDS;
-        let to_key = |RawError { place, text, .. }: &RawError| {
-            let kind = if is_flood {
-                format!("{}:{}", place.file, place.line)
-            } else {
-                pattern(text.expose())
-            };
-            (place.plugin.clone(), kind.into())
-        };
-        let keys = Vec::from_iter(errors.iter().map(to_key));
+        let is_flood = self.recent.lock().messages.len() >= MAX_KINDS;
+        let keys = Vec::from_iter(errors.iter().map(|error| to_key(error, is_flood)));
+        let is_known = |key| self.recent.lock().messages.contains_key(key);
         let mut reading = None;
-        if keys
-            .iter()
-            .any(|key| !self.recent.lock().words.contains_key(key))
-        {
+        if !keys.iter().all(is_known) {
             reading = self.read().await;
         }
-        let words = &mut self.recent.lock().words;
-        let mask = |(key, error): (_, RawError)| {
-            let message = words
+
+        let messages = &mut self.recent.lock().messages;
+        let mut masked = Vec::new();
+        for (key, error) in keys.into_iter().zip(errors) {
+            let message = messages
                 .entry(key)
                 .or_insert_with(|| error.mask(reading.as_ref()));
-            error.with_message(message.clone())
-        };
-        keys.into_iter().zip(errors).map(mask).collect()
+            masked.push(error.with_message(message.clone()));
+        }
+        masked
     }
+}
+
+/// The plugin and the kind of an error.
+fn to_key(RawError { place, text, .. }: &RawError, is_flood: bool) -> (String, KongText) {
+    let kind = if is_flood {
+        format!("{}:{}", place.file, place.line)
+    } else {
+        pattern(text.expose())
+    };
+    (place.plugin.clone(), kind.into())
 }

@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use kctl_conf_editor::dialect::KongVersion;
 use kctl_conf_editor::kong_conf::servers::ServerSettings;
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_host::blocking::run_blocking;
@@ -130,8 +131,10 @@ fn configured_homes(node: &KongNode) -> Vec<PathBuf> {
 }
 
 /// The settings of these servers in kong.conf, by the name of their plugin.
-pub(crate) fn settings_of(node: &KongNode, servers: &[Server]) -> BTreeMap<String, ServerSettings> {
-    let version = node.dialect().version;
+pub(crate) fn settings_of(
+    version: KongVersion,
+    servers: &[Server],
+) -> BTreeMap<String, ServerSettings> {
     servers
         .iter()
         .map(|server| (server.plugin.to_string(), server.settings(version)))

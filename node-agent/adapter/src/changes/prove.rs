@@ -23,6 +23,7 @@ pub(crate) mod current_state;
 
 use std::time::Duration;
 
+use kctl_conf_editor::kong_conf::ManagedLuaPath;
 use kctl_kong::admin_api::AdminApi;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::installation::resolve::{self, WorkerUser};
@@ -61,12 +62,13 @@ async fn check_loaded_plugins(
     };
     let count = (tree.serving().count() * ANSWERS_PER_WORKER).clamp(MIN_ANSWERS, MAX_ANSWERS);
     // Concurrent requests are more likely to reach several workers.
-    let requests = std::iter::repeat_with(|| check_one_worker(node, wanted, &api)).take(count);
+    let requests =
+        std::iter::repeat_with(|| check_one_worker(&node.managed_path, wanted, &api)).take(count);
     futures_util::future::try_join_all(requests).await.map(drop)
 }
 
 async fn check_one_worker(
-    node: &KongNode,
+    managed_path: &ManagedLuaPath,
     wanted: &WantedPlugins,
     api: &AdminApi,
 ) -> Result<(), Failure> {
@@ -85,7 +87,7 @@ async fn check_one_worker(
     // A worker that was started with another directory runs another release, whatever its
     // version says.
     if let Some(path) = &root.lua_package_path
-        && node.managed_path.link_dir_in(path) != wanted.link_dir
+        && managed_path.link_dir_in(path) != wanted.link_dir
     {
         return not_taken(format!(
             "the running Kong was loaded with lua_package_path {path}"

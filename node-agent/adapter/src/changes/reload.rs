@@ -5,6 +5,8 @@
 //! SIGHUP itself where that is safe, because `kong reload` renders everything again. `prove.rs`
 //! compares the result with the recorded state.
 
+use std::path::Path;
+
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::installation::cli::CommandOutput;
 use kctl_kong::logs::error_log::ErrorLog;
@@ -193,7 +195,7 @@ async fn run_reload(
     let timeout = node.limits.command;
     match command.cli.run(&args, &environment, timeout).await {
         Ok(output) if output.succeeded() => Ok(()),
-        Ok(output) => Err(explain_reload_failure(node, &output, tree)),
+        Ok(output) => Err(explain_reload_failure(node.prefix(), &output, tree)),
         // The command may have been stopped before or after it sent the signal. Only the
         // processes show which.
         Err(failure) if failure.code == Code::KONG_HANGS => {
@@ -205,7 +207,7 @@ async fn run_reload(
 }
 
 /// Why `kong reload` sent no signal to the master of `tree`.
-fn explain_reload_failure(node: &KongNode, output: &CommandOutput, tree: &ProcessTree) -> Failure {
+fn explain_reload_failure(prefix: &Path, output: &CommandOutput, tree: &ProcessTree) -> Failure {
     let kong_message = output.error_message();
     if !kong_message.contains(phrases::NGINX_NOT_RUNNING) {
         let code = if kong_messages::is_about_database(&kong_message) {
@@ -215,8 +217,8 @@ fn explain_reload_failure(node: &KongNode, output: &CommandOutput, tree: &Proces
         };
         return Failure::new(code, output.failure_reason());
     }
-    let does_master_still_run = ProcessTree::of(node.prefix())
-        .is_some_and(|now| now.master == tree.master && !now.is_quitting());
+    let does_master_still_run =
+        ProcessTree::of(prefix).is_some_and(|now| now.master == tree.master && !now.is_quitting());
     if !does_master_still_run {
         return Failure::new(Code::KONG_DOWN, output.failure_reason());
     }
@@ -225,7 +227,7 @@ fn explain_reload_failure(node: &KongNode, output: &CommandOutput, tree: &Proces
     // may not signal it.
     let message = format!(
         "Kong runs, but `kong reload` cannot signal its master; {} must hold {}: {}",
-        node.prefix().join("pids/nginx.pid").display(),
+        prefix.join("pids/nginx.pid").display(),
         tree.master.pid,
         output.failure_reason()
     );

@@ -1,6 +1,7 @@
 //! Rehearses a change of the gateway: edited configurations, removed plugins and coming releases,
 //! in any mix. It changes nothing on the node, and so runs beside the agent's loop.
 
+use kctl_conf_editor::dialect::Dialect;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::logs::kong_messages::find_quotation;
 use kctl_kong::logs::subject::find_plugin_name;
@@ -21,7 +22,6 @@ use super::obstacle::{Obstacle, check_can_rehearse, explain_failed_start};
 use super::setup::add_node_settings;
 use super::sides::{Sides, build_sides};
 use crate::entities::plan_change_rehearsal;
-use crate::node::KongNode;
 use crate::preflight::ScratchTester;
 
 impl ScratchTester {
@@ -35,7 +35,7 @@ impl ScratchTester {
         let plan = Box::pin(plan_change_rehearsal(&self.node, change)).await?;
         let plan = add_node_settings(&self.node, plan, &prepared);
         if plan.requests.is_empty()
-            && !may_break_other_plugins(&self.node, &change.request, &prepared)
+            && !may_break_other_plugins(&self.node.dialect(), &change.request, &prepared)
         {
             return Ok(report_unrun_change(&plan));
         }
@@ -71,11 +71,10 @@ impl ScratchTester {
 
 /// Whether a plugin goes while a custom one stays or comes, which could require its modules.
 fn may_break_other_plugins(
-    node: &KongNode,
+    dialect: &Dialect,
     request: &RehearsalRequest,
     prepared: &KongEnv,
 ) -> bool {
-    let dialect = node.dialect();
     let mut staying = dialect.expand_bundled(&prepared.plugins().unwrap_or_default());
     for plugin in &request.removed {
         staying.remove(plugin.as_str());

@@ -63,7 +63,7 @@ pub(super) fn build_sides(
         lua_path: prepared.lua_path().to_owned(),
     };
     let new = match previewed {
-        Some(previewed) => describe_previewed_code(node, &former, previewed)?,
+        Some(previewed) => describe_previewed_code(&node.managed_path, &former, previewed)?,
         None => former.clone(),
     };
     let new_document = fit_to_schemas(plan.new_document().clone(), &change.coming_schemas);
@@ -74,7 +74,7 @@ pub(super) fn build_sides(
 }
 
 fn describe_previewed_code<'a>(
-    node: &KongNode,
+    managed_path: &ManagedLuaPath,
     former: &SideCode<'_>,
     previewed: &'a PreviewedPlugins,
 ) -> Result<SideCode<'a>, Failure> {
@@ -84,7 +84,7 @@ fn describe_previewed_code<'a>(
     for plugin in &plugins.unlisted {
         names.remove(plugin.as_str());
     }
-    let mut lua_path = node.managed_path.strip_from(&former.lua_path);
+    let mut lua_path = managed_path.strip_from(&former.lua_path);
     if let Some(link_dir) = &plugins.link_dir {
         lua_path.insert_str(0, &ManagedLuaPath::new(lua_dir).entries(link_dir)?);
     }

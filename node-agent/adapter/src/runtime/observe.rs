@@ -19,6 +19,7 @@ mod apis;
 mod warnings;
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 
 use kctl_conf_editor::dialect::KongVersion;
@@ -131,7 +132,7 @@ impl Observer {
         }
 
         if tree.is_some() {
-            observe_plugin_list(node, conf_sets_plugins, &mut observation);
+            observe_plugin_list(&node.config.conf, conf_sets_plugins, &mut observation);
         }
         self.add_warnings(&mut observation);
 
@@ -255,14 +256,14 @@ fn observe_processes(
 /// Reports the prepared list of plugins, and where it is set. This is a guess: a `KONG_PLUGINS`
 /// with the same list as kong.conf cannot be detected.
 fn observe_plugin_list(
-    node: &KongNode,
+    conf_path: &Path,
     conf_sets_plugins: bool,
     observation: &mut KongObservation,
 ) {
     let Some(prepared) = &observation.prepared_plugins else {
         return;
     };
-    let file = node.config.conf.display();
+    let file = conf_path.display();
     observation.facts.plugins = prepared.join(",");
     observation.facts.plugins_origin = match &observation.conf_plugins {
         _ if supervised::is_supervised() => {

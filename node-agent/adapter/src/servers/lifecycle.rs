@@ -12,6 +12,7 @@ use kctl_protocol::runtime::spawn_blocking;
 
 use super::groups::move_once;
 use super::{PluginServers, choose_servers_for, configured_homes, prepared_servers};
+use crate::adapter_state::AdapterState;
 use crate::changes::prove::check_workers_loaded;
 use crate::node::KongNode;
 
@@ -91,9 +92,9 @@ async fn stop_former_servers(node: &KongNode) {
         if server.listens_since().is_none() || configured_homes(node).contains(&server.home()) {
             continue;
         }
-        let may_have_clients = ProcessTree::of(node.prefix())
-            .is_some_and(|tree| !has_only_verified_workers(node, &tree));
-        if !may_have_clients {
+        let tree = ProcessTree::of(node.prefix());
+        let state = node.state_file.snapshot();
+        if tree.is_none_or(|tree| has_only_verified_workers(&state, &tree)) {
             let _panicked = spawn_blocking(move || server.stop()).await;
         }
     }
@@ -101,8 +102,7 @@ async fn stop_former_servers(node: &KongNode) {
 
 /// Whether no change is in progress, no old worker remains, and the agent has verified what all
 /// workers run.
-fn has_only_verified_workers(node: &KongNode, tree: &ProcessTree) -> bool {
-    let state = node.state_file.snapshot();
+fn has_only_verified_workers(state: &AdapterState, tree: &ProcessTree) -> bool {
     let is_reload_over = tree.is_settled() && tree.draining().next().is_none();
     is_reload_over && state.pending.is_none() && state.proof_of(tree).is_some()
 }

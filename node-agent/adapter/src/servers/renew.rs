@@ -49,7 +49,7 @@ impl PluginServers {
         if current.is_empty() {
             return Ok(current);
         }
-        check_in_lua_dir(&self.node, &current)?;
+        check_in_lua_dir(&self.node.config.lua_dir, &current)?;
         let tree = self.node.running_processes()?;
         // The locks tell other processes that successors are being set up.
         let _locks: Vec<_> = current.iter().map(Server::lock_for_renewal).collect();
@@ -97,7 +97,7 @@ fn write_servers_to_conf(node: &KongNode, servers: &[Server]) -> Result<(), Fail
         node,
         &ConfChange {
             link_dir,
-            servers: Some(settings_of(node, servers)),
+            servers: Some(settings_of(node.dialect().version, servers)),
             ..ConfChange::default()
         },
     )
@@ -106,8 +106,8 @@ fn write_servers_to_conf(node: &KongNode, servers: &[Server]) -> Result<(), Fail
 /// Checks that all `servers` are in the agent's own directory.
 ///
 /// Kong's user can write the prepared files, and must not choose the programs that root runs.
-fn check_in_lua_dir(node: &KongNode, servers: &[Server]) -> Result<(), Failure> {
-    let homes = Server::homes(&node.config.lua_dir);
+fn check_in_lua_dir(lua_dir: &Path, servers: &[Server]) -> Result<(), Failure> {
+    let homes = Server::homes(lua_dir);
     let Some(foreign) = servers
         .iter()
         .find(|server| !homes.contains(&server.home()))
@@ -117,15 +117,15 @@ fn check_in_lua_dir(node: &KongNode, servers: &[Server]) -> Result<(), Failure> 
     let message = format!(
         "the prepared configuration names the plugin server in {}, which is not in {}",
         foreign.home().display(),
-        node.config.lua_dir.display()
+        lua_dir.display()
     );
     Err(Failure::new(Code::NOT_ARMED, message))
 }
 
 /// Checks that this process runs as the owner of the existing servers. Otherwise `kctl doctor`
 /// would add servers which that owner cannot remove.
-pub(crate) fn check_owns_servers(node: &KongNode) -> Result<(), Failure> {
-    let mut owners = Server::homes(&node.config.lua_dir)
+pub(crate) fn check_owns_servers(lua_dir: &Path) -> Result<(), Failure> {
+    let mut owners = Server::homes(lua_dir)
         .into_iter()
         .filter_map(|home| find_owner(&home));
     let Some(owner) = owners.find(|owner| *owner != rustix::process::geteuid().as_raw()) else {
@@ -134,7 +134,7 @@ pub(crate) fn check_owns_servers(node: &KongNode) -> Result<(), Failure> {
     let message = format!(
         "a reload replaces the plugin servers in {}, which belong to user {owner}; \
          run the command as that user",
-        node.config.lua_dir.display()
+        lua_dir.display()
     );
     Err(Failure::new(Code::WRONG_USER, message))
 }

@@ -88,7 +88,7 @@ async fn check_can_reload_conf(
     names: &[String],
 ) -> Result<(), Failure> {
     // A reload replaces the servers of Go plugins, which only their owner may do.
-    check_owns_servers(node)?;
+    check_owns_servers(&node.config.lua_dir)?;
     let no_change = WantedPlugins::default();
     check_reload_keeps_entities(node, prepared, &no_change).await?;
     // A configuration from `POST /config` must not use a plugin that `names` lacks.

@@ -35,19 +35,17 @@ use self::gauges::Gauges;
 use self::routes::Routes;
 pub(crate) use self::sampler::list_modules;
 use self::sampler::{RawErrors, Sampler};
-use self::sent_probes::SentProbes;
 use crate::Kong;
 use crate::health::database::look_for_outage;
 use crate::node::KongNode;
 
 /// What the tasks that measure traffic share. Each field is filled by one task, and the sampler
-/// reads the other three. Code that holds several locks takes them in the order of the fields.
+/// reads the other two. Code that holds several locks takes them in the order of the fields.
 #[derive(Debug, Default)]
 pub(crate) struct TrafficState {
     sampler: Mutex<Sampler>,
     gauges: Mutex<Gauges>,
     routes: Mutex<Routes>,
-    probes: Mutex<SentProbes>,
 }
 
 impl TrafficState {
@@ -57,14 +55,7 @@ impl TrafficState {
         let tree = ProcessTree::of(node.prefix()).filter(|tree| !tree.stopped)?;
         let mut sampler = self.sampler.lock();
         sampler.follow_workers(node, &prepared, &tree, &self.gauges);
-        Some(sampler.sample(
-            node,
-            &prepared,
-            tree,
-            &self.gauges,
-            &self.routes,
-            &self.probes,
-        ))
+        Some(sampler.sample(node, &prepared, tree, &self.gauges, &self.routes))
     }
 }
 
@@ -106,7 +97,7 @@ impl Traffic for Kong {
     }
 
     async fn probe(&self, probe: &Probe) -> ProbeOutcome {
-        probe::send(&self.node, &self.posted, &self.traffic.probes, probe).await
+        probe::send(&self.node, &self.posted, &self.traffic.sampler, probe).await
     }
 }
 

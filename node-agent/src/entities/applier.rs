@@ -1,8 +1,9 @@
 //! Deletes a plugin's entities in Kong for its removal, or re-creates them for an undo.
 //!
 //! The leader gives this task to one node of a group, which may write only while its lease lasts.
-//! Each round lists all entities of the plugin, writes what the task permits, and reports this scan.
-//! The rounds go on after the last write, because the leader waits for scans that find nothing to do.
+//! Each round lists all entities of the plugin, writes what the task permits, and reports this
+//! scan. The rounds go on after the last write, because the leader waits for scans that find
+//! nothing to do.
 //!
 //! Deleting an entity takes three steps, so that every deleted entity can be restored:
 //!
@@ -181,8 +182,8 @@ impl Applier {
         self.gateway.scan_each(&plugins).await
     }
 
-    /// Does one round of a removal, with the `entities` that Kong has now. `removed` has all plugins
-    /// that are being removed.
+    /// Does one round of a removal, with the `entities` that Kong has now. `removed` has all
+    /// plugins that are being removed.
     async fn save_and_delete(
         &self,
         job: &mut Job,

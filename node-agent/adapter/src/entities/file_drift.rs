@@ -108,9 +108,10 @@ pub(super) async fn check_only_edit_takes_effect(
     }
     let differences = find_differences(api, place, edited).await?;
     let mut side_effects = edit.drop_planned_differences(differences.clone());
-    if !edit.overwrites_file && edited != file.text {
-        // The edit was planned for what Kong runs. So it must not replace a row that the file's owner
-        // has changed and not loaded yet.
+    let changes_text = edited != file.text;
+    if changes_text && !edit.overwrites_file {
+        // The edit was planned for what Kong runs. So it must not replace a row that the file's
+        // owner has changed and not loaded yet.
         let mut unloaded = find_differences(api, place, &file.text).await?;
         unloaded.retain(|former| {
             let is_same_row = |other: &Difference| other.id == former.id;

@@ -51,15 +51,20 @@ impl PostedConfigWatch {
             *last = refresh_advice(last.take(), &api, in_use).await;
             advice.extend(last.iter().flat_map(|last| last.by_plugin.clone()));
         }
+        self.record_readiness(readiness);
         let awaited = self.awaits_config(readiness);
         PostedConfig { awaited, advice }
     }
 
-    /// Whether Kong is unready only because it has never had a configuration. Once `readiness` has
-    /// been `Ready`, the answer stays false.
+    pub fn record_readiness(&self, readiness: Option<&Readiness>) {
+        if readiness == Some(&Readiness::Ready) {
+            self.has_been_ready.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether Kong is unready only because it has never had a configuration.
     pub fn awaits_config(&self, readiness: Option<&Readiness>) -> bool {
-        let is_ready = readiness == Some(&Readiness::Ready);
-        let was_ready = self.has_been_ready.fetch_or(is_ready, Ordering::Relaxed);
+        let was_ready = self.has_been_ready.load(Ordering::Relaxed);
         !was_ready && readiness.is_some_and(Readiness::lacks_configuration)
     }
 }

@@ -59,8 +59,10 @@ async fn read_and_plan(
         .keys()
         .any(|plugin| configured.contains(plugin.as_str()));
     // The configurations of other plugins show that a data plane's cache is readable.
-    if !is_used && !configured.is_empty() {
-        return planner::plan(&Vec::<Store>::new(), tasks).await;
+    let is_cache_readable = !configured.is_empty();
+    if is_cache_readable && !is_used {
+        let no_workspaces: [Store; 0] = [];
+        return planner::plan(&no_workspaces, tasks).await;
     }
 
     let has_probes = tasks.values().any(|task| !task.probes.is_empty());

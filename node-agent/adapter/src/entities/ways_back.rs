@@ -1,7 +1,8 @@
 //! Lets a release return although the declarative file has been edited for its successor.
 //!
-//! The file's owner may have written values that only the new release accepts. So before the change,
-//! the agent saves the former values. If the former release returns, they go back into the file.
+//! The file's owner may have written values that only the new release accepts. So before the
+//! change, the agent saves the former values. If the former release returns, they go back into the
+//! file.
 
 use std::path::PathBuf;
 

@@ -1,8 +1,8 @@
 //! Collects what Kong's APIs say between two traffic samples, which is what the logs lack.
 //!
 //! `/status` gives the requests in flight and the number of all requests. nginx's figures there
-//! include requests that are not from clients, which `client_requests` subtracts. The time that Kong
-//! takes to answer is reported too, because it shows workers that hang.
+//! include requests that are not from clients, which `client_requests` subtracts. The time that
+//! Kong takes to answer is reported too, because it shows workers that hang.
 //!
 //! `/metrics` gives the counters of the `prometheus` plugin, if the access log lacks something.
 
@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use kctl_kong::admin_api::ServerGauges;
 use kctl_kong::process::ProcessId;
+use kctl_protocol::time::millis;
 use kctl_protocol::timeline::Counts;
 use kctl_reconcile::gateway::{Pace, TrafficSample};
 use tokio::time::Instant;
@@ -25,8 +26,8 @@ pub(super) use self::scrape_schedule::Scraping;
 use super::metrics::Scrape;
 
 /// Time between two readings of `/status` on an idle node that has an access log. They only serve
-/// to learn the [`IdleLevel`]. The time is long because each reading
-/// costs Kong a connection to its database.
+/// to learn the [`IdleLevel`]. The time is long because each reading costs Kong a connection to its
+/// database.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 /// New workers take this long to open their lasting requests to Kong's event broker. Until then,
 /// the idle level would be too low.
@@ -112,7 +113,7 @@ impl Gauges {
         self.request_total.has_baseline().then_some(requests)
     }
 
-    /// Gauges are spaced out only on a node without traffic whose access log would show new
+    /// Readings are spaced out only on a node without traffic whose access log would show new
     /// requests.
     pub fn is_reading_due(&self, pace: Pace) -> bool {
         let may_pause = pace == Pace::Idle && self.needs.log_shows_traffic;
@@ -154,8 +155,7 @@ impl Gauges {
         };
         if reading_began_at.elapsed() >= threshold {
             self.uncounted_wait_since = Some(Instant::now());
-            self.counts.waited_ms +=
-                u64::try_from(uncounted_wait_since.elapsed().as_millis()).unwrap_or(0);
+            self.counts.waited_ms += millis(uncounted_wait_since.elapsed());
         }
         if reading_began_at.elapsed() >= STALL_THRESHOLD {
             self.stalled_at = Some(Instant::now());

@@ -23,8 +23,8 @@ pub(super) enum Sharing {
 }
 
 impl Sharing {
-    /// Compares `file`, which holds `log`, with Kong's other logs: those of its APIs, further access
-    /// logs of the proxy, and the error logs. `locate` finds the file of a log's name.
+    /// Compares `file`, which holds `log`, with Kong's other logs: those of its APIs, further
+    /// access logs of the proxy, and the error logs. `locate` finds the file of a log's name.
     pub fn of(
         file: &LogFile,
         log: &ChosenLog,

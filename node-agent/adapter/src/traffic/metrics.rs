@@ -16,7 +16,8 @@ use super::sources::RouteLookup;
 
 /// The metrics count as gone after so many scrapes in a row have failed.
 const MAX_FAILURES: u32 = 3;
-/// Coverage is judged on at least so many requests, in a time that is long against [`METRICS_SYNC_MS`].
+/// Coverage is judged on at least so many requests, in a time that is long against
+/// [`METRICS_SYNC_MS`].
 const MIN_REQUESTS: u64 = 50;
 const MIN_WINDOW_MS: u64 = 5_000;
 
@@ -157,7 +158,8 @@ impl Metrics {
             .extend(batches.iter().filter_map(|batch| batch.route));
     }
 
-    /// Adds `batches` to the window. Once that is large enough, compares its responses and requests.
+    /// Adds `batches` to the window. Once that is large enough, compares its responses and
+    /// requests.
     fn judge_coverage(&mut self, batches: &[ResponseBatch], elapsed_ms: u64) {
         self.window.ms += elapsed_ms;
         for batch in batches {

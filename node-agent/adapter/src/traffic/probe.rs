@@ -11,16 +11,17 @@ use kctl_reconcile::gateway::ProbeOutcome;
 use parking_lot::Mutex;
 use reqwest::Method;
 
-use super::sent_probes::SentProbes;
+use super::sampler::Sampler;
 use crate::entities::{PostedConfigWatch, is_posted};
 use crate::health::readiness;
 use crate::node::KongNode;
 
-/// Notes the probe in `sent`, so that its line in the access log is not counted as a client's.
+/// Tells the `sampler` of the probe, so that its line in the access log does not count as a
+/// client's.
 pub(super) async fn send(
     node: &KongNode,
     config_watch: &PostedConfigWatch,
-    sent: &Mutex<SentProbes>,
+    sampler: &Mutex<Sampler>,
     probe: &Probe,
 ) -> ProbeOutcome {
     let Ok(settings) = node.read_prepared() else {
@@ -29,6 +30,7 @@ pub(super) async fn send(
     // A Kong that is configured through `POST /config` has no routes until the first such request.
     if is_posted(node, &settings) {
         let readiness = readiness(node, &settings).await;
+        config_watch.record_readiness(readiness.as_ref());
         if config_watch.awaits_config(readiness.as_ref()) {
             return ProbeOutcome::NotSent;
         }
@@ -39,7 +41,7 @@ pub(super) async fn send(
         Listener::Unusable => Err(
             "proxy_listen has no IP address without proxy_protocol; add one on 127.0.0.1".into(),
         ),
-        Listener::Open(proxy) => request_status(probe, proxy, node.limits.http, sent).await,
+        Listener::Open(proxy) => request_status(probe, proxy, node.limits.http, sampler).await,
     };
     let verdict = match status {
         Ok(status) => probe.check(status),
@@ -56,7 +58,7 @@ async fn request_status(
     probe: &Probe,
     proxy: Endpoint,
     timeout: Duration,
-    sent: &Mutex<SentProbes>,
+    sampler: &Mutex<Sampler>,
 ) -> Result<u16, String> {
     let host = probe.headers.iter().find(|(name, _)| name == "host");
     let proxy = proxy.for_host(host.map_or("", |(_, host)| host));
@@ -69,12 +71,13 @@ async fn request_status(
     }
 
     // The sampler may read the log's line before the response arrives here.
-    sent.lock().add(&probe.path, Timestamp::now());
+    let now = Timestamp::now();
+    sampler.lock().sent_probes().add(&probe.path, now);
     let response = request.send().await.map_err(|error| {
         let certificate_error = proxy.explain_certificate_error(&error);
         certificate_error.unwrap_or_else(|| http::failure_reason(&error.without_url()))
     })?;
     let status = response.status().as_u16();
-    sent.lock().set_status(&probe.path, status);
+    sampler.lock().sent_probes().set_status(&probe.path, status);
     Ok(status)
 }

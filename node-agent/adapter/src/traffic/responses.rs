@@ -1,7 +1,7 @@
 //! Counts the proxy's responses by route and status, from the lines of its access log.
 //!
-//! The agent's own probes count for no route. If Kong's APIs log to the same file, their requests are
-//! left out as far as they can be recognised; see [`Sharing`].
+//! The agent's own probes count for no route. If Kong's APIs log to the same file, their requests
+//! are left out as far as they can be recognised; see [`Sharing`].
 
 use std::collections::BTreeMap;
 

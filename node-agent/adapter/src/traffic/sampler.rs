@@ -22,7 +22,6 @@ use kctl_reconcile::gateway::{ServerExit, TrafficSample};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use self::attribution::find_route_of_entry;
 use self::logs::Logs;
 pub(crate) use self::lua_files::list_modules;
 use self::memory::MemoryWatch;
@@ -31,10 +30,9 @@ use super::gauges::Gauges;
 use super::listeners::has_proxy;
 use super::log_files::CHUNK_BYTES;
 use super::proxy_clients::list_clients;
-use super::responses::Written;
 use super::routes::Routes;
 use super::sent_probes::SentProbes;
-use super::sources::{Inputs, Sources};
+use super::sources::Sources;
 use crate::node::KongNode;
 
 #[derive(Debug, Default)]
@@ -52,7 +50,6 @@ pub(super) struct Sampler {
 }
 
 /// The parts of a sample that may quote secrets, and have yet to be masked.
-#[derive(Debug, Default)]
 pub(super) struct RawErrors {
     pub uncaught: Vec<RawError>,
     pub logged: Vec<RawError>,
@@ -70,7 +67,8 @@ impl RawErrors {
         }));
         if let Some(history) = &mut sample.history {
             for (at, error) in self.past {
-                // It may quote a secret that Kong no longer has, so the present ones do not suffice.
+                // It may quote a secret that has been replaced since, so Kong's secrets are no
+                // help.
                 let message = error.mask(None);
                 history.errors.push((at, error.with_message(message)));
             }
@@ -79,6 +77,10 @@ impl RawErrors {
 }
 
 impl Sampler {
+    pub fn sent_probes(&mut self) -> &mut SentProbes {
+        &mut self.logs.probes
+    }
+
     /// Sets the sampler up again if the serving workers have changed. Call it before each sample.
     pub fn follow_workers(
         &mut self,
@@ -113,6 +115,7 @@ impl Sampler {
         self.workers = workers;
     }
 
+    /// Takes a sample. It lacks its errors and exits, which are returned separately.
     pub fn sample(
         &mut self,
         node: &KongNode,
@@ -120,26 +123,38 @@ impl Sampler {
         tree: ProcessTree,
         gauges: &Mutex<Gauges>,
         routes: &Mutex<Routes>,
-        probes: &Mutex<SentProbes>,
     ) -> (TrafficSample, RawErrors) {
         let master = tree.master.pid;
-        let mut raw = RawErrors::default();
         let mut sample = TrafficSample {
             restarts: node.must_restart(),
             config_delay_ms: prepared.config_delay_ms(),
             ..TrafficSample::default()
         };
+        let mut past = Vec::new();
         if !self.has_sampled {
             self.has_sampled = true;
-            self.read_past_responses(node, prepared, &tree, routes, probes, &mut sample);
-            raw.past = history::read_past_errors(&mut self.logs.errors, prepared);
+            self.read_past_responses(node, prepared, &tree, routes, &mut sample);
+            past = history::read_past_errors(&mut self.logs.errors, prepared);
         }
         if self.logs.has_regained_access_log(master) {
             let log = self.logs.open(node.prefix(), prepared, master, 0);
             self.sources.log.set(log);
         }
 
-        let mut inputs = self.read_logs(prepared, master, routes, probes, &mut sample, &mut raw);
+        let written = self.sources.log.date_new_lines(Timestamp::now());
+        let (mut inputs, entries) = self
+            .logs
+            .read(prepared, master, written, &mut routes.lock());
+        sample.log_fault = self.logs.find_fault(entries.is_unreadable, master);
+        sample.unreadable = entries.problem;
+        sample.crashes = entries.crashes;
+        let raw = RawErrors {
+            uncaught: entries.uncaught,
+            logged: entries.logged,
+            past,
+            exited: self.servers.read_new(prepared),
+        };
+
         add_workers(node, tree, &raw, &mut sample);
         sample.is_memory_explained = self.memory.is_rise_explained(node, prepared, &sample);
         // The crashes of workers that the last reload replaced say nothing about the new ones.
@@ -162,52 +177,6 @@ impl Sampler {
         );
         self.adapt_to_listeners(prepared, &mut sample);
         (sample, raw)
-    }
-
-    /// Adds crashes and the logs' own problems to `sample`, and errors to `raw`. Returns what the
-    /// logs say about responses.
-    fn read_logs(
-        &mut self,
-        prepared: &KongEnv,
-        master: i32,
-        routes: &Mutex<Routes>,
-        probes: &Mutex<SentProbes>,
-        sample: &mut TrafficSample,
-        raw: &mut RawErrors,
-    ) -> Inputs {
-        let routes = &mut *routes.lock();
-        let logs = &mut self.logs;
-        let now = Timestamp::now();
-        probes.lock().expire(now);
-        // nginx logs an upstream's failure before the response. So if the error log is read second,
-        // it has the failure behind every response that was read.
-        let lines = logs.read_responses(
-            self.sources.log.date_new_lines(now),
-            &mut probes.lock(),
-            routes,
-        );
-        let connections = logs.read_connections(Written::SinceLastSample, routes);
-        let fields = logs.access.as_ref().map(|log| log.chosen.fields);
-        let entries = logs.errors.read(prepared, master, |entry| {
-            find_route_of_entry(entry, fields, routes)
-        });
-        raw.exited = self.servers.read_new(prepared);
-
-        let unreadable = logs.errors.check_readable(prepared, master);
-        sample.log_fault = logs.find_fault(unreadable.is_some(), master);
-        sample.unreadable = unreadable.or_else(|| logs.errors.explain_loss(&entries));
-        sample.crashes = entries.crashes;
-        raw.uncaught = entries.uncaught;
-        raw.logged = entries.logged;
-        // If the error log was not read in full, the failures are unknown rather than zero.
-        let are_failures_known = sample.unreadable.is_none();
-        Inputs {
-            lines,
-            is_disk_full: logs.access.iter().any(|log| log.file.is_disk_full()),
-            connections,
-            failures: are_failures_known.then_some(entries.upstream_failures),
-            ..Inputs::default()
-        }
     }
 
     fn adapt_to_listeners(&self, prepared: &KongEnv, sample: &mut TrafficSample) {

@@ -101,8 +101,8 @@ impl Recorder {
         recorder
     }
 
-    /// Whether the next turn needs a fresh sample: the first turn, and the one after a reload. If Kong
-    /// was down, the leader must also learn of the missing counts no later than of its return.
+    /// Whether the next turn needs a fresh sample: the first turn, and the one after a reload. If
+    /// Kong was down, the leader must also learn of the missing counts no later than of its return.
     pub fn needs_sample(&self) -> bool {
         self.is_first_turn() || self.has_reloaded || self.has_missed_sample
     }

@@ -1,8 +1,9 @@
 //! Counts Lua errors by plugin, release and source line, in bounded memory.
 //!
-//! Each entry says when the present series of its errors began and had its latest error (`ongoing`),
-//! and when the series before ended (`earlier`). It also has the part of the message that all its
-//! errors share (`pattern`), by which the same error can be recognized in another release.
+//! Each entry says when the present series of its errors began and had its latest error
+//! (`ongoing`), and when the series before ended (`earlier`). It also has the part of the message
+//! that all its errors share (`pattern`), by which the same error can be recognized in another
+//! release.
 
 use kctl_kong_config::secret::{MASK, signs};
 use kctl_protocol::digest::Digest;

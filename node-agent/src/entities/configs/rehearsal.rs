@@ -18,7 +18,8 @@ use tokio_util::sync::CancellationToken;
 use crate::artifact_source::ArtifactSource;
 use crate::packages::{Packages, Preview};
 
-/// Each runs two Kongs. Two rehearsals that start together would also count on the same free memory.
+/// Each runs two Kongs. Two rehearsals that start together would also count on the same free
+/// memory.
 const CONCURRENT_REHEARSALS: usize = 1;
 
 /// Users see each message after the words "not rehearsed, because".

@@ -11,7 +11,8 @@ const INTERVAL: Duration = Duration::from_secs(15);
 /// The same during a change.
 const INTERVAL_IN_CHANGE: Duration = Duration::from_secs(1);
 /// The time from a change of workers to the scrape from which their responses are counted. A worker
-/// publishes its counters only every [`METRICS_SYNC_MS`], so an earlier scrape may lack older responses.
+/// publishes its counters only every [`METRICS_SYNC_MS`], so an earlier scrape may lack older
+/// responses.
 const BASELINE_DELAY: Duration = Duration::from_millis(METRICS_SYNC_MS + 100);
 /// The pause after `/metrics` is at least this multiple of the time that Kong spent on it.
 const PAUSE_FACTOR: u32 = 10;

@@ -1,7 +1,7 @@
 //! Knows which of Kong's routes each change in progress affects.
 //!
-//! For each change, the leader sends a watch: a name, and a [`RouteSelector`] that says which plugin
-//! configurations change. The affected routes are those to which these configurations apply.
+//! For each change, the leader sends a watch: a name, and a [`RouteSelector`] that says which
+//! plugin configurations change. The affected routes are those to which these configurations apply.
 
 use std::collections::BTreeSet;
 

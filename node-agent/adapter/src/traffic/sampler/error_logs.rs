@@ -32,8 +32,10 @@ pub(super) struct Entries {
     pub logged: Vec<RawError>,
     pub crashes: Vec<Crash>,
     pub upstream_failures: FailureCounts,
-    /// The log has grown too fast, so some entries were not read.
-    pub has_skipped: bool,
+    /// The agent cannot see the errors of plugins at all.
+    pub is_unreadable: bool,
+    /// Why entries may be missing.
+    pub problem: Option<String>,
 }
 
 impl ErrorLogs {
@@ -46,8 +48,9 @@ impl ErrorLogs {
     ) -> Entries {
         let version = prepared.dialect.version;
         let mut found = Entries::default();
+        let mut skipped_bytes = 0;
         for log in &mut self.files {
-            let skipped_bytes = read_chunks(log, &mut Vec::new(), |text| {
+            skipped_bytes += read_chunks(log, &mut Vec::new(), |text| {
                 for entry in &entry::entries(&entry::decode(text)) {
                     if error_log::blames_upstream(entry) {
                         let route = find_route(entry);
@@ -62,13 +65,21 @@ impl ErrorLogs {
                     }
                 }
             });
-            found.has_skipped |= skipped_bytes > 0;
+        }
+
+        if let Some(problem) = self.check_readable(prepared, master) {
+            found.is_unreadable = true;
+            found.problem = Some(problem);
+        } else if self.files.iter().any(LogFile::is_disk_full) {
+            found.problem = Some("its disk is full".to_owned());
+        } else if skipped_bytes > 0 {
+            found.problem = Some("it grows too fast to read all of it".to_owned());
         }
         found
     }
 
     /// Explains why the agent cannot see the errors of plugins at all; `None` if it can.
-    pub fn check_readable(&mut self, prepared: &KongEnv, master: i32) -> Option<String> {
+    fn check_readable(&mut self, prepared: &KongEnv, master: i32) -> Option<String> {
         if let Some(level @ ("crit" | "alert" | "emerg")) = prepared.get("log_level") {
             return Some(format!("log_level = {level} hides errors"));
         }
@@ -82,16 +93,5 @@ impl ErrorLogs {
         Some(format!(
             "proxy_error_log = {setting} is not a readable file that Kong writes to"
         ))
-    }
-
-    /// Explains why `entries` may be incomplete although the logs are readable.
-    pub fn explain_loss(&self, entries: &Entries) -> Option<String> {
-        if self.files.iter().any(LogFile::is_disk_full) {
-            Some("its disk is full".to_owned())
-        } else if entries.has_skipped {
-            Some("it grows too fast to read all of it".to_owned())
-        } else {
-            None
-        }
     }
 }

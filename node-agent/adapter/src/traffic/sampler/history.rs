@@ -23,7 +23,6 @@ use crate::traffic::listeners::has_proxy;
 use crate::traffic::log_files::read_chunks;
 use crate::traffic::responses::{AccessLog, Lines, MAX_AGE_MS, Written};
 use crate::traffic::routes::Routes;
-use crate::traffic::sent_probes::SentProbes;
 
 impl Sampler {
     /// Reads the access logs up to their ends, and adds their responses to `sample`.
@@ -33,15 +32,10 @@ impl Sampler {
         prepared: &KongEnv,
         tree: &ProcessTree,
         routes: &Mutex<Routes>,
-        probes: &Mutex<SentProbes>,
         sample: &mut TrafficSample,
     ) {
         let written = Written::Before(Timestamp::now());
-        let mut routes_guard = routes.lock();
-        let mut lines = self
-            .logs
-            .read_responses(written, &mut probes.lock(), &mut routes_guard);
-        drop(routes_guard);
+        let mut lines = self.logs.read_responses(written, &mut routes.lock());
         self.record_starting_point(tree, &lines);
         let written = Written::Before(Timestamp::now());
         let connections = self.logs.read_connections(written, &mut routes.lock());

@@ -8,13 +8,14 @@ use kctl_kong::logs::access_log::{self, ChosenLog, NoLog};
 use kctl_kong::logs::log_file::{self, LogFile};
 use kctl_protocol::time::Timestamp;
 
-use super::attribution::find_route_of_response;
-use super::error_logs::ErrorLogs;
+use super::attribution::{find_route_of_entry, find_route_of_response};
+use super::error_logs::{Entries, ErrorLogs};
 use crate::traffic::listeners::{StreamListeners, has_proxy};
 use crate::traffic::log_files::{CHUNK_BYTES, Sharing, name_error_logs};
 use crate::traffic::responses::{AccessLog, Lines, Written};
 use crate::traffic::routes::Routes;
 use crate::traffic::sent_probes::SentProbes;
+use crate::traffic::sources::Inputs;
 use crate::traffic::stream_proxy::{Connections, StreamProxy};
 
 #[derive(Debug, Default)]
@@ -24,6 +25,8 @@ pub(super) struct Logs {
     /// The access log of the settings, while the agent cannot read what Kong writes there.
     unreadable_access: Option<LogFile>,
     pub stream_proxy: Option<StreamProxy>,
+    /// The agent's own requests that have yet to appear in the access log.
+    pub probes: SentProbes,
 }
 
 impl Logs {
@@ -98,17 +101,42 @@ impl Logs {
         self.stream_proxy = Some(proxy);
     }
 
-    pub fn read_responses(
+    /// Reads what is new: the responses, and the entries of the error logs.
+    pub fn read(
         &mut self,
+        prepared: &KongEnv,
+        master: i32,
         written: Written,
-        probes: &mut SentProbes,
         routes: &mut Routes,
-    ) -> Lines {
+    ) -> (Inputs, Entries) {
+        self.probes.expire(Timestamp::now());
+        // nginx logs an upstream's failure before the response. So if the error log is read second,
+        // it has the failure behind every response that was read.
+        let lines = self.read_responses(written, routes);
+        let connections = self.read_connections(Written::SinceLastSample, routes);
+        let fields = self.access.as_ref().map(|log| log.chosen.fields);
+        let entries = self.errors.read(prepared, master, |entry| {
+            find_route_of_entry(entry, fields, routes)
+        });
+
+        // If the error log was not read in full, the failures are unknown rather than zero.
+        let is_complete = entries.problem.is_none();
+        let inputs = Inputs {
+            lines,
+            is_disk_full: self.access.iter().any(|log| log.file.is_disk_full()),
+            connections,
+            failures: is_complete.then(|| entries.upstream_failures.clone()),
+            ..Inputs::default()
+        };
+        (inputs, entries)
+    }
+
+    pub fn read_responses(&mut self, written: Written, routes: &mut Routes) -> Lines {
         let Some(log) = &mut self.access else {
             return Lines::default();
         };
         let fields = log.chosen.fields;
-        log.read(written, probes, &mut |response, admin_segment| {
+        log.read(written, &mut self.probes, &mut |response, admin_segment| {
             find_route_of_response(response, fields, admin_segment, routes)
         })
     }

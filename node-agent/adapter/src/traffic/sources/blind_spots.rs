@@ -1,5 +1,5 @@
-//! Lists the facts about requests that neither the access log nor the metrics of Kong's `prometheus`
-//! plugin show. Each has its reason, worded for the user.
+//! Lists the facts about requests that neither the access log nor the metrics of Kong's
+//! `prometheus` plugin show. Each has its reason, worded for the user.
 
 use kctl_kong::logs::access_log::ChosenLog;
 use kctl_protocol::traffic::BlindSpots;

@@ -1,5 +1,6 @@
 //! Adds the responses from the logs and from the metrics of Kong's `prometheus` plugin to a traffic
-//! sample, so that none is counted twice. The source depends on what is [`Missing`] in the access log:
+//! sample, so that none is counted twice. The source depends on what is [`Missing`] in the access
+//! log:
 //!
 //! - `Nothing`: only the log is used.
 //! - `Hosts`: the log counts routes that differ only by host together. [`Handover`] chooses the
@@ -146,14 +147,11 @@ impl Sources {
             mut lines,
             buffering,
         } = std::mem::take(&mut inputs.connections);
-        estimate_periods(&mut lines.batches, buffering, &self.reloads);
+        let batches = &mut lines.batches;
+        estimate_periods(batches, buffering, &self.reloads);
         // The error log names no route for a connection, so these failures fit any stream route.
         let failures = &mut self.failures_for_connections;
-        failures.explain(
-            &mut lines.batches,
-            ResponseSource::Log,
-            inputs.failures.as_ref(),
-        );
+        failures.explain(batches, ResponseSource::Log, inputs.failures.as_ref());
         failures.expire(buffering.max_delay_ms(), now);
         lines
     }

@@ -2,8 +2,8 @@
 //! gets a new one.
 //!
 //! Counts change with every request, so they are reported at intervals. Any other change, such as
-//! a new kind of error or a failed probe, is reported at once. With very many routes, the figures by
-//! route are costly, so only every second report updates them.
+//! a new kind of error or a failed probe, is reported at once. With very many routes, the figures
+//! by route are costly, so only every second report updates them.
 
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::SLICE_MS;

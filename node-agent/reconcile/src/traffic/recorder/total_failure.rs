@@ -49,8 +49,8 @@ impl Recorder {
         })
     }
 
-    /// Lists the counts up to `before` and those after `since`: of the whole node, and of the routes
-    /// that the watch `key` selects.
+    /// Lists the counts up to `before` and those after `since`: of the whole node, and of the
+    /// routes that the watch `key` selects.
     fn list_counts(&self, key: &str, before: Timestamp, since: Timestamp) -> Vec<(Counts, Counts)> {
         let history = self
             .next_report

@@ -1,8 +1,8 @@
 //! Starts, updates and ends the watches of new releases.
 //!
 //! A watch counts requests and errors from the moment when Kong was proven to run a new release,
-//! and has the results of the release's probes. The leader asks for it in the node's spec, and judges
-//! the release by it. Each permission to change the plugin (its [`Grant`]) gets a new watch.
+//! and has the results of the release's probes. The leader asks for it in the node's spec, and
+//! judges the release by it. Each permission to change the plugin (its [`Grant`]) gets a new watch.
 //!
 //! While Kong cannot reach its database, its responses say nothing about the release. A watch then
 //! counts no requests, and its probes wait.

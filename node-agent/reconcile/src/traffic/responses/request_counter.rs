@@ -14,6 +14,7 @@ const MAX_HEALTH_CHECKS: u64 = 3;
 
 #[derive(Debug, Default)]
 pub struct RequestCounter {
+    /// When the log last had a line.
     pub last_line_at: Timestamp,
     /// The first and the latest rise of the counter since it last paused.
     rising_since: Timestamp,
@@ -37,9 +38,12 @@ impl RequestCounter {
             return counted + std::mem::take(&mut self.withheld).min(lines);
         }
 
+        // Without lines, the rise counts only if the proxy has had traffic lately, or if it is too
+        // large for health checks and its lines may still be in a buffer.
         let has_traffic = now.since(self.last_line_at) <= overdue_ms.saturating_add(WATCH_MS);
-        let may_begin = counted > MAX_HEALTH_CHECKS && now.since(self.rising_since) <= overdue_ms;
-        if has_traffic || may_begin {
+        let may_be_new_traffic =
+            counted > MAX_HEALTH_CHECKS && now.since(self.rising_since) <= overdue_ms;
+        if has_traffic || may_be_new_traffic {
             return counted;
         }
         self.withheld += counted;

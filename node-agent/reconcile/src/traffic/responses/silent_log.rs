@@ -2,8 +2,8 @@
 //! promises them.
 //!
 //! nginx's request counter alone does not show that. It also counts requests to the Admin API and
-//! the Status API, and requests that have not ended. So all of this must hold in two windows of time
-//! in a row, each long enough to have some requests:
+//! the Status API, and requests that have not ended. So all of this must hold in two windows of
+//! time in a row, each long enough to have some requests:
 //!
 //! - The counter rose by more than twice the lines.
 //! - There is a [`SilenceCause`]: a reason to think that nginx does not write to the log.

@@ -48,7 +48,8 @@ impl Backlog {
         }
     }
 
-    /// Call it before a report, and before an event that must keep earlier responses from later ones.
+    /// Call it before a report, and before an event that must keep earlier responses from later
+    /// ones.
     pub fn flush(&mut self, ledger: &mut RouteLedger) {
         self.record_with(std::iter::empty(), self.sampled_at, ledger);
     }

@@ -13,7 +13,8 @@ use kctl_protocol::time::Timestamp;
 
 /// The most differences that a report describes.
 const MAX_DESCRIPTIONS: usize = 20;
-/// A report names up to this many further differences. If there are more, it names only their plugins.
+/// A report names up to this many further differences. If there are more, it names only their
+/// plugins.
 const MAX_NAMED: usize = 200;
 
 /// Reports the writes that Kong accepted, and that the revision did not ask for.
@@ -74,7 +75,8 @@ pub(super) fn report_differences(
     report.scans += 1;
 }
 
-/// Drops the texts. The leader needs only the plugin, scope and fields to foresee an undo's conflict.
+/// Drops the texts. The leader needs only the plugin, scope and fields to foresee an undo's
+/// conflict.
 fn shorten(mut drift: Vec<Drift>) -> Vec<Drift> {
     if drift.len() > MAX_NAMED {
         let plugins: BTreeSet<_> = drift.into_iter().map(|drift| drift.plugin).collect();

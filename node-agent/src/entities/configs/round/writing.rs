@@ -27,7 +27,8 @@ const CONCURRENT_WRITES: usize = 10;
 type Refusals = BTreeMap<String, Failure>;
 
 impl ConfigWorker {
-    /// Makes the writes unless a person has put the task on hold, and adds Kong's refusals to `diff`.
+    /// Makes the writes unless a person has put the task on hold, and adds Kong's refusals to
+    /// `diff`.
     pub(super) async fn write_changes(
         &self,
         task: &ConfigTask,
@@ -112,8 +113,8 @@ impl ConfigWorker {
         Err(Failure::new(Code::CONFIG_CHANGED, message))
     }
 
-    /// Writes or deletes one entity, and returns its refusal, if any. An error is transient, and the
-    /// caller tries again later.
+    /// Writes or deletes one entity, and returns its refusal, if any. An error is transient, and
+    /// the caller tries again later.
     async fn write_entity(&self, write: &Write, change: &Change) -> Result<Refusals, Failure> {
         let Some(body) = &write.body else {
             self.gateway.delete_entity(&write.id).await?;

@@ -4,51 +4,57 @@
 //! May use: `kctl-protocol`, `kctl-kong-config`, `kctl-package`, `kctl-net`, `kctl-conf-editor`,
 //! `kctl-log-format`, `kctl-rehearsal`, `kctl-host`, `kctl-reconcile`, `kctl-kong`.
 //!
-//! `changes`, `entities`, `runtime` and `traffic` each implement the traits of one job, and
-//! `installation` tells them how to run Kong. Each of the five keeps its locks in its own
-//! `state.rs`, where no other job can reach them. `api_clients`, `conf_edit` and `secrets` serve
-//! all jobs.
+//! [`Kong`] only creates one object for each job, and passes calls on to them. All jobs read Kong
+//! through `node`.
 //!
 //! Kong's configuration exists in three places, which may differ: in kong.conf, in the *prepared*
 //! files that `kong prepare` renders into the prefix, and in the running workers. A reload
 //! (SIGHUP) loads the prepared files.
 //!
 //! Before a change, the *preflight* tests the plugins in a second, *scratch* Kong. After it, the
-//! *proof* checks that the new workers run them. The *dialect* has the features of Kong's version.
+//! *proof* checks that the new workers run them.
 
 pub mod adapter_state;
-mod api_clients;
 mod changes;
 mod conf_edit;
 mod entities;
-mod installation;
+mod health;
+mod migrate;
+mod node;
 mod notices;
+mod outside_loop;
+mod preflight;
+mod rehearse;
+mod render;
 mod runtime;
+mod scratch_kong;
 mod secrets;
+mod servers;
 mod traffic;
 
-use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
-use kctl_conf_editor::dialect::ReloadMethod;
-use kctl_conf_editor::kong_conf::ManagedLuaPath;
 use kctl_kong::conf::file;
-use kctl_kong::config::{Apply, KongConfig};
-use kctl_kong::process::{ProcessTree, supervised};
-use kctl_kong::scratch::{self, preflight};
-use kctl_protocol::codes::Code;
-use kctl_protocol::spec::Failure;
+use kctl_kong::config::KongConfig;
+use kctl_kong::scratch;
+use kctl_kong::scratch::preflight::SCRATCH_KONG_MEMORY;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
-use self::adapter_state::AdapterStateFile;
-pub use self::changes::boot_check::LoadVerdict;
-use self::changes::state::ChangeState;
-use self::entities::state::EntityState;
-use self::installation::state::InstallationState;
+use self::changes::enact::Changer;
+use self::entities::{DataPlanes, FileWriter, Listings, PostedConfigWatch};
+use self::migrate::Migrator;
+use self::node::KongNode;
 use self::notices::Notices;
-use self::runtime::state::RuntimeState;
-use self::secrets::SecretState;
-use self::traffic::state::TrafficState;
+use self::preflight::ScratchTester;
+pub use self::preflight::boot_check::LoadVerdict;
+use self::render::ConfRenderer;
+use self::runtime::observe::Observer;
+use self::runtime::upgrade_watch::UpgradeWatch;
+use self::secrets::SecretReader;
+use self::servers::PluginServers;
+use self::traffic::TrafficState;
 
 /// Limits on time and memory.
 #[derive(Clone, Copy, Debug)]
@@ -69,8 +75,7 @@ impl Default for Limits {
             command: Duration::from_secs(60),
             proof: Duration::from_secs(30),
             http: Duration::from_secs(5),
-
-            scratch_memory: preflight::SCRATCH_KONG_MEMORY,
+            scratch_memory: SCRATCH_KONG_MEMORY,
         }
     }
 }
@@ -78,19 +83,22 @@ impl Default for Limits {
 /// The adapter for one node's Kong.
 #[derive(Debug)]
 pub struct Kong {
-    config: KongConfig,
-    limits: Limits,
-    /// What the adapter must still know after a restart of the agent.
-    state_file: AdapterStateFile,
-    /// Recognizes kctl's entries in `lua_package_path`.
-    managed_path: ManagedLuaPath,
-    notices: Notices,
-    secrets: Mutex<SecretState>,
+    node: Arc<KongNode>,
+    secrets: Arc<SecretReader>,
+    renderer: Arc<ConfRenderer>,
+    tester: Arc<ScratchTester>,
 
-    installation: InstallationState,
-    changes: ChangeState,
-    runtime: RuntimeState,
-    entities: EntityState,
+    servers: Arc<PluginServers>,
+    migrator: Arc<Migrator>,
+    observer: Observer,
+    /// The lock allows one change at a time.
+    changer: tokio::sync::Mutex<Changer>,
+    /// Tells the change that holds that lock to stop waiting for its proof, and to roll back.
+    proof_given_up: Arc<Notify>,
+    listings: Listings,
+    posted: PostedConfigWatch,
+    data_planes: DataPlanes,
+    file_writer: FileWriter,
     traffic: TrafficState,
 }
 
@@ -109,52 +117,32 @@ impl Kong {
     /// For use beside an agent that may be working on the same node: does not delete that agent's
     /// temporary files.
     pub fn without_cleanup(config: KongConfig, limits: Limits) -> Self {
-        let managed_path =
-            ManagedLuaPath::new(&config.lua_dir).with_former(config.former_lua_dir.as_deref());
-        let state_file = AdapterStateFile::open(&config.state_dir);
+        let node = Arc::new(KongNode::open(config, limits));
+        let notices = Arc::new(Mutex::new(Notices::default()));
+        let upgrade = Arc::new(Mutex::new(UpgradeWatch::default()));
+        let secrets = Arc::new(SecretReader::new(&node));
+        let renderer = Arc::new(ConfRenderer::new(&node, &upgrade));
+        let tester = Arc::new(ScratchTester::new(&node, &renderer, &notices));
+        let servers = Arc::new(PluginServers::new(&node, &secrets));
+        let migrator = Arc::new(Migrator::new(&node, &renderer));
+        let changer = Changer::new(
+            &node, &secrets, &renderer, &tester, &servers, &migrator, &notices,
+        );
         Self {
-            installation: InstallationState::open(&config.state_dir),
-            config,
-            limits,
-            state_file,
-            managed_path,
-            notices: Notices::default(),
-            secrets: Mutex::default(),
-            changes: ChangeState::default(),
-            runtime: RuntimeState::default(),
-            entities: EntityState::default(),
+            observer: Observer::new(&node, &renderer, &servers, &migrator, &notices, &upgrade),
+            proof_given_up: changer.proof_given_up.clone(),
+            changer: changer.into(),
+            node,
+            secrets,
+            renderer,
+            tester,
+            servers,
+            migrator,
+            listings: Listings::default(),
+            posted: PostedConfigWatch::default(),
+            data_planes: DataPlanes::default(),
+            file_writer: FileWriter::default(),
             traffic: TrafficState::default(),
         }
-    }
-
-    fn prefix(&self) -> &Path {
-        &self.config.prefix
-    }
-
-    /// Kong's processes, or an error if it is down or stopped.
-    fn running_processes(&self) -> Result<ProcessTree, Failure> {
-        match ProcessTree::of(self.prefix()) {
-            None => Err(Failure::new(
-                Code::KONG_DOWN,
-                "Kong is not running on this node; start it",
-            )),
-            Some(tree) if tree.stopped => Err(Failure::new(
-                Code::KONG_STOPPED,
-                "Kong's master process is stopped (SIGSTOP or a debugger); resume it",
-            )),
-            Some(tree) => Ok(tree),
-        }
-    }
-
-    /// Returns `outcome`, but blocks while Kong's container shuts down. The agent must not report a
-    /// failure that the shutdown caused; see [`supervised::wait_if_stopping`].
-    async fn unless_stopping<T, E>(&self, outcome: Result<T, E>) -> Result<T, E> {
-        supervised::wait_if_stopping(self.prefix(), outcome.is_err()).await;
-        outcome
-    }
-
-    /// Whether Kong restarts to load a change.
-    fn must_restart(&self) -> bool {
-        self.config.apply == Apply::Restart || self.dialect().reload_method == ReloadMethod::Restart
     }
 }

@@ -1,9 +1,11 @@
-//! Decides when the agent reads Kong's secrets: before a change, and after a new kind of error.
+//! Decides when the agent reads the secret values in Kong, so that it can mask them in the errors
+//! that it reports: before a change, and after a new kind of error.
 //!
-//! Others write to Kong too, so only a reading after an error knows all that the error may quote.
-//! A repeated error needs neither a reading nor the masker: it gets the words of an earlier one.
+//! Other programs write to Kong too, so only a reading after an error finds all that the error may
+//! quote. An error that repeats needs no reading: it gets the masked message of the earlier one.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_kong::environment::variable;
@@ -15,96 +17,121 @@ use kctl_protocol::spec::Failure;
 use kctl_reconcile::gateway::UncaughtError;
 use kctl_reconcile::traffic::tally::pattern;
 use kctl_rehearsal::entities::Kind;
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
-use crate::Kong;
+use crate::entities::read_stored_entities;
+use crate::node::KongNode;
 
 /// About 100 times as long as Kong needs to send a row, so readings take about 1% of the time.
 const PAUSE_PER_ROW: Duration = Duration::from_millis(30);
 /// So few rows cost too little for a pause.
 const FREE_ROWS: usize = 100;
-/// The pause after a failed reading, and the time for which the words of an error are reused.
+/// The pause after a failed reading, and the time for which a masked message is reused.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// After so many kinds of errors in one interval, the errors of one line count as one kind.
 const MAX_KINDS: usize = 200;
 
-#[derive(Debug, Default)]
-pub(crate) struct SecretState {
-    pub marked: SecretFields,
-    paused_until: Option<Instant>,
-    /// The masked words of recent errors, by their plugin and kind.
-    words: HashMap<(String, KongText), String>,
-    words_expire_at: Option<Instant>,
+/// Changes, observations and traffic samples share one reader, so its state is behind locks.
+#[derive(Debug)]
+pub(crate) struct SecretReader {
+    node: Arc<KongNode>,
+    /// The fields that users have marked as secret.
+    pub marked: Mutex<SecretFields>,
+    paused_until: Mutex<Option<Instant>>,
+    recent: Mutex<RecentErrors>,
 }
 
-impl Kong {
-    /// Teaches the masker what Kong has now. `None` if that is impossible, or too costly so soon.
-    pub(crate) async fn read_secrets(&self) -> Option<Reading> {
-        let is_paused = self.secrets.lock().paused_until > Some(Instant::now());
-        let is_in_trouble =
-            self.traffic.has_broken_workers() || self.runtime.database_outage().ongoing().is_some();
+#[derive(Debug, Default)]
+struct RecentErrors {
+    /// Their masked messages, by their plugin and kind.
+    messages: HashMap<(String, KongText), String>,
+    expire_at: Option<Instant>,
+}
+
+impl RecentErrors {
+    fn forget_if_expired(&mut self) {
+        if self.expire_at < Some(Instant::now()) {
+            self.messages.clear();
+            self.expire_at = Some(Instant::now() + INTERVAL);
+        }
+    }
+}
+
+impl SecretReader {
+    pub fn new(node: &Arc<KongNode>) -> Self {
+        Self {
+            node: node.clone(),
+            marked: Mutex::default(),
+            paused_until: Mutex::default(),
+            recent: Mutex::default(),
+        }
+    }
+
+    /// Adds the secrets that Kong has now to those that are masked. `None` if Kong is in trouble,
+    /// or if the last reading was too recent.
+    pub(crate) async fn read(&self) -> Option<Reading> {
+        let is_paused = *self.paused_until.lock() > Some(Instant::now());
+        let is_in_trouble = self.node.health.lock().has_broken_workers()
+            || self.node.database_outage.ongoing().is_some();
         if is_paused || is_in_trouble {
             return None;
         }
-        let result = timeout(self.limits.http, Box::pin(self.take_reading())).await;
+        let result = timeout(self.node.limits.http, Box::pin(self.take_reading())).await;
         let reading = result.ok().and_then(Result::ok);
         let pause = reading.as_ref().map_or(INTERVAL, |reading| {
             PAUSE_PER_ROW.mul_f32(reading.rows.saturating_sub(FREE_ROWS) as f32)
         });
-        self.secrets.lock().paused_until = Some(Instant::now() + pause);
+        *self.paused_until.lock() = Some(Instant::now() + pause);
         reading
     }
 
     async fn take_reading(&self) -> Result<Reading, Failure> {
-        let prepared = self.read_prepared_cached()?;
-        let mut variables = self.identity().likely_variables();
-        variables.extend(self.config.server_env.values().flat_map(Clone::clone));
+        let prepared = self.node.read_prepared_cached()?;
+        let mut variables = self.node.identity().likely_variables();
+        variables.extend(self.node.config.server_env.values().flat_map(Clone::clone));
         for key in prepared.keys() {
             variables.extend(prepared.get(key).map(|value| (variable(key), value.into())));
         }
         learn_variables(&variables, &[]);
 
-        let marked = self.secrets.lock().marked.clone();
-        if let Some(api) = self.admin_api(&prepared) {
+        let marked = self.marked.lock().clone();
+        if let Some(api) = self.node.admin_api(&prepared) {
             let workspaces = api.open_workspaces().await?;
             return Reading::take(&workspaces, Some(&api), &marked, &variables).await;
         }
-        let stores = self
-            .read_stored_entities(&prepared, Kind::ALL.into())
-            .await?;
+        let stores = read_stored_entities(&self.node, &prepared, Kind::ALL.into()).await?;
         Reading::take(&stores, None, &marked, &variables).await
     }
 
     pub(crate) async fn mask_errors(&self, errors: Vec<RawError>) -> Vec<UncaughtError> {
-        if self.secrets.lock().words_expire_at < Some(Instant::now()) {
-            let mut state = self.secrets.lock();
-            state.words.clear();
-            state.words_expire_at = Some(Instant::now() + INTERVAL);
-        }
-        let is_flood = self.secrets.lock().words.len() >= MAX_KINDS;
-        let to_key = |RawError { place, text, .. }: &RawError| {
-            let kind = if is_flood {
-                format!("{}:{}", place.file, place.line)
-            } else {
-                pattern(text.expose())
-            };
-            (place.plugin.clone(), kind.into())
-        };
-        let keys = Vec::from_iter(errors.iter().map(to_key));
+        self.recent.lock().forget_if_expired();
+        let is_flood = self.recent.lock().messages.len() >= MAX_KINDS;
+        let keys = Vec::from_iter(errors.iter().map(|error| to_key(error, is_flood)));
+        let is_known = |key| self.recent.lock().messages.contains_key(key);
         let mut reading = None;
-        if keys
-            .iter()
-            .any(|key| !self.secrets.lock().words.contains_key(key))
-        {
-            reading = self.read_secrets().await;
+        if !keys.iter().all(is_known) {
+            reading = self.read().await;
         }
-        let words = &mut self.secrets.lock().words;
-        let mask = |(key, error): (_, RawError)| {
-            let message = words
+
+        let messages = &mut self.recent.lock().messages;
+        let mut masked = Vec::new();
+        for (key, error) in keys.into_iter().zip(errors) {
+            let message = messages
                 .entry(key)
                 .or_insert_with(|| error.mask(reading.as_ref()));
-            error.with_message(message.clone())
-        };
-        keys.into_iter().zip(errors).map(mask).collect()
+            masked.push(error.with_message(message.clone()));
+        }
+        masked
     }
+}
+
+/// The plugin and the kind of an error.
+fn to_key(RawError { place, text, .. }: &RawError, is_flood: bool) -> (String, KongText) {
+    let kind = if is_flood {
+        format!("{}:{}", place.file, place.line)
+    } else {
+        pattern(text.expose())
+    };
+    (place.plugin.clone(), kind.into())
 }

@@ -1,0 +1,49 @@
+//! What Kong has said about its version and its libraries. `dialect.rs` fills and uses it.
+
+use std::sync::Arc;
+
+use kctl_conf_editor::dialect::Dialect;
+use kctl_kong::installation::Installation;
+use kctl_kong::installation::distribution::Distribution;
+use kctl_kong::process::ProcessId;
+use kctl_protocol::spec::KongLibraries;
+
+/// Identifies the files and the master that an answer is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Stamp {
+    /// A hash of the metadata of Kong's files.
+    pub files: u64,
+    pub master: Option<ProcessId>,
+}
+
+/// A cached value, with a hash of the metadata of the files that it came from.
+#[derive(Clone, Debug)]
+pub(super) struct Stamped<T> {
+    pub stamp: u64,
+    pub value: T,
+}
+
+/// The answer of `kong version`, with the stamp for which it is valid.
+#[derive(Debug)]
+pub(super) struct VersionAnswer {
+    pub installation: Installation,
+    /// `None` makes the next detection ask again: a later `kong version` has failed, or
+    /// `warm_up` has not got the distribution.
+    pub stamp: Option<Stamp>,
+    pub dialect: Dialect,
+    pub distribution: Option<Stamped<Distribution>>,
+    pub shipped: Option<Stamped<Arc<KongLibraries>>>,
+}
+
+impl VersionAnswer {
+    /// An answer that has only the version, and is not valid yet.
+    pub fn incomplete(installation: Installation, dialect: Dialect) -> Self {
+        Self {
+            installation,
+            stamp: None,
+            dialect,
+            distribution: None,
+            shipped: None,
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! Tests a list of plugins in a temporary Kong, before the running Kong gets the list. This module
+//! gathers the inputs from the node; `kctl_kong::scratch::preflight` has the checks themselves.
+//!
+//! Throughout, `wanted` is the list of plugins to test, and `checks` names the plugins whose
+//! existing configurations are tested too.
+
+pub(crate) mod boot_check;
+mod existing_configs;
+pub(crate) mod late_defaults;
+mod next_start;
+pub(crate) mod partials;
+mod self_contained;
+mod test_run;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use kctl_kong::entities::schemas::SchemaStore;
+use kctl_kong::scratch::preflight::{ExistingConfigs, is_about_configs};
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{Failure, PreflightCheck};
+use kctl_reconcile::gateway::{ConfigChecks, Preflight};
+use kctl_reconcile::wanted::WantedPlugins;
+use parking_lot::Mutex;
+
+use self::existing_configs::read_existing_configs;
+use self::partials::skip_unmerged;
+use crate::changes::schema_change::has_kept_values;
+use crate::health::unless_unresponsive;
+use crate::node::KongNode;
+use crate::notices::Notices;
+use crate::render::ConfRenderer;
+
+/// Runs preflights and rehearsals in temporary Kongs.
+#[derive(Debug)]
+pub(crate) struct ScratchTester {
+    pub node: Arc<KongNode>,
+    pub renderer: Arc<ConfRenderer>,
+    notices: Arc<Mutex<Notices>>,
+    /// The releases that have passed `check_defaults`. Their change repeats it before the reload.
+    with_checked_defaults: Mutex<BTreeMap<PluginName, Digest>>,
+}
+
+impl ScratchTester {
+    pub fn new(
+        node: &Arc<KongNode>,
+        renderer: &Arc<ConfRenderer>,
+        notices: &Arc<Mutex<Notices>>,
+    ) -> Self {
+        Self {
+            node: node.clone(),
+            renderer: renderer.clone(),
+            notices: notices.clone(),
+            with_checked_defaults: Mutex::default(),
+        }
+    }
+
+    /// Tests the plugins of `wanted`, and the existing configurations of those in `checks`.
+    pub(crate) async fn preflight(
+        &self,
+        wanted: &WantedPlugins,
+        mode: Preflight,
+        checks: &ConfigChecks,
+    ) -> Result<PreflightCheck, Failure> {
+        let check = self.test_with_schemas(wanted, mode, checks).await?;
+        Box::pin(self.check_defaults(wanted, checks)).await?;
+        Ok(check)
+    }
+
+    /// The test uses copies of the configurations, without the values that the new release has no
+    /// field for and is allowed to drop. Finding these values needs the releases' schemas, which
+    /// only a started Kong can provide. So if the first result may be due to a missing schema, this
+    /// starts a scratch Kong to learn the schema, and tests again.
+    async fn test_with_schemas(
+        &self,
+        wanted: &WantedPlugins,
+        mode: Preflight,
+        checks: &ConfigChecks,
+    ) -> Result<PreflightCheck, Failure> {
+        self.notices.lock().reverted_file = None;
+        self.node.detect_version().await?;
+        self.node.learn_running_schemas().await;
+
+        let running = self.node.running_plugins();
+        let mut plugin_lists = vec![wanted];
+        // Without `may_drop_values`, a value may be dropped only if it is the running release's
+        // default. So that release's schema is needed too.
+        if checks.values().any(|check| !check.may_drop_values) {
+            plugin_lists.push(&running);
+        }
+        let unknown_before = count_unknown_schemas(&self.node.schemas(), &plugin_lists);
+
+        let result = self.test_with_existing_configs(wanted, mode, checks).await;
+        let depends_on_schemas = match &result {
+            // The declarative file may have a saved copy of values that an earlier change dropped.
+            // Only the schema tells whether the new release gets them back.
+            Ok(_) => has_kept_values(&self.node),
+            Err(failure) => is_about_configs(&failure.code),
+        };
+        if depends_on_schemas {
+            self.boot_to_learn_schemas(&plugin_lists).await;
+            if count_unknown_schemas(&self.node.schemas(), &plugin_lists) < unknown_before {
+                return self.test_with_existing_configs(wanted, mode, checks).await;
+            }
+        }
+        result
+    }
+
+    /// Starts a temporary Kong for each list that has a release whose schema is unknown.
+    pub(crate) async fn boot_to_learn_schemas(&self, plugin_lists: &[&WantedPlugins]) {
+        for plugins in plugin_lists {
+            if self.node.schemas().count_unknown(plugins) > 0 {
+                // The test saves the schemas. Its result does not matter here, and it must not
+                // clear the warning about the checks that the preflight has skipped.
+                let skipped = self.notices.lock().skipped_checks.clone();
+                let _verdict = self.test_in_scratch(plugins, Preflight::Boot, &[]).await;
+                if skipped.is_some() {
+                    self.notices.lock().skipped_checks = skipped;
+                }
+            }
+        }
+    }
+
+    /// Tests `wanted` with the configurations that the plugins in `checks` have in Kong.
+    async fn test_with_existing_configs(
+        &self,
+        wanted: &WantedPlugins,
+        mode: Preflight,
+        checks: &ConfigChecks,
+    ) -> Result<PreflightCheck, Failure> {
+        let prepared = match self.node.read_prepared() {
+            Ok(prepared) if !checks.is_empty() => prepared,
+            // No plugin needs its configurations tested, or there are no settings to find them by.
+            _ => return self.test_in_scratch(wanted, mode, &[]).await,
+        };
+
+        let stricter_mode = mode.max(self.node.config.preflight);
+        let reading = read_existing_configs(&self.node, &prepared, wanted, checks);
+        let reason_to_skip = match unless_unresponsive(&self.node, &prepared, reading).await {
+            Some(Ok(configs)) => return self.test_with_partials(wanted, mode, configs).await,
+            Some(Err(failure)) if can_skip_configs(&failure, stricter_mode, checks) => {
+                format!("Kong's Admin API failed ({})", failure.code)
+            }
+            Some(Err(failure)) => return Err(failure),
+            None => "Kong's workers did not answer".to_owned(),
+        };
+
+        // Test only the plugins. Failing instead could block the very release that repairs the
+        // Admin API.
+        let check = self.test_in_scratch(wanted, mode, &[]).await?;
+        let names = Vec::from_iter(checks.keys().map(PluginName::as_str)).join(", ");
+        let message =
+            format!("{reason_to_skip}, so the configurations of {names} were not checked");
+        self.notices.lock().skipped_checks = Some(Failure::new(Code::NO_PREFLIGHT, message));
+        Ok(check)
+    }
+
+    /// Tests `wanted` with `all_configs`, and warns if they lack the values of one of Kong's
+    /// partials.
+    async fn test_with_partials(
+        &self,
+        wanted: &WantedPlugins,
+        mode: Preflight,
+        mut all_configs: Vec<ExistingConfigs>,
+    ) -> Result<PreflightCheck, Failure> {
+        let mut lacks_partials = false;
+        for configs in &mut all_configs {
+            lacks_partials |= skip_unmerged(configs);
+        }
+        let check = self.test_in_scratch(wanted, mode, &all_configs).await?;
+        // After mere parsing, a warning about the skipped start matters more.
+        if lacks_partials && check != PreflightCheck::Parsed {
+            let message = "kctl cannot resolve some partials, so their values were not checked";
+            self.notices.lock().skipped_checks = Some(Failure::new(Code::NO_PREFLIGHT, message));
+        }
+        Ok(check)
+    }
+}
+
+fn count_unknown_schemas(schemas: &SchemaStore, plugin_lists: &[&WantedPlugins]) -> usize {
+    plugin_lists
+        .iter()
+        .map(|plugins| schemas.count_unknown(plugins))
+        .sum()
+}
+
+/// Whether the preflight may pass although reading the configurations ended with `failure`.
+fn can_skip_configs(failure: &Failure, mode: Preflight, checks: &ConfigChecks) -> bool {
+    // An outage is transient, so the agent retries later instead of skipping the check.
+    if failure.code == Code::DATABASE_UNREACHABLE {
+        return false;
+    }
+    let is_rollback = checks.values().all(|check| check.goes_back);
+    is_rollback || mode == Preflight::Parse
+}

@@ -1,0 +1,192 @@
+//! Keeps a release from running without its defaults, on a node that reloads from a cache. Kong
+//! caches a configuration that was posted to `/config`, or that came from a control plane.
+//!
+//! Kong adds some defaults of a new release there only with the next configuration;
+//! [`late_defaults`] says which. kctl stops instead of supplying them.
+//! The old workers reject a field that they do not know, the new ones take requests at once,
+//! and a post of kctl's own could overwrite a newer one of the controller.
+
+use std::collections::BTreeSet;
+
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::entities::config_cache;
+use kctl_kong_config::late_defaults;
+use kctl_protocol::attention::join_names;
+use kctl_protocol::codes::Code;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::{Failure, KongRole};
+use kctl_reconcile::gateway::ConfigChecks;
+use kctl_reconcile::wanted::WantedPlugins;
+use serde_json::{Map, Value};
+
+use super::ScratchTester;
+use crate::entities::is_posted;
+use crate::health::unless_unresponsive;
+use crate::node::KongNode;
+
+type Config = Map<String, Value>;
+
+impl ScratchTester {
+    /// The part of a preflight that checks the plugins in `checks`.
+    ///
+    /// # Errors
+    /// `CONFIG_BREAKS`.
+    pub(crate) async fn check_defaults(
+        &self,
+        wanted: &WantedPlugins,
+        checks: &ConfigChecks,
+    ) -> Result<(), Failure> {
+        let Ok(prepared) = self.node.read_prepared() else {
+            return Ok(());
+        };
+        let is_cached = has_cached_config(&self.node, &prepared);
+        let feeds_caches =
+            prepared.role() == KongRole::ControlPlane && prepared.dialect.is_3_or_later();
+        let running = self.node.running_plugins();
+        for (plugin, config_check) in checks {
+            // A control plane speaks for its data planes, which may have no agent or another group.
+            // But it cannot know whether they still hold the values that an undo needs.
+            let is_affected = is_cached || (feeds_caches && !config_check.goes_back);
+            if !is_affected || !replaces_release(plugin, wanted, &running, &prepared) {
+                continue;
+            }
+
+            self.boot_to_learn_schemas(&[wanted]).await;
+            let check = || self.check_defaults_of(plugin, wanted, &running, &prepared);
+            // Only the running release's schema tells a null that the user has set from a missing
+            // default. Learning it starts another Kong, so first try without it.
+            if check().await.is_err() {
+                self.boot_to_learn_schemas(&[&running]).await;
+                check().await?;
+            }
+            if is_cached && let Some(release) = wanted.listed.get(plugin) {
+                let mut checked = self.with_checked_defaults.lock();
+                checked.insert(plugin.clone(), release.digest);
+            }
+        }
+        Ok(())
+    }
+
+    /// Repeats the check just before the reload, because Kong may have received another
+    /// configuration since. A forced change was not checked, and goes on.
+    ///
+    /// # Errors
+    /// `CONFIG_BREAKS`.
+    pub(crate) async fn recheck_defaults(
+        &self,
+        wanted: &WantedPlugins,
+        before: &WantedPlugins,
+        prepared: &KongEnv,
+    ) -> Result<(), Failure> {
+        for (plugin, release) in &wanted.listed {
+            let checked = self.with_checked_defaults.lock().get(plugin).copied();
+            if checked == Some(release.digest) && before.listed.get(plugin) != Some(release) {
+                self.check_defaults_of(plugin, wanted, before, prepared)
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if the release of `plugin` in `wanted` would lack one of its defaults after the
+    /// reload.
+    async fn check_defaults_of(
+        &self,
+        plugin: &PluginName,
+        wanted: &WantedPlugins,
+        running: &WantedPlugins,
+        prepared: &KongEnv,
+    ) -> Result<(), Failure> {
+        // Without the schema, no scratch Kong could start, and the preflight says so.
+        let Some(coming_schema) = self.node.schema_of(plugin, wanted) else {
+            return Ok(());
+        };
+        let mut running_schema = self.node.schema_of(plugin, running);
+        // The running copy may have been installed by hand.
+        if running_schema.is_none()
+            && let Some(api) = self.node.admin_api(prepared)
+        {
+            let default_workspace = "";
+            let answer = api.schema(default_workspace, plugin.as_str()).await;
+            running_schema = answer.unwrap_or_default();
+        }
+
+        let mut late = BTreeSet::new();
+        for config in read_cached_configs(&self.node, plugin, prepared).await {
+            let fields = late_defaults::find(running_schema.as_ref(), &coming_schema, &config);
+            late.extend(fields);
+        }
+        if late.is_empty() {
+            return Ok(());
+        }
+        // The user may force the release next.
+        self.with_checked_defaults.lock().remove(plugin);
+        Err(describe(plugin, late, prepared.role()))
+    }
+}
+
+/// A data plane of Kong 2 parses its configuration again at each reload.
+fn has_cached_config(node: &KongNode, prepared: &KongEnv) -> bool {
+    let is_data_plane = prepared.role() == KongRole::DataPlane && prepared.dialect.is_3_or_later();
+    is_data_plane || is_posted(node, prepared)
+}
+
+/// The settings of the last `kong prepare`, if this node reloads its configuration from a cache.
+pub(crate) fn read_prepared_if_cached(node: &KongNode) -> Option<KongEnv> {
+    let prepared = node.read_prepared().ok()?;
+    has_cached_config(node, &prepared).then_some(prepared)
+}
+
+async fn read_cached_configs(
+    node: &KongNode,
+    plugin: &PluginName,
+    prepared: &KongEnv,
+) -> Vec<Config> {
+    let read_config = |row: &Value| row["config"].as_object().cloned().unwrap_or_default();
+    if has_cached_config(node, prepared)
+        && let Some(rows) = config_cache::read_stored(node.prefix(), prepared)
+    {
+        let own_rows = rows.values().filter(|row| row["name"] == plugin.as_str());
+        return own_rows.map(read_config).collect();
+    }
+    if let Some(api) = node.admin_api(prepared)
+        && let Some(Ok(entities)) = unless_unresponsive(node, prepared, api.entities(plugin)).await
+    {
+        let rows = entities.iter().map(|entity| &entity.body);
+        return rows
+            .filter_map(|body| Some(read_config(&serde_json::from_str(body).ok()?)))
+            .collect();
+    }
+    // Nothing shows the configurations, so assume one.
+    vec![Config::new()]
+}
+
+/// False for a first install, which has no configurations, and for an adoption.
+fn replaces_release(
+    plugin: &PluginName,
+    wanted: &WantedPlugins,
+    running: &WantedPlugins,
+    prepared: &KongEnv,
+) -> bool {
+    let names = prepared.plugins().unwrap_or_default();
+    let is_loaded = names.iter().any(|name| name == plugin.as_str());
+    let stays_in_place = wanted
+        .listed
+        .get(plugin)
+        .is_some_and(|release| release.method.is_in_place());
+    let is_adopted = stays_in_place && !running.listed.contains_key(plugin);
+    is_loaded && !is_adopted
+}
+
+fn describe(plugin: &PluginName, late: BTreeSet<String>, role: KongRole) -> Failure {
+    let event = match role {
+        KongRole::DataPlane | KongRole::ControlPlane => "a data plane gets its next configuration",
+        _ => "the next configuration is posted",
+    };
+    let message = format!(
+        "{plugin} would read nil in place of the default of {} until {event}. Put \
+         `required = true` beside that default in the schema, or accept nil with --force-config",
+        join_names(&Vec::from_iter(late))
+    );
+    Failure::new(Code::CONFIG_BREAKS, message)
+}

@@ -1,0 +1,178 @@
+//! Runs one test of the edited kong.conf in a temporary Kong, before the running Kong gets it.
+//!
+//! `wanted` is the list of plugins to test, and `prepared` has the settings from the last
+//! `kong prepare`.
+
+use futures_util::future::join;
+use kctl_conf_editor::dialect::PreflightSupport;
+use kctl_kong::conf::file::ConfFile;
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::environment::Environment;
+use kctl_kong::installation::cli::Cli;
+use kctl_kong::process::{ProcessTree, start_environment};
+use kctl_kong::scratch::preflight::{Checked, ExistingConfigs, PreflightRunner};
+use kctl_protocol::codes::Code;
+use kctl_protocol::spec::{Failure, PreflightCheck};
+use kctl_reconcile::gateway::Preflight;
+use kctl_reconcile::wanted::WantedPlugins;
+
+use super::ScratchTester;
+use super::self_contained::is_self_contained_upgrade;
+use crate::changes::preconditions::check_conf_is_in_effect;
+use crate::changes::restart::check_can_restart;
+use crate::changes::schema_change::{find_declarative_file, fit_declarative_file};
+use crate::conf_edit::edit_conf_for;
+use crate::entities::{check_reload_keeps_entities, read_declared_plugins, warn_of_way_back};
+use crate::health::database::find_outage;
+use crate::health::unless_unresponsive;
+use crate::render::KongCommand;
+use crate::scratch_kong::ScratchKong;
+use crate::servers::checks::test_servers;
+
+impl ScratchTester {
+    /// Tests the plugins of `wanted` and their `existing_configs` in a scratch prefix.
+    pub(super) async fn test_in_scratch(
+        &self,
+        wanted: &WantedPlugins,
+        mode: Preflight,
+        existing_configs: &[ExistingConfigs],
+    ) -> Result<PreflightCheck, Failure> {
+        let dialect = self.node.detect_version().await?;
+        let (conf, edited) = edit_conf_for(&self.node, wanted)?;
+        if dialect.preflight_support == PreflightSupport::None {
+            return Ok(PreflightCheck::Skipped);
+        }
+        test_servers(&self.node, wanted, &edited).await?;
+
+        let tree = ProcessTree::of(self.node.prefix());
+        let prepared = self.node.read_prepared().ok();
+        let cli = self.node.cli(tree.as_ref())?;
+        let environment = match &prepared {
+            Some(prepared) => {
+                self.check_reload_is_safe(wanted, &conf, prepared, tree.as_ref())
+                    .await?;
+                self.infer_checked_environment(&cli, &edited, prepared, wanted, tree.as_ref())
+                    .await?
+            }
+            // Kong was never started here, so there are no running settings to preserve.
+            None => Environment::new(),
+        };
+        let scratch = ScratchKong::new(&self.node, KongCommand { cli, environment }).await;
+
+        let declarative_file = find_declarative_file(&self.node);
+        // A value that the new release has no field for, and that kctl may not drop, must stay in
+        // the declarative file. Kong then rejects the change.
+        let new_declarative_text = if existing_configs
+            .iter()
+            .any(|configs| configs.has_unknown_fields)
+        {
+            None
+        } else {
+            fit_declarative_file(&self.node, wanted)?.map(|(_, text)| text)
+        };
+        let schemas = self.node.schemas();
+        let runner = PreflightRunner {
+            declarative_file: declarative_file.as_deref(),
+            new_declarative_text: new_declarative_text.as_deref(),
+            save_schemas: Some((&schemas, wanted)),
+            existing_configs,
+            ..scratch.runner(mode)
+        };
+
+        // An upgrade that can affect neither configurations nor other plugins needs no test with
+        // Kong's bundled plugins, which saves time.
+        if let Some(prepared) = &prepared
+            && are_known_to_be_unused(existing_configs)
+            && is_self_contained_upgrade(&self.node, wanted, prepared)
+        {
+            let quick_test = runner.test_without_bundled_plugins(&edited, wanted);
+            // Meanwhile test nginx's configuration, whose result is cached for the reload.
+            let (result, ()) = join(quick_test, self.renderer.test_nginx_ahead(prepared)).await;
+            // Without a result, the full test decides.
+            if let Some(result) = result {
+                return self.conclude(result).await;
+            }
+        }
+        self.conclude(runner.test_change(&edited, &conf.text).await)
+            .await
+    }
+
+    async fn conclude(&self, result: Result<Checked, Failure>) -> Result<PreflightCheck, Failure> {
+        match result {
+            Ok(checked) => Ok(self.record_skipped_checks(checked)),
+            // If the running Kong reaches its database, the error is about another one that the
+            // plugin uses, and so is the fault of the release.
+            Err(failure) if failure.code == Code::DATABASE_UNREACHABLE => {
+                let code = Code::PREFLIGHT_FAILED;
+                Err(find_outage(&self.node)
+                    .await
+                    .unwrap_or(Failure { code, ..failure }))
+            }
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// Checks that Kong can load `wanted` without losing entities or taking other edits of
+    /// kong.conf.
+    async fn check_reload_is_safe(
+        &self,
+        wanted: &WantedPlugins,
+        conf: &ConfFile,
+        prepared: &KongEnv,
+        tree: Option<&ProcessTree>,
+    ) -> Result<(), Failure> {
+        // Kong would reject the reload if its declarative configuration cannot be read.
+        read_declared_plugins(&self.node, prepared)?;
+
+        let entities_check = check_reload_keeps_entities(&self.node, prepared, wanted);
+        // The check needs Kong's workers, so it is skipped if they do not answer.
+        if let Some(result) = unless_unresponsive(&self.node, prepared, entities_check).await {
+            self.notices.lock().reverted_file = warn_of_way_back(&result?);
+        }
+        check_can_restart(&self.node, prepared, tree)?;
+        check_conf_is_in_effect(&self.node, conf, prepared, wanted)
+    }
+
+    /// Infers the variables that Kong's commands need. Fails if Kong's own variables would override
+    /// the edit, or if the commands would render another configuration for nginx.
+    async fn infer_checked_environment(
+        &self,
+        cli: &Cli,
+        edited: &[u8],
+        prepared: &KongEnv,
+        wanted: &WantedPlugins,
+        tree: Option<&ProcessTree>,
+    ) -> Result<Environment, Failure> {
+        let start_variables = start_environment::of(tree);
+        start_environment::check_no_override(&start_variables, wanted)?;
+
+        let environment = self
+            .renderer
+            .infer_environment(cli, edited, prepared, wanted, tree)
+            .await?;
+        if let Some(tree) = tree {
+            self.renderer.check_keeps_nginx_conf(cli, tree)?;
+        }
+        // Remember whether Kong gets settings from variables that the agent cannot see.
+        self.renderer
+            .environment
+            .record_visibility(&start_variables);
+        Ok(environment)
+    }
+
+    /// Records what a passed preflight could not check, for the node's status.
+    /// Returns the check that did run.
+    pub(crate) fn record_skipped_checks(&self, checked: Checked) -> PreflightCheck {
+        let check = checked.check;
+        self.notices.lock().skipped_checks = checked.into_warning();
+        check
+    }
+}
+
+/// Whether the Admin API was asked about the changed plugins, and has no configuration of any.
+fn are_known_to_be_unused(existing_configs: &[ExistingConfigs]) -> bool {
+    !existing_configs.is_empty()
+        && existing_configs
+            .iter()
+            .all(|configs| configs.node_api.is_some() && configs.entities.is_empty())
+}

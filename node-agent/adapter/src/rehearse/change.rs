@@ -1,0 +1,131 @@
+//! Rehearses a change of the gateway: edited configurations, removed plugins and coming releases,
+//! in any mix. It changes nothing on the node, and so runs beside the agent's loop.
+
+use kctl_conf_editor::dialect::Dialect;
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::logs::kong_messages::find_quotation;
+use kctl_kong::logs::subject::find_plugin_name;
+use kctl_kong::scratch::rehearsal::{Rehearser, Side, StartError};
+use kctl_kong_config::exchange::RehearsalRequest;
+use kctl_protocol::codes::Code;
+use kctl_protocol::rehearsal::{
+    Difference, DifferenceKind, IntendedEffects, RehearsalReport, Severity,
+};
+use kctl_protocol::spec::Failure;
+use kctl_reconcile::gateway::ChangeRehearsal;
+use kctl_reconcile::wanted::{PreviewedPlugins, ProvenPlugins};
+use kctl_rehearsal::compare::{compare_change, report_unrun_change};
+use kctl_rehearsal::plan::Plan;
+use serde_json::json;
+
+use super::obstacle::{Obstacle, check_can_rehearse, explain_failed_start};
+use super::setup::add_node_settings;
+use super::sides::{Sides, build_sides};
+use crate::entities::plan_change_rehearsal;
+use crate::preflight::ScratchTester;
+
+impl ScratchTester {
+    pub async fn rehearse_change(
+        &self,
+        change: &ChangeRehearsal,
+        proven: &ProvenPlugins,
+        previewed: Option<&PreviewedPlugins>,
+    ) -> Result<RehearsalReport, Obstacle> {
+        let prepared = self.node.read_prepared_cached()?;
+        let plan = Box::pin(plan_change_rehearsal(&self.node, change)).await?;
+        let plan = add_node_settings(&self.node, plan, &prepared);
+        if plan.requests.is_empty()
+            && !may_break_other_plugins(&self.node.dialect(), &change.request, &prepared)
+        {
+            return Ok(report_unrun_change(&plan));
+        }
+
+        check_can_rehearse(&self.node)?;
+        let sides = build_sides(&self.node, &plan, change, proven, previewed, &prepared)?;
+        // With the unedited file, the variables come from the cache that reloads also use.
+        let conf = self.node.read_conf()?.text;
+        let scratch = self.scratch_kong(&conf, &proven.plugins).await?;
+        let rehearser = scratch.rehearser();
+        let intended = change.request.intended;
+        let result = if plan.requests.is_empty() {
+            Box::pin(test_loading(&rehearser, sides, &plan)).await
+        } else {
+            Box::pin(rehearser.compare_configs(&sides.former, &sides.new, &plan, intended)).await
+        };
+
+        match result {
+            Ok(report) => Ok(report),
+            // Other failures may come from the missing network or database.
+            Err((Side::New, StartError::Failed(failure)))
+                if previewed.is_some() && failure.code == Code::MISSING_DEPENDENCY =>
+            {
+                Ok(RehearsalReport {
+                    differences: vec![describe_missing_module(&failure, intended)],
+                    ..change.report_obstacle("the changed gateway does not start")
+                })
+            }
+            Err((side, error)) => Err(explain_failed_start(side, error, &plan)),
+        }
+    }
+}
+
+/// Whether a plugin goes while a custom one stays or comes, which could require its modules.
+fn may_break_other_plugins(
+    dialect: &Dialect,
+    request: &RehearsalRequest,
+    prepared: &KongEnv,
+) -> bool {
+    let mut staying = dialect.expand_bundled(&prepared.plugins().unwrap_or_default());
+    for plugin in &request.removed {
+        staying.remove(plugin.as_str());
+    }
+    let keeps_custom_plugin = staying.iter().any(|name| !dialect.bundles(name));
+    !request.removed.is_empty() && (keeps_custom_plugin || !request.releases.is_empty())
+}
+
+/// For a plan without requests: tests only that the new side's plugins load and start.
+async fn test_loading(
+    rehearser: &Rehearser<'_>,
+    mut sides: Sides,
+    plan: &Plan,
+) -> Result<RehearsalReport, (Side, StartError)> {
+    for setup in [&mut sides.former, &mut sides.new] {
+        setup.document = json!({"_format_version": "3.0"});
+    }
+    let new = rehearser.replay(&sides.new, plan).await;
+    if let Ok(run) = &new
+        && run.background.iter().all(|call| call.error.is_none())
+    {
+        return Ok(report_unrun_change(plan));
+    }
+    let former = rehearser.replay(&sides.former, plan).await;
+    let former = former.map_err(|error| (Side::Former, error))?;
+    let new = new.map_err(|error| (Side::New, error))?;
+    // A single run without configurations is too little evidence to stop a change.
+    let only_warn = IntendedEffects {
+        findings: true,
+        ..IntendedEffects::default()
+    };
+    Ok(compare_change(plan, only_warn, &[former], &[new]).report)
+}
+
+fn describe_missing_module(failure: &Failure, intended: IntendedEffects) -> Difference {
+    let kongs_words = find_quotation(&failure.message).unwrap_or(&failure.message);
+    Difference {
+        severity: if intended.findings {
+            Severity::Warning
+        } else {
+            Severity::Failure
+        },
+        kind: DifferenceKind::Error,
+        place: match find_plugin_name(kongs_words) {
+            Some(plugin) => format!("plugin {plugin}"),
+            None => "a plugin".to_owned(),
+        },
+        request: String::new(),
+        change: format!("does not load: {kongs_words}"),
+        repeats: 0,
+        assumptions: Vec::new(),
+        command: String::new(),
+    }
+}

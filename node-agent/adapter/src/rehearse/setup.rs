@@ -1,0 +1,108 @@
+//! Gathers what every rehearsal needs from this node: its settings, and the plugins that each of
+//! the two temporary Kongs loads.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use kctl_conf_editor::dialect::Dialect;
+use kctl_kong::conf::inheritance::is_for_plugins;
+use kctl_kong::conf::kong_env::KongEnv;
+use kctl_kong::scratch::rehearsal::{GoPlugin, name_lua_modules};
+use kctl_kong::servers::Server;
+use kctl_kong_config::ordering;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::DUMP_FILE;
+use kctl_reconcile::wanted::WantedPlugins;
+use kctl_rehearsal::compare::add_documents;
+use kctl_rehearsal::plan::Plan;
+use kctl_rehearsal::planner::list_needed_plugins;
+
+use super::proxy;
+use crate::node::KongNode;
+use crate::servers::choose_servers;
+use crate::servers::identity::server_variables;
+use crate::traffic::list_modules;
+
+/// The values of shorter variables are words such as `on`, and no secrets.
+const MIN_SECRET_BYTES: usize = 6;
+
+/// Adds the proxy's settings, and the values of Kong's variables, which reports must mask.
+pub(super) fn add_node_settings(node: &KongNode, plan: Plan, prepared: &KongEnv) -> Plan {
+    let kong_variables = node.identity().likely_variables();
+    let go_plugin_variables = node.config.server_env.values().flat_map(Clone::clone);
+    let variables = kong_variables.into_iter().chain(go_plugin_variables);
+    let secrets = variables
+        .filter(|(name, value)| may_be_secret(name, value))
+        .map(|(_, value)| value)
+        .chain(plan.secrets)
+        .collect();
+    let plan = Plan {
+        secrets,
+        proxy_ports: proxy::find_ports(prepared.get("proxy_listen").unwrap_or_default()),
+        body_buffer_bytes: proxy::find_body_buffer_bytes(prepared),
+        ..plan
+    };
+    // A scratch Kong that fails to start may quote values that the node's Kong has not got yet.
+    kctl_kong::secrets::learn(|masker| add_documents(masker, &plan));
+    plan
+}
+
+/// The releases in Go that are in use, with their files in `lua_dir`.
+pub(super) fn list_go_plugins(
+    node: &KongNode,
+    plugins: &WantedPlugins,
+    lua_dir: &Path,
+    plugins_in_use: &BTreeSet<String>,
+) -> Vec<GoPlugin> {
+    choose_servers(node, plugins)
+        .into_iter()
+        .filter(|server| plugins_in_use.contains(server.plugin.as_str()))
+        .map(|server| {
+            let in_lua_dir = Server::new(lua_dir, &server.plugin, server.digest);
+            GoPlugin {
+                executable: in_lua_dir.executable(),
+                // The file in which the plugin describes itself to Kong.
+                dump: in_lua_dir.files().join(DUMP_FILE),
+                variables: server_variables(node, &server),
+                plugin: server.plugin,
+            }
+        })
+        .collect()
+}
+
+/// Whether plugins can read this environment variable, and it is long enough to be a secret.
+fn may_be_secret(name: &str, value: &str) -> bool {
+    is_for_plugins(name) && value.len() >= MIN_SECRET_BYTES
+}
+
+/// The plugins without which Kong would reject the plan's document.
+pub(super) fn list_plugins_in_use(plan: &Plan, dialect: &Dialect) -> BTreeSet<String> {
+    let routes = plan.routes.values();
+    let mut plugins = BTreeSet::from_iter(routes.flat_map(|route| route.plugins.clone()));
+    let needed = list_needed_plugins(&plan.document);
+    plugins.extend(needed.into_iter().map(String::from));
+    // An `ordering` may name a bundled plugin that no rehearsed route has.
+    for document in [&plan.document, plan.new_document()] {
+        let configs = document["plugins"].as_array().into_iter().flatten();
+        let named = configs.flat_map(|config| ordering::list_plugins(&config["ordering"]));
+        plugins.extend(named.filter(|name| dialect.bundles(name)).map(String::from));
+    }
+    plugins
+}
+
+/// The Lua modules of each rehearsed plugin, also outside its own directory. A release that kctl
+/// has not linked gets an empty set.
+pub(super) fn list_tested_modules<'a>(
+    plugins: &WantedPlugins,
+    rehearsed: impl Iterator<Item = &'a PluginName>,
+) -> BTreeMap<PluginName, BTreeSet<String>> {
+    let link_dir = plugins.link_dir.as_deref();
+    let files = link_dir.map(list_modules).unwrap_or_default();
+    let mut tested = BTreeMap::new();
+    for plugin in rehearsed {
+        let own_files = files.iter().filter(|file| file.plugin == plugin.as_str());
+        let modules = name_lua_modules(own_files.map(|file| file.path.clone()));
+        tested.insert(plugin.clone(), modules);
+    }
+    tested
+}

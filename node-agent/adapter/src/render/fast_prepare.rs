@@ -1,0 +1,146 @@
+//! A fast replacement for `kong prepare`, for a change that alters only one path.
+//!
+//! Kong loads kctl's releases through a directory of links (`gen/N`), and each change gets a new
+//! one. In most upgrades, that path is all that changes in the files that `kong prepare` renders,
+//! so the agent replaces the text itself. If in doubt, the caller runs the command instead.
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
+use std::io::{self, Write as _};
+use std::path::Path;
+
+use kctl_conf_editor::node_conf::NodeConf;
+use kctl_host::durable::{copy_access, fault_point, sorted_entries};
+use kctl_host::guarded::Place;
+use kctl_kong::conf::file::ConfFile;
+use kctl_kong::conf::kong_env::{self, KongEnv};
+use kctl_kong::conf::rendered;
+use kctl_kong::process::ProcessTree;
+
+use super::ConfRenderer;
+use super::prepare::prepared_path;
+use crate::node::KongNode;
+
+/// The name under which tests can inject a fault here.
+const STEP: &str = "kong.repoint";
+
+/// A directory to replace in the prepared files, and its replacement. Both end with a slash, which
+/// keeps `gen/1` from matching `gen/12`.
+#[derive(Debug)]
+pub(crate) struct PathReplacement {
+    from: String,
+    to: String,
+}
+
+impl ConfRenderer {
+    /// Plans the shortcut for the change from `conf` to `edited`. Returns `None` if `kong prepare`
+    /// might change more than the link directory, or if nginx rejects the prepared files.
+    pub(crate) async fn plan_fast_prepare(
+        &self,
+        conf: &ConfFile,
+        edited: &[u8],
+        prepared: &KongEnv,
+        tree: &ProcessTree,
+    ) -> Option<PathReplacement> {
+        let edited_conf = NodeConf::parse(edited, prepared.dialect.grammar).ok()?;
+        let old_dir = prepared.conf.link_dir(&self.node.managed_path)?;
+        let new_dir = edited_conf.link_dir(&self.node.managed_path)?;
+        let PathReplacement { from, to } = PathReplacement::between(&old_dir, &new_dir);
+
+        let repointed_text = str::from_utf8(&conf.text).ok()?.replace(&from, &to);
+        let changes_only_link_dir = from != to && repointed_text.as_bytes() == edited;
+
+        if !changes_only_link_dir || !is_prefix_up_to_date(&self.node, conf, prepared) {
+            return None;
+        }
+        // Kong encrypts values from vaults with the hash of `.kong_env`, which an edit would
+        // change.
+        if prepared.has_vault_references() {
+            return None;
+        }
+        // The shortcut is only for a Kong that loads changes by a reload.
+        if self.node.must_restart() {
+            return None;
+        }
+
+        self.nginx_accepts(prepared, tree)
+            .await
+            .then_some(PathReplacement { from, to })
+    }
+}
+
+/// Whether the prepared files come from the current kong.conf and the installed Kong.
+fn is_prefix_up_to_date(node: &KongNode, conf: &ConfFile, prepared: &KongEnv) -> bool {
+    let has_unfinished_change = node.state_file.snapshot().pending.is_some();
+    let inputs_changed_at = conf.modified.max(node.installed_at());
+    if has_unfinished_change || inputs_changed_at > prepared.modified {
+        return false;
+    }
+    let (Ok(conf_plugins), Ok(prepared_plugins)) = (conf.conf.plugins(), prepared.plugins()) else {
+        return false;
+    };
+    conf_plugins == prepared_plugins
+&& conf.conf.nginx().is_subset(&prepared.conf.nginx())
+// The files that the settings name, such as certificates, are inputs too.
+    && prepared.has_same_files(node.prefix())
+}
+
+/// Points the prepared files at another link directory. Returns true only if both the nginx
+/// configuration and `.kong_env` name the new directory afterwards.
+pub(crate) fn fast_prepare(node: &KongNode, replacement: &PathReplacement) -> bool {
+    let new_dir = &replacement.to;
+    edit_prepared(node, replacement)
+        && kong_env::rendered_lua_path(node.prefix()).is_some_and(|path| path.contains(new_dir))
+        && node
+            .read_prepared()
+            .is_ok_and(|prepared| prepared.lua_path().contains(new_dir))
+}
+
+/// Replaces a directory in the prepared files, and returns whether they could be written.
+pub(crate) fn edit_prepared(node: &KongNode, replacement: &PathReplacement) -> bool {
+    rewrite_prepared_files(node, replacement)
+        .inspect_err(|error| tracing::debug!(%error, "cannot edit the prepared files"))
+        .is_ok()
+}
+
+fn rewrite_prepared_files(node: &KongNode, replacement: &PathReplacement) -> io::Result<()> {
+    for path in sorted_entries(node.prefix()) {
+        if path
+            .file_name()
+            .is_some_and(|name| rendered::is_rendered_by_kong(&name.to_string_lossy()))
+        {
+            replacement.apply_to(&path)?;
+        }
+    }
+    fault_point(STEP, "rendered")?;
+
+    // `.kong_env` is last, because it tells what the prefix is prepared for.
+    replacement.apply_to(&prepared_path(node))?;
+    fault_point(STEP, "done")
+}
+
+impl PathReplacement {
+    pub(crate) fn between(from: &Path, to: &Path) -> Self {
+        Self {
+            from: format!("{}/", from.display()),
+            to: format!("{}/", to.display()),
+        }
+    }
+
+    /// Replaces the file, with its owner and mode. The prefix belongs to Kong's user, so links are
+    /// not followed.
+    fn apply_to(&self, path: &Path) -> io::Result<()> {
+        let place = Place::to_change(path)?;
+        let file = place.open()?;
+        let metadata = file.metadata()?;
+        let text = io::read_to_string(file)?;
+        if !text.contains(&self.from) {
+            return Ok(());
+        }
+
+        // `pinned` leads through the open directory, so no link can be swapped in on the way.
+        kctl_net::file::replace(&place.pinned(), 0o600, |file| {
+            copy_access(&metadata, file)?;
+            file.write_all(text.replace(&self.from, &self.to).as_bytes())
+        })
+    }
+}

@@ -3,10 +3,12 @@
 //! The agent's own probes count for no route. If Kong's APIs log to the same file, their requests
 //! are left out as far as they can be recognised; see [`Sharing`].
 
+mod api_requests;
+
 use std::collections::BTreeMap;
 
 use kctl_kong::admin_api::USER_AGENT;
-use kctl_kong::logs::access_log::{API_SERVERS, ChosenLog, NoLog, read_response};
+use kctl_kong::logs::access_log::{ChosenLog, NoLog, read_response};
 use kctl_kong::logs::error_log::GATEWAY_ERRORS;
 use kctl_kong::logs::log_file::LogFile;
 use kctl_log_format::{Response, TimeParser};
@@ -23,43 +25,6 @@ use super::sent_probes::SentProbes;
 pub(super) const MAX_AGE_MS: u64 = 600_000;
 /// Most batches with a route in one sample. Further lines count only for the node.
 const MAX_BATCHES: usize = 50_000;
-/// What monitors ask Kong's APIs for.
-const MONITORED_PATHS: [&[u8]; 3] = [b"/status", b"/status/ready", b"/metrics"];
-/// The first segments of the Admin API's paths.
-const ADMIN_SEGMENTS: &[&str] = &[
-    "acls",
-    "acme",
-    "basic-auths",
-    "ca_certificates",
-    "cache",
-    "certificates",
-    "clustering",
-    "config",
-    "consumers",
-    "debug",
-    "endpoints",
-    "filter-chains",
-    "hmac-auths",
-    "jwts",
-    "key-auths",
-    "key-sets",
-    "keys",
-    "metrics",
-    "oauth2",
-    "oauth2_tokens",
-    "plugins",
-    "proxy-cache",
-    "routes",
-    "schemas",
-    "services",
-    "snis",
-    "status",
-    "tags",
-    "targets",
-    "timers",
-    "upstreams",
-    "vaults",
-];
 
 /// Finds the route of a response. The second argument is set if the request may have been for the
 /// Admin API: it is the first segment of the path, and only a route that names it may match.
@@ -230,8 +195,9 @@ impl Counter<'_, '_> {
         let Some(response) = read_response(&self.log.format, line, parse_buffer) else {
             return false;
         };
-        let is_api_request =
-            self.sharing != Sharing::Exclusive && self.is_from_api(line, &response);
+        let is_api_request = self.sharing != Sharing::Exclusive
+            && (api_requests::names_api(&response, &self.log.api_ports)
+                || self.own_user_agent.find(line).is_some());
         if !is_api_request {
             self.count_response(&response);
         }
@@ -289,15 +255,6 @@ impl Counter<'_, '_> {
         }
     }
 
-    fn is_from_api(&self, line: &[u8], response: &Response<'_>) -> bool {
-        let is_api_name = |name: &[u8]| API_SERVERS.iter().any(|api| api.as_bytes() == name);
-        response.server_name.is_some_and(is_api_name)
-            || response
-                .server_port
-                .is_some_and(|port| self.log.api_ports.contains(&port))
-            || self.own_user_agent.find(line).is_some()
-    }
-
     fn find_route(&mut self, response: &Response<'_>) -> Option<RouteKey> {
         let names_server = response.server_name.is_some() || response.server_port.is_some();
         if self.sharing != Sharing::SameFormat || names_server {
@@ -306,14 +263,10 @@ impl Counter<'_, '_> {
 
         // The line may be from one of Kong's APIs, and only its path can tell.
         let target = response.target?;
-        if MONITORED_PATHS.contains(&target) {
+        if api_requests::is_monitored_path(target) {
             return None;
         }
-        let first_segment = target.split(|byte| matches!(byte, b'/' | b'?')).nth(1);
-        let admin_segment = ADMIN_SEGMENTS
-            .iter()
-            .find(|segment| Some(segment.as_bytes()) == first_segment);
-        (self.attribute)(response, admin_segment.copied())
+        (self.attribute)(response, api_requests::find_admin_segment(target))
     }
 
     /// The time of a line, but not later than now. `None` if it does not matter.

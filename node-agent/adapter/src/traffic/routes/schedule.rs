@@ -62,7 +62,7 @@ pub struct Schedule {
     /// How many rows the last complete reading had.
     pub row_count: usize,
     last: Option<(Instant, Outcome)>,
-    /// Gauges in a row that failed, or looked for an unknown route in vain. Each doubles the
+    /// Readings in a row that failed, or looked for an unknown route in vain. Each doubles the
     /// hurried interval.
     useless_readings: u32,
 }

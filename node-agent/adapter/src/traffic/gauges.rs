@@ -162,23 +162,14 @@ impl Gauges {
         }
     }
 
-    /// Records how many of `connections`, nginx's requests in flight, are from clients. Lowers the
-    /// idle level first, if this is the lowest reading so far.
+    /// Records how many of nginx's `connections` that are in flight are from clients.
     fn count_in_flight(&mut self, connections: u64) {
-        self.idle_level.follow_old_workers(self.old_workers);
-        let have_workers_settled = self
-            .workers_changed_at
-            .is_none_or(|at| at.elapsed() >= SETTLING_TIME);
-        if have_workers_settled {
-            self.idle_level.lower_to(connections);
-        }
-
-        let in_flight = self.idle_level.subtract_from(connections, self.old_workers);
-        self.counts += Counts {
-            readings: 1,
-            in_flight,
-            ..Counts::default()
-        };
+        let changed_at = self.workers_changed_at;
+        let have_settled = changed_at.is_none_or(|at| at.elapsed() >= SETTLING_TIME);
+        let idle_level = &mut self.idle_level;
+        let in_flight = idle_level.count_clients(connections, self.old_workers, have_settled);
+        self.counts.readings += 1;
+        self.counts.in_flight += in_flight;
         keep_minimum(&mut self.least_in_flight, in_flight);
     }
 }

@@ -37,13 +37,8 @@ pub(super) struct AccessLog {
     sharing: Sharing,
     /// The first lines of a request, in a format that has several.
     unfinished: Vec<u8>,
-    buffers: Buffers,
-}
-
-/// Memory that stays from one sample to the next while there is traffic. The allocator would give
-/// it back to the kernel in between.
-#[derive(Debug, Default)]
-struct Buffers {
+    /// These two keep their memory from one sample to the next while there is traffic. The
+    /// allocator would give it back to the kernel in between.
     chunk: Vec<u8>,
     batch_indices: FxHashMap<BatchKey, usize>,
 }
@@ -80,7 +75,8 @@ impl AccessLog {
             chosen,
             sharing,
             unfinished: Vec::new(),
-            buffers: Buffers::default(),
+            chunk: Vec::new(),
+            batch_indices: FxHashMap::default(),
         }
     }
 
@@ -91,10 +87,7 @@ impl AccessLog {
         probes: &mut SentProbes,
         attribute: &mut Attribute<'_>,
     ) -> Lines {
-        let Buffers {
-            chunk,
-            batch_indices,
-        } = &mut self.buffers;
+        let batch_indices = &mut self.batch_indices;
         // Expect as many batches as in the last sample, and leave room for a quarter more.
         let batches = Vec::with_capacity(batch_indices.len() + batch_indices.len() / 4);
         batch_indices.clear();
@@ -113,7 +106,7 @@ impl AccessLog {
             },
         };
         let mut parse_buffer = Vec::new();
-        read_chunks(&mut self.file, chunk, |text| {
+        read_chunks(&mut self.file, &mut self.chunk, |text| {
             for line in lines(text) {
                 if self.chosen.format.lines_per_request > 1 {
                     counter.count_part(line, &mut self.unfinished, &mut parse_buffer);
@@ -125,7 +118,8 @@ impl AccessLog {
         let mut lines = counter.lines;
         // Free the memory while there is no traffic.
         if lines.responses == 0 {
-            self.buffers = Buffers::default();
+            self.chunk = Vec::new();
+            self.batch_indices = FxHashMap::default();
         }
         // In a shared file, the proxy's lines can be recognized only by a known format.
         let is_format_known = !matches!(self.chosen.format_problem, Some(NoLog::UnknownFormat(_)));

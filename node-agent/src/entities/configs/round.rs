@@ -181,6 +181,7 @@ impl ConfigWorker {
                 });
             }
         }
+        // Once the declarative file has the whole revision, remember that over a restart.
         if let Some(progress) = &diff.file_progress
             && report.pending == 0
             && !task.held

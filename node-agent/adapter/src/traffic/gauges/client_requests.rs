@@ -28,20 +28,17 @@ impl IdleLevel {
         self.lowest_reading = None;
     }
 
-    /// Updates `included_old_workers`. For each reading, call this before the two methods below.
-    pub fn follow_old_workers(&mut self, old_workers: u64) {
+    /// Takes a reading of the requests `in_flight`, and returns how many are from clients. The
+    /// reading may lower the level only if the workers `have_settled`.
+    pub fn count_clients(&mut self, in_flight: u64, old_workers: u64, have_settled: bool) -> u64 {
         self.included_old_workers = match self.lowest_reading {
             Some(_) => self.included_old_workers.min(old_workers),
             None => old_workers,
         };
-    }
+        if have_settled {
+            keep_minimum(&mut self.lowest_reading, in_flight);
+        }
 
-    pub fn lower_to(&mut self, in_flight: u64) {
-        keep_minimum(&mut self.lowest_reading, in_flight);
-    }
-
-    /// How many of the requests `in_flight` are from clients.
-    pub fn subtract_from(&self, in_flight: u64, old_workers: u64) -> u64 {
         // Without a level, the requests of clients cannot be told from the others.
         let Some(level) = self.lowest_reading else {
             return 0;

@@ -27,7 +27,6 @@ pub struct Reloads {
     changes: VecDeque<Period>,
     /// The pids of the workers that took connections at the latest sample.
     serving: BTreeSet<i32>,
-    sampled_at: Option<Timestamp>,
     /// From the previous sample to this one.
     interval: Option<Period>,
     /// How many of the latest samples in a row showed neither a reload nor a draining worker.
@@ -47,7 +46,7 @@ impl Reloads {
 
     /// Compares the workers of `sample` with those of the previous one.
     pub fn follow(&mut self, sample: &TrafficSample, now: Timestamp) {
-        let previous = self.sampled_at.replace(now);
+        let previous = self.interval.map(|interval| interval.latest);
         let interval = Period {
             earliest: previous.unwrap_or(now).min(now),
             latest: now,

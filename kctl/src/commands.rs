@@ -36,18 +36,15 @@ use crate::command_context::CommandContext;
 use crate::context_choice::choose_context;
 use crate::fail::{CliError, Outcome};
 use crate::global_flags::Format;
-use crate::local;
-use crate::names;
 use crate::output::{self, Printer, report_error};
-use crate::progress;
-use crate::usage;
+use crate::{local, names, progress, usage};
 
 pub fn run(args: Vec<OsString>) -> ExitCode {
     if let Some(exit_code) = completion::answer(&args) {
         return exit_code;
     }
 
-    let (cli, matches) = match usage::parse(&args) {
+    let (mut cli, matches) = match usage::parse(&args) {
         Ok(parsed) => parsed,
         Err(exit_code) => return exit_code,
     };
@@ -61,8 +58,11 @@ pub fn run(args: Vec<OsString>) -> ExitCode {
         Err(error) => return report_error(CliError::from(error)),
     };
 
-    let outcome = match local::Request::of(&cli, &matches) {
-        Ok(Some(request)) => runtime.block_on(local::run(request, cli, async |cli, client| {
+    let outcome = match local::read_request(&mut cli, &matches) {
+        Ok(Some(request)) => runtime.block_on(local::run(request, async |client, request_id| {
+            if let Some(id) = request_id {
+                local::set_request_id(&mut cli.command, id);
+            }
             dispatch(cli, &matches, Some(client)).await
         })),
         Ok(None) => runtime.block_on(dispatch(cli, &matches, None)),

@@ -20,23 +20,21 @@ use std::time::Duration;
 use kctl_protocol::spec::{KongFacts, KongRole};
 use kctl_protocol::time::Timestamp;
 
-use crate::cli::Cli;
 use crate::client::Client;
 use crate::command_effect::Effect;
 use crate::fail::{CliError, Outcome};
-use crate::output;
-use crate::output::plain_note;
+use crate::output::{self, plain_note};
 use daemons::Daemons;
 use directory::Directory;
-pub use request::Request;
+pub use request::{Request, read_request, set_request_id};
 
 /// How long the agent measures traffic before a change, if Kong's logs give no baseline.
 const BASELINE: Duration = Duration::from_secs(3);
 
+/// `command` gets the client of the member, and the request id for a [`Request::retry_key`].
 pub(crate) async fn run(
     request: Request,
-    mut cli: Cli,
-    command: impl AsyncFnOnce(Cli, Client) -> Outcome,
+    command: impl AsyncFnOnce(Client, Option<String>) -> Outcome,
 ) -> Outcome {
     let directory = Directory::open()?;
     let started_at = Timestamp::now();
@@ -55,8 +53,11 @@ pub(crate) async fn run(
         prepare_for_command(&daemons, &request).await?;
 
         // Until `end_command`, a repeat of an undo or a removal counts as a retry of this one.
-        directory.begin_command(&mut cli.command)?;
-        let outcome = command(cli, client.clone()).await;
+        let request_id = match &request.retry_key {
+            Some(key) => Some(directory.begin_command(key)?),
+            None => None,
+        };
+        let outcome = command(client.clone(), request_id).await;
         let has_timed_out = matches!(outcome, Err(CliError::Unfinished));
         if has_timed_out {
             plain_note!(

@@ -26,7 +26,6 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::runtime::BlockingPoller;
 
-use crate::cli::{Command, ConfigCommand, FlowArgs, PluginCommand};
 use crate::output::plain_note;
 
 const VARIABLE: &str = "KCTL_LOCAL_DIR";
@@ -306,32 +305,25 @@ impl Directory {
             .map_err(|error| directory_error(&path, error))
     }
 
-    /// Stores the request id of an undo or a removal. If the command is killed and repeated, it
-    /// gets the same id, and so counts as a retry. Otherwise a second undo would take the first one
-    /// back, and a second removal would fail.
+    /// Stores and returns the request id of an undo or a removal. If the command is killed and
+    /// repeated, it gets the same id, and so counts as a retry. Otherwise a second undo would take
+    /// the first one back, and a second removal would fail.
     ///
     /// # Errors
     /// `STATE_DIR`.
-    pub fn begin_command(&self, command: &mut Command) -> Result<(), Fault> {
-        let Some((command_key, flow)) = identify_undo_or_removal(command) else {
-            return Ok(());
-        };
-        // A dry run changes nothing, and the user's own --request-id already marks a retry.
-        if flow.dry_run || flow.request_id.is_some() {
-            return Ok(());
-        }
-
+    pub fn begin_command(&self, retry_key: &str) -> Result<String, Fault> {
         // The file has a line that identifies the command, followed by its request id.
         let path = self.unfinished_file();
-        let first_line = format!("{command_key} {:?}\n", flow.reason);
+        let first_line = format!("{retry_key}\n");
         let earlier_text = fs::read_to_string(&path).unwrap_or_default();
         let id = match earlier_text.strip_prefix(&first_line) {
             Some(earlier_id) => earlier_id.to_owned(),
             None => uuid::Uuid::now_v7().to_string(),
         };
-        flow.request_id = Some(id.clone());
+
         write_private(&path, format!("{first_line}{id}").as_bytes())
-            .map_err(|error| directory_error(&path, error))
+            .map_err(|error| directory_error(&path, error))?;
+        Ok(id)
     }
 
     /// Forgets the request id. The user has seen the result, so the same command again is a new
@@ -342,34 +334,5 @@ impl Directory {
 
     fn unfinished_file(&self) -> PathBuf {
         self.state().join("unfinished")
-    }
-}
-
-/// Returns a key that is equal for repeats of the command, and the flags with its request id.
-fn identify_undo_or_removal(command: &mut Command) -> Option<(String, &mut FlowArgs)> {
-    match command {
-        Command::Plugin(PluginCommand::Undo(args)) => {
-            let names = args.names().join(" ");
-            let key = format!("undo {names} {:?} {:?}", args.to, args.rollout);
-            Some((key, &mut args.flow))
-        }
-        Command::Plugin(PluginCommand::Remove(args)) => {
-            let removal = &mut args.removal;
-            let key = format!(
-                "remove {:?} {:?} {:?}",
-                removal.names, args.step, removal.rollout
-            );
-            Some((key, &mut removal.flow))
-        }
-        Command::Undo(args) => {
-            let overrides = [args.force_config, args.force_migrations, args.configs_gone];
-            let key = format!("change undo {:?} {:?} {overrides:?}", args.id, args.plugins);
-            Some((key, &mut args.flow))
-        }
-        Command::Config(ConfigCommand::Undo(args)) => {
-            let key = format!("config undo {:?}", args.to);
-            Some((key, &mut args.flow))
-        }
-        _ => None,
     }
 }

@@ -10,7 +10,7 @@ use clap::ArgMatches;
 use clap::parser::ValueSource;
 use kctl_protocol::codes::Code;
 
-use crate::cli::Cli;
+use crate::cli::{Cli, Command, ConfigCommand, FlowArgs, PluginCommand};
 use crate::command_effect::Effect;
 use crate::fail::{CliError, Outcome};
 
@@ -37,42 +37,43 @@ pub struct Request {
     pub is_watched: bool,
     /// An undo may end harm to clients, so it waits as little as possible.
     pub is_undo: bool,
+    /// Equal for repeats of an undo or a removal. `None` for other commands.
+    pub retry_key: Option<String>,
 }
 
-impl Request {
-    /// `None` if the command needs no embedded daemons.
-    pub fn of(cli: &Cli, matches: &ArgMatches) -> Outcome<Option<Self>> {
-        let line = CommandLine::of(matches);
-        let conf = cli.global.conf.clone();
-        let prefix = cli.global.prefix.clone();
-        if !cli.global.local {
-            if conf.is_some() || prefix.is_some() {
-                line.ensure_takes_paths_without_local()?;
-            }
-            return Ok(None);
+/// `None` if the command needs no embedded daemons.
+pub fn read_request(cli: &mut Cli, matches: &ArgMatches) -> Outcome<Option<Request>> {
+    let line = CommandLine::of(matches);
+    let conf = cli.global.conf.clone();
+    let prefix = cli.global.prefix.clone();
+    if !cli.global.local {
+        if conf.is_some() || prefix.is_some() {
+            line.ensure_takes_paths_without_local()?;
         }
-        // `kctl doctor --local` examines Kong directly.
-        if line.noun == "doctor" {
-            return Ok(None);
-        }
-
-        let usual_effect = line.find_usual_effect()?;
-        let effect = if line.has_option("dry_run") {
-            Effect::Reads
-        } else {
-            usual_effect
-        };
-        line.ensure_no_cluster_option()?;
-        Ok(Some(Self {
-            conf,
-            prefix,
-            effect,
-            changes_plugins: line.noun == "plugin" && usual_effect == Effect::Changes,
-            may_rehearse: line.may_rehearse(usual_effect),
-            is_watched: effect == Effect::Changes && line.compares_traffic(),
-            is_undo: line.noun == "undo" || line.verb == "undo",
-        }))
+        return Ok(None);
     }
+    // `kctl doctor --local` examines Kong directly.
+    if line.noun == "doctor" {
+        return Ok(None);
+    }
+
+    let usual_effect = line.find_usual_effect()?;
+    let effect = if line.has_option("dry_run") {
+        Effect::Reads
+    } else {
+        usual_effect
+    };
+    line.ensure_no_cluster_option()?;
+    Ok(Some(Request {
+        conf,
+        prefix,
+        effect,
+        changes_plugins: line.noun == "plugin" && usual_effect == Effect::Changes,
+        may_rehearse: line.may_rehearse(usual_effect),
+        is_watched: effect == Effect::Changes && line.compares_traffic(),
+        is_undo: line.noun == "undo" || line.verb == "undo",
+        retry_key: build_retry_key(&mut cli.command),
+    }))
 }
 
 struct CommandLine<'a> {
@@ -146,4 +147,49 @@ impl<'a> CommandLine<'a> {
 
 fn usage_error(message: &str, hint: &str) -> CliError {
     CliError::usage(Code::TARGET_REQUIRED, message, hint)
+}
+
+/// Returns a key that is equal for repeats of the command, and the flags with its request id.
+fn identify_undo_or_removal(command: &mut Command) -> Option<(String, &mut FlowArgs)> {
+    match command {
+        Command::Plugin(PluginCommand::Undo(args)) => {
+            let names = args.names().join(" ");
+            let key = format!("undo {names} {:?} {:?}", args.to, args.rollout);
+            Some((key, &mut args.flow))
+        }
+        Command::Plugin(PluginCommand::Remove(args)) => {
+            let removal = &mut args.removal;
+            let key = format!(
+                "remove {:?} {:?} {:?}",
+                removal.names, args.step, removal.rollout
+            );
+            Some((key, &mut removal.flow))
+        }
+        Command::Undo(args) => {
+            let overrides = [args.force_config, args.force_migrations, args.configs_gone];
+            let key = format!("change undo {:?} {:?} {overrides:?}", args.id, args.plugins);
+            Some((key, &mut args.flow))
+        }
+        Command::Config(ConfigCommand::Undo(args)) => {
+            let key = format!("config undo {:?}", args.to);
+            Some((key, &mut args.flow))
+        }
+        _ => None,
+    }
+}
+
+fn build_retry_key(command: &mut Command) -> Option<String> {
+    let (key, flow) = identify_undo_or_removal(command)?;
+    // A dry run changes nothing, and the user's own --request-id already marks a retry.
+    if flow.dry_run || flow.request_id.is_some() {
+        return None;
+    }
+    Some(format!("{key} {:?}", flow.reason))
+}
+
+/// Gives an undo or a removal the request id that its repeats share.
+pub fn set_request_id(command: &mut Command, id: String) {
+    if let Some((_, flow)) = identify_undo_or_removal(command) {
+        flow.request_id = Some(id);
+    }
 }

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
 use super::*;
-use crate::local::Request;
+use crate::local::read_request;
 
 /// Splits a line as a shell does, without its comment and redirection.
 fn split(line: &str) -> Vec<OsString> {
@@ -36,8 +36,8 @@ fn every_example_is_a_valid_use_of_its_command() {
         let start = format!("  kctl {}", path_of(command).join(" "));
         for example in help::find_examples(command).lines() {
             assert!(example.starts_with(&start), "{example}");
-            let (cli, matches) = parse_exactly(&split(example)).expect(example);
-            Request::of(&cli, &matches).expect(example);
+            let (mut cli, matches) = parse_exactly(&split(example)).expect(example);
+            read_request(&mut cli, &matches).expect(example);
         }
     }
 }

@@ -40,8 +40,7 @@ use crate::commands::plugin::source::NewLock;
 use crate::fail::{CliError, Outcome};
 use crate::global_flags::Format;
 use crate::output::note;
-use crate::progress::show_plan;
-use crate::progress::{show_log_note, show_warnings};
+use crate::progress::{show_log_note, show_plan, show_warnings};
 use crate::query::group_plugins;
 use results::{Layout, Results};
 pub(crate) use with_install::install_and_apply;
@@ -173,8 +172,10 @@ async fn plan_and_start(
         None => !wanted.changes.is_empty(),
     };
     let listed = wanted.digests.keys();
-    let konnect =
-        konnect::hooks::plan_apply(results.ctx, listed, &wanted.changes, &args.flow).await?;
+    let konnect = wanted
+        .changes
+        .plan_konnect(results.ctx, listed, &args.flow)
+        .await?;
     if !needs_plan {
         return konnect
             .run_around(Box::pin(apply_only_configs(results, &wanted, intent, args)))

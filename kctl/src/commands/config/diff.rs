@@ -11,7 +11,6 @@ use super::report::{print_error_for_scripts, read_files_or_report};
 use super::saved_plan;
 use crate::cli::{DiffArgs, FlowArgs};
 use crate::command_context::CommandContext;
-use crate::commands::konnect;
 use crate::commands::plugin::install::rehearse::Rehearsals;
 use crate::fail::{CliError, Outcome};
 use crate::output::warn;
@@ -40,7 +39,7 @@ async fn show_differences(ctx: &CommandContext, args: DiffArgs) -> Outcome {
         dry_run: true,
         ..FlowArgs::default()
     };
-    let konnect = konnect::hooks::plan_apply(ctx, &changes.listed, &changes, &dry_run).await?;
+    let konnect = changes.plan_konnect(ctx, &changes.listed, &dry_run).await?;
     let time_of_apply = Timing::Later;
     let mut plan = plan::make(ctx, &files, &mut changes, time_of_apply).await?;
     if ctx.printer.is_table() {

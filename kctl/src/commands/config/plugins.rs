@@ -27,6 +27,8 @@ use kctl_source::find_installed;
 use super::files::Files;
 use crate::cli::{FilePluginsArgs, FlowArgs, RocksArgs};
 use crate::command_context::CommandContext;
+use crate::commands::konnect::KonnectPlan;
+use crate::commands::konnect::hooks::plan_apply;
 use crate::commands::plugin::change::{build_policy, group_name};
 use crate::commands::plugin::install::check::{Candidate, CheckedPlugin, check_for_group, prepare};
 use crate::commands::plugin::install::go_server::inherit_options;
@@ -152,6 +154,24 @@ impl PluginChanges {
         let mut options = self.options.clone();
         options.request.request_id = uuid::Uuid::now_v7().to_string();
         options
+    }
+
+    /// `listed` names all plugins of the files.
+    pub async fn plan_konnect<'a>(
+        &self,
+        ctx: &'a CommandContext,
+        listed: impl IntoIterator<Item = &String>,
+        flow: &'a FlowArgs,
+    ) -> Outcome<KonnectPlan<'a>> {
+        plan_apply(
+            ctx,
+            listed,
+            &self.installs,
+            &self.removals,
+            &self.options,
+            flow,
+        )
+        .await
     }
 
     /// Returns the releases of `entries` that the group does not run yet. Also fills in `listed`.

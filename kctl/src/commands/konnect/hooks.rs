@@ -11,7 +11,6 @@ use crate::cli::FlowArgs;
 use crate::client::PluginApi;
 use crate::command_context::CommandContext;
 use crate::commands::change::follow::follow_operations;
-use crate::commands::config::plugins::PluginChanges;
 use crate::commands::plugin::install::check::CheckedPlugin;
 use crate::commands::plugin::install::{self, InstallOptions};
 use crate::fail::Outcome;
@@ -103,21 +102,18 @@ pub(crate) async fn plan_removals<'a>(
 pub(crate) async fn plan_apply<'a>(
     ctx: &'a CommandContext,
     listed: impl IntoIterator<Item = &String>,
-    changes: &PluginChanges,
+    installs: &[CheckedPlugin],
+    removals: &[String],
+    options: &InstallOptions,
     flow: &'a FlowArgs,
 ) -> Outcome<KonnectPlan<'a>> {
-    let Some(session) = Session::open(ctx, &changes.options.request.group, flow).await? else {
+    let Some(session) = Session::open(ctx, &options.request.group, flow).await? else {
         return Ok(KonnectPlan::default());
     };
     let mut goals = list_installed(listed);
-    goals.extend(list_releases(&changes.installs));
-    goals.extend(
-        changes
-            .removals
-            .iter()
-            .map(|plugin| (plugin.clone(), Goal::Absent)),
-    );
-    KonnectPlan::make(session, goals, read_checks(&changes.options)).await
+    goals.extend(list_releases(installs));
+    goals.extend(removals.iter().map(|plugin| (plugin.clone(), Goal::Absent)));
+    KonnectPlan::make(session, goals, read_checks(options)).await
 }
 
 /// Corrects what the leader says about the control plane, because it does not know the settings.

@@ -8,7 +8,6 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::level::Level;
 use kctl_protocol::proto::v1::{PluginView, ReleaseView, ReleasesRequest};
 
-use crate::cli::ClusterReleaseArgs;
 use crate::client::PluginApi;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
@@ -59,13 +58,17 @@ pub(crate) async fn keep_unrevised_version(ctx: &CommandContext, package: &mut P
     }
 }
 
-/// Finds the release that the arguments name. Without a version, that is the installed release.
+/// Finds the release that `NAME[@VERSION]` names. Without a version, that is the installed release.
 ///
 /// # Errors
 /// `PLUGIN_NOT_INSTALLED`, `GROUP_AMBIGUOUS`, `ARTIFACT_NOT_FOUND`.
-pub(crate) async fn find(ctx: &CommandContext, args: &ClusterReleaseArgs) -> Outcome<ReleaseView> {
-    let (name, version) = split_reference(&args.release)?;
-    let version = match (version, &args.group) {
+pub(crate) async fn find(
+    ctx: &CommandContext,
+    reference: &str,
+    group: Option<&str>,
+) -> Outcome<ReleaseView> {
+    let (name, version) = split_reference(reference)?;
+    let version = match (version, group) {
         (Some(version), _) => version.to_owned(),
         (None, Some(group)) => get_plugin(ctx, name, group).await?.version,
         (None, None) => find_in_any_group(all_plugins(&ctx.client).await?, name)?.version,

@@ -14,7 +14,7 @@ use super::change::group_name;
 use super::install::{keep_priority, resolve};
 use super::source::Destination;
 use super::{catalogue, release};
-use crate::cli::{PluginDiffArgs, SourceArgs};
+use crate::cli::{ClusterReleaseArgs, PluginDiffArgs, SourceArgs};
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
 pub use fields::FieldChange;
@@ -44,9 +44,10 @@ pub struct Side {
 }
 
 pub(crate) async fn run(ctx: &CommandContext, args: PluginDiffArgs) -> Outcome {
-    let release = catalogue::find(ctx, &args.installed).await?;
+    let ClusterReleaseArgs { release, group } = &args.installed;
+    let release = catalogue::find(ctx, release, group.as_deref()).await?;
     let old = release::download(&ctx.client, &release.digest, &release.version).await?;
-    let group = group_name(args.installed.group.as_deref().unwrap_or_default());
+    let group = group_name(group.as_deref().unwrap_or_default());
     let destination = Destination {
         cluster: Some((ctx, group)),
         kong: None,

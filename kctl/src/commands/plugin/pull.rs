@@ -12,7 +12,7 @@ use kctl_protocol::signature::check_subject;
 use serde::Serialize;
 
 use super::{catalogue, pack, release, sign};
-use crate::cli::{PackFormat, PullArgs};
+use crate::cli::{ClusterReleaseArgs, PackFormat, PullArgs};
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
 use crate::file;
@@ -31,7 +31,8 @@ struct PullOutput {
 }
 
 pub(crate) async fn run(ctx: &CommandContext, args: PullArgs) -> Outcome {
-    let release = catalogue::find(ctx, &args.installed).await?;
+    let ClusterReleaseArgs { release, group } = &args.installed;
+    let release = catalogue::find(ctx, release, group.as_deref()).await?;
     let package = release::download(&ctx.client, &release.digest, &release.version).await?;
     let format_if_lua = PackFormat::Rock;
     let (bytes, name) = pack::to_file(&package, format_if_lua)?;

@@ -10,7 +10,7 @@ use clap::{CommandFactory as _, FromArgMatches as _};
 use kctl_protocol::suggestion::find_commands;
 
 use crate::cli::Cli;
-use crate::local::Request;
+use crate::local::read_request;
 use crate::output::adapt_for_local;
 use sources::{Kind, PLACEHOLDER, Text};
 
@@ -76,8 +76,8 @@ fn check_command(cli: &mut clap::Command, command: &str, kind: Kind) -> Result<(
         Err(error) if may_be_incomplete && is_incomplete(&error) => return Ok(()),
         Err(error) => return Err(error.to_string().lines().take(2).collect()),
     };
-    let parsed = Cli::from_arg_matches(&matches).map_err(|error| error.to_string())?;
-    Request::of(&parsed, &matches).map_err(|error| format!("{error:?}"))?;
+    let mut parsed = Cli::from_arg_matches(&matches).map_err(|error| error.to_string())?;
+    read_request(&mut parsed, &matches).map_err(|error| format!("{error:?}"))?;
     Ok(())
 }
 

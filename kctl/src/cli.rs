@@ -6,7 +6,7 @@
 
 mod audit;
 mod auth;
-mod change;
+pub(crate) mod change;
 mod cluster;
 mod conf;
 mod config;

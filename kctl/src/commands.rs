@@ -9,7 +9,7 @@ pub mod change;
 mod cluster;
 mod completion;
 mod conf;
-mod config;
+pub(crate) mod config;
 mod context;
 mod dashboard;
 mod dev;
@@ -20,7 +20,7 @@ pub mod konnect;
 mod manual;
 mod node;
 mod operation;
-mod plugin;
+pub(crate) mod plugin;
 mod status;
 mod version;
 
@@ -37,7 +37,7 @@ use crate::context_choice::choose_context;
 use crate::fail::{CliError, Outcome};
 use crate::global_flags::Format;
 use crate::output::{self, Printer, report_error};
-use crate::{local, names, progress, usage};
+use crate::{local, local_options, names, progress, usage};
 
 pub fn run(args: Vec<OsString>) -> ExitCode {
     if let Some(exit_code) = completion::answer(&args) {
@@ -58,10 +58,10 @@ pub fn run(args: Vec<OsString>) -> ExitCode {
         Err(error) => return report_error(CliError::from(error)),
     };
 
-    let outcome = match local::read_request(&mut cli, &matches) {
+    let outcome = match local_options::read_request(&mut cli, &matches) {
         Ok(Some(request)) => runtime.block_on(local::run(request, async |client, request_id| {
             if let Some(id) = request_id {
-                local::set_request_id(&mut cli.command, id);
+                local_options::set_request_id(&mut cli.command, id);
             }
             dispatch(cli, &matches, Some(client)).await
         })),

@@ -19,11 +19,13 @@ mod fail;
 mod file;
 mod global_flags;
 mod local;
+mod local_options;
 mod names;
 mod output;
 mod paths;
 mod progress;
 mod query;
+mod request;
 mod setup;
 mod usage;
 

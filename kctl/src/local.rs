@@ -1,10 +1,9 @@
 //! `--local`: runs a command on the Kong of this machine, with a member and an agent inside this
 //! process.
 //!
-//! 1. Check the command line ([`request`]).
-//! 2. Lock the data directory ([`directory`]), and find Kong ([`kong`]).
-//! 3. Start the member and the agent ([`daemons`]).
-//! 4. Finish earlier work, run the command, and wait until the daemons are idle ([`settle`]).
+//! 1. Lock the data directory ([`directory`]), and find Kong ([`kong`]).
+//! 2. Start the member and the agent ([`daemons`]).
+//! 3. Finish earlier work, run the command, and wait until the daemons are idle ([`settle`]).
 //!
 //! They are the same member and agent as in a cluster, and the commands are the same too. Both can
 //! be killed at any moment, so the next command only has to start them again and wait.
@@ -12,9 +11,9 @@
 mod daemons;
 pub mod directory;
 mod kong;
-mod request;
 mod settle;
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use kctl_protocol::spec::{KongFacts, KongRole};
@@ -26,10 +25,26 @@ use crate::fail::{CliError, Outcome};
 use crate::output::{self, plain_note};
 use daemons::Daemons;
 use directory::Directory;
-pub use request::{Request, read_request, set_request_id};
 
 /// How long the agent measures traffic before a change, if Kong's logs give no baseline.
 const BASELINE: Duration = Duration::from_secs(3);
+
+#[derive(Debug)]
+pub struct Request {
+    pub conf: Option<PathBuf>,
+    pub prefix: Option<PathBuf>,
+    pub effect: Effect,
+    /// The command installs or removes plugins, or would do so without `--dry-run`.
+    pub changes_plugins: bool,
+    /// The command may start scratch Kongs to compare their answers.
+    pub may_rehearse: bool,
+    /// kctl compares the traffic before and after the change.
+    pub is_watched: bool,
+    /// An undo may end harm to clients, so it waits as little as possible.
+    pub is_undo: bool,
+    /// Equal for repeats of an undo or a removal. `None` for other commands.
+    pub retry_key: Option<String>,
+}
 
 /// `command` gets the client of the member, and the request id for a [`Request::retry_key`].
 pub(crate) async fn run(

@@ -1,6 +1,7 @@
 //! Follows operations and shows their progress on standard error: in the status line of a terminal,
 //! and as [`lines`] for what needs a look. [`verdict`] explains an operation that did not succeed.
 
+pub(crate) mod description;
 mod dropped;
 mod lines;
 mod traffic;

@@ -4,15 +4,17 @@ use kctl_package::KnownKong;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::node_state::NodeState;
 use kctl_protocol::proto::v1::{
-    CallerView, ClusterRequest, ClusterView, GetNodeRequest, GetPluginRequest, ListNodesRequest,
-    ListPluginsRequest, NodeView, PluginView, WhoAmIRequest,
+    CallerView, ChangeView, ClusterRequest, ClusterView, GetChangeRequest, GetNodeRequest,
+    GetOperationRequest, GetPluginRequest, ListNodesRequest, ListOperationsRequest,
+    ListPluginsRequest, NodeView, OperationView, PluginView, WhoAmIRequest,
 };
 use kctl_protocol::spec::KongLibraries;
 use kctl_protocol::version::kong_numbers;
 
-use crate::client::{AuthApi, Client, ClusterApi, NodeApi, PluginApi};
+use crate::client::{AuthApi, ChangeApi, Client, ClusterApi, NodeApi, OperationApi, PluginApi};
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
+use crate::output::remember_changes;
 
 /// The installed plugins of all groups.
 pub(crate) async fn all_plugins(client: &Client) -> Result<Vec<PluginView>, Fault> {
@@ -128,4 +130,37 @@ pub(crate) async fn get_cluster(client: &Client) -> Result<ClusterView, Fault> {
 
 pub(crate) async fn who_am_i(client: &Client) -> Result<CallerView, Fault> {
     client.unary(AuthApi::who_am_i, WhoAmIRequest {}).await
+}
+
+pub(crate) async fn fetch_operation(ctx: &CommandContext, id: &str) -> Outcome<OperationView> {
+    let request = GetOperationRequest { id: id.to_owned() };
+    let view = ctx.client.unary(OperationApi::get, request).await?;
+    remember_changes([&view]);
+    Ok(view)
+}
+
+pub(crate) async fn fetch_operations(
+    ctx: &CommandContext,
+    request: ListOperationsRequest,
+) -> Outcome<Vec<OperationView>> {
+    Ok(ctx
+        .client
+        .unary(OperationApi::list, request)
+        .await?
+        .operations)
+}
+
+pub(crate) async fn fetch_change(
+    client: &Client,
+    group: &str,
+    id: u32,
+) -> Result<ChangeView, Fault> {
+    let request = GetChangeRequest {
+        group: group.to_owned(),
+        id,
+        brief: true,
+        with_variable_values: false,
+    };
+    let details = client.unary(ChangeApi::get, request).await?;
+    Ok(details.change.unwrap_or_default())
 }

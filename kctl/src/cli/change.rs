@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-
-use crate::names::{NameKind, TakesName as _};
+use kctl_lint::{KongTarget, Policy, parse_policy};
 use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_protocol::time::millis;
 use kctl_protocol::traffic::LONGEST_WATCH_MS;
+
+use crate::names::{NameKind, TakesName as _};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum ProgressStyle {
@@ -270,4 +271,19 @@ pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
         .parse()
         .map_err(|_| format!("{text:?} is not a duration such as 30s or 1h30m"))?;
     Duration::try_from(span).map_err(|_| "a duration is not negative".to_owned())
+}
+
+/// How the linter checks a plugin before kctl uses it.
+#[derive(Clone, Debug, Default, Args)]
+#[command(next_help_heading = "Linter")]
+pub struct LintPolicyArgs {
+    /// Version of Kong to check for, e.g. 3.9, 3.x or 2.8.
+    #[arg(long, value_name = "VERSION", value_parser = KongTarget::parse)]
+    pub kong: Option<KongTarget>,
+    /// Change the level of a rule to error, warning, note or off; repeatable.
+    #[arg(long, value_name = "RULE=LEVEL", value_parser = parse_policy, value_delimiter = ',')]
+    pub policy: Vec<Policy>,
+    /// Skip the linter.
+    #[arg(long)]
+    pub no_lint: bool,
 }

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 
-use super::installed::{SOURCE_ONLY, source_unless_installed};
-use super::plugin::{LintPolicyArgs, SourceArgs};
+use super::change::LintPolicyArgs;
+use crate::commands::plugin::source::args::{SOURCE_ONLY, SourceArgs, source_unless_installed};
 use crate::names::{NameKind, TakesName as _};
 
 #[derive(Clone, Debug, Args)]

@@ -1,8 +1,8 @@
-//! The arguments and help texts of `kctl plugin lint --installed`, and what `export --installed`
-//! shares with it.
+//! The arguments and help texts of `kctl plugin lint --installed`.
 
-use clap::{Arg, Args};
+use clap::Args;
 
+use crate::commands::plugin::source::args::SOURCE_ONLY;
 use crate::names::{NameKind, TakesName as _};
 
 #[derive(Clone, Debug, Args)]
@@ -21,33 +21,4 @@ pub struct InstalledArgs {
     /// With --installed: check only this group. Default: all groups.
     #[arg(long, conflicts_with = "reference", takes_name = NameKind::Group)]
     pub group: Option<String>,
-}
-
-/// Arguments that make sense only with a source.
-pub(super) const SOURCE_ONLY: [&str; 14] = [
-    "reference",
-    "sha256",
-    "as_version",
-    "instance",
-    "priority",
-    "server_args",
-    "rocks_servers",
-    "lock",
-    "provided",
-    "allow_shadow",
-    "ignore_rockspec",
-    "allow_native",
-    "allow_build",
-    "nginx",
-];
-
-/// Makes the source argument optional with `--installed`. Its field is no `Option`, so it gets the
-/// default ".", which nothing reads.
-pub(super) fn source_unless_installed(arg: Arg) -> Arg {
-    if arg.get_id() != "reference" {
-        return arg;
-    }
-    arg.required(false)
-        .required_unless_present("installed")
-        .default_value_if("installed", "true", ".")
 }

@@ -1,20 +1,20 @@
 //! The arguments and help texts of `kctl plugin …`.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
-use kctl_lint::{KongTarget, Policy, parse_policy};
-use kctl_protocol::digest::Digest;
-use kctl_protocol::nginx::NginxSetting;
+use kctl_lint::KongTarget;
 
 use super::change::{FlowArgs, RolloutArgs, TargetArgs};
 use super::export::ExportArgs;
-use super::installed::{InstalledArgs, source_unless_installed};
+use super::installed::InstalledArgs;
 use super::release::{PluginDiffArgs, PromoteArgs, PruneArgs, PullArgs};
-use super::rocks::{BundleArgs, OutdatedArgs, PushArgs, RocksArgs, SearchArgs, VersionsArgs};
+use super::rocks::{BundleArgs, OutdatedArgs, PushArgs, SearchArgs, VersionsArgs};
 use super::trial::TryArgs;
 use super::undo::{GroupPluginArgs, PinArgs, UndoArgs};
+use crate::cli::change::LintPolicyArgs;
+use crate::commands::plugin::install::args::InstallArgs;
+use crate::commands::plugin::source::args::{SourceArgs, source_unless_installed};
 use crate::names::{NameKind, TakesName as _};
 
 #[derive(Debug, Subcommand)]
@@ -185,91 +185,6 @@ pub struct SignArgs {
     pub source: SourceArgs,
 }
 
-/// Where a plugin's sources are.
-#[derive(Clone, Debug, Args)]
-#[command(next_help_heading = "Source")]
-pub struct SourceArgs {
-    /// The plugin: a directory, .rock, .tar.gz, .zip or .rockspec file, an executable in Go, the
-    /// URL of one, a bundle, or the name of a rock.
-    ///
-    /// A name means the newest release; `NAME VERSION` and `NAME@VERSION` choose another.
-    /// `USER/NAME` is the rock of that user. An existing file of that name comes first.
-    #[arg(value_name = "REF", help_heading = None::<&'static str>)]
-    pub reference: PathBuf,
-    /// Expected SHA-256 of the file; a different file is an error.
-    #[arg(long, value_name = "HEX")]
-    pub sha256: Option<Digest>,
-    /// Plugin to take if the source contains several; the name for an executable in Go.
-    #[arg(long)]
-    pub name: Option<String>,
-    /// Record this version instead of the plugin's own.
-    #[arg(long = "as-version", value_name = "VERSION")]
-    pub as_version: Option<String>,
-    /// Make a second instance of the plugin, or a patched bundled plugin, under this name.
-    ///
-    /// Module names and the name of the schema follow. Not for plugins with tables or API routes of
-    /// their own.
-    #[arg(long = "as", value_name = "NAME")]
-    pub instance: Option<String>,
-    /// Replace the plugin's priority; higher runs earlier.
-    ///
-    /// An upgrade with --as, or of a plugin in Go, keeps the priority that was given.
-    #[arg(long, value_name = "N", allow_negative_numbers = true)]
-    pub priority: Option<i32>,
-    /// Arguments for the server of a plugin in Go, such as '-mode enforce'.
-    ///
-    /// They become part of the release, so they must hold no secret. An upgrade keeps them; ''
-    /// removes them.
-    #[arg(long, value_name = "WORDS", allow_hyphen_values = true, value_parser = split_words)]
-    pub server_args: Option<Words>,
-    /// More rocks, archives, directories or names: Lua modules that the plugin needs, or more
-    /// plugins.
-    ///
-    /// Modules become part of the plugin's release. Several plugins are installed together; list
-    /// each plugin before its dependencies.
-    #[arg(value_name = "DEPENDENCY", help_heading = None::<&'static str>)]
-    pub dependencies: Vec<PathBuf>,
-    /// Allow modules that replace modules of Kong or OpenResty.
-    #[arg(long)]
-    pub allow_shadow: bool,
-    /// Ignore the rockspec and take the files by their location.
-    #[arg(long)]
-    pub ignore_rockspec: bool,
-    /// Allow compiled libraries (.so files) and binary rocks.
-    #[arg(long)]
-    pub allow_native: bool,
-    /// Run the rockspec's build commands on this machine.
-    ///
-    /// Needed for build types such as make, cmake and command, and needs LuaRocks. The commands are
-    /// arbitrary code and run as your user. LuaRocks runs no hooks and downloads nothing. Nodes
-    /// never build anything.
-    #[arg(long, conflicts_with = "ignore_rockspec")]
-    pub allow_build: bool,
-    /// Setting of kong.conf that the plugin needs for nginx; repeatable.
-    ///
-    /// It becomes part of the release, like the settings in a `kctl.toml` beside the plugin's
-    /// handler.lua.
-    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_nginx_setting)]
-    pub nginx: Vec<NginxSetting>,
-    #[command(flatten)]
-    pub rocks: RocksArgs,
-}
-
-/// How the linter checks a plugin before kctl uses it.
-#[derive(Clone, Debug, Default, Args)]
-#[command(next_help_heading = "Linter")]
-pub struct LintPolicyArgs {
-    /// Version of Kong to check for, e.g. 3.9, 3.x or 2.8.
-    #[arg(long, value_name = "VERSION", value_parser = KongTarget::parse)]
-    pub kong: Option<KongTarget>,
-    /// Change the level of a rule to error, warning, note or off; repeatable.
-    #[arg(long, value_name = "RULE=LEVEL", value_parser = parse_policy, value_delimiter = ',')]
-    pub policy: Vec<Policy>,
-    /// Skip the linter.
-    #[arg(long)]
-    pub no_lint: bool,
-}
-
 #[derive(Clone, Debug, Args)]
 #[command(mut_args = source_unless_installed)]
 pub struct LintArgs {
@@ -288,91 +203,6 @@ pub struct LintArgs {
     pub konnect: bool,
     #[command(flatten, next_help_heading = "Before Kong is upgraded")]
     pub cluster: InstalledArgs,
-}
-
-#[derive(Clone, Debug, Args)]
-pub struct InstallArgs {
-    #[arg(skip)]
-    pub kept: KeptPermissions,
-    #[command(flatten)]
-    pub source: SourceArgs,
-    /// Allow a lower version than the installed one.
-    #[arg(long)]
-    pub allow_downgrade: bool,
-    /// decK file with configurations of the plugin. kctl applies them once every node loads the
-    /// plugin; repeatable.
-    #[arg(long, value_name = "FILE")]
-    pub config: Vec<PathBuf>,
-    /// Signature of the plugin. Default: the file beside the source that `kctl plugin sign` writes.
-    #[arg(long, value_name = "FILE")]
-    pub signature: Option<PathBuf>,
-    /// Install the release even if it rejects configurations that the plugin has in Kong.
-    #[arg(long)]
-    pub force_config: bool,
-    /// Install the release even if it lacks a migration whose teardown has run.
-    #[arg(long)]
-    pub force_migrations: bool,
-    /// With --dry-run: rehearse the upgrade on one node, and show how the releases differ.
-    #[arg(long, requires = "dry_run", conflicts_with_all = ["no_traffic_check", "detach"])]
-    pub rehearse: bool,
-    #[command(flatten)]
-    pub linter: LintPolicyArgs,
-    #[command(flatten)]
-    pub method: MethodArgs,
-    /// Replace copies that were put on nodes without kctl.
-    ///
-    /// Kong loads the new files; the old copies stay on the disk.
-    #[arg(long)]
-    pub replace: bool,
-    /// Write the nginx settings that the plugin needs into kong.conf.
-    ///
-    /// Agents keep settings that the file already has, and delete their own when the plugin is
-    /// removed. Default: as for the installed release.
-    #[arg(
-        long,
-        value_name = "BOOL",
-        num_args = 0..=1,
-        require_equals = true,
-        default_missing_value = "true"
-    )]
-    pub set_nginx: Option<bool>,
-    #[command(flatten)]
-    pub target: TargetArgs,
-    #[command(flatten)]
-    pub rollout: RolloutArgs,
-    #[command(flatten)]
-    pub flow: FlowArgs,
-}
-
-/// How files get onto the nodes.
-#[derive(Clone, Debug, Args)]
-#[command(next_help_heading = "Files on the nodes")]
-pub struct MethodArgs {
-    /// How the files get onto the nodes. Default: as for the installed release, else store.
-    #[arg(long, value_enum)]
-    pub method: Option<InstallMethod>,
-    /// With luarocks: tree to install into, e.g. /usr/local. Default: a separate tree for each
-    /// release.
-    #[arg(long, value_name = "DIR", conflicts_with = "path", value_hint = clap::ValueHint::DirPath)]
-    pub tree: Option<String>,
-    /// With luarocks: build from source with `luarocks make`.
-    #[arg(long)]
-    pub make: bool,
-    /// With path: directory of the files on every node. Default: where Lua finds them.
-    ///
-    /// Either the plugin's own directory, or a directory that contains kong/plugins/NAME.
-    #[arg(long, value_name = "DIR", value_hint = clap::ValueHint::DirPath)]
-    pub path: Option<String>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum InstallMethod {
-    /// The agent unpacks them; needs no other software.
-    Store,
-    /// LuaRocks on the node installs and removes them.
-    Luarocks,
-    /// They are on the node already; kctl compares them and never changes them.
-    Path,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -428,26 +258,4 @@ pub struct EnableArgs {
     pub group: String,
     #[command(flatten)]
     pub flow: FlowArgs,
-}
-
-/// `nginx_http_lua_shared_dict=my_cache 10m`.
-fn parse_nginx_setting(text: &str) -> Result<NginxSetting, String> {
-    NginxSetting::parse(text).map_err(|e| e.to_string())
-}
-
-/// One value of an option, split as a shell would.
-#[derive(Clone, Debug)]
-pub struct Words(pub Vec<String>);
-
-fn split_words(text: &str) -> Result<Words, &'static str> {
-    shlex::split(text)
-        .map(Words)
-        .ok_or("a quotation mark is not closed")
-}
-
-/// The plugins of an upgrade whose installed releases needed `--allow-native` or `--allow-shadow`.
-#[derive(Clone, Debug, Default)]
-pub struct KeptPermissions {
-    pub native: BTreeSet<String>,
-    pub shadow: BTreeSet<String>,
 }

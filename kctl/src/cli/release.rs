@@ -4,8 +4,9 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::change::{FlowArgs, ImmediateArgs, RolloutArgs, TargetArgs};
-use super::plugin::{LintPolicyArgs, MethodArgs, SourceArgs};
+use super::change::{FlowArgs, ImmediateArgs, LintPolicyArgs, RolloutArgs, TargetArgs};
+use crate::commands::plugin::install::args::MethodArgs;
+use crate::commands::plugin::source::args::SourceArgs;
 use crate::names::{NameKind, TakesName as _};
 
 /// A release in the cluster.

@@ -1,40 +1,12 @@
-//! Options for rocks servers, and the verbs of `kctl plugin` that work with them.
+//! The arguments and help texts of the verbs of `kctl plugin` that work with rocks servers.
 
 use std::path::PathBuf;
 
 use clap::Args;
 use kctl_lint::KongTarget;
 
+use crate::commands::plugin::source::args::{RocksArgs, ServerArgs, parse_rock_name};
 use crate::names::{NameKind, TakesName as _};
-
-#[derive(Clone, Debug, Default, Args)]
-pub struct ServerArgs {
-    /// Rocks server to use: an http(s):// or file:// URL; repeatable.
-    ///
-    /// A rock comes from the first server that has a matching version. Default: `[rocks] servers`
-    /// in kctl's configuration, else https://luarocks.org; for a rock that is installed, the server
-    /// that it came from.
-    #[arg(long = "rocks-server", value_name = "URL", help_heading = "Rocks")]
-    pub rocks_servers: Vec<String>,
-}
-
-#[derive(Clone, Debug, Default, Args)]
-pub struct RocksArgs {
-    #[command(flatten)]
-    pub servers: ServerArgs,
-    /// Take exactly the rocks of this file, or fail. If the file does not exist, kctl writes it.
-    #[arg(long, value_name = "FILE", help_heading = "Rocks")]
-    pub lock: Option<PathBuf>,
-    /// Dependency that the nodes have already; kctl neither checks nor packs it. Repeatable.
-    #[arg(
-        long,
-        value_name = "ROCK",
-        value_delimiter = ',',
-        value_parser = parse_provided_name,
-        help_heading = "Rocks"
-    )]
-    pub provided: Vec<String>,
-}
 
 #[derive(Clone, Debug, Args)]
 pub struct SearchArgs {
@@ -89,19 +61,4 @@ pub struct OutdatedArgs {
     pub group: Option<String>,
     #[command(flatten)]
     pub servers: ServerArgs,
-}
-
-fn parse_rock_name(text: &str) -> Result<String, String> {
-    if kctl_rocks::is_full_name(text) {
-        return Ok(text.to_lowercase());
-    }
-    Err(
-        "the name of a rock has only letters, digits, `.`, `-` and `_`, and may follow USER/"
-            .into(),
-    )
-}
-
-/// A node has one rock of each name, even across namespaces.
-fn parse_provided_name(text: &str) -> Result<String, String> {
-    parse_rock_name(text).map(|name| kctl_rocks::split_name(&name).1.to_owned())
 }

@@ -6,7 +6,7 @@ use clap::{Arg, Args};
 use kctl_lint::{Policy, parse_policy};
 
 use super::change::{AcceptArg, ProbeArgs};
-use super::plugin::SourceArgs;
+use crate::commands::plugin::source::args::SourceArgs;
 
 #[derive(Clone, Debug, Args)]
 #[command(mut_args = reword_shared_argument)]

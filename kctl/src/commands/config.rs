@@ -3,6 +3,7 @@
 //! `kctl diff` and `kctl apply` are short for `kctl config diff` and `kctl config apply`.
 
 pub mod apply;
+pub(crate) mod args;
 mod caveats;
 mod change;
 pub mod denials;

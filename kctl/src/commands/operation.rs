@@ -1,28 +1,22 @@
 //! `kctl operation …`: shows operations and changes their course.
 
 mod batches;
-mod describe;
 mod intervention;
 mod logs;
 mod lookup;
 
 use std::time::Duration;
 
-use kctl_protocol::proto::v1::{GetOperationRequest, ListOperationsRequest, OperationView};
+use kctl_protocol::proto::v1::{ListOperationsRequest, OperationView};
 use kctl_protocol::suggestion::find_commands;
 
 use super::change::follow::outcome::print_remainder;
-use super::change::follow::steps::fetch_change;
-use crate::cli::OperationName;
-use crate::cli::{OperationCommand, ProgressStyle};
-use crate::client::OperationApi;
+use crate::cli::{OperationCommand, OperationName, ProgressStyle};
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
-use crate::output::remember_changes;
-use crate::output::{Table, build_wide_table, format_time};
-use crate::progress;
-use crate::progress::verdict;
-pub use describe::describe;
+use crate::output::{Table, build_wide_table, format_time, remember_changes};
+use crate::progress::{self, description, verdict};
+use crate::query::{fetch_change, fetch_operations};
 use intervention::Action;
 use lookup::Purpose;
 
@@ -127,24 +121,6 @@ fn id_argument(command: &mut OperationCommand) -> Option<(&mut OperationName, Pu
     }
 }
 
-pub(crate) async fn fetch_operation(ctx: &CommandContext, id: &str) -> Outcome<OperationView> {
-    let request = GetOperationRequest { id: id.to_owned() };
-    let view = ctx.client.unary(OperationApi::get, request).await?;
-    remember_changes([&view]);
-    Ok(view)
-}
-
-pub(crate) async fn fetch_operations(
-    ctx: &CommandContext,
-    request: ListOperationsRequest,
-) -> Outcome<Vec<OperationView>> {
-    Ok(ctx
-        .client
-        .unary(OperationApi::list, request)
-        .await?
-        .operations)
-}
-
 async fn list(ctx: &CommandContext, limit: u32, running: bool) -> Outcome {
     let operations = fetch_operations(
         ctx,
@@ -169,7 +145,11 @@ fn table(operations: &[OperationView], wide: bool) -> Table {
             operation.verb().to_owned(),
             operation.plugins.join(","),
             operation.version.clone(),
-            format!("{} {}", describe::phase_symbol(operation), operation.phase),
+            format!(
+                "{} {}",
+                description::phase_symbol(operation),
+                operation.phase
+            ),
             format_time(operation.created_at.as_ref()),
             operation.batch.clone(),
             operation.reason.clone(),

@@ -3,7 +3,6 @@
 // The verbs.
 mod bundle;
 mod bundled;
-pub mod diff;
 mod enable;
 mod export;
 mod get;
@@ -32,8 +31,12 @@ mod versions;
 mod batch;
 pub mod catalogue;
 pub mod change;
+mod diff;
 mod machine_kong;
 pub mod release;
+pub(crate) mod release_diff;
+pub(crate) mod removal;
+mod signature;
 pub mod source;
 pub mod summary;
 

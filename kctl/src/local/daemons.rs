@@ -34,8 +34,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Response;
 
 use super::directory::Directory;
-use super::request::Request;
-use super::settle;
+use super::{Request, settle};
 use crate::client::{Api as _, Client, ClusterApi, Connection, NodeApi};
 use crate::command_effect::Effect;
 use crate::output::plain_note;

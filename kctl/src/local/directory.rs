@@ -15,12 +15,10 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kctl_conf_editor::dialect::Dialect;
 use kctl_conf_editor::kong_conf::ensure_usable_lua_dir;
 use kctl_host::directory_lock::{LOCK_FILE, LockFile};
 use kctl_host::durable::{make_directories, sorted_entries};
 use kctl_host::guarded::{self, find_exposure};
-use kctl_kong::conf::file::ConfFile;
 use kctl_net::tls::write_private;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -44,31 +42,6 @@ const EXIT_POLL: Duration = Duration::from_millis(10);
 pub struct Directory {
     root: PathBuf,
     _lock: LockFile,
-}
-
-/// Finds kctl's Lua directories in a kong.conf, by their entries `LUA_DIR/gen/N/?.lua`.
-pub fn find_lua_dirs(conf: &Path) -> Vec<PathBuf> {
-    let file = ConfFile::read(conf, Dialect::default().grammar).ok();
-    let path = file
-        .and_then(|file| file.conf.get("lua_package_path"))
-        .unwrap_or_default();
-    path.split(';')
-        .filter_map(parse_lua_dir)
-        // kctl keeps the plugins' files in `LUA_DIR/store`.
-        .filter(|dir| dir.join("store").is_dir())
-        .map(Path::to_owned)
-        .collect()
-}
-
-/// Returns `LUA_DIR` if an entry of `lua_package_path` has the form `LUA_DIR/gen/N/?.lua`.
-fn parse_lua_dir(entry: &str) -> Option<&Path> {
-    let numbered_dir = Path::new(entry.trim().strip_suffix("/?.lua")?);
-    let gen_dir = numbered_dir.parent()?;
-    if gen_dir.ends_with("gen") {
-        gen_dir.parent()
-    } else {
-        None
-    }
 }
 
 /// The directory of `--local` that has this Lua directory, unless an agent has taken it over.

@@ -16,7 +16,7 @@ use toml_edit::{DocumentMut, value};
 use super::Request;
 use super::directory::{self, Directory};
 use crate::fail::Outcome;
-use crate::paths::AGENT_CONFIG;
+use crate::paths::{AGENT_CONFIG, find_lua_dirs};
 
 const NEW_CONFIG: &str = "\
 # Written by `kctl --local`, which keeps your changes. It takes the keys of an agent's configuration.
@@ -169,7 +169,7 @@ fn ensure_no_other_lua_dir(directory: &Directory, kong: &Installation) -> Result
         let is_from_former_agent = *dir == default_lua_dir && !Path::new(AGENT_CONFIG).exists();
         *dir == directory.lua() || is_from_former_agent
     };
-    let Some(other) = directory::find_lua_dirs(&kong.conf)
+    let Some(other) = find_lua_dirs(&kong.conf)
         .into_iter()
         .find(|dir| !is_allowed(dir))
     else {

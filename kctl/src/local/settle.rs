@@ -26,14 +26,13 @@ use kctl_protocol::time::Timestamp;
 use kctl_protocol::word::{Tone, mark};
 use tokio::time::Instant;
 
-use super::request::Request;
+use super::Request;
 use crate::client::{Client, OperationApi};
 use crate::command_effect::Effect;
 use crate::commands::change::follow::outcome::describe_remainder;
-use crate::commands::change::follow::steps::fetch_change;
-use crate::output::plain_note;
-use crate::output::{note, warn};
+use crate::output::{note, plain_note, warn};
 use crate::progress::{self, verdict};
+use crate::query::fetch_change;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// How long an obstacle must last until kctl leaves the work to a later command. Some pass, such as

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
 use super::*;
-use crate::local::read_request;
+use crate::local_options::read_request;
 
 /// Splits a line as a shell does, without its comment and redirection.
 fn split(line: &str) -> Vec<OsString> {

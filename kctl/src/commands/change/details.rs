@@ -1,7 +1,8 @@
 //! Shows one change: its steps with their files and values, what is missing, and the way back.
 
-use kctl_protocol::proto::v1::AttentionView;
-use kctl_protocol::proto::v1::{ChangeDetails, ChangeStepView, ChangeView, ConfigChange};
+use kctl_protocol::proto::v1::{
+    AttentionView, ChangeDetails, ChangeStepView, ChangeView, ConfigChange,
+};
 use kctl_protocol::report::change::mark_step;
 use kctl_protocol::report::plan::describe_config;
 use serde::Serialize;
@@ -12,10 +13,9 @@ use crate::command_context::CommandContext;
 use crate::commands::config::environment::EnvValues;
 use crate::commands::config::history::fetch_history;
 use crate::commands::config::inline_json::inline_json;
-use crate::commands::operation;
 use crate::fail::Outcome;
-use crate::output::adapt_suggestions;
-use crate::output::{adapt_for_people, join_lines, remember_changes};
+use crate::output::{adapt_for_people, adapt_suggestions, join_lines, remember_changes};
+use crate::progress::description::describe;
 
 #[derive(Serialize)]
 struct Step<'a> {
@@ -49,7 +49,7 @@ pub(super) async fn print(
         for operation in step.operations.iter().flat_map(|answer| &answer.operation) {
             if plugin.is_none_or(|name| operation.plugins.iter().any(|own| own == name)) {
                 remember_changes([operation]);
-                let text = adapt_for_people(&operation::describe(&ctx.printer, operation));
+                let text = adapt_for_people(&describe(&ctx.printer, operation));
                 course.extend(text.lines().map(str::to_owned));
             }
         }

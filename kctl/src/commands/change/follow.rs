@@ -7,16 +7,16 @@ pub mod interrupt;
 pub mod outcome;
 pub mod steps;
 
-use kctl_protocol::proto::v1::{ChangeView, OperationAccepted, OperationView};
+use kctl_protocol::proto::v1::{ChangeView, OperationView};
 use kctl_protocol::report::change::Achievement;
 
 use crate::cli::FlowArgs;
 use crate::command_context::CommandContext;
 use crate::commands::config::RevisionResult;
-use crate::commands::plugin::change::warn_of_node_conditions;
+use crate::commands::plugin::change::follow_operations;
 use crate::commands::plugin::summary::add_operations;
 use crate::fail::Outcome;
-use crate::progress::{self, verdict};
+use crate::progress::verdict;
 use interrupt::until_ctrl_c;
 use steps::{wait_for_end, wait_for_step};
 
@@ -64,29 +64,6 @@ async fn follow_steps(ctx: &CommandContext, followed: &mut Followed, flow: &Flow
         followed.operations.extend(operations);
     }
     wait_for_end(ctx, &mut followed.change, flow).await
-}
-
-/// Shows the warnings and the progress of one step's operations, and returns them once they are done.
-pub(crate) async fn follow_operations(
-    ctx: &CommandContext,
-    answers: &[OperationAccepted],
-    flow: &FlowArgs,
-) -> Outcome<Vec<OperationView>> {
-    progress::show_remarks(flow.progress, answers);
-    let started: Vec<_> = answers
-        .iter()
-        .filter_map(|answer| answer.operation.clone())
-        .collect();
-    let operations = progress::follow_all(
-        &ctx.client,
-        &started,
-        flow.progress,
-        flow.timeout,
-        progress::is_done,
-    )
-    .await?;
-    warn_of_node_conditions(ctx, &operations).await;
-    Ok(operations)
 }
 
 /// Fails unless the whole change is in effect, after explaining that on standard error.

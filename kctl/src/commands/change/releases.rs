@@ -8,8 +8,8 @@ use kctl_protocol::proto::v1::ReleaseChangeView;
 use serde::Serialize;
 
 use crate::client::Client;
-use crate::commands::plugin::diff::{FieldChange, compare};
 use crate::commands::plugin::release::download;
+use crate::commands::plugin::release_diff::{FieldChange, compare};
 use crate::fail::Outcome;
 
 #[derive(Default, Serialize)]

@@ -17,13 +17,11 @@ use crate::client::ChangeApi;
 use crate::command_context::CommandContext;
 use crate::commands::config::environment::EnvValues;
 use crate::commands::konnect::undo::{UndoPlan, plan_change_undo};
-use crate::commands::plugin::change::choose_request_id;
 use crate::confirmation;
 use crate::fail::{CliError, Outcome};
-use crate::output::{adapt_for_people, detail, render};
-use crate::output::{adapt_suggestions, note};
-use crate::progress::read_clock;
-use crate::progress::{show_news, show_plan, show_warnings};
+use crate::output::{adapt_for_people, adapt_suggestions, detail, note, render};
+use crate::progress::{read_clock, show_news, show_plan, show_warnings};
+use crate::request::choose_request_id;
 
 /// Giving up the request cancels the undo. A very short `--timeout` is only meant to stop watching.
 const MIN_PLANNING_TIME: Duration = Duration::from_secs(2);

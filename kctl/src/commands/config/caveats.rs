@@ -8,8 +8,8 @@ use kctl_protocol::attention::join_names;
 use kctl_protocol::proto::v1::{ConfigView, PluginConfig};
 
 use crate::command_context::CommandContext;
-use crate::commands::plugin::change::group_name;
 use crate::output::warn;
+use crate::request::group_name;
 
 /// Before this version, any `ordering` in a workspace switches its consumers' configurations off.
 const ORDERING_WITH_CONSUMERS: (u16, u16) = (3, 14);

@@ -16,10 +16,10 @@ use super::report::DiffOutput;
 use crate::cli::FlowArgs;
 use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
-use crate::commands::plugin::change::choose_request_id;
 use crate::confirmation;
 use crate::fail::Outcome;
 use crate::progress::{show_log_note, show_news, show_plan, show_warnings};
+use crate::request::choose_request_id;
 
 /// Shows the differences, asks for confirmation, applies exactly these differences, and waits until
 /// the nodes serve them.

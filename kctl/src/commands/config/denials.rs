@@ -1,40 +1,12 @@
-//! Shows that a change denies requests which used to succeed, and accepts that with
-//! `kctl config accept`.
+//! `kctl config accept`: accepts that a change denies requests which used to succeed.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::proto::v1::{AcceptConfigsRequest, DenialsView};
-use kctl_protocol::report::{Line, Mark, Report};
 
 use crate::cli::ConfigAcceptArgs;
 use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
-use crate::output::show_report;
-
-/// Prints the denials, and both ways to end the problem.
-pub fn warn(denials: &DenialsView) {
-    show_report(&Report {
-        lines: Vec::new(),
-        results: vec![Line::of_problem(
-            Mark::Failure,
-            &denials.message,
-            Code::CONFIG_DENIES,
-        )],
-        next: vec![
-            format!("if that is intended: {}", denials.suggest_accept()),
-            format!("undo: {}", denials.suggest_undo()),
-        ],
-    });
-}
-
-/// The option with which kctl keeps a revision that it has undone with this code.
-pub fn name_option_to_keep(code: &str) -> &'static str {
-    if Code::parse(code) == Code::CONFIG_DENIES {
-        "--accept 4xx"
-    } else {
-        "--no-traffic-check"
-    }
-}
 
 pub(crate) async fn accept(ctx: &CommandContext, args: ConfigAcceptArgs) -> Outcome {
     let dry_run = args.change.dry_run;

@@ -3,7 +3,7 @@
 //! A configuration's scope is the service, route, consumer and consumer group that it applies to.
 
 use kctl_kong_config::message::{parse_entry, parse_patch, to_message};
-use kctl_kong_config::patch::{NotARecord, parse_value};
+use kctl_kong_config::patch::parse_value;
 use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;
 use kctl_protocol::configs::ConfigState;
@@ -23,11 +23,12 @@ use super::show::{
 use crate::cli::{ConfigIdsArgs, ConfigSetArgs, ConfigWatchArgs, FlowArgs, ScopeArgs};
 use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
-use crate::commands::plugin::change::read_max_watch;
+use crate::commands::config::problem::reject_path;
 use crate::confirmation;
 use crate::fail::{CliError, Outcome};
 use crate::output::replace_controls;
 use crate::progress::show_warnings;
+use crate::request::read_max_watch;
 
 /// Updates the plugin's configuration with this scope, or creates one.
 pub(crate) async fn set(ctx: &CommandContext, mut args: ConfigSetArgs) -> Outcome {
@@ -104,14 +105,6 @@ async fn apply_patches(
         Err(CliError::Fault(fault)) if fault.code == Code::FEATURE_LEVEL && may_fall_back => None,
         outcome => Some(outcome),
     }
-}
-
-pub fn reject_path(error: NotARecord) -> CliError {
-    CliError::usage(
-        Code::CONFIG_FIELD_INVALID,
-        error.to_string(),
-        "see kctl config get",
-    )
 }
 
 /// A new, disabled configuration turns nothing off, because Kong ignores it.

@@ -15,7 +15,7 @@ use kctl_protocol::proto::v1::ConfigsRequest;
 
 use super::environment::EnvValues;
 use super::problem::{ProblemOutput, UNCHANGED};
-use crate::cli::FilesArgs;
+use crate::commands::config::args::FilesArgs;
 
 /// The decK files of one command, merged.
 #[derive(Clone, Default)]

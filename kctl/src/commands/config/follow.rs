@@ -11,13 +11,13 @@ pub(super) mod result;
 use std::time::Duration;
 
 use kctl_protocol::attention::join_names;
+use kctl_protocol::codes::Code;
 use kctl_protocol::proto::v1::{ConfigHistoryRequest, ConfigRevisionView, ErrorView};
 use kctl_protocol::report::change::Achievement;
 use kctl_protocol::report::{Line, Mark, Report};
 use kctl_protocol::suggestion::SuggestedCommand;
 use tokio::time::Instant;
 
-use super::denials;
 use super::environment::EnvValues;
 use super::inline_json::inline_json;
 use super::report::DiffOutput;
@@ -25,8 +25,7 @@ use crate::cli::{FlowArgs, ProgressStyle};
 use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
-use crate::output::{detail, render};
-use crate::output::{note, plain_note};
+use crate::output::{detail, note, plain_note, render};
 use crate::progress::{WaitThrottle, read_clock, show_warnings};
 use result::RevisionResult;
 
@@ -202,7 +201,7 @@ fn describe_harm(
     let was_undone = newest.undo_to == Some(own_revision.number - 1) && newest.refused.is_empty();
     let keep = format!(
         "to keep such a change, add {}",
-        denials::name_option_to_keep(&harm.code)
+        name_option_to_keep(&harm.code)
     );
     let (mark, outcome, next) = match &own_revision.undo_error {
         Some(why) => (
@@ -239,5 +238,14 @@ fn describe_harm(
             Line::new(mark, outcome),
         ],
         next: vec![next],
+    }
+}
+
+/// The option with which kctl keeps a revision that it has undone with this code.
+pub fn name_option_to_keep(code: &str) -> &'static str {
+    if Code::parse(code) == Code::CONFIG_DENIES {
+        "--accept 4xx"
+    } else {
+        "--no-traffic-check"
     }
 }

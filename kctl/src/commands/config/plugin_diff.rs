@@ -6,7 +6,7 @@ use kctl_package::diff::Change;
 use kctl_protocol::version;
 use serde::Serialize;
 
-use crate::commands::plugin::diff::FieldChange;
+use crate::commands::plugin::release_diff::FieldChange;
 
 #[derive(Debug, Default, Serialize)]
 pub struct Install {

@@ -1,9 +1,12 @@
 //! The problems that stop a change of plugin configurations, as the output shows them.
 
 use kctl_kong_config::deck::{DeckProblem, FilePosition};
+use kctl_kong_config::patch::NotARecord;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use serde::Serialize;
+
+use crate::fail::CliError;
 
 pub(super) const NEW_PLAN: &str = "make a new plan: kctl diff -f FILE --plan-out PLAN";
 
@@ -90,4 +93,12 @@ impl ProblemOutput {
             awaits_deck: false,
         }
     }
+}
+
+pub fn reject_path(error: NotARecord) -> CliError {
+    CliError::usage(
+        Code::CONFIG_FIELD_INVALID,
+        error.to_string(),
+        "see kctl config get",
+    )
 }

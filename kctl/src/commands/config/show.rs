@@ -23,11 +23,11 @@ use super::inline_json::inline_json;
 use crate::cli::{ConfigExportArgs, ConfigGetArgs, ConfigListArgs, ScopeArgs};
 use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
-use crate::commands::plugin::change::group_name;
 use crate::fail::{CliError, Outcome};
 use crate::names::{NameKind, explain_empty_list};
 use crate::output::{Table, build_table, warn, with_symbol};
 use crate::query::group_plugins;
+use crate::request::group_name;
 
 /// Whether the leader sends the values of secret fields.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -8,9 +8,9 @@ use super::report::DiffOutput;
 use crate::cli::ConfigUndoArgs;
 use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
-use crate::commands::plugin::change::{choose_request_id, read_max_watch};
 use crate::fail::Outcome;
 use crate::progress::{show_log_note, show_plan, show_warnings};
+use crate::request::{choose_request_id, read_max_watch};
 
 pub(crate) async fn run(ctx: &CommandContext, args: ConfigUndoArgs) -> Outcome {
     if args.overwrite {

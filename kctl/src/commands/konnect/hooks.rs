@@ -10,7 +10,7 @@ use super::settings::applies_to;
 use crate::cli::FlowArgs;
 use crate::client::PluginApi;
 use crate::command_context::CommandContext;
-use crate::commands::change::follow::follow_operations;
+use crate::commands::plugin::change::follow_operations;
 use crate::commands::plugin::install::check::CheckedPlugin;
 use crate::commands::plugin::install::{self, InstallOptions};
 use crate::fail::Outcome;

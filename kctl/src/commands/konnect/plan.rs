@@ -10,10 +10,9 @@ use serde_json::json;
 
 use super::release::{Misfit, compare_fields, find_misfits, schema_text};
 use super::session::Session;
-use crate::cli::LintPolicyArgs;
+use crate::cli::change::LintPolicyArgs;
 use crate::fail::Outcome;
-use crate::output::attach;
-use crate::output::print_folded;
+use crate::output::{attach, print_folded};
 
 /// What a command wants for a plugin.
 pub(super) enum Goal {

@@ -19,15 +19,15 @@ use tokio::sync::OnceCell;
 
 use super::release::schema_text;
 use super::settings;
-use crate::cli::{FlowArgs, LintPolicyArgs};
+use crate::cli::FlowArgs;
+use crate::cli::change::LintPolicyArgs;
 use crate::client::PluginApi;
 use crate::command_context::CommandContext;
-use crate::commands::operation::fetch_operation;
-use crate::commands::plugin::change::group_name;
 use crate::commands::plugin::release::download;
 use crate::fail::Outcome;
 use crate::progress::{show_plan, show_warnings};
-use crate::query::{group_nodes, group_plugins};
+use crate::query::{fetch_operation, group_nodes, group_plugins};
+use crate::request::group_name;
 
 /// Konnect limits the rate of requests, and publishes no figure.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

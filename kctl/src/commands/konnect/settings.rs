@@ -7,8 +7,8 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 
 use crate::cli::ProgressStyle;
-use crate::commands::plugin::change::group_name;
 use crate::progress::show_warnings;
+use crate::request::group_name;
 
 const URL: &str = "KCTL_KONNECT_URL";
 const GROUP: &str = "KCTL_KONNECT_GROUP";

@@ -24,9 +24,9 @@ use crate::cli::{FlowArgs, UndoArgs};
 use crate::client::ChangeApi;
 use crate::command_context::CommandContext;
 use crate::commands::change::undo::show_and_finish;
-use crate::commands::operation::fetch_operation;
 use crate::commands::plugin::release::download;
 use crate::fail::Outcome;
+use crate::query::fetch_operation;
 
 /// What is left to do for `kctl undo`.
 pub enum UndoPlan<'a> {

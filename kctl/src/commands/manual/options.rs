@@ -7,7 +7,9 @@ use clap::builder::PossibleValue;
 use clap::{Arg, ArgAction, ArgGroup, Args, Command};
 
 use super::escape_cell;
-use crate::cli::{FlowArgs, LintPolicyArgs, RolloutArgs, SourceArgs, TargetArgs};
+use crate::cli::change::LintPolicyArgs;
+use crate::cli::{FlowArgs, RolloutArgs, TargetArgs};
+use crate::commands::plugin::source::args::SourceArgs;
 
 /// Arguments that several commands share, with the heading of their table.
 pub(super) struct SharedOptions {

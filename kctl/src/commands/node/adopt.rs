@@ -11,11 +11,11 @@ use kctl_protocol::proto::v1::{
 use crate::cli::{AdoptArgs, FlowArgs};
 use crate::client::{Client, NodeApi, PluginApi};
 use crate::command_context::CommandContext;
-use crate::commands::plugin::change::{build_install_request, finish};
+use crate::commands::plugin::change::finish;
+use crate::commands::plugin::install::options::build_install_request;
 use crate::commands::plugin::summary::Wording;
 use crate::fail::Outcome;
-use crate::output::note;
-use crate::output::show_detail;
+use crate::output::{note, show_detail};
 use crate::query::get_node;
 
 pub(crate) async fn run(ctx: &CommandContext, args: AdoptArgs) -> Outcome {

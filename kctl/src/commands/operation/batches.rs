@@ -5,10 +5,11 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::proto::v1::{ListOperationsRequest, OperationView};
 use serde_json::json;
 
-use super::{describe, fetch_operation, fetch_operations};
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
 use crate::output::remember_changes;
+use crate::progress::description::describe;
+use crate::query::{fetch_operation, fetch_operations};
 
 /// More than the operations of any batch.
 const LIMIT: u32 = 100;

@@ -6,16 +6,16 @@ use kctl_protocol::evidence::describe_rollback;
 use kctl_protocol::operation::{NodeResult, Phase, StepKind};
 use kctl_protocol::proto::v1::{ExcuseRequest, OperationView, RetryRequest, StepInRequest};
 
-use super::{batches, describe};
+use super::batches;
 use crate::cli::{FollowArgs, InterventionArgs};
 use crate::client::OperationApi;
 use crate::command_context::CommandContext;
-use crate::commands::plugin::change::choose_request_id;
 use crate::commands::plugin::summary::{Wording, describe_operations};
 use crate::fail::Outcome;
-use crate::output::warn;
-use crate::output::{prefix_lines, remember_changes};
+use crate::output::{prefix_lines, remember_changes, warn};
+use crate::progress::description::describe;
 use crate::progress::{self, verdict};
+use crate::request::choose_request_id;
 
 /// An intervention after which kctl follows the operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,12 +10,12 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::{ListOperationsRequest, OperationView};
 use kctl_protocol::suggestion::SuggestedCommand;
 
-use super::fetch_operations;
 use crate::cli::OperationName;
 use crate::command_context::CommandContext;
-use crate::commands::plugin::change::group_name;
 use crate::fail::Outcome;
 use crate::output::remember_changes;
+use crate::query::fetch_operations;
+use crate::request::group_name;
 
 /// A shorter prefix is probably a typo or an empty shell variable.
 const MIN_PREFIX: usize = 4;

@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 use super::{change, summary};
 use crate::cli::FlowArgs;
 use crate::command_context::CommandContext;
-use crate::commands::change::follow::follow_operations;
-use crate::commands::operation;
+use crate::commands::plugin::change::follow_operations;
 use crate::fail::Outcome;
 use crate::output::prefix_lines;
+use crate::progress::description::describe;
 use crate::progress::{self, verdict};
 
 /// Makes a batch of answers that all have an operation. Also returns the names of their plugins.
@@ -116,7 +116,7 @@ pub(super) fn describe_plan(
         if let Some(preview) = &answer.preview {
             text += &preview::describe_removal_until(preview, summary::find_last_step(view));
         }
-        text += &operation::describe(&ctx.printer, view);
+        text += &describe(&ctx.printer, view);
         text += &summary::indent_note(&answer.note);
     }
     text

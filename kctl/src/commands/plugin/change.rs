@@ -1,153 +1,22 @@
-//! The steps that all commands that change plugins share: build the request from the command
-//! line, then follow the operation that the leader starts. [`super::summary`] words the result.
+//! Follows the operations that the leader has started for a command, and ends that command.
+//! [`summary`] words the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;
 use kctl_protocol::evidence;
-use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
 use kctl_protocol::operation::{Phase, StepKind};
-use kctl_protocol::proto::v1::{
-    InstallRequest, OperationAccepted, OperationView, Probe, RolloutPolicy, Target,
-};
-use kctl_protocol::time::millis;
+use kctl_protocol::proto::v1::{OperationAccepted, OperationView};
 
 use super::summary::{Wording, describe_operations, indent_note};
-use crate::cli::{AcceptArg, FlowArgs, RolloutArgs, TargetArgs, WatchLimitArgs, value_name};
+use crate::cli::FlowArgs;
 use crate::command_context::CommandContext;
-use crate::commands::operation;
-use crate::fail::{CliError, Outcome};
+use crate::fail::Outcome;
 use crate::output::{adapt_suggestions, note};
+use crate::progress::description::describe;
 use crate::progress::{self, verdict};
 use crate::query::all_nodes;
-
-/// The target nodes and the group. A change without a target is an error, so that nothing changes
-/// everywhere by accident.
-pub fn parse_target(args: &TargetArgs, example: &str) -> Outcome<(Target, String)> {
-    // An empty name stands for the default group.
-    let group = args.group.clone().unwrap_or_default();
-    let names_nodes = !args.nodes.is_empty();
-    let names_only_group = args.group.is_some() && !names_nodes;
-    let all_nodes = args.all_nodes || args.local || names_only_group;
-    let has_no_target = !all_nodes && !names_nodes;
-    let has_two_targets = all_nodes && names_nodes;
-    if has_no_target || has_two_targets {
-        return Err(CliError::usage(
-            Code::TARGET_REQUIRED,
-            "a change needs one target: --all-nodes, --group GROUP or --node NODE; \
-             without a cluster, --local",
-            format!("for example: {example}"),
-        ));
-    }
-
-    let target = Target {
-        all_nodes,
-        nodes: args.nodes.clone(),
-    };
-    Ok((target, group))
-}
-
-/// The name of a request's group. A request may leave the default group out.
-pub fn group_name(group: &str) -> &str {
-    if group.is_empty() { "default" } else { group }
-}
-
-/// Builds the rollout policy from the command line.
-///
-/// # Errors
-/// `FEATURE_LEVEL` for options that an older leader would ignore.
-pub(crate) async fn build_policy(
-    ctx: &CommandContext,
-    args: &RolloutArgs,
-) -> Result<RolloutPolicy, Fault> {
-    if !args.probes.probe.is_empty() {
-        ctx.client.require_level(Level::THREE, "--probe").await?;
-    }
-    if args.accept.contains(&AcceptArg::Rehearsal) {
-        ctx.client
-            .require_level(Level::SIX, "--accept rehearsal")
-            .await?;
-    } else if args.accept.contains(&AcceptArg::Open) {
-        ctx.client
-            .require_level(Level::FIVE, "--accept open")
-            .await?;
-    } else if !args.accept.is_empty() {
-        ctx.client.require_level(Level::FOUR, "--accept").await?;
-    }
-
-    let probe = |request: &String| Probe {
-        request: request.clone(),
-        host: args.probes.probe_host.clone().unwrap_or_default(),
-        headers: args.probes.probe_header.clone(),
-        status: args.probes.probe_status.unwrap_or_default(),
-    };
-    // Zero and the empty string mean that an option was not given, so the leader's default applies.
-    Ok(RolloutPolicy {
-        no_traffic_check: args.watch.no_traffic_check,
-        max_watch_ms: read_max_watch(ctx, args.watch.limit).await?,
-        accept: args
-            .accept
-            .iter()
-            .map(|effect| value_name(Some(*effect)))
-            .collect(),
-        probes: args.probes.probe.iter().map(probe).collect(),
-        canary: args.canary.clone().unwrap_or_default(),
-        waves: args.waves.clone(),
-        max_parallel: args.max_parallel.clone().unwrap_or_default(),
-        max_failures: args.max_failures,
-        preflight: value_name(args.preflight),
-        node_deadline_ms: args.node_deadline.map_or(0, millis),
-        bake_ms: args.bake.map_or(0, millis),
-        progress_deadline_ms: args.progress_deadline.map_or(0, millis),
-        pause_after: args.pause_after.clone(),
-        on_failure: value_name(args.on_failure),
-    })
-}
-
-/// Returns `--max-watch` in milliseconds.
-///
-/// # Errors
-/// `FEATURE_LEVEL` if an older leader would ignore the option.
-pub(crate) async fn read_max_watch(
-    ctx: &CommandContext,
-    args: WatchLimitArgs,
-) -> Result<Option<u64>, Fault> {
-    if args.max_watch_ms.is_some() {
-        ctx.client.require_level(Level::SIX, "--max-watch").await?;
-    }
-
-    Ok(args.max_watch_ms)
-}
-
-/// Validates `--request-id`, or generates an id. The leader recognises a retry by it.
-pub fn choose_request_id(given: &Option<String>) -> Outcome<String> {
-    match given {
-        // The id becomes that of the operation, and the leader serves operations in the order of
-        // their ids. A version 7 UUID sorts by time, so older operations get a node first.
-        None => Ok(uuid::Uuid::now_v7().to_string()),
-        Some(id) => match uuid::Uuid::parse_str(id) {
-            Ok(id) => Ok(id.to_string()),
-            Err(_) => Err(CliError::usage(
-                Code::INVALID_REQUEST_ID,
-                format!("{id:?} is not a UUID"),
-                "leave --request-id out",
-            )),
-        },
-    }
-}
-
-/// What every install takes from the command line. It has no plugin, target or policy yet.
-pub fn build_install_request(group: &str, flow: &FlowArgs) -> Outcome<InstallRequest> {
-    Ok(InstallRequest {
-        request_id: choose_request_id(&flow.request_id)?,
-        group: group.to_owned(),
-        reason: flow.reason.clone(),
-        dry_run: flow.dry_run,
-        ..InstallRequest::default()
-    })
-}
 
 /// Ends a command: prints the plan of a dry run, the id with `--detach`, or follows the operation
 /// to its end.
@@ -170,7 +39,7 @@ pub(crate) async fn finish(
     };
     if flow.dry_run {
         return ctx.printer.print_value(&plan_to_json(&accepted), name, || {
-            operation::describe(&ctx.printer, view) + &indent_note(&accepted.note)
+            describe(&ctx.printer, view) + &indent_note(&accepted.note)
         });
     }
     if flow.detach {
@@ -308,4 +177,27 @@ fn list_nodes_of_steps<'a>(
         .flat_map(|step| &step.nodes)
         .map(|result| &result.node)
         .collect()
+}
+
+/// Shows the warnings and the progress of one step's operations, and returns them once they are done.
+pub(crate) async fn follow_operations(
+    ctx: &CommandContext,
+    answers: &[OperationAccepted],
+    flow: &FlowArgs,
+) -> Outcome<Vec<OperationView>> {
+    progress::show_remarks(flow.progress, answers);
+    let started: Vec<_> = answers
+        .iter()
+        .filter_map(|answer| answer.operation.clone())
+        .collect();
+    let operations = progress::follow_all(
+        &ctx.client,
+        &started,
+        flow.progress,
+        flow.timeout,
+        progress::is_done,
+    )
+    .await?;
+    warn_of_node_conditions(ctx, &operations).await;
+    Ok(operations)
 }

@@ -11,16 +11,18 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::operation::OperationKind;
 use kctl_protocol::proto::v1::{InstallRequest, OperationView, PluginView, StepInRequest, Target};
 
-use super::change::{build_install_request, choose_request_id, finish, follow_rollback};
+use super::change::{finish, follow_rollback};
+use super::install::options::build_install_request;
 use super::summary::Wording;
 use crate::cli::{EnableArgs, FlowArgs};
 use crate::client::{OperationApi, PluginApi};
 use crate::command_context::CommandContext;
 use crate::commands::konnect::hooks::{adapt_answer, around_installed};
-use crate::commands::operation::{describe, fetch_operation};
 use crate::fail::Outcome;
 use crate::progress;
-use crate::query::{self, get_plugin};
+use crate::progress::description::describe;
+use crate::query::{self, fetch_operation, get_plugin};
+use crate::request::choose_request_id;
 
 pub(crate) async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
     let work = Box::pin(enable(ctx, args.clone()));

@@ -23,20 +23,21 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::{NodeView, PluginView};
 use kctl_source::{Destination, Options, PUBLIC_SERVER};
 
-use super::change::group_name;
 use super::install::{self, ResolvedPlugin};
 use super::source::NewLock;
-use super::{catalogue, release, sign};
+use super::{catalogue, release};
 use crate::cli::ExportArgs;
 use crate::command_context::CommandContext;
+use crate::commands::plugin::signature::find_signature;
 use crate::fail::Outcome;
-use crate::output::Printer;
-use crate::output::plain_note;
+use crate::output::{Printer, plain_note};
 use crate::query::{group_kongs, group_nodes, group_plugins};
+use crate::request::group_name;
 use check::LocalKong;
-pub(super) use check::check_no_conflicts;
 use finish::test_and_write;
 use target::Target;
+
+pub(super) use check::check_no_conflicts;
 
 /// A release to export.
 pub(super) struct Release {
@@ -147,7 +148,7 @@ fn prepare_release(plugin: ResolvedPlugin, local_kong: Option<&LocalKong>) -> Ou
     install::print_contents("packed", &loaded.package);
 
     let given_signature_file = None;
-    let signature = sign::find_signature(given_signature_file, &plugin.source, &loaded.package)?;
+    let signature = find_signature(given_signature_file, &plugin.source, &loaded.package)?;
     let mut signatures = BTreeSet::new();
     if !signature.is_empty() {
         signatures.insert(signature);

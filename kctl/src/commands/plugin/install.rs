@@ -10,6 +10,7 @@
 //! The first two change nothing, so a plugin that fails there leaves no trace of the others in the
 //! cluster.
 
+pub(crate) mod args;
 pub mod check;
 pub mod go_server;
 mod instances;
@@ -35,16 +36,18 @@ use kctl_protocol::proto::v1::{
 use kctl_source::Request;
 
 use super::batch;
-use super::change::{finish, group_name};
+use super::change::finish;
 use super::source::{Destination, NewLock};
 use super::summary::Wording;
-use crate::cli::{FlowArgs, InstallArgs};
+use crate::cli::FlowArgs;
 use crate::client::{Api as _, ArtifactApi, PluginApi};
 use crate::command_context::CommandContext;
 use crate::commands::konnect::hooks::{adapt_answer, around_install};
 use crate::fail::{CliError, Outcome};
 use crate::output::show_detail;
 use crate::query::group_plugins;
+use crate::request::group_name;
+use args::InstallArgs;
 use check::{CheckedPlugin, check};
 pub use check::{ensure_no_clash, print_contents};
 pub use instances::keep_priority;

@@ -7,7 +7,8 @@ use kctl_protocol::signature;
 use minisign::KeyPair;
 use serde::Serialize;
 
-use super::sign::{PASSWORD_VARIABLE, signing_error, with_suffix};
+use super::sign::PASSWORD_VARIABLE;
+use super::signature::{signing_error, with_suffix};
 use crate::cli::KeygenArgs;
 use crate::fail::Outcome;
 use crate::file;

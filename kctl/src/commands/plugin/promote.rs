@@ -12,20 +12,20 @@ use kctl_protocol::operation::Phase;
 use kctl_protocol::plural;
 use kctl_protocol::proto::v1::{InstallRequest, ListOperationsRequest, OperationView, PluginView};
 
-use super::change::{build_policy, group_name, parse_target};
+use super::catalogue;
 use super::install::check::{Candidate, check_for_group, print_contents};
 use super::install::go_server::ensure_options_are_kept;
 use super::install::options::parse_method;
 use super::install::{InstallOptions, follow, rehearse, start, upload};
 use super::release::{self, ensure_settled};
-use super::{catalogue, sign};
 use crate::cli::{PromoteArgs, value_name};
 use crate::command_context::CommandContext;
 use crate::commands::konnect::hooks::around_install;
-use crate::commands::operation;
+use crate::commands::plugin::signature::read_signature;
 use crate::fail::{CliError, Outcome};
 use crate::output::warn;
-use crate::query::{get_plugin, group_kongs, group_nodes, group_plugins};
+use crate::query::{fetch_operations, get_plugin, group_kongs, group_nodes, group_plugins};
+use crate::request::{build_policy, group_name, parse_target};
 
 pub(crate) async fn run(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
     let wanted: Vec<_> = args
@@ -102,7 +102,7 @@ async fn prepare_candidate(
     }
 
     let signature = match &args.signature {
-        Some(file) => sign::read_signature(file, &package)?,
+        Some(file) => read_signature(file, &package)?,
         None => String::new(),
     };
     Ok(Candidate {
@@ -237,7 +237,7 @@ async fn find_failed_rollout(
         limit: u32::MAX,
         ..ListOperationsRequest::default()
     };
-    let newest = operation::fetch_operations(ctx, request)
+    let newest = fetch_operations(ctx, request)
         .await?
         .into_iter()
         .filter(|view| !view.is_rehearsal_only())

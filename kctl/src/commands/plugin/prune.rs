@@ -12,14 +12,13 @@ use kctl_protocol::proto::v1::{PruneRequest, PruneResponse, ReleaseView};
 use kctl_protocol::size::format_size;
 
 use super::catalogue::split_reference;
-use super::change::choose_request_id;
 use crate::cli::PruneArgs;
 use crate::client::{Client, PluginApi};
 use crate::command_context::CommandContext;
 use crate::confirmation;
 use crate::fail::{CliError, Outcome};
-use crate::output::print_to_stderr;
-use crate::output::{Printer, build_table};
+use crate::output::{Printer, build_table, print_to_stderr};
+use crate::request::choose_request_id;
 
 pub(crate) async fn run(ctx: &CommandContext, args: PruneArgs) -> Outcome {
     let (name, version) = split_reference(args.release.as_deref().unwrap_or_default())?;

@@ -11,9 +11,10 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::signature::check_subject;
 use serde::Serialize;
 
-use super::{catalogue, pack, release, sign};
+use super::{catalogue, pack, release};
 use crate::cli::{ClusterReleaseArgs, PackFormat, PullArgs};
 use crate::command_context::CommandContext;
+use crate::commands::plugin::signature::{read_signature, with_suffix};
 use crate::fail::Outcome;
 use crate::file;
 use crate::output::plain_note;
@@ -135,7 +136,7 @@ fn write_signatures(
     if !rock.is_file() {
         return Ok(Vec::new());
     }
-    let first_path = sign::with_suffix(rock, ".minisig");
+    let first_path = with_suffix(rock, ".minisig");
     let matching_signatures = signatures
         .iter()
         .filter(|text| check_subject(text, &package.plugin, &package.digest()).is_ok());
@@ -144,7 +145,7 @@ fn write_signatures(
         let path = if number == 1 {
             first_path.clone()
         } else {
-            sign::with_suffix(rock, &format!(".{number}.minisig"))
+            with_suffix(rock, &format!(".{number}.minisig"))
         };
         let option_named_in_errors = "--file";
         file::replace(&path, text.as_bytes(), option_named_in_errors)?;
@@ -159,7 +160,7 @@ fn write_signatures(
 
 /// Warns if `path` still has the signature of another release, which an install would pick up.
 fn warn_of_stale_signature(path: &Path, package: &Package) {
-    if path.exists() && sign::read_signature(path, package).is_err() {
+    if path.exists() && read_signature(path, package).is_err() {
         plain_note!(
             "▲ {} is no signature of this release; delete it before you install the rock",
             path.display()

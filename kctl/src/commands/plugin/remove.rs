@@ -15,19 +15,19 @@ use kctl_protocol::proto::v1::{
 use kctl_protocol::report::Detail;
 use kctl_protocol::suggestion::SuggestedCommand;
 
-use super::batch;
-use super::change::{build_policy, choose_request_id, finish, parse_target, plan_to_json};
-use super::summary::{self, Wording};
-use crate::cli::{FlowArgs, ProgressStyle, RemovalArgs, RemoveStep, TargetArgs, value_name};
+use super::change::{finish, plan_to_json};
+use super::{batch, summary};
+use crate::cli::{ProgressStyle, RemovalArgs, RemoveStep, value_name};
 use crate::client::PluginApi;
 use crate::command_context::CommandContext;
 use crate::commands::konnect;
-use crate::commands::operation;
+use crate::commands::plugin::removal::{follow_batch, follow_started, word_result};
 use crate::confirmation;
 use crate::fail::Outcome;
 use crate::output::{detail, print_to_stderr, render};
-use crate::progress::show_news;
-use crate::progress::{show_remarks, show_warnings};
+use crate::progress::description::describe;
+use crate::progress::{show_news, show_remarks, show_warnings};
+use crate::request::{build_policy, choose_request_id, parse_target};
 use rehearsal::RemovalEffect;
 
 /// Removes the plugins up to and including `step`.
@@ -121,27 +121,6 @@ fn suggest_command(args: &RemovalArgs, step: RemoveStep) -> String {
         .to_string()
 }
 
-/// Follows removals that all have an operation, and prints their results.
-pub(crate) async fn follow_started(
-    ctx: &CommandContext,
-    answers: Vec<OperationAccepted>,
-    target: &TargetArgs,
-    flow: &FlowArgs,
-) -> Outcome {
-    let (accepted, names) = batch::collect_started(answers);
-    follow_batch(ctx, accepted, &names, target, flow).await
-}
-
-async fn follow_batch(
-    ctx: &CommandContext,
-    accepted: BatchAccepted,
-    names: &[String],
-    target: &TargetArgs,
-    flow: &FlowArgs,
-) -> Outcome {
-    batch::finish(ctx, accepted, flow, names, word_result(names, target, "")).await
-}
-
 async fn remove_one(ctx: &CommandContext, args: &RemovalArgs, request: &RemoveRequest) -> Outcome {
     let mut accepted = ctx.client.unary(PluginApi::remove, request.clone()).await?;
     konnect::hooks::adapt_answer(&mut accepted);
@@ -164,19 +143,6 @@ async fn remove_one(ctx: &CommandContext, args: &RemovalArgs, request: &RemoveRe
     .await
 }
 
-/// `note` says why there is nothing to do, if that is the case.
-fn word_result(names: &[String], target: &TargetArgs, note: &str) -> Wording {
-    // A cluster with older members cannot undo several plugins at once.
-    let older_undo = names
-        .first()
-        .map(|name| target.add_to(SuggestedCommand::new("plugin undo").arg(name)));
-    Wording {
-        unchanged: summary::indent_note(note),
-        title: None,
-        older_undo,
-    }
-}
-
 /// Prints a dry run: the steps, what refers to the plugin now, and what clients get without it.
 async fn print_dry_run(
     ctx: &CommandContext,
@@ -192,7 +158,7 @@ async fn print_dry_run(
     effect.add_to(&mut output);
     ctx.printer
         .print_value(&output, &format!("plugin/{}", preview.plugin), || {
-            let steps = operation.map(|view| operation::describe(&ctx.printer, view));
+            let steps = operation.map(|view| describe(&ctx.printer, view));
             let last_step = operation.map(summary::find_last_step).unwrap_or_default();
             preview::describe_removal_until(preview, last_step)
                 + &render(&effect.list_findings(Detail::Full).into())

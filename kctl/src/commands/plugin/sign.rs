@@ -1,14 +1,10 @@
-//! `kctl plugin sign`: signs a release with a minisign key. Also finds the signature of a source
-//! for the commands that upload one.
+//! `kctl plugin sign`: signs a release with a minisign key.
 
-use std::fmt::Display;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use kctl_package::Package;
-use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::signature;
 use kctl_source::Source;
@@ -17,6 +13,7 @@ use serde::Serialize;
 
 use super::source;
 use crate::cli::SignArgs;
+use crate::commands::plugin::signature::{default_signature_path, signing_error};
 use crate::fail::Outcome;
 use crate::output::Printer;
 
@@ -29,10 +26,6 @@ struct SignOutput {
     version: String,
     digest: String,
     signature: PathBuf,
-}
-
-pub fn signing_error(what: impl Display, why: impl Display) -> Fault {
-    Fault::new(Code::SIGNING_FAILED, format!("{what}: {why}"))
 }
 
 pub fn run(printer: &Printer, args: &SignArgs, source: &Source) -> Outcome {
@@ -109,71 +102,4 @@ fn parse_key_without_checksum(text: &str) -> Option<SecretKey> {
         return None;
     }
     SecretKey::from_bytes(&bytes).ok()
-}
-
-/// Where the signature of a source belongs: `rate-guard.minisig` beside `rate-guard`, or
-/// `rate-guard.NAME.minisig` with `--as NAME`. That of a download is in the working directory.
-fn default_signature_path(source: &Source, package: &Package) -> PathBuf {
-    let Source {
-        path,
-        is_download,
-        options,
-        ..
-    } = source;
-    if *is_download {
-        return format!("{}-{}.minisig", package.plugin, package.version).into();
-    }
-    let normalized_path: PathBuf = path.components().collect();
-    // `.` and `..` have no name to extend, so their signature is `PLUGIN.minisig` inside them.
-    let base_path = if normalized_path.file_name().is_some() {
-        normalized_path
-    } else {
-        path.join(package.plugin.as_str())
-    };
-    match &options.choice.instance {
-        Some(as_name) => with_suffix(&base_path, &format!(".{as_name}.minisig")),
-        None => with_suffix(&base_path, ".minisig"),
-    }
-}
-
-/// Appends `ending` to the file name. `Path::with_extension` would cut off a part of a version, as
-/// in `my-auth-1.2`.
-pub fn with_suffix(path: &Path, ending: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(ending);
-    name.into()
-}
-
-/// The signature to upload with the package: from `given`, or from the file beside the source.
-/// Empty if there is neither.
-///
-/// # Errors
-/// As [`read_signature`].
-pub fn find_signature(
-    given: Option<&Path>,
-    source: &Source,
-    package: &Package,
-) -> Result<String, Fault> {
-    if let Some(path) = given {
-        return read_signature(path, package);
-    }
-    let default_path = default_signature_path(source, package);
-    if default_path.exists() {
-        read_signature(&default_path, package)
-    } else {
-        Ok(String::new())
-    }
-}
-
-/// Reads a signature of the package.
-///
-/// # Errors
-/// `SIGNING_FAILED`; `SIGNATURE_INVALID` if it was made for other files.
-pub fn read_signature(path: &Path, package: &Package) -> Result<String, Fault> {
-    let text = kctl_net::file::read_settings(path).map_err(|e| signing_error(path.display(), e))?;
-    signature::check_subject(&text, &package.plugin, &package.digest()).map_err(|fault| Fault {
-        message: format!("{}: {}", path.display(), fault.message),
-        ..fault
-    })?;
-    Ok(text)
 }

@@ -5,23 +5,21 @@
 //!
 //! A *rock* is a LuaRocks package. The *lock* is a file that pins the versions of the chosen rocks.
 
+pub(crate) mod args;
 mod destination;
 mod lock;
 mod plan;
 
-use std::path::Path;
-
 use kctl_lint::{KongTarget, LintReport, SandboxEvaluator, format_location, instance};
 use kctl_package::{Evaluator, KnownKong, LoadOptions, LoadedPackage};
 use kctl_protocol::fault::Fault;
-use kctl_source::{
-    Config, FetchedSources, Host, Options, PluginChoice, Reference, Request, Source,
-};
+use kctl_source::{Config, FetchedSources, Host, PluginChoice, Source};
 
-use crate::cli::{LintPolicyArgs, RocksArgs, SourceArgs};
+use crate::cli::change::LintPolicyArgs;
 use crate::context;
 use crate::fail::Outcome;
 use crate::output::plain_note;
+use args::SourceArgs;
 pub use destination::Destination;
 pub use lock::NewLock;
 
@@ -44,79 +42,6 @@ impl Host for Terminal {
 
     fn report_skipped(&self, what: &str) {
         plain_note!("▲ skipped    {what}");
-    }
-}
-
-impl RocksArgs {
-    pub fn options(self) -> Options {
-        let Self {
-            servers,
-            lock,
-            provided,
-        } = self;
-        Options {
-            servers: servers.rocks_servers,
-            lock,
-            provided,
-            ..Options::default()
-        }
-    }
-}
-
-impl SourceArgs {
-    pub fn options(&self) -> Options {
-        Options {
-            choice: PluginChoice {
-                name: self.name.clone(),
-                instance: self.instance.clone(),
-                priority: self.priority,
-                as_version: self.as_version.clone(),
-            },
-            load: LoadOptions {
-                allow_native: self.allow_native,
-                ignore_rockspec: self.ignore_rockspec,
-                allow_shadow: self.allow_shadow,
-                server_args: self.server_args.clone().map(|words| words.0),
-                ..LoadOptions::default()
-            },
-            allow_build: self.allow_build,
-            nginx: self.nginx.clone(),
-            sha256: self.sha256,
-            ..self.rocks.clone().options()
-        }
-    }
-
-    /// The paths, URLs, names and versions of the command line.
-    pub fn words(&self) -> impl Iterator<Item = &Path> {
-        std::iter::once(&self.reference)
-            .chain(&self.dependencies)
-            .map(AsRef::as_ref)
-    }
-
-    /// The first option on the command line that cannot be used with several plugins.
-    pub fn single_plugin_option(&self) -> Option<&'static str> {
-        let options = [
-            (self.name.is_some(), "--name"),
-            (self.as_version.is_some(), "--as-version"),
-            (self.instance.is_some(), "--as"),
-            (self.priority.is_some(), "--priority"),
-            (self.server_args.is_some(), "--server-args"),
-            (!self.nginx.is_empty(), "--nginx"),
-        ];
-        options
-            .into_iter()
-            .find_map(|(given, option)| given.then_some(option))
-    }
-
-    pub fn request(&self) -> Result<Request, Fault> {
-        self.request_with(self.options())
-    }
-
-    pub fn request_with(&self, options: Options) -> Result<Request, Fault> {
-        let working_dir = Path::new("");
-        let references =
-            Reference::parse_all(self.words(), |word| Reference::parse(word, working_dir))?;
-        Ok(Request::new(options, references))
     }
 }
 

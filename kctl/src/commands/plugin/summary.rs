@@ -8,11 +8,11 @@ use kctl_protocol::report::{Line, Mark};
 use kctl_protocol::suggestion::SuggestedCommand;
 
 use crate::command_context::CommandContext;
-use crate::commands::change::follow::steps::fetch_change;
 use crate::commands::konnect;
 use crate::confirmation;
 use crate::output::{detail, render};
 use crate::progress::{has_stopped, read_clock};
+use crate::query::fetch_change;
 
 /// What only the command knows about its result.
 #[derive(Default)]

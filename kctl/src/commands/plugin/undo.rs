@@ -8,7 +8,7 @@ use kctl_protocol::proto::v1::{
 };
 use kctl_protocol::suggestion::SuggestedCommand;
 
-use super::change::{build_policy, choose_request_id, finish, follow_rollback, parse_target};
+use super::change::{finish, follow_rollback};
 use super::summary::Wording;
 use crate::cli::UndoArgs;
 use crate::client::{ChangeApi, PluginApi};
@@ -19,6 +19,7 @@ use crate::commands::konnect::hooks::adapt_answer;
 use crate::commands::konnect::undo::{around_plugin_undo, list_planned};
 use crate::fail::Outcome;
 use crate::output::plain_note;
+use crate::request::{build_policy, choose_request_id, parse_target};
 
 pub(crate) async fn run(ctx: &CommandContext, args: UndoArgs) -> Outcome {
     let (target, group) = parse_target(

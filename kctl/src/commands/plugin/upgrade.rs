@@ -17,16 +17,17 @@ use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_rocks::{Requirement, RockVersion};
 use kctl_source::{Offer, Options, PluginChoice, Reference, Request, Servers, find_installed};
 
-use super::change::group_name;
 use super::outdated::{compare_with_installed, find_origin, release_version};
 use super::release;
 use super::source::Terminal;
-use crate::cli::{InstallArgs, KeptPermissions, SourceArgs};
 use crate::command_context::CommandContext;
 use crate::commands::config::apply;
 use crate::commands::konnect::hooks::around_installed;
+use crate::commands::plugin::install::args::{InstallArgs, KeptPermissions};
+use crate::commands::plugin::source::args::SourceArgs;
 use crate::fail::{CliError, Outcome};
 use crate::query::{get_plugin, group_plugins};
+use crate::request::group_name;
 
 pub(crate) async fn run(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
     if args.source.instance.is_some() || args.source.name.is_some() {

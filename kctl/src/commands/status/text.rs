@@ -5,8 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use kctl_protocol::attention::join_first;
-use kctl_protocol::attention::{self, UnmanagedPlugin, join_names};
+use kctl_protocol::attention::{self, UnmanagedPlugin, join_first, join_names};
 use kctl_protocol::change::ChangeStepState;
 use kctl_protocol::codes::Code;
 use kctl_protocol::node_state::NodeState;
@@ -17,16 +16,15 @@ use kctl_protocol::report::change::describe_pause;
 use kctl_protocol::report::status::{Cause, count_healthy, keep_foremost, list_causes};
 use kctl_protocol::report::{Mark, Report};
 use kctl_protocol::spec::KongState;
-use kctl_protocol::suggestion::before_commands;
-use kctl_protocol::suggestion::{SuggestedCommand, find_commands};
+use kctl_protocol::suggestion::{SuggestedCommand, before_commands, find_commands};
 
 use crate::commands::cluster::status::member_table;
 use crate::commands::node::list::node_table;
-use crate::commands::operation;
 use crate::commands::plugin::list::plugin_table;
-use crate::output::{Printer, group_by_key, prefix_lines, sort_naturally};
-use crate::output::{format_age, join_lines, or_dash, render};
-use crate::progress::{describe_progress, render_traffic_table};
+use crate::output::{
+    Printer, format_age, group_by_key, join_lines, or_dash, prefix_lines, render, sort_naturally,
+};
+use crate::progress::{describe_progress, description, render_traffic_table};
 
 pub fn describe(printer: &Printer, view: &StatusView) -> String {
     let is_brief = !printer.is_whole();
@@ -45,7 +43,7 @@ pub fn describe(printer: &Printer, view: &StatusView) -> String {
     let operations = view
         .operations
         .iter()
-        .map(|running| operation::describe(printer, running));
+        .map(|running| description::describe(printer, running));
     out.extend(operations.map(|text| format!("\n{text}")));
     out
 }

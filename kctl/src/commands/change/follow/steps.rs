@@ -5,17 +5,19 @@ use std::time::Duration;
 use kctl_protocol::change::ChangeStepState;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::proto::v1::{ChangeView, ConfigChange, GetChangeRequest, OperationAccepted};
-use kctl_protocol::proto::v1::{ErrorView, WaitingOn};
+use kctl_protocol::proto::v1::{
+    ChangeView, ConfigChange, ErrorView, GetChangeRequest, OperationAccepted, WaitingOn,
+};
 use kctl_protocol::runtime::Poller;
 use kctl_protocol::suggestion::SuggestedCommand;
 use tokio::time::Instant;
 
 use crate::cli::FlowArgs;
-use crate::client::{ChangeApi, Client};
+use crate::client::ChangeApi;
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
 use crate::progress::WaitThrottle;
+use crate::query::fetch_change;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A step usually starts at once. After this time, an obstacle gets a line.
@@ -27,21 +29,6 @@ pub struct StartedStep {
     pub revision: Option<u32>,
     /// What that revision changes.
     pub configs: Vec<ConfigChange>,
-}
-
-pub(crate) async fn fetch_change(
-    client: &Client,
-    group: &str,
-    id: u32,
-) -> Result<ChangeView, Fault> {
-    let request = GetChangeRequest {
-        group: group.to_owned(),
-        id,
-        brief: true,
-        with_variable_values: false,
-    };
-    let details = client.unary(ChangeApi::get, request).await?;
-    Ok(details.change.unwrap_or_default())
 }
 
 /// Keeps `change` up to date until step `index` has started. `None` if the change stopped before it.

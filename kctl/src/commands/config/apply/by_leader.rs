@@ -20,10 +20,11 @@ use crate::commands::config::change::{compare, preview};
 use crate::commands::config::files::Files;
 use crate::commands::config::problem::ONLY_INSTALLED;
 use crate::commands::config::report::DiffOutput;
-use crate::commands::plugin::change::choose_request_id;
-use crate::commands::plugin::install::{self, check::CheckedPlugin};
+use crate::commands::plugin::install;
+use crate::commands::plugin::install::check::CheckedPlugin;
 use crate::fail::{CliError, Outcome};
 use crate::progress::show_warnings;
+use crate::request::choose_request_id;
 
 pub(super) async fn is_supported(ctx: &CommandContext) -> Result<bool, Fault> {
     Ok(ctx.client.level().await? >= Level::SIX)

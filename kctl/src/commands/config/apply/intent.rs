@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::client::ChangeApi;
 use crate::command_context::CommandContext;
-use crate::commands::plugin::change::group_name;
+use crate::request::group_name;
 
 /// `digests` has the wanted release of every listed plugin.
 pub(super) fn hash_apply(

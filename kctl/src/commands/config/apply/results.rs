@@ -15,23 +15,19 @@ use serde_json::json;
 use crate::cli::{FlowArgs, TargetArgs};
 use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
-use crate::commands::change::follow::follow_operations;
 use crate::commands::change::follow::interrupt::until_ctrl_c;
 use crate::commands::change::follow::outcome::print_remainder;
-use crate::commands::change::follow::steps::fetch_change;
 use crate::commands::change::masking::mask_change;
 use crate::commands::config::RevisionResult;
 use crate::commands::config::follow::wait_and_print;
 use crate::commands::config::inline_json::inline_json;
 use crate::commands::config::report::DiffOutput;
-use crate::commands::operation::fetch_operation;
-use crate::commands::plugin::summary;
-use crate::commands::plugin::{install, remove};
+use crate::commands::plugin::change::follow_operations;
+use crate::commands::plugin::{install, removal, summary};
 use crate::fail::{CliError, Outcome};
-use crate::output::{adapt_for_people, print_folded};
-use crate::output::{detail, render, show_report};
-use crate::progress::read_clock;
-use crate::progress::{show_warnings, verdict};
+use crate::output::{adapt_for_people, detail, print_folded, render, show_report};
+use crate::progress::{read_clock, show_warnings, verdict};
+use crate::query::{fetch_change, fetch_operation};
 
 /// How long a command that has failed or was interrupted waits for the latest state of its change.
 const LAST_LOOK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -197,7 +193,7 @@ impl<'a> Results<'a> {
             nodes: Vec::new(),
             group: (self.group != "default").then(|| self.group.clone()),
         };
-        remove::follow_started(self.ctx, answers, &target_in_messages, flow).await
+        removal::follow_started(self.ctx, answers, &target_in_messages, flow).await
     }
 
     /// Ends the command: says what became of the change, and prints the document.

@@ -10,7 +10,8 @@ use kctl_protocol::proto::v1::{
 use kctl_state::state::batch::MAX_BATCH;
 
 use super::configs::list_accepted;
-use crate::cli::{AcceptArg, ApplyArgs, RolloutArgs};
+use crate::cli::{AcceptArg, RolloutArgs};
+use crate::commands::config::args::ApplyArgs;
 use crate::commands::config::files::Files;
 use crate::commands::config::plan::Plan;
 use crate::commands::config::plan::releases::build_removal;

@@ -1,13 +1,14 @@
 //! The result of a revision, for commands that print it as a part of their own output.
 
-use kctl_protocol::proto::v1::ConfigRevisionView;
+use kctl_protocol::codes::Code;
+use kctl_protocol::proto::v1::{ConfigRevisionView, DenialsView};
 use kctl_protocol::report::change::Achievement;
+use kctl_protocol::report::{Line, Mark, Report};
 use kctl_protocol::suggestion::SuggestedCommand;
 
 use super::{describe_harm, ensure_none_rejected, mask_messages, wait_for_newest_revision};
 use crate::cli::FlowArgs;
 use crate::command_context::CommandContext;
-use crate::commands::config::denials;
 use crate::commands::config::environment::EnvValues;
 use crate::commands::plugin::summary;
 use crate::fail::{CliError, Outcome};
@@ -81,8 +82,24 @@ impl RevisionResult {
             return Err(CliError::OperationFailed);
         }
         if let Some(open) = &own_revision.denials {
-            denials::warn(open);
+            warn_of_denials(open);
         }
         ensure_none_rejected(&self.newest, &self.masked_values)
     }
+}
+
+/// Prints the denials, and both ways to end the problem.
+fn warn_of_denials(denials: &DenialsView) {
+    show_report(&Report {
+        lines: Vec::new(),
+        results: vec![Line::of_problem(
+            Mark::Failure,
+            &denials.message,
+            Code::CONFIG_DENIES,
+        )],
+        next: vec![
+            format!("if that is intended: {}", denials.suggest_accept()),
+            format!("undo: {}", denials.suggest_undo()),
+        ],
+    });
 }

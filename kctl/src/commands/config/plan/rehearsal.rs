@@ -13,11 +13,11 @@ use crate::commands::config::files::Files;
 use crate::commands::config::plugin_diff::Install;
 use crate::commands::config::plugins::PluginChanges;
 use crate::commands::config::rehearsal::{GatewayChange, skip};
-use crate::commands::plugin::change::group_name;
 use crate::commands::plugin::install::InstallOptions;
 use crate::commands::plugin::install::check::CheckedPlugin;
 use crate::fail::Outcome;
 use crate::query::group_plugins;
+use crate::request::group_name;
 
 impl Plan {
     /// Whether it changes configurations other than by removing their plugins.

@@ -14,10 +14,9 @@ use crate::command_context::CommandContext;
 use crate::commands::config::plugin_diff::{ChangedFile, Install, Removal};
 use crate::commands::config::plugins::PluginChanges;
 use crate::commands::konnect;
-use crate::commands::plugin::diff;
 use crate::commands::plugin::install::check::CheckedPlugin;
 use crate::commands::plugin::install::request_dry_run;
-use crate::commands::plugin::{catalogue, release};
+use crate::commands::plugin::{catalogue, release, release_diff};
 use crate::fail::Outcome;
 
 const RAISE_VERSION: &str = "raise VERSION in handler.lua or the version of the rockspec, \
@@ -170,7 +169,7 @@ async fn describe_install(
 
 /// Records the files, the schema fields and the priority that differ from the `former` release.
 fn add_differences(install: &mut Install, former: Package, package: &Package) -> Outcome {
-    let diff = diff::compare(&former.into(), &package.clone().into())?;
+    let diff = release_diff::compare(&former.into(), &package.clone().into())?;
     let files = diff.files.into_iter().map(|file| ChangedFile {
         path: file.path,
         change: file.change,

@@ -12,9 +12,9 @@ use kctl_source::Reference;
 
 use super::matching::has_version;
 use super::sources::{build_reference, find_rock};
-use crate::cli::RocksArgs;
 use crate::command_context::CommandContext;
 use crate::commands::plugin::install::check::Candidate;
+use crate::commands::plugin::source::args::RocksArgs;
 use crate::commands::plugin::{catalogue, release};
 use crate::fail::Outcome;
 

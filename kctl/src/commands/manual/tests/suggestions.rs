@@ -10,7 +10,7 @@ use clap::{CommandFactory as _, FromArgMatches as _};
 use kctl_protocol::suggestion::find_commands;
 
 use crate::cli::Cli;
-use crate::local::read_request;
+use crate::local_options::read_request;
 use crate::output::adapt_for_local;
 use sources::{Kind, PLACEHOLDER, Text};
 

@@ -28,6 +28,7 @@ use crate::client::{Client, NodeApi};
 use crate::commands::node::adopt;
 use crate::fail::Outcome;
 use crate::local::directory::{self, Directory};
+use crate::paths::find_lua_dirs;
 use crate::progress::{self, verdict};
 use crate::setup::machine::write_error;
 
@@ -45,7 +46,7 @@ impl LocalPlugins {
     /// The directory of `--local` from which the Kong of `conf` loads plugins, whichever user made
     /// it.
     pub fn find(conf: &Path) -> Result<Option<Self>, Fault> {
-        let lua_dirs = directory::find_lua_dirs(conf);
+        let lua_dirs = find_lua_dirs(conf);
         let Some(root) = lua_dirs.iter().find_map(|dir| directory::find_root_of(dir)) else {
             return Ok(None);
         };

@@ -22,8 +22,8 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::name::{PluginName, is_bundled};
 
 use crate::commands::plugin::machine_kong::render_settings;
-use crate::local::directory::find_lua_dirs;
 use crate::output::plain_note;
+use crate::paths::find_lua_dirs;
 
 const LUA_PATH: &str = "lua_package_path";
 const C_PATH: &str = "lua_package_cpath";

@@ -19,14 +19,15 @@ use kctl_protocol::spec::{Architecture, SERVER_FILE};
 
 use super::reproduce::record_source;
 use super::{InstallOptions, ResolvedPlugin, go_server, instances, libraries};
-use crate::cli::LintPolicyArgs;
+use crate::cli::change::LintPolicyArgs;
 use crate::command_context::CommandContext;
-use crate::commands::plugin::change::group_name;
-use crate::commands::plugin::{catalogue, sign, source};
+use crate::commands::plugin::signature::find_signature;
+use crate::commands::plugin::{catalogue, source};
 use crate::fail::{CliError, Outcome};
 use crate::output::{detail, plain_note, prefix_lines, print_to_stderr};
 use crate::progress::show_news;
 use crate::query::{group_kongs, group_nodes, group_plugins};
+use crate::request::group_name;
 
 /// A packed plugin that is not yet checked against its target group.
 pub struct Candidate {
@@ -75,8 +76,8 @@ pub(crate) async fn prepare(
 
         print_special_contents(package);
         // A signature of the sources does not cover kept options, so the error mentions them.
-        let signature = sign::find_signature(options.signature.as_deref(), &source, package)
-            .map_err(|error| {
+        let signature =
+            find_signature(options.signature.as_deref(), &source, package).map_err(|error| {
                 go_server::explain_signature_error(error, &options_in_sources, package)
             })?;
         // This may add a suffix to the version. The signature names only the plugin and its digest.

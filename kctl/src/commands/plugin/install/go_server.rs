@@ -18,10 +18,10 @@ use kctl_protocol::spec::SERVER_FILE;
 
 use super::check::target_nodes;
 use crate::command_context::CommandContext;
-use crate::commands::plugin::change::group_name;
 use crate::commands::plugin::release;
 use crate::output::plain_note;
 use crate::query::group_plugins;
+use crate::request::group_name;
 use takeover::Takeover;
 
 /// Keeps the options that the package does not set itself, and says what it keeps or loses.

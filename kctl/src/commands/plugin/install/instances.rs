@@ -6,8 +6,7 @@
 //! After `install auth --as auth-b --priority 5`, [`Changes::of`] finds the `original` name `auth`
 //! and the `priority` 5 in the package. In a [`Source`], `choice.instance` is the value of `--as`.
 
-use kctl_lint::instance;
-use kctl_lint::instance::Changes;
+use kctl_lint::instance::{self, Changes};
 use kctl_package::go::ServerOptions;
 use kctl_package::{LoadedPackage, Package};
 use kctl_protocol::codes::Code;
@@ -17,10 +16,10 @@ use kctl_protocol::spec::{Architecture, SERVER_FILE};
 use kctl_source::Source;
 
 use crate::command_context::CommandContext;
-use crate::commands::plugin::change::group_name;
 use crate::commands::plugin::{catalogue, release};
 use crate::output::plain_note;
 use crate::query::group_plugins;
+use crate::request::group_name;
 
 /// With `--as`: checks that an installed plugin of that name is an instance of the same plugin, and
 /// keeps its priority.

@@ -6,8 +6,8 @@ use kctl_protocol::proto::v1::{InstallRequest, NodeView};
 
 use super::check::target_nodes;
 use crate::command_context::CommandContext;
-use crate::commands::plugin::change::group_name;
 use crate::query::group_plugins;
+use crate::request::group_name;
 
 /// A node that has not told its architecture checks this itself, when it gets the release.
 pub(super) async fn ensure_libraries_fit(

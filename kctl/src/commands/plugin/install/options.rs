@@ -7,10 +7,12 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::method::Method;
 use kctl_protocol::proto::v1::{InstallRequest, RolloutPolicy, Target};
 
-use crate::cli::{FlowArgs, InstallArgs, InstallMethod, LintPolicyArgs, MethodArgs, value_name};
+use crate::cli::change::LintPolicyArgs;
+use crate::cli::{FlowArgs, value_name};
 use crate::command_context::CommandContext;
-use crate::commands::plugin::change::{build_install_request, build_policy, parse_target};
+use crate::commands::plugin::install::args::{InstallArgs, InstallMethod, MethodArgs};
 use crate::fail::{CliError, Outcome};
+use crate::request::{build_policy, choose_request_id, parse_target};
 
 #[derive(Clone, Debug)]
 pub struct InstallOptions {
@@ -159,4 +161,15 @@ pub fn parse_method(args: &MethodArgs) -> Outcome<(Option<InstallMethod>, String
     // This only validates the combination.
     Method::parse(&name, &place, args.make).map_err(CliError::Usage)?;
     Ok((method, place))
+}
+
+/// What every install takes from the command line. It has no plugin, target or policy yet.
+pub fn build_install_request(group: &str, flow: &FlowArgs) -> Outcome<InstallRequest> {
+    Ok(InstallRequest {
+        request_id: choose_request_id(&flow.request_id)?,
+        group: group.to_owned(),
+        reason: flow.reason.clone(),
+        dry_run: flow.dry_run,
+        ..InstallRequest::default()
+    })
 }

@@ -16,7 +16,7 @@ use serde_json::Value;
 use super::files::DeckFiles;
 use super::probes::{self, ProbeWithBody};
 use crate::cli::{AcceptArg, TryArgs};
-use crate::commands::config::edit::reject_path;
+use crate::commands::config::problem::reject_path;
 use crate::commands::plugin::export::{Release, check_no_conflicts};
 use crate::commands::plugin::install;
 use crate::commands::plugin::source::{Destination, NewLock};

@@ -5,7 +5,8 @@ use std::{panic, thread};
 use kctl_lint::{KongTarget, Severity, format_location};
 use kctl_protocol::codes::Code;
 
-use crate::cli::{LintPolicyArgs, TryArgs};
+use crate::cli::TryArgs;
+use crate::cli::change::LintPolicyArgs;
 use crate::commands::plugin::export::Release;
 use crate::commands::plugin::source::lint_silently;
 use crate::fail::{CliError, Outcome};

@@ -4,8 +4,6 @@
 //! The rules cover many commands, so they use clap's untyped matches. In `kctl plugin install`, the
 //! *noun* is `plugin` and the *verb* is `install`.
 
-use std::path::PathBuf;
-
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 use kctl_protocol::codes::Code;
@@ -13,6 +11,7 @@ use kctl_protocol::codes::Code;
 use crate::cli::{Cli, Command, ConfigCommand, FlowArgs, PluginCommand};
 use crate::command_effect::Effect;
 use crate::fail::{CliError, Outcome};
+use crate::local::Request;
 
 /// Options that make no sense with `--local`: their ids, and how users type them.
 const CLUSTER_OPTIONS: [(&str, &str); 6] = [
@@ -23,23 +22,6 @@ const CLUSTER_OPTIONS: [(&str, &str); 6] = [
     ("context", "--context"),
     ("detach", "--detach"),
 ];
-
-#[derive(Debug)]
-pub struct Request {
-    pub conf: Option<PathBuf>,
-    pub prefix: Option<PathBuf>,
-    pub effect: Effect,
-    /// The command installs or removes plugins, or would do so without `--dry-run`.
-    pub changes_plugins: bool,
-    /// The command may start scratch Kongs to compare their answers.
-    pub may_rehearse: bool,
-    /// kctl compares the traffic before and after the change.
-    pub is_watched: bool,
-    /// An undo may end harm to clients, so it waits as little as possible.
-    pub is_undo: bool,
-    /// Equal for repeats of an undo or a removal. `None` for other commands.
-    pub retry_key: Option<String>,
-}
 
 /// `None` if the command needs no embedded daemons.
 pub fn read_request(cli: &mut Cli, matches: &ArgMatches) -> Outcome<Option<Request>> {

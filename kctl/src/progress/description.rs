@@ -61,7 +61,7 @@ fn has_shortened_list(view: &OperationView, limit: usize) -> bool {
 }
 
 /// The symbol of its phase. An operation that left nodes out gets no ✔.
-pub(super) fn phase_symbol(view: &OperationView) -> &'static str {
+pub fn phase_symbol(view: &OperationView) -> &'static str {
     if view.succeeded_in_part() {
         "▲"
     } else {

@@ -1,0 +1,44 @@
+//! Follows removals that the leader has started, and words their result.
+
+use kctl_protocol::proto::v1::{BatchAccepted, OperationAccepted};
+use kctl_protocol::suggestion::SuggestedCommand;
+
+use crate::cli::{FlowArgs, TargetArgs};
+use crate::command_context::CommandContext;
+use crate::commands::plugin::batch;
+use crate::commands::plugin::summary::{self, Wording};
+use crate::fail::Outcome;
+
+/// Follows removals that all have an operation, and prints their results.
+pub(crate) async fn follow_started(
+    ctx: &CommandContext,
+    answers: Vec<OperationAccepted>,
+    target: &TargetArgs,
+    flow: &FlowArgs,
+) -> Outcome {
+    let (accepted, names) = batch::collect_started(answers);
+    follow_batch(ctx, accepted, &names, target, flow).await
+}
+
+pub(crate) async fn follow_batch(
+    ctx: &CommandContext,
+    accepted: BatchAccepted,
+    names: &[String],
+    target: &TargetArgs,
+    flow: &FlowArgs,
+) -> Outcome {
+    batch::finish(ctx, accepted, flow, names, word_result(names, target, "")).await
+}
+
+/// `note` says why there is nothing to do, if that is the case.
+pub fn word_result(names: &[String], target: &TargetArgs, note: &str) -> Wording {
+    // A cluster with older members cannot undo several plugins at once.
+    let older_undo = names
+        .first()
+        .map(|name| target.add_to(SuggestedCommand::new("plugin undo").arg(name)));
+    Wording {
+        unchanged: summary::indent_note(note),
+        title: None,
+        older_undo,
+    }
+}

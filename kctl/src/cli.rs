@@ -6,14 +6,12 @@
 
 mod audit;
 mod auth;
-pub(crate) mod change;
 mod cluster;
 mod conf;
 mod config;
 mod dashboard;
 mod dev;
 mod doctor;
-mod export;
 mod group;
 mod history;
 mod init;
@@ -23,33 +21,29 @@ mod operation;
 mod plugin;
 mod release;
 mod rocks;
-mod trial;
 mod undo;
 
 use std::path::PathBuf;
 
-use clap::{Parser, Subcommand};
-
-use crate::global_flags::Global;
 pub use audit::*;
 pub use auth::*;
-pub use change::*;
+use clap::{Parser, Subcommand};
 pub use cluster::*;
 pub use conf::*;
 pub use config::*;
 pub use dashboard::*;
 pub use dev::*;
 pub use doctor::*;
-pub use export::*;
 pub use group::*;
 pub use history::*;
 pub use init::*;
+use kctl_apply::args::ApplyArgs;
+use kctl_client::global_flags::Global;
 pub use node::*;
 pub use operation::*;
 pub use plugin::*;
 pub use release::*;
 pub use rocks::*;
-pub use trial::*;
 pub use undo::*;
 
 #[derive(Debug, Parser)]

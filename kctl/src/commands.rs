@@ -28,16 +28,16 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::{ArgMatches, CommandFactory as _};
+use kctl_apply::apply;
+use kctl_client::context_choice::choose_context;
+use kctl_client::global_flags::Format;
+use kctl_client::output::{self, Printer, report_error};
+use kctl_client::{CliError, Client, CommandContext, Outcome, names, progress};
 use kctl_protocol::codes::Code;
+use kctl_setup::local;
 
 use crate::cli::{Cli, Command, ConfigCommand, PluginCommand};
-use crate::client::Client;
-use crate::command_context::CommandContext;
-use crate::context_choice::choose_context;
-use crate::fail::{CliError, Outcome};
-use crate::global_flags::Format;
-use crate::output::{self, Printer, report_error};
-use crate::{local, local_options, names, progress, usage};
+use crate::{local_options, usage};
 
 pub fn run(args: Vec<OsString>) -> ExitCode {
     if let Some(exit_code) = completion::answer(&args) {
@@ -116,7 +116,7 @@ async fn dispatch(cli: Cli, matches: &ArgMatches, local_client: Option<Client>) 
         Command::Conf(command) => conf::run(&printer, &command),
         Command::Config(command) => config::run(&ctx()?, command).await,
         Command::Diff(args) => config::diff::run(&ctx()?, args).await,
-        Command::Apply(args) => config::apply::run(&ctx()?, args).await,
+        Command::Apply(args) => apply::run(&ctx()?, args).await,
         Command::History(args) => change::history::run(&ctx()?, args).await,
         Command::Undo(args) => change::undo::run(&ctx()?, args).await,
         Command::Dashboard(args) => dashboard::run(&ctx()?, args).await,

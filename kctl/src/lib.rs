@@ -1,32 +1,15 @@
 //! kctl: one executable for the command line, the daemons and the stand-in Kong for development.
 //!
-//! May use: `kctl-reconcile`, `kctl-conf-editor`, `kctl-control-plane`, `kctl-state`,
-//! `kctl-doctor`, `kctl-host`, `kctl-kong`, `kctl-kong-adapter`, `kctl-kong-config`, `kctl-lint`,
-//! `kctl-net`, `kctl-node-agent`, `kctl-package`, `kctl-raft`, `kctl-rehearsal`, `kctl-rocks`,
-//! `kctl-stand-in`, `kctl-protocol`, `kctl-source`, `kctl-storage`, `kctl-konnect`.
+//! May use: `kctl-apply`, `kctl-client`, `kctl-conf-editor`, `kctl-control-plane`, `kctl-doctor`,
+//! `kctl-export`, `kctl-host`, `kctl-install`, `kctl-kong`, `kctl-kong-adapter`,
+//! `kctl-kong-config`, `kctl-konnect`, `kctl-lint`, `kctl-net`, `kctl-node-agent`, `kctl-package`,
+//! `kctl-protocol`, `kctl-reconcile`, `kctl-rocks`, `kctl-setup`, `kctl-source`, `kctl-stand-in`,
+//! `kctl-state`, `kctl-storage`, `kctl-trial`.
 
 mod allocator;
 mod cli;
-mod client;
-mod command_context;
-mod command_effect;
 mod commands;
-mod complete;
-mod confirmation;
-mod context;
-mod context_choice;
-mod fail;
-mod file;
-mod global_flags;
-mod local;
 mod local_options;
-mod names;
-mod output;
-mod paths;
-mod progress;
-mod query;
-mod request;
-mod setup;
 mod usage;
 
 use std::ffi::OsString;
@@ -38,7 +21,7 @@ use kctl_kong::servers::{dump, keeper};
 
 /// Runs the program that the name of the executable or its first argument selects.
 pub fn main() -> ExitCode {
-    commands::konnect::settings::take_token();
+    kctl_konnect::settings::take_token();
     let mut args: Vec<_> = std::env::args_os().collect();
     if kctl_stand_in::kong::is_invoked() {
         return kctl_stand_in::kong::main(args);

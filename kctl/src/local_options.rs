@@ -6,12 +6,13 @@
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
+use kctl_client::command_effect::Effect;
+use kctl_client::options::FlowArgs;
+use kctl_client::{CliError, Outcome};
 use kctl_protocol::codes::Code;
+use kctl_setup::local::Request;
 
-use crate::cli::{Cli, Command, ConfigCommand, FlowArgs, PluginCommand};
-use crate::command_effect::Effect;
-use crate::fail::{CliError, Outcome};
-use crate::local::Request;
+use crate::cli::{Cli, Command, ConfigCommand, PluginCommand};
 
 /// Options that make no sense with `--local`: their ids, and how users type them.
 const CLUSTER_OPTIONS: [(&str, &str); 6] = [

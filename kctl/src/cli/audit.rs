@@ -4,10 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-
-use super::change::parse_duration;
-use crate::complete;
-use crate::names::{NameKind, TakesName as _};
+use kctl_client::complete;
+use kctl_client::names::{NameKind, TakesName as _};
+use kctl_client::options::parse_duration;
 
 #[derive(Clone, Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]

@@ -4,10 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-
-use super::change::{ReasonArgs, parse_duration};
-use crate::global_flags::complete_contexts;
-use crate::names::{NameKind, TakesName as _};
+use kctl_client::global_flags::complete_contexts;
+use kctl_client::names::{NameKind, TakesName as _};
+use kctl_client::options::{ReasonArgs, parse_duration};
 
 #[derive(Debug, Subcommand)]
 pub enum AuthCommand {

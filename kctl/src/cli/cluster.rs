@@ -4,11 +4,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use kctl_client::names::{NameKind, TakesName as _};
+use kctl_client::options::{ReasonArgs, parse_duration};
 
 use super::auth::{CaCommand, JoinTokenCommand};
-use super::change::{ReasonArgs, parse_duration};
 use super::init::MemberInitArgs;
-use crate::names::{NameKind, TakesName as _};
 
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {

@@ -3,10 +3,9 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-
-use super::change::{FlowArgs, ImmediateArgs, WatchArgs, WatchLimitArgs};
-use crate::commands::config::args::{ApplyArgs, ConfigGroupArgs, FilePluginsArgs, FilesArgs};
-use crate::names::{NameKind, TakesName as _};
+use kctl_apply::args::{ApplyArgs, ConfigGroupArgs, FilePluginsArgs, FilesArgs};
+use kctl_client::names::{NameKind, TakesName as _};
+use kctl_client::options::{FlowArgs, ImmediateArgs, WatchArgs, WatchLimitArgs};
 
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {

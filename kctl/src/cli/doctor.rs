@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-
-use crate::names::{NameKind, TakesName as _};
+use kctl_client::names::{NameKind, TakesName as _};
 
 #[derive(Clone, Debug, Args)]
 pub struct DoctorArgs {

@@ -1,11 +1,10 @@
 //! The arguments and help texts of `kctl group …`.
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+use kctl_client::names::{NameKind, TakesName as _};
+use kctl_client::options::{ImmediateArgs, parse_max_watch};
 use kctl_protocol::proto::v1::SecretFields;
 use kctl_protocol::signature;
-
-use super::change::{ImmediateArgs, parse_max_watch};
-use crate::names::{NameKind, TakesName as _};
 
 #[derive(Debug, Subcommand)]
 pub enum GroupCommand {

@@ -1,10 +1,9 @@
 //! The arguments and help texts of `kctl history` and `kctl undo`.
 
 use clap::Args;
-
-use super::change::{FlowArgs, WatchLimitArgs};
-use crate::complete;
-use crate::names::{NameKind, TakesName as _};
+use kctl_client::complete;
+use kctl_client::names::{NameKind, TakesName as _};
+use kctl_client::options::{FlowArgs, WatchLimitArgs};
 
 #[derive(Clone, Debug, Args)]
 pub struct HistoryArgs {

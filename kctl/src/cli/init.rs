@@ -4,9 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, value_parser};
+use kctl_client::options::parse_duration;
 use kctl_net::tls::JOIN_TOKEN_VAR;
-
-use super::change::parse_duration;
 
 #[derive(Clone, Debug, Args)]
 #[command(

@@ -1,9 +1,8 @@
 //! The arguments and help texts of `kctl plugin lint --installed`.
 
 use clap::Args;
-
-use crate::commands::plugin::source::args::SOURCE_ONLY;
-use crate::names::{NameKind, TakesName as _};
+use kctl_client::names::{NameKind, TakesName as _};
+use kctl_install::source::args::SOURCE_ONLY;
 
 #[derive(Clone, Debug, Args)]
 pub struct InstalledArgs {

@@ -1,11 +1,11 @@
 //! The arguments and help texts of `kctl node …`.
 
 use clap::{Args, Subcommand};
+use kctl_client::names::{NameKind, TakesName as _};
+use kctl_client::options::{self, FlowArgs, ImmediateArgs, ReasonArgs};
 
 use super::auth::JoinTokenCommand;
-use super::change::{self, FlowArgs, ImmediateArgs, ReasonArgs};
 use super::init::NodeInitArgs;
-use crate::names::{NameKind, TakesName as _};
 
 #[derive(Debug, Subcommand)]
 pub enum NodeCommand {
@@ -85,7 +85,7 @@ pub struct DecommissionArgs {
     #[arg(long)]
     pub detach: bool,
     /// Stop waiting after this time; the change continues.
-    #[arg(long, value_name = "DURATION", value_parser = change::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = options::parse_duration)]
     pub timeout: Option<std::time::Duration>,
     /// Do not ask for confirmation.
     #[arg(short, long)]

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-
-use super::change::{ImmediateArgs, ProgressStyle, parse_duration};
-use crate::complete;
-use crate::names::{NameKind, TakesName as _};
+use kctl_client::complete;
+use kctl_client::names::{NameKind, TakesName as _};
+use kctl_client::options::{ImmediateArgs, ProgressStyle, parse_duration};
 
 #[derive(Debug, Subcommand)]
 pub enum OperationCommand {

@@ -3,19 +3,18 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
+use kctl_client::names::{NameKind, TakesName as _};
+use kctl_client::options::{FlowArgs, LintPolicyArgs, RolloutArgs, TargetArgs};
+use kctl_export::args::ExportArgs;
+use kctl_install::args::InstallArgs;
+use kctl_install::source::args::{SourceArgs, source_unless_installed};
 use kctl_lint::KongTarget;
+use kctl_trial::args::TryArgs;
 
-use super::change::{FlowArgs, RolloutArgs, TargetArgs};
-use super::export::ExportArgs;
 use super::installed::InstalledArgs;
 use super::release::{PluginDiffArgs, PromoteArgs, PruneArgs, PullArgs};
 use super::rocks::{BundleArgs, OutdatedArgs, PushArgs, SearchArgs, VersionsArgs};
-use super::trial::TryArgs;
 use super::undo::{GroupPluginArgs, PinArgs, UndoArgs};
-use crate::cli::change::LintPolicyArgs;
-use crate::commands::plugin::install::args::InstallArgs;
-use crate::commands::plugin::source::args::{SourceArgs, source_unless_installed};
-use crate::names::{NameKind, TakesName as _};
 
 #[derive(Debug, Subcommand)]
 pub enum PluginCommand {

@@ -3,11 +3,10 @@
 use std::path::PathBuf;
 
 use clap::Args;
-
-use super::change::{FlowArgs, ImmediateArgs, LintPolicyArgs, RolloutArgs, TargetArgs};
-use crate::commands::plugin::install::args::MethodArgs;
-use crate::commands::plugin::source::args::SourceArgs;
-use crate::names::{NameKind, TakesName as _};
+use kctl_client::names::{NameKind, TakesName as _};
+use kctl_client::options::{FlowArgs, ImmediateArgs, LintPolicyArgs, RolloutArgs, TargetArgs};
+use kctl_install::args::MethodArgs;
+use kctl_install::source::args::SourceArgs;
 
 /// A release in the cluster.
 #[derive(Clone, Debug, Args)]

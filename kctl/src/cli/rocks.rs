@@ -3,10 +3,9 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use kctl_client::names::{NameKind, TakesName as _};
+use kctl_install::source::args::{RocksArgs, ServerArgs, parse_rock_name};
 use kctl_lint::KongTarget;
-
-use crate::commands::plugin::source::args::{RocksArgs, ServerArgs, parse_rock_name};
-use crate::names::{NameKind, TakesName as _};
 
 #[derive(Clone, Debug, Args)]
 pub struct SearchArgs {

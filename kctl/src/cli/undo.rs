@@ -1,9 +1,8 @@
 //! The arguments and help texts of `kctl plugin history | undo | pin | unpin`.
 
 use clap::Args;
-
-use super::change::{FlowArgs, RolloutArgs, TargetArgs};
-use crate::names::{NameKind, TakesName as _};
+use kctl_client::names::{NameKind, TakesName as _};
+use kctl_client::options::{FlowArgs, RolloutArgs, TargetArgs};
 
 #[derive(Clone, Debug, Args)]
 pub struct GroupPluginArgs {

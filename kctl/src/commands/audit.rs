@@ -7,6 +7,10 @@ use std::fs::File;
 use std::io::{self, BufRead as _, BufReader};
 use std::path::Path;
 
+use kctl_client::client::ClusterApi;
+use kctl_client::names::{NameKind, explain_empty_list};
+use kctl_client::output::{Printer, Table, build_wide_table, format_time, replace_controls};
+use kctl_client::{CommandContext, Outcome};
 use kctl_protocol::audit::{Record, verify};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -16,11 +20,6 @@ use kctl_protocol::time::millis;
 use serde::Serialize;
 
 use crate::cli::{AuditArgs, AuditCommand};
-use crate::client::ClusterApi;
-use crate::command_context::CommandContext;
-use crate::fail::Outcome;
-use crate::names::{NameKind, explain_empty_list};
-use crate::output::{Printer, Table, build_wide_table, format_time, replace_controls};
 
 /// The result of `verify`: `{"records","first","last","head"}`.
 #[derive(Serialize)]

@@ -7,22 +7,20 @@ pub mod token;
 
 use std::io::IsTerminal as _;
 
+use kctl_client::client::AuthApi;
+use kctl_client::context::{self, Context};
+use kctl_client::context_choice::{choose_name, choose_name_for_login, token_from_environment};
+use kctl_client::file::read_pem;
+use kctl_client::global_flags::Global;
+use kctl_client::output::format_time;
+use kctl_client::query::{get_cluster, who_am_i};
+use kctl_client::{CliError, Client, CommandContext, Outcome, confirmation, plain_note};
 use kctl_net::file;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::{CallerView, LoginRequest, LogoutRequest, NewToken};
 
 use crate::cli::{AuthCommand, LoginArgs};
-use crate::client::{AuthApi, Client};
-use crate::command_context::CommandContext;
-use crate::confirmation;
-use crate::context::{self, Context};
-use crate::context_choice::{choose_name, choose_name_for_login, token_from_environment};
-use crate::fail::{CliError, Outcome};
-use crate::global_flags::Global;
-use crate::output::format_time;
-use crate::output::plain_note;
-use crate::query::{get_cluster, who_am_i};
 
 /// `ctx` is lazy, because a login has to work before any context exists.
 pub(crate) async fn run(
@@ -110,7 +108,7 @@ pub(crate) async fn login(global: &Global, args: LoginArgs) -> Outcome {
         current_name
     };
     let ca = match args.ca_file {
-        Some(path) => Some(crate::file::read_pem(&path)?),
+        Some(path) => Some(read_pem(&path)?),
         // The token may not name the authority that an earlier login has stored.
         None => contexts
             .get(&name)

@@ -7,16 +7,14 @@ pub mod undo;
 // Their parts, some of which other commands share.
 mod details;
 pub mod follow;
-pub mod masking;
 mod plan;
 mod releases;
 pub mod text;
 
+use kctl_client::CommandContext;
 use kctl_protocol::codes::{Class, Code};
 use kctl_protocol::fault::Fault;
 use kctl_protocol::level::Level;
-
-use crate::command_context::CommandContext;
 
 /// Turns an older member's answer to a call of the change service into `FEATURE_LEVEL`, with a
 /// command that works there. Checking the level only after a failure saves an undo a request.

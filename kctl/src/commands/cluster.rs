@@ -7,14 +7,13 @@ mod init;
 mod members;
 pub mod status;
 
+use kctl_client::global_flags::Global;
+use kctl_client::output::Printer;
+use kctl_client::{CommandContext, Outcome};
 use kctl_protocol::certificate::JoinRole;
 
 use super::auth::token;
 use crate::cli::{ClusterCommand, JoinTokenCommand};
-use crate::command_context::CommandContext;
-use crate::fail::Outcome;
-use crate::global_flags::Global;
-use crate::output::Printer;
 
 /// `ctx` fails without a configured control plane, so only the commands that need one call it.
 pub(crate) async fn run(

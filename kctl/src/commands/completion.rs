@@ -8,10 +8,10 @@ use std::process::ExitCode;
 use clap::CommandFactory as _;
 use clap_complete::env::{Bash, Elvish, EnvCompleter, Fish, Powershell, Zsh};
 use clap_complete::{CompleteEnv, Shell};
+use kctl_client::Outcome;
+use kctl_client::output::write;
 
 use crate::cli::Cli;
-use crate::fail::Outcome;
-use crate::output::write;
 
 /// The script sets it to the name of its shell.
 const SHELL_VARIABLE: &str = "KCTL_COMPLETE";

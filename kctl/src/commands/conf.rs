@@ -7,6 +7,8 @@ mod names;
 
 use std::path::Path;
 
+use kctl_client::output::{Printer, prefix_lines, warn};
+use kctl_client::{CliError, Outcome};
 use kctl_conf_editor::dialect::{Dialect, Grammar, YmlKey};
 use kctl_conf_editor::kong_conf::{ConfChange, ManagedLuaPath, WrongFileKind};
 use kctl_conf_editor::node_conf::NodeConf;
@@ -17,8 +19,6 @@ use kctl_protocol::spec::Failure;
 use serde::Serialize;
 
 use crate::cli::{ConfCommand, ConfEditArgs, ConfFileArgs};
-use crate::fail::{CliError, Outcome};
-use crate::output::{Printer, prefix_lines, warn};
 
 #[derive(Serialize)]
 struct ConfListOutput {

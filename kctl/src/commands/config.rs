@@ -2,32 +2,18 @@
 //!
 //! `kctl diff` and `kctl apply` are short for `kctl config diff` and `kctl config apply`.
 
-pub mod apply;
-pub(crate) mod args;
 mod caveats;
-mod change;
 pub mod denials;
 pub mod diff;
 pub mod edit;
-pub mod environment;
-pub mod files;
-mod follow;
 pub mod history;
-pub mod inline_json;
-mod plan;
-mod plugin_diff;
-pub mod plugins;
-pub mod problem;
-pub mod rehearsal;
-pub mod report;
-mod saved_plan;
 mod show;
 mod undo;
 
+use kctl_apply::apply;
+use kctl_client::{CommandContext, Outcome};
+
 use crate::cli::ConfigCommand;
-use crate::command_context::CommandContext;
-use crate::fail::Outcome;
-pub use follow::result::RevisionResult;
 
 pub(crate) async fn run(ctx: &CommandContext, command: ConfigCommand) -> Outcome {
     match command {

@@ -2,6 +2,9 @@
 
 use std::path::PathBuf;
 
+use kctl_client::context::{self, Context};
+use kctl_client::output::{Printer, build_table};
+use kctl_client::{Outcome, file, plain_note};
 use kctl_net::endpoint;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -10,10 +13,6 @@ use serde_json::json;
 use toml_edit::value;
 
 use crate::cli::ContextCommand;
-use crate::context::{self, Context};
-use crate::fail::Outcome;
-use crate::output::plain_note;
-use crate::output::{Printer, build_table};
 
 pub fn run(printer: &Printer, command: ContextCommand) -> Outcome {
     match command {
@@ -52,7 +51,7 @@ fn set(name: &str, endpoints: Vec<String>, ca_file: Option<PathBuf>) -> Outcome 
     }
     context.endpoints = endpoints;
     if let Some(ca_file) = ca_file {
-        context.ca = Some(crate::file::read_pem(&ca_file)?);
+        context.ca = Some(file::read_pem(&ca_file)?);
     }
 
     let path = context::store(name, &context)?;

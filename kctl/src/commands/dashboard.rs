@@ -9,6 +9,7 @@ mod session;
 
 use std::net::Ipv4Addr;
 
+use kctl_client::{CommandContext, Outcome, plain_note};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use serde_json::json;
@@ -16,9 +17,6 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::DashboardArgs;
-use crate::command_context::CommandContext;
-use crate::fail::Outcome;
-use crate::output::plain_note;
 use members::Members;
 use session::Session;
 

@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use kctl_client::output::{self, terminal};
+use kctl_client::{CliError, Outcome, plain_note};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::plural;
@@ -22,9 +24,6 @@ use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::{DevArgs, DevCommand};
-use crate::fail::{CliError, Outcome};
-use crate::output::plain_note;
-use crate::output::terminal;
 use demo::{extend_access_logs, run_demo};
 
 /// How long the start of all processes may take.
@@ -122,7 +121,7 @@ async fn run_detached(args: &DevArgs) -> Outcome {
     print_size(&plan);
     print_hints(&plan);
     plain_note!("  stop it:    kctl dev down --dir {}", plan.dir.display());
-    crate::output::write(format!("{}\n", plan.dir.display()).as_bytes())
+    output::write(format!("{}\n", plan.dir.display()).as_bytes())
 }
 
 async fn down(dir: &Path) -> Outcome {

@@ -6,11 +6,9 @@ mod show;
 
 use std::io::{self, IsTerminal as _};
 
+use kctl_client::{CliError, Outcome, confirmation};
 use kctl_doctor::{Finding, Severity};
 use kctl_protocol::codes::Code;
-
-use crate::confirmation;
-use crate::fail::{CliError, Outcome};
 
 /// Fails with the worst severity that was found. `Severity` sorts errors first.
 fn fail_on_findings(findings: &[Finding]) -> Outcome {

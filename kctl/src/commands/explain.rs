@@ -1,10 +1,9 @@
 //! `kctl explain [CODE]`: says what a code means and what to do, or lists all codes.
 
+use kctl_client::Outcome;
+use kctl_client::output::{Printer, Table, build_wide_table};
 use kctl_protocol::codes::{self, Code, Entry};
 use kctl_protocol::fault::Fault;
-
-use crate::fail::Outcome;
-use crate::output::{Printer, Table, build_wide_table};
 
 /// How much of an unknown code the error repeats.
 const MAX_ECHOED_CHARS: usize = 80;

@@ -3,15 +3,15 @@
 
 use std::time::Duration;
 
+use kctl_client::client::GroupApi;
+use kctl_client::options::value_name;
+use kctl_client::output::{Table, build_table, format_time};
+use kctl_client::{CommandContext, Outcome};
 use kctl_protocol::level::Level;
 use kctl_protocol::node_state::HoldChange;
 use kctl_protocol::proto::v1::{GroupView, ListGroupsRequest, SetGroupRequest};
 
-use crate::cli::{ConfigDenials, GroupArgs, GroupCommand, value_name};
-use crate::client::GroupApi;
-use crate::command_context::CommandContext;
-use crate::fail::Outcome;
-use crate::output::{Table, build_table, format_time};
+use crate::cli::{ConfigDenials, GroupArgs, GroupCommand};
 
 pub(crate) async fn run(ctx: &CommandContext, command: GroupCommand) -> Outcome {
     let hold = |args: GroupArgs, hold: HoldChange| SetGroupRequest {

@@ -8,10 +8,10 @@ mod options;
 use std::path::Path;
 
 use clap::CommandFactory as _;
+use kctl_client::Outcome;
 use kctl_protocol::text::normalize_spaces;
 
 use crate::cli::Cli;
-use crate::fail::Outcome;
 
 pub fn write_man_pages(dir: &Path) -> Outcome {
     std::fs::create_dir_all(dir)?;

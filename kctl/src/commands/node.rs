@@ -11,14 +11,13 @@ mod reconcile;
 
 use std::time::Duration;
 
+use kctl_client::output::Printer;
+use kctl_client::{CommandContext, Outcome};
 use kctl_protocol::certificate::JoinRole;
 use kctl_protocol::proto::v1::NodesResponse;
 
 use super::auth::token;
 use crate::cli::{JoinTokenCommand, NodeCommand};
-use crate::command_context::CommandContext;
-use crate::fail::Outcome;
-use crate::output::Printer;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 

@@ -7,16 +7,16 @@ mod lookup;
 
 use std::time::Duration;
 
+use kctl_client::options::ProgressStyle;
+use kctl_client::output::{Table, build_wide_table, format_time, remember_changes};
+use kctl_client::progress::outcome::print_remainder;
+use kctl_client::progress::{self, description, verdict};
+use kctl_client::query::{fetch_change, fetch_operations};
+use kctl_client::{CommandContext, Outcome};
 use kctl_protocol::proto::v1::{ListOperationsRequest, OperationView};
 use kctl_protocol::suggestion::find_commands;
 
-use super::change::follow::outcome::print_remainder;
-use crate::cli::{OperationCommand, OperationName, ProgressStyle};
-use crate::command_context::CommandContext;
-use crate::fail::Outcome;
-use crate::output::{Table, build_wide_table, format_time, remember_changes};
-use crate::progress::{self, description, verdict};
-use crate::query::{fetch_change, fetch_operations};
+use crate::cli::{OperationCommand, OperationName};
 use intervention::Action;
 use lookup::Purpose;
 

@@ -1,13 +1,11 @@
 //! `kctl plugin …`: develops, installs, inspects and removes plugins.
 
-// The verbs.
 mod bundle;
 mod bundled;
+mod diff;
 mod enable;
-mod export;
 mod get;
 mod history;
-pub mod install;
 mod keygen;
 mod lint;
 pub mod list;
@@ -22,29 +20,16 @@ mod push;
 pub mod remove;
 mod search;
 mod sign;
-mod trial; // `try` is a keyword.
 mod undo;
 mod upgrade;
 mod versions;
 
-// Steps that several verbs share.
-mod batch;
-pub mod catalogue;
-pub mod change;
-mod diff;
-mod machine_kong;
-pub mod release;
-pub(crate) mod release_diff;
-pub(crate) mod removal;
-mod signature;
-pub mod source;
-pub mod summary;
+use kctl_apply::apply;
+use kctl_client::output::Printer;
+use kctl_client::{CommandContext, Outcome};
+use kctl_install::source;
 
-use super::config::apply;
 use crate::cli::{PluginCommand, RemoveStep};
-use crate::command_context::CommandContext;
-use crate::fail::Outcome;
-use crate::output::Printer;
 
 /// `ctx` fails without a configured control plane, so only the commands that need one call it.
 pub(crate) async fn run(
@@ -56,7 +41,7 @@ pub(crate) async fn run(
     bundled::refer_to_config(&command)?;
     match command {
         PluginCommand::New(args) => new::run(printer, &args),
-        PluginCommand::Try(args) => trial::run(printer, &args).await,
+        PluginCommand::Try(args) => kctl_trial::run(printer, &args).await,
         PluginCommand::Lint(args) if args.cluster.installed => {
             lint::installed::run(&ctx()?, &args).await
         }
@@ -84,9 +69,9 @@ pub(crate) async fn run(
             .await
         }
         PluginCommand::Export(args) if args.installed => {
-            export::export_installed(&ctx()?, &args).await
+            kctl_export::export_installed(&ctx()?, &args).await
         }
-        PluginCommand::Export(args) => export::export_sources(printer, &args).await,
+        PluginCommand::Export(args) => kctl_export::export_sources(printer, &args).await,
         PluginCommand::Keygen(args) => keygen::run(printer, &args),
         PluginCommand::Sign(args) => {
             source::run_without_cluster(&args.source, args.kong, async |source| {

@@ -2,15 +2,12 @@
 
 mod text;
 
+use kctl_client::client::ClusterApi;
+use kctl_client::output::{adapt_suggestions, remember_changes};
+use kctl_client::{CliError, CommandContext, Outcome};
 use kctl_protocol::attention;
 use kctl_protocol::codes::Code;
 use kctl_protocol::proto::v1::{StatusRequest, StatusView};
-
-use crate::client::ClusterApi;
-use crate::command_context::CommandContext;
-use crate::fail::{CliError, Outcome};
-use crate::output::adapt_suggestions;
-use crate::output::remember_changes;
 
 pub(crate) async fn run(ctx: &CommandContext, watch: bool) -> Outcome {
     if !watch {

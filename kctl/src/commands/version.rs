@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
+use kctl_client::client::ClusterApi;
+use kctl_client::context_choice::choose_context;
+use kctl_client::global_flags::Global;
+use kctl_client::output::Printer;
+use kctl_client::{Client, Outcome};
 use kctl_protocol::proto::v1::VersionRequest;
 use serde::Serialize;
-
-use crate::client::{Client, ClusterApi};
-use crate::context_choice::choose_context;
-use crate::fail::Outcome;
-use crate::global_flags::Global;
-use crate::output::Printer;
 
 /// The version of the control plane is not worth a long wait.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(2);

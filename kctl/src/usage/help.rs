@@ -3,10 +3,10 @@
 //! In `examples.txt`, each paragraph has a command's name in brackets and then its examples.
 
 use clap::{Arg, ArgAction, Command};
+use kctl_client::command_effect::Effect;
 
 use super::line::strip_option;
 use super::path_of;
-use crate::command_effect::Effect;
 
 const EXAMPLES: &str = include_str!("examples.txt");
 

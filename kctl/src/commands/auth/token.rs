@@ -1,18 +1,17 @@
 //! `kctl auth token create | list | revoke`, and the creation of join tokens for machines.
 
+use kctl_client::client::AuthApi;
+use kctl_client::output::{Table, build_table, format_time};
+use kctl_client::{Client, CommandContext, Outcome};
 use kctl_protocol::certificate::JoinRole;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::{
     CreateTokenRequest, ListTokensRequest, NewToken, RevokeTokenRequest, TokenView,
 };
 use kctl_protocol::time::millis;
+use kctl_setup::join_command;
 
 use crate::cli::{JoinTokenArgs, TokenCommand};
-use crate::client::{AuthApi, Client};
-use crate::command_context::CommandContext;
-use crate::fail::Outcome;
-use crate::output::{Table, build_table, format_time};
-use crate::setup::join_command;
 
 /// `uses` limits how many machines may join with a token. Other tokens have this value.
 const NOT_FOR_JOINING: u32 = 0;

@@ -1,5 +1,10 @@
 //! Shows one change: its steps with their files and values, what is missing, and the way back.
 
+use kctl_apply::environment::EnvValues;
+use kctl_apply::inline_json::inline_json;
+use kctl_client::output::{adapt_for_people, adapt_suggestions, join_lines, remember_changes};
+use kctl_client::progress::description::describe;
+use kctl_client::{CommandContext, Outcome};
 use kctl_protocol::proto::v1::{
     AttentionView, ChangeDetails, ChangeStepView, ChangeView, ConfigChange,
 };
@@ -9,13 +14,7 @@ use serde::Serialize;
 
 use super::releases::ReleaseDifferences;
 use super::text::{describe_origin, describe_outcome, indent};
-use crate::command_context::CommandContext;
-use crate::commands::config::environment::EnvValues;
 use crate::commands::config::history::fetch_history;
-use crate::commands::config::inline_json::inline_json;
-use crate::fail::Outcome;
-use crate::output::{adapt_for_people, adapt_suggestions, join_lines, remember_changes};
-use crate::progress::description::describe;
 
 #[derive(Serialize)]
 struct Step<'a> {

@@ -3,22 +3,16 @@
 //! [`steps`] waits until a step has started. Its operations or its revision then show their own
 //! progress, and [`outcome`] says what is missing. Every call finds the current leader anew.
 
-pub mod interrupt;
-pub mod outcome;
-pub mod steps;
-
+use kctl_apply::follow::result::RevisionResult;
+use kctl_client::options::FlowArgs;
+use kctl_client::progress::interrupt::until_ctrl_c;
+use kctl_client::progress::steps::{wait_for_end, wait_for_step};
+use kctl_client::progress::{outcome, verdict};
+use kctl_client::{CommandContext, Outcome};
+use kctl_install::operation::follow_operations;
+use kctl_install::summary::add_operations;
 use kctl_protocol::proto::v1::{ChangeView, OperationView};
 use kctl_protocol::report::change::Achievement;
-
-use crate::cli::FlowArgs;
-use crate::command_context::CommandContext;
-use crate::commands::config::RevisionResult;
-use crate::commands::plugin::change::follow_operations;
-use crate::commands::plugin::summary::add_operations;
-use crate::fail::Outcome;
-use crate::progress::verdict;
-use interrupt::until_ctrl_c;
-use steps::{wait_for_end, wait_for_step};
 
 /// A change, and the results of its steps.
 #[derive(Default)]

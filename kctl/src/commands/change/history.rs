@@ -1,23 +1,20 @@
 //! `kctl history`: lists the changes of a group, or shows one of them.
 
+use kctl_apply::environment::EnvValues;
+use kctl_apply::masking::{mask_change, mask_details};
+use kctl_client::client::ChangeApi;
+use kctl_client::names::{NameKind, explain_empty_list};
+use kctl_client::output::{Table, build_table, format_age, format_time, or_dash};
+use kctl_client::{CommandContext, Outcome};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::proto::v1::AttentionView;
-use kctl_protocol::proto::v1::{ChangeView, GetChangeRequest, ListChangesRequest};
+use kctl_protocol::proto::v1::{AttentionView, ChangeView, GetChangeRequest, ListChangesRequest};
 use kctl_protocol::report::change::summarize;
 use kctl_protocol::suggestion::SuggestedCommand;
 
-use super::masking::{mask_change, mask_details};
 use super::text::{build_rows, describe_outcome};
 use super::{details, explain_old_members};
 use crate::cli::HistoryArgs;
-use crate::client::ChangeApi;
-use crate::command_context::CommandContext;
-use crate::commands::config::environment::EnvValues;
-use crate::fail::Outcome;
-use crate::names::{NameKind, explain_empty_list};
-use crate::output::format_age;
-use crate::output::{Table, build_table, format_time, or_dash};
 
 pub(crate) async fn run(ctx: &CommandContext, args: HistoryArgs) -> Outcome {
     match args.id {

@@ -1,16 +1,15 @@
 //! The plan of an undo, for people and as JSON.
 
+use kctl_apply::environment::EnvValues;
+use kctl_apply::inline_json::inline_json;
+use kctl_apply::masking::mask_details;
+use kctl_client::output::adapt_suggestions;
+use kctl_install::konnect::adapt_answer;
+use kctl_install::operation::plan_to_json;
 use kctl_protocol::proto::v1::{ChangeDetails, ChangeStepDetails, ChangeView, OperationView};
 use kctl_protocol::report::plan::{describe_step, title_undo};
 use kctl_protocol::report::{Line, Mark, Report};
 use serde_json::{Value, json};
-
-use super::masking::mask_details;
-use crate::commands::config::environment::EnvValues;
-use crate::commands::config::inline_json::inline_json;
-use crate::commands::konnect::hooks::adapt_answer;
-use crate::commands::plugin::change::plan_to_json;
-use crate::output::adapt_suggestions;
 
 pub(super) struct Plan {
     /// The undo. Its id is 0 in a dry run.

@@ -1,16 +1,14 @@
 //! Finds the files and schema fields that a step of a change has changed, from the cluster's
 //! releases.
 
+use kctl_client::release::download;
+use kctl_client::{Client, Outcome};
+use kctl_install::release_diff::{FieldChange, compare};
 use kctl_package::Package;
 use kctl_package::diff::{self, Change, FileChange};
 use kctl_protocol::codes::Code;
 use kctl_protocol::proto::v1::ReleaseChangeView;
 use serde::Serialize;
-
-use crate::client::Client;
-use crate::commands::plugin::release::download;
-use crate::commands::plugin::release_diff::{FieldChange, compare};
-use crate::fail::Outcome;
 
 #[derive(Default, Serialize)]
 pub(super) struct ReleaseDifferences {

@@ -1,10 +1,8 @@
 //! Words the parts of a change that several commands show.
 
-use kctl_protocol::proto::v1::AttentionView;
-use kctl_protocol::proto::v1::ChangeView;
+use kctl_client::output::{Table, format_time, replace_controls};
+use kctl_protocol::proto::v1::{AttentionView, ChangeView};
 use kctl_protocol::report::change::name_outcome;
-
-use crate::output::{Table, format_time, replace_controls};
 
 /// A row of a history names this many releases and configurations, unless the format is wide.
 const LINES_IN_ROW: usize = 3;

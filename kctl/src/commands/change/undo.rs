@@ -3,6 +3,14 @@
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
+use kctl_apply::environment::EnvValues;
+use kctl_apply::masking::mask_change;
+use kctl_client::client::ChangeApi;
+use kctl_client::options::FlowArgs;
+use kctl_client::output::{adapt_for_people, adapt_suggestions, detail, render};
+use kctl_client::progress::{read_clock, show_news, show_plan, show_warnings};
+use kctl_client::request::choose_request_id;
+use kctl_client::{CliError, CommandContext, Outcome, confirmation, note};
 use kctl_protocol::codes::Code;
 use kctl_protocol::level::Level;
 use kctl_protocol::proto::v1::{ChangeDetails, UndoChangeRequest};
@@ -10,18 +18,9 @@ use kctl_protocol::suggestion::SuggestedCommand;
 
 use super::explain_old_members;
 use super::follow::{Followed, ensure_succeeded, follow};
-use super::masking::mask_change;
 use super::plan::Plan;
-use crate::cli::{ChangeUndoArgs, FlowArgs};
-use crate::client::ChangeApi;
-use crate::command_context::CommandContext;
-use crate::commands::config::environment::EnvValues;
+use crate::cli::ChangeUndoArgs;
 use crate::commands::konnect::undo::{UndoPlan, plan_change_undo};
-use crate::confirmation;
-use crate::fail::{CliError, Outcome};
-use crate::output::{adapt_for_people, adapt_suggestions, detail, note, render};
-use crate::progress::{read_clock, show_news, show_plan, show_warnings};
-use crate::request::choose_request_id;
 
 /// Giving up the request cancels the undo. A very short `--timeout` is only meant to stop watching.
 const MIN_PLANNING_TIME: Duration = Duration::from_secs(2);

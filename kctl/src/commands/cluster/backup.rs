@@ -5,6 +5,10 @@ use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::Path;
 
+use kctl_client::client::ClusterApi;
+use kctl_client::file::Target;
+use kctl_client::output::Printer;
+use kctl_client::{CommandContext, Outcome};
 use kctl_control_plane::config::Config;
 use kctl_net::file;
 use kctl_protocol::codes::Code;
@@ -16,11 +20,6 @@ use kctl_storage::backup::{Manifest, read};
 use serde::Serialize;
 
 use crate::cli::RestoreArgs;
-use crate::client::ClusterApi;
-use crate::command_context::CommandContext;
-use crate::fail::Outcome;
-use crate::file::Target;
-use crate::output::Printer;
 
 /// A backup in `-o json`: `{"file","bytes","manifest":{…}}`.
 #[derive(Serialize)]

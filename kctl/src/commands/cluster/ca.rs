@@ -2,15 +2,14 @@
 
 use std::path::PathBuf;
 
+use kctl_client::client::AuthApi;
+use kctl_client::query::who_am_i;
+use kctl_client::{CommandContext, Outcome, file};
 use kctl_net::tls::Authority;
 use kctl_protocol::level::Level;
 use kctl_protocol::proto::v1::RotateAuthorityRequest;
 
 use crate::cli::{CaCommand, RotateArgs};
-use crate::client::AuthApi;
-use crate::command_context::CommandContext;
-use crate::fail::Outcome;
-use crate::query::who_am_i;
 
 pub(crate) async fn run(ctx: &CommandContext, command: CaCommand) -> Outcome {
     match command {
@@ -30,7 +29,7 @@ async fn rotate(ctx: &CommandContext, args: RotateArgs) -> Outcome {
         reason,
     } = args;
     let read_or_empty = |file: Option<PathBuf>| {
-        file.map(|path| crate::file::read_pem(&path))
+        file.map(|path| file::read_pem(&path))
             .transpose()
             .map(Option::unwrap_or_default)
     };

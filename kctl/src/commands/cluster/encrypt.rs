@@ -5,17 +5,14 @@
 
 use std::time::Duration;
 
+use kctl_client::client::AuthApi;
+use kctl_client::context::{self, Context};
+use kctl_client::context_choice::choose_name;
+use kctl_client::global_flags::Global;
+use kctl_client::{CliError, CommandContext, Outcome, plain_note};
 use kctl_protocol::proto::v1::EncryptRequest;
 use kctl_protocol::runtime::{Poller, TimedOut};
 use serde_json::json;
-
-use crate::client::AuthApi;
-use crate::command_context::CommandContext;
-use crate::context::{self, Context};
-use crate::context_choice::choose_name;
-use crate::fail::{CliError, Outcome};
-use crate::global_flags::Global;
-use crate::output::plain_note;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -2,7 +2,7 @@
 //! of a running one.
 //!
 //! 1. Read member.toml and check it against the command line, or generate one ([`settings`]).
-//! 2. Gather facts about the machine, and let [`crate::setup`] plan and run the missing steps.
+//! 2. Gather facts about the machine, and let [`kctl_setup`] plan and run the missing steps.
 //! 3. On the first member, print the commands with which other machines join.
 //!
 //! The command may be repeated after a failure, so any part may exist already. A member's
@@ -16,6 +16,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
+use kctl_client::client::ClusterApi;
+use kctl_client::global_flags::Global;
+use kctl_client::output::Printer;
+use kctl_client::paths::MEMBER_CONFIG;
+use kctl_client::{Client, Outcome, context, plain_note};
 use kctl_control_plane::access::{CertificateNames, identity};
 use kctl_control_plane::config::Config;
 use kctl_net::endpoint::host_of;
@@ -26,24 +31,16 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::member_state::MemberRole;
 use kctl_protocol::proto::v1::{ClusterView, IdentifyRequest, MemberView};
+use kctl_setup::address::Host;
+use kctl_setup::execute::{self, Role, create_directory};
+use kctl_setup::files::Service;
+use kctl_setup::join::JoinToken;
+use kctl_setup::machine::{self, write_error};
+use kctl_setup::plan::{self, Account, MemberFacts};
+use kctl_setup::service::POLL_INTERVAL;
 use serde::Serialize;
 
 use crate::cli::MemberInitArgs;
-use crate::client::{Client, ClusterApi};
-use crate::context;
-use crate::fail::Outcome;
-use crate::global_flags::Global;
-use crate::output::Printer;
-use crate::output::plain_note;
-use crate::paths::MEMBER_CONFIG;
-use crate::setup;
-use crate::setup::address::Host;
-use crate::setup::execute::{self, Role, create_directory};
-use crate::setup::files::Service;
-use crate::setup::join::JoinToken;
-use crate::setup::machine::{self, write_error};
-use crate::setup::plan::{self, Account, MemberFacts};
-use crate::setup::service::POLL_INTERVAL;
 use login::Invitations;
 use settings::{generate_config, load_existing_config};
 
@@ -108,7 +105,7 @@ pub(crate) async fn run(global: &Global, printer: &Printer, args: MemberInitArgs
         invitations: None,
     };
     if args.run.dry_run {
-        return setup::print_report(printer, &plan, report, &name, None);
+        return kctl_setup::print_report(printer, &plan, report, &name, None);
     }
 
     execute::run(&plan, &member, args.run.timeout).await?;
@@ -121,7 +118,7 @@ pub(crate) async fn run(global: &Global, printer: &Printer, args: MemberInitArgs
         result_text += &invitations.render();
         report.invitations = Some(invitations);
     }
-    setup::print_report(printer, &plan, report, &name, Some(result_text))
+    kctl_setup::print_report(printer, &plan, report, &name, Some(result_text))
 }
 
 fn conflict_error(message: String, hint: &str) -> Fault {

@@ -3,6 +3,10 @@
 
 use std::time::Duration;
 
+use kctl_client::client::ClusterApi;
+use kctl_client::options::ProgressStyle;
+use kctl_client::progress::WaitThrottle;
+use kctl_client::{CliError, CommandContext, Outcome, confirmation, plain_note};
 use kctl_protocol::member_state::MemberRole;
 use kctl_protocol::plural;
 use kctl_protocol::proto::v1::{
@@ -12,13 +16,6 @@ use kctl_protocol::runtime::{Poller, TimedOut};
 
 use super::status;
 use crate::cli::MemberArgs;
-use crate::cli::ProgressStyle;
-use crate::client::ClusterApi;
-use crate::command_context::CommandContext;
-use crate::confirmation;
-use crate::fail::{CliError, Outcome};
-use crate::output::plain_note;
-use crate::progress::WaitThrottle;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 

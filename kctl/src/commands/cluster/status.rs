@@ -1,11 +1,9 @@
 //! `kctl cluster status`: shows the members of the control plane.
 
+use kctl_client::output::{Table, build_table, with_symbol};
+use kctl_client::query::get_cluster;
+use kctl_client::{CommandContext, Outcome};
 use kctl_protocol::proto::v1::ClusterView;
-
-use crate::command_context::CommandContext;
-use crate::fail::Outcome;
-use crate::output::{Table, build_table, with_symbol};
-use crate::query::get_cluster;
 
 pub(crate) async fn run(ctx: &CommandContext) -> Outcome {
     let view = get_cluster(&ctx.client).await?;

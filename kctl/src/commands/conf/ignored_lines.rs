@@ -6,6 +6,7 @@
 
 use std::path::Path;
 
+use kctl_client::{CliError, Outcome};
 use kctl_conf_editor::kong_conf::{KongConf, intended_names, names_without_custom_plugins};
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_protocol::codes::Code;
@@ -13,7 +14,6 @@ use kctl_protocol::fault::Fault;
 
 use super::conf_error;
 use crate::cli::ConfFileArgs;
-use crate::fail::{CliError, Outcome};
 
 const CUSTOM_PLUGINS: &str = "custom_plugins";
 

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use kctl_client::Outcome;
 use kctl_conf_editor::dialect::{Dialect, KongVersion};
 use kctl_conf_editor::kong_conf::intended_names;
 use kctl_conf_editor::node_conf::NodeConf;
@@ -13,7 +14,6 @@ use kctl_protocol::spelling::did_you_mean;
 
 use super::format_file_options;
 use crate::cli::{ConfEditArgs, ConfFileArgs};
-use crate::fail::Outcome;
 
 /// Validates the names on the command line. `verb` is the subcommand, for the hint.
 pub fn validate(verb: &str, args: &ConfEditArgs) -> Outcome<BTreeSet<String>> {

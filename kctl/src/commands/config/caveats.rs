@@ -2,14 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use kctl_client::CommandContext;
+use kctl_client::output::warn;
+use kctl_client::request::group_name;
 use kctl_conf_editor::dialect::KongVersion;
 use kctl_kong_config::ordering;
 use kctl_protocol::attention::join_names;
 use kctl_protocol::proto::v1::{ConfigView, PluginConfig};
-
-use crate::command_context::CommandContext;
-use crate::output::warn;
-use crate::request::group_name;
 
 /// Before this version, any `ordering` in a workspace switches its consumers' configurations off.
 const ORDERING_WITH_CONSUMERS: (u16, u16) = (3, 14);

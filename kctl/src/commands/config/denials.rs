@@ -1,12 +1,11 @@
 //! `kctl config accept`: accepts that a change denies requests which used to succeed.
 
+use kctl_client::client::ConfigApi;
+use kctl_client::{CommandContext, Outcome};
 use kctl_protocol::codes::Code;
 use kctl_protocol::proto::v1::{AcceptConfigsRequest, DenialsView};
 
 use crate::cli::ConfigAcceptArgs;
-use crate::client::ConfigApi;
-use crate::command_context::CommandContext;
-use crate::fail::Outcome;
 
 pub(crate) async fn accept(ctx: &CommandContext, args: ConfigAcceptArgs) -> Outcome {
     let dry_run = args.change.dry_run;

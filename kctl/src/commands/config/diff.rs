@@ -1,19 +1,19 @@
 //! `kctl diff`: shows what `kctl apply` would change, and can save that as a plan.
 
+use kctl_apply::files::Files;
+use kctl_apply::plan::releases::Timing;
+use kctl_apply::plan::{self, Plan};
+use kctl_apply::plugins::PluginChanges;
+use kctl_apply::report::{print_error_for_scripts, read_files_or_report};
+use kctl_apply::saved_plan;
+use kctl_client::options::FlowArgs;
+use kctl_client::output::warn;
+use kctl_client::{CliError, CommandContext, Outcome};
+use kctl_install::rehearse::Rehearsals;
 use kctl_protocol::codes::Code;
 use kctl_state::state::batch::MAX_BATCH;
 
-use super::files::Files;
-use super::plan::releases::Timing;
-use super::plan::{self, Plan};
-use super::plugins::PluginChanges;
-use super::report::{print_error_for_scripts, read_files_or_report};
-use super::saved_plan;
-use crate::cli::{DiffArgs, FlowArgs};
-use crate::command_context::CommandContext;
-use crate::commands::plugin::install::rehearse::Rehearsals;
-use crate::fail::{CliError, Outcome};
-use crate::output::warn;
+use crate::cli::DiffArgs;
 
 pub(crate) async fn run(ctx: &CommandContext, args: DiffArgs) -> Outcome {
     print_error_for_scripts(ctx, show_differences(ctx, args).await)

@@ -2,6 +2,14 @@
 //!
 //! A configuration's scope is the service, route, consumer and consumer group that it applies to.
 
+use kctl_apply::change::confirm_and_apply;
+use kctl_apply::problem::reject_path;
+use kctl_client::client::ConfigApi;
+use kctl_client::options::FlowArgs;
+use kctl_client::output::replace_controls;
+use kctl_client::progress::show_warnings;
+use kctl_client::request::read_max_watch;
+use kctl_client::{CliError, CommandContext, Outcome, confirmation};
 use kctl_kong_config::message::{parse_entry, parse_patch, to_message};
 use kctl_kong_config::patch::parse_value;
 use kctl_protocol::attention::join_names;
@@ -15,20 +23,11 @@ use kctl_protocol::proto::v1::{
 };
 use kctl_protocol::suggestion::SuggestedCommand;
 
-use super::change::confirm_and_apply;
 use super::show::{
     Secrets, build_empty_config, describe_scope, fetch_configs, has_name, matches_scope,
     not_found_error, parse_scope, scope_parts, warn_of_unknown_scope,
 };
-use crate::cli::{ConfigIdsArgs, ConfigSetArgs, ConfigWatchArgs, FlowArgs, ScopeArgs};
-use crate::client::ConfigApi;
-use crate::command_context::CommandContext;
-use crate::commands::config::problem::reject_path;
-use crate::confirmation;
-use crate::fail::{CliError, Outcome};
-use crate::output::replace_controls;
-use crate::progress::show_warnings;
-use crate::request::read_max_watch;
+use crate::cli::{ConfigIdsArgs, ConfigSetArgs, ConfigWatchArgs, ScopeArgs};
 
 /// Updates the plugin's configuration with this scope, or creates one.
 pub(crate) async fn set(ctx: &CommandContext, mut args: ConfigSetArgs) -> Outcome {

@@ -1,17 +1,16 @@
 //! `kctl config history`: lists the revisions of a group's plugin configurations.
 
+use kctl_apply::environment::EnvValues;
+use kctl_client::client::ConfigApi;
+use kctl_client::global_flags::Format;
+use kctl_client::output::{
+    Table, adapt_suggestions, build_table, format_time, or_dash, prefix_lines, replace_controls,
+};
+use kctl_client::{CommandContext, Outcome};
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::{ConfigHistoryRequest, ConfigHistoryResponse, ConfigRevisionView};
 
-use super::environment::EnvValues;
-use crate::client::ConfigApi;
-use crate::command_context::CommandContext;
 use crate::commands::change::text::build_rows;
-use crate::fail::Outcome;
-use crate::global_flags::Format;
-use crate::output::{
-    Table, adapt_suggestions, build_table, format_time, or_dash, prefix_lines, replace_controls,
-};
 
 pub(crate) async fn run(ctx: &CommandContext, group: &str) -> Outcome {
     let mut history = fetch_history(ctx, group).await?;

@@ -5,6 +5,14 @@
 
 use std::collections::BTreeSet;
 
+use kctl_apply::change::compare;
+use kctl_apply::inline_json::inline_json;
+use kctl_client::client::ConfigApi;
+use kctl_client::names::{NameKind, explain_empty_list};
+use kctl_client::output::{Table, build_table, warn, with_symbol};
+use kctl_client::query::group_plugins;
+use kctl_client::request::group_name;
+use kctl_client::{CliError, CommandContext, Outcome};
 use kctl_kong_config::deck;
 use kctl_kong_config::message::parse_entry;
 use kctl_protocol::codes::Code;
@@ -18,16 +26,7 @@ use kctl_protocol::spelling::did_you_mean;
 use serde_json::Value;
 
 use super::caveats::{warn_of_ordering, warn_of_unknown_fields};
-use super::change::compare;
-use super::inline_json::inline_json;
 use crate::cli::{ConfigExportArgs, ConfigGetArgs, ConfigListArgs, ScopeArgs};
-use crate::client::ConfigApi;
-use crate::command_context::CommandContext;
-use crate::fail::{CliError, Outcome};
-use crate::names::{NameKind, explain_empty_list};
-use crate::output::{Table, build_table, warn, with_symbol};
-use crate::query::group_plugins;
-use crate::request::group_name;
 
 /// Whether the leader sends the values of secret fields.
 #[derive(Clone, Copy, PartialEq, Eq)]

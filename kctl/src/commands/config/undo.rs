@@ -1,16 +1,15 @@
 //! `kctl config undo`: restores an earlier revision of a group's plugin configurations.
 
+use kctl_apply::follow::{NO_NEW_REVISION, wait_and_print};
+use kctl_apply::report::DiffOutput;
+use kctl_client::client::ConfigApi;
+use kctl_client::progress::{show_log_note, show_plan, show_warnings};
+use kctl_client::request::{choose_request_id, read_max_watch};
+use kctl_client::{CommandContext, Outcome};
 use kctl_protocol::level::Level;
 use kctl_protocol::proto::v1::UndoConfigsRequest;
 
-use super::follow::{NO_NEW_REVISION, wait_and_print};
-use super::report::DiffOutput;
 use crate::cli::ConfigUndoArgs;
-use crate::client::ConfigApi;
-use crate::command_context::CommandContext;
-use crate::fail::Outcome;
-use crate::progress::{show_log_note, show_plan, show_warnings};
-use crate::request::{choose_request_id, read_max_watch};
 
 pub(crate) async fn run(ctx: &CommandContext, args: ConfigUndoArgs) -> Outcome {
     if args.overwrite {

@@ -2,9 +2,8 @@
 
 use std::process::Stdio;
 
+use kctl_client::plain_note;
 use tokio::process::Command;
-
-use crate::output::plain_note;
 
 pub(crate) async fn open(link: String, port: u16) {
     // Without a display, xdg-open would start a text browser that nobody sees, and that would use

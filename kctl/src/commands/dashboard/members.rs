@@ -9,6 +9,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, header};
 use axum::response::Response;
 use hyper_util::rt::TokioIo;
+use kctl_client::{Client, query};
 use kctl_net::connection::Io;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -18,8 +19,6 @@ use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
 
 use super::session::generate_secret;
-use crate::client::Client;
-use crate::query;
 
 /// How long a member may be silent, before its answer or within it. Idle event streams carry
 /// heartbeats more often.

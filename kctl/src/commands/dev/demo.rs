@@ -7,16 +7,16 @@ mod gateway;
 mod sample;
 mod transcript;
 
+use kctl_client::{CliError, Outcome, plain_note};
 use kctl_stand_in::dev::{Plan, health};
 
 use super::{START_TIMEOUT, print_hints, print_size};
-use crate::fail::{CliError, Outcome};
-use crate::output::plain_note;
 use clients::Clients;
-pub(super) use gateway::extend_access_logs;
 use gateway::{Gateway, ROUTE};
 use sample::{FAULTY, GOOD, PLUGIN};
 use transcript::{Shell, narrate};
+
+pub(super) use gateway::extend_access_logs;
 
 /// Without `once`, this never returns after the install, so that the user can take over.
 pub(crate) async fn run_demo(plan: &Plan, once: bool) -> Outcome {

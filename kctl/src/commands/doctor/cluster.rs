@@ -3,6 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use kctl_client::output::{prefix_lines, warn};
+use kctl_client::{CommandContext, Outcome, query};
 use kctl_doctor::bug_report::BugReport;
 use kctl_doctor::{Finding, Note};
 use kctl_protocol::attention::{self, AttentionItem};
@@ -14,11 +16,7 @@ use serde::Serialize;
 
 use super::{fail_on_findings, overall_status, read_kernel_release, show};
 use crate::cli::DoctorArgs;
-use crate::command_context::CommandContext;
 use crate::commands::konnect;
-use crate::fail::Outcome;
-use crate::output::{prefix_lines, warn};
-use crate::query;
 
 const LOCAL_REPORT: &str = "kctl doctor --local --report";
 

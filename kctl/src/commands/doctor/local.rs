@@ -8,6 +8,8 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kctl_client::Outcome;
+use kctl_client::output::{Printer, prefix_lines};
 use kctl_doctor::bug_report::BugReport;
 use kctl_doctor::gather::{KongLocation, gather, try_abilities};
 use kctl_doctor::repair::repair;
@@ -19,8 +21,6 @@ use serde::Serialize;
 use super::{confirm_repairs, fail_on_findings, overall_status, read_kernel_release, show};
 use crate::cli::DoctorArgs;
 use crate::commands::konnect;
-use crate::fail::Outcome;
-use crate::output::{Printer, prefix_lines};
 
 /// Limit of repair rounds: one repair may reveal the next problem.
 const MAX_REPAIR_ROUNDS: usize = 3;

@@ -1,9 +1,8 @@
 //! Formats the findings of `kctl doctor` as text: each with its code, its details and its fix.
 
+use kctl_client::output::prefix_lines;
 use kctl_doctor::{Finding, Note, Repair, Severity};
 use kctl_protocol::attention::join_names;
-
-use crate::output::prefix_lines;
 
 /// Column of the code; a longer message moves it to the right.
 const CODE_COLUMN: usize = 72;

@@ -2,18 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use kctl_client::Client;
+use kctl_client::options::ProgressStyle;
+use kctl_client::release::download;
 use kctl_doctor::{Facts, Finding};
+use kctl_konnect::release::schema_text;
+use kctl_konnect::settings;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::plural;
 use kctl_protocol::proto::v1::StatusView;
 use kctl_protocol::suggestion::SuggestedCommand;
-
-use super::release::schema_text;
-use super::settings;
-use crate::cli::ProgressStyle;
-use crate::client::Client;
-use crate::commands::plugin::release::download;
 
 /// The text of `schema.lua`, by plugin; `None` for a plugin in Go, whose schema the user uploads.
 type Schemas = BTreeMap<String, Option<String>>;

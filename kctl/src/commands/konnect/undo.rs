@@ -5,6 +5,16 @@
 
 use std::collections::BTreeMap;
 
+use kctl_client::client::ChangeApi;
+use kctl_client::options::FlowArgs;
+use kctl_client::query::fetch_operation;
+use kctl_client::release::download;
+use kctl_client::{CommandContext, Outcome};
+use kctl_install::konnect::list_installed;
+use kctl_konnect::execute::Work;
+use kctl_konnect::plan::{Checks, Goal, KonnectPlan, download_running};
+use kctl_konnect::release::schema_text;
+use kctl_konnect::session::Session;
 use kctl_protocol::change::{ChangeKind, ChangeOutcome, ChangeStepKind};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -15,18 +25,8 @@ use kctl_protocol::proto::v1::{
 };
 use kctl_protocol::suggestion::SuggestedCommand;
 
-use super::execute::Work;
-use super::hooks::list_installed;
-use super::plan::{Checks, Goal, KonnectPlan, download_running};
-use super::release::schema_text;
-use super::session::Session;
-use crate::cli::{FlowArgs, UndoArgs};
-use crate::client::ChangeApi;
-use crate::command_context::CommandContext;
+use crate::cli::UndoArgs;
 use crate::commands::change::undo::show_and_finish;
-use crate::commands::plugin::release::download;
-use crate::fail::Outcome;
-use crate::query::fetch_operation;
 
 /// What is left to do for `kctl undo`.
 pub enum UndoPlan<'a> {

@@ -1,14 +1,14 @@
 //! Generates `docs/reference/cli.md`: commands, options and defaults from the clap tree; exit codes from
-//! [`fail`](crate::fail).
+//! [`kctl_client::fail`].
 
 use std::collections::BTreeMap;
 
 use clap::{Command, CommandFactory as _};
+use kctl_client::fail::EXIT_CODES;
 
 use super::options::{SHARED, escape_markup, render_section, render_table};
 use super::{anchor, escape_cell};
 use crate::cli::Cli;
-use crate::fail::EXIT_CODES;
 use crate::usage;
 
 const HEAD: &str = "\

@@ -5,11 +5,10 @@ use std::sync::LazyLock;
 
 use clap::builder::PossibleValue;
 use clap::{Arg, ArgAction, ArgGroup, Args, Command};
+use kctl_client::options::{FlowArgs, LintPolicyArgs, RolloutArgs, TargetArgs};
+use kctl_install::source::args::SourceArgs;
 
 use super::escape_cell;
-use crate::cli::change::LintPolicyArgs;
-use crate::cli::{FlowArgs, RolloutArgs, TargetArgs};
-use crate::commands::plugin::source::args::SourceArgs;
 
 /// Arguments that several commands share, with the heading of their table.
 pub(super) struct SharedOptions {

@@ -1,5 +1,13 @@
 //! `kctl node adopt`: takes over plugins that were installed by hand, without changing them.
 
+use kctl_client::client::{NodeApi, PluginApi};
+use kctl_client::options::FlowArgs;
+use kctl_client::output::show_detail;
+use kctl_client::query::get_node;
+use kctl_client::{Client, CommandContext, Outcome, note};
+use kctl_install::operation::finish;
+use kctl_install::options::build_install_request;
+use kctl_install::summary::Wording;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::PluginName;
@@ -8,15 +16,7 @@ use kctl_protocol::proto::v1::{
     CollectRequest, CollectResponse, InstallRequest, NodeView, OperationAccepted, Target,
 };
 
-use crate::cli::{AdoptArgs, FlowArgs};
-use crate::client::{Client, NodeApi, PluginApi};
-use crate::command_context::CommandContext;
-use crate::commands::plugin::change::finish;
-use crate::commands::plugin::install::options::build_install_request;
-use crate::commands::plugin::summary::Wording;
-use crate::fail::Outcome;
-use crate::output::{note, show_detail};
-use crate::query::get_node;
+use crate::cli::AdoptArgs;
 
 pub(crate) async fn run(ctx: &CommandContext, args: AdoptArgs) -> Outcome {
     let id = args.node.clone();

@@ -1,14 +1,13 @@
 //! `kctl node approve`: accepts nodes that the cluster rejects, for example after it was restored
 //! from a backup.
 
+use kctl_client::client::NodeApi;
+use kctl_client::{CliError, CommandContext, Outcome};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::ApproveRequest;
 
 use crate::cli::ApproveArgs;
-use crate::client::NodeApi;
-use crate::command_context::CommandContext;
-use crate::fail::{CliError, Outcome};
 
 pub(crate) async fn run(ctx: &CommandContext, args: ApproveArgs) -> Outcome {
     // The command needs either names or --all-nodes.

@@ -3,6 +3,11 @@
 //! By default, the agent first removes kctl's plugins, and the command waits for that.
 //! `--keep-plugins` leaves them, `--attest` forgets the node at once, and `--cancel` keeps it.
 
+use kctl_client::client::NodeApi;
+use kctl_client::options::ProgressStyle;
+use kctl_client::progress::WaitThrottle;
+use kctl_client::query::get_node;
+use kctl_client::{CliError, CommandContext, Outcome, confirmation, plain_note};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::level::Level;
@@ -12,14 +17,6 @@ use kctl_protocol::runtime::{Poller, TimedOut};
 
 use super::{POLL_INTERVAL, print_result};
 use crate::cli::DecommissionArgs;
-use crate::cli::ProgressStyle;
-use crate::client::NodeApi;
-use crate::command_context::CommandContext;
-use crate::confirmation;
-use crate::fail::{CliError, Outcome};
-use crate::output::plain_note;
-use crate::progress::WaitThrottle;
-use crate::query::get_node;
 
 const RESULT_WITH_PLUGINS_KEPT: &str = "is decommissioned and keeps its plugins; \
     stop its agent, but keep its lua_dir, from which Kong loads them\n  \

@@ -1,13 +1,12 @@
 //! `kctl node get`: shows one node with its plugins and conditions.
 
+use kctl_client::output::symbol;
+use kctl_client::query::get_node;
+use kctl_client::{CommandContext, Outcome};
 use kctl_protocol::proto::v1::{FoundPluginView, NodeView};
 use kctl_protocol::reach::state_on;
 
 use super::list::node_table;
-use crate::command_context::CommandContext;
-use crate::fail::Outcome;
-use crate::output::symbol;
-use crate::query::get_node;
 
 pub(crate) async fn run(ctx: &CommandContext, id: String) -> Outcome {
     let view = get_node(ctx, &id).await?;

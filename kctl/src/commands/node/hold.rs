@@ -3,6 +3,9 @@
 
 use std::time::Duration;
 
+use kctl_client::client::NodeApi;
+use kctl_client::query::get_node;
+use kctl_client::{CommandContext, Outcome};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::node_state::HoldChange;
@@ -11,10 +14,6 @@ use kctl_protocol::runtime::{Poller, TimedOut};
 
 use super::{POLL_INTERVAL, print_result};
 use crate::cli::NodesArgs;
-use crate::client::NodeApi;
-use crate::command_context::CommandContext;
-use crate::fail::Outcome;
-use crate::query::get_node;
 
 /// How long to wait for the result of a drain command.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);

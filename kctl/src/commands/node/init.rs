@@ -1,7 +1,7 @@
 //! `kctl node init`: makes the Kong on this machine a node of a cluster.
 //!
 //! 1. Read agent.toml and check it against the command line, or generate one ([`settings`]).
-//! 2. Gather facts about the machine, and let [`crate::setup`] plan and run the missing steps.
+//! 2. Gather facts about the machine, and let [`kctl_setup`] plan and run the missing steps.
 //! 3. Let the cluster adopt the plugins that were installed with `--local` ([`takeover`]).
 //!
 //! The command may be repeated after a failure, so any part may exist already. An *ephemeral* node
@@ -13,6 +13,9 @@ mod takeover;
 
 use std::path::Path;
 
+use kctl_client::output::{Printer, report_error};
+use kctl_client::paths::AGENT_CONFIG;
+use kctl_client::{CommandContext, Outcome, plain_note};
 use kctl_doctor::discovery::Installation;
 use kctl_net::endpoint::host_of;
 use kctl_net::tls::Material;
@@ -22,19 +25,13 @@ use kctl_node_agent::ledger::Ledger;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::{GroupName, NodeId};
+use kctl_setup::files::Service;
+use kctl_setup::join::JoinToken;
+use kctl_setup::plan::{self, AgentConfig, NodeFacts};
+use kctl_setup::{execute, machine};
 use serde::Serialize;
 
 use crate::cli::NodeInitArgs;
-use crate::command_context::CommandContext;
-use crate::fail::Outcome;
-use crate::output::plain_note;
-use crate::output::{Printer, report_error};
-use crate::paths::AGENT_CONFIG;
-use crate::setup::execute;
-use crate::setup::files::Service;
-use crate::setup::join::JoinToken;
-use crate::setup::plan::{self, AgentConfig, NodeFacts};
-use crate::setup::{self, machine};
 use settings::{NodeOptions, NodeSettings};
 use takeover::LocalPlugins;
 
@@ -108,7 +105,7 @@ pub(crate) async fn run(
         plain_note!("Node {id} in group {group}: {bin} with {conf}, in {prefix}");
     }
     if args.run.dry_run {
-        return setup::print_report(printer, &plan, report, &format!("node/{id}"), None);
+        return kctl_setup::print_report(printer, &plan, report, &format!("node/{id}"), None);
     }
 
     execute::run(&plan, &node, args.run.timeout).await?;
@@ -124,7 +121,7 @@ pub(crate) async fn run(
         "; Kong does not run yet, so start it"
     };
     let result_text = format!("✔ node {id} is live in group {group}{next}\n");
-    setup::print_report(
+    kctl_setup::print_report(
         printer,
         &plan,
         report,

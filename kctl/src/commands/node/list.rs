@@ -1,15 +1,13 @@
 //! `kctl node list`: shows every node with its Kong and its plugins.
 
+use kctl_client::output::{
+    Table, build_table, count_states, is_many, or_dash, sort_naturally, symbol, with_symbol,
+};
+use kctl_client::query::all_nodes;
+use kctl_client::{CommandContext, Outcome};
 use kctl_protocol::attention::would_restart;
 use kctl_protocol::proto::v1::NodeView;
 use kctl_protocol::reach::state_on;
-
-use crate::command_context::CommandContext;
-use crate::fail::Outcome;
-use crate::output::{
-    Table, build_table, count_states, is_many, or_dash, sort_naturally, symbol, with_symbol,
-};
-use crate::query::all_nodes;
 
 pub(crate) async fn run(ctx: &CommandContext) -> Outcome {
     let nodes = all_nodes(ctx).await?;

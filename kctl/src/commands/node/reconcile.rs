@@ -1,12 +1,11 @@
 //! `kctl node reconcile`: asks agents to retry what failed on their nodes.
 
+use kctl_client::client::NodeApi;
+use kctl_client::{CommandContext, Outcome};
 use kctl_protocol::proto::v1::ReconcileRequest;
 
 use super::print_result;
 use crate::cli::NodesArgs;
-use crate::client::NodeApi;
-use crate::command_context::CommandContext;
-use crate::fail::Outcome;
 
 pub(crate) async fn run(ctx: &CommandContext, args: NodesArgs) -> Outcome {
     let request = ReconcileRequest {

@@ -1,15 +1,13 @@
 //! Finds and prints the operations that an id stands for: one operation, or all of a
 //! batch. A batch is the set of operations of one command with several plugins.
 
+use kctl_client::output::remember_changes;
+use kctl_client::progress::description::describe;
+use kctl_client::query::{fetch_operation, fetch_operations};
+use kctl_client::{CliError, CommandContext, Outcome};
 use kctl_protocol::codes::Code;
 use kctl_protocol::proto::v1::{ListOperationsRequest, OperationView};
 use serde_json::json;
-
-use crate::command_context::CommandContext;
-use crate::fail::{CliError, Outcome};
-use crate::output::remember_changes;
-use crate::progress::description::describe;
-use crate::query::{fetch_operation, fetch_operations};
 
 /// More than the operations of any batch.
 const LIMIT: u32 = 100;

@@ -2,20 +2,19 @@
 //! leader, then follows the operation or prints the next command. The id may also name a batch, the
 //! operations that one command started together.
 
+use kctl_client::client::OperationApi;
+use kctl_client::output::{prefix_lines, remember_changes, warn};
+use kctl_client::progress::description::describe;
+use kctl_client::progress::{self, verdict};
+use kctl_client::request::choose_request_id;
+use kctl_client::{CommandContext, Outcome};
+use kctl_install::summary::{Wording, describe_operations};
 use kctl_protocol::evidence::describe_rollback;
 use kctl_protocol::operation::{NodeResult, Phase, StepKind};
 use kctl_protocol::proto::v1::{ExcuseRequest, OperationView, RetryRequest, StepInRequest};
 
 use super::batches;
 use crate::cli::{FollowArgs, InterventionArgs};
-use crate::client::OperationApi;
-use crate::command_context::CommandContext;
-use crate::commands::plugin::summary::{Wording, describe_operations};
-use crate::fail::Outcome;
-use crate::output::{prefix_lines, remember_changes, warn};
-use crate::progress::description::describe;
-use crate::progress::{self, verdict};
-use crate::request::choose_request_id;
 
 /// An intervention after which kctl follows the operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

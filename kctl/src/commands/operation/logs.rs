@@ -1,12 +1,11 @@
 //! `kctl operation logs`: lists the events of an operation in chronological order.
 
+use kctl_client::names::{NameKind, explain_empty_list};
+use kctl_client::output::{Table, build_table, format_time, or_dash};
+use kctl_client::{CommandContext, Outcome};
 use kctl_protocol::operation_log::{self, Line};
 
 use super::batches;
-use crate::command_context::CommandContext;
-use crate::fail::Outcome;
-use crate::names::{NameKind, explain_empty_list};
-use crate::output::{Table, build_table, format_time, or_dash};
 
 pub(crate) async fn run(ctx: &CommandContext, id: &str, node: Option<&str>) -> Outcome {
     let views = batches::find(ctx, id).await?;

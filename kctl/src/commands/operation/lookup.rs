@@ -5,17 +5,16 @@
 
 use std::collections::BTreeMap;
 
+use kctl_client::output::remember_changes;
+use kctl_client::query::fetch_operations;
+use kctl_client::request::group_name;
+use kctl_client::{CommandContext, Outcome};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::{ListOperationsRequest, OperationView};
 use kctl_protocol::suggestion::SuggestedCommand;
 
 use crate::cli::OperationName;
-use crate::command_context::CommandContext;
-use crate::fail::Outcome;
-use crate::output::remember_changes;
-use crate::query::fetch_operations;
-use crate::request::group_name;
 
 /// A shorter prefix is probably a typo or an empty shell variable.
 const MIN_PREFIX: usize = 4;

@@ -3,6 +3,9 @@
 
 use std::path::{Path, PathBuf};
 
+use kctl_client::output::Printer;
+use kctl_client::{Outcome, file};
+use kctl_install::source::{self, Destination, Terminal};
 use kctl_package::LoadOptions;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
@@ -11,11 +14,7 @@ use kctl_rocks::{LockedRock, bundle};
 use kctl_source::{FetchedSources, Reference, Request, Source};
 use serde::Serialize;
 
-use super::source::{self, Destination, Terminal};
 use crate::cli::BundleArgs;
-use crate::fail::Outcome;
-use crate::file;
-use crate::output::Printer;
 
 #[derive(Serialize)]
 struct BundleOutput {

@@ -1,19 +1,19 @@
 //! `kctl plugin diff`: compares a source with a release of the cluster.
 
+use kctl_client::request::group_name;
+use kctl_client::{CliError, CommandContext, Outcome, release};
+use kctl_install::catalogue;
+use kctl_install::instances::keep_priority;
+use kctl_install::release_diff::compare;
+use kctl_install::resolve::resolve;
+use kctl_install::source::Destination;
+use kctl_install::source::args::SourceArgs;
 use kctl_lint::instance::Changes;
-use kctl_package::{LoadedPackage, Package, diff};
+use kctl_package::{LoadedPackage, Package};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 
 use crate::cli::{ClusterReleaseArgs, PluginDiffArgs};
-use crate::command_context::CommandContext;
-use crate::commands::plugin::install::keep_priority;
-use crate::commands::plugin::release_diff::compare;
-use crate::commands::plugin::source::Destination;
-use crate::commands::plugin::source::args::SourceArgs;
-use crate::commands::plugin::{catalogue, release};
-use crate::fail::{CliError, Outcome};
-use crate::request::group_name;
 
 pub(crate) async fn run(ctx: &CommandContext, args: PluginDiffArgs) -> Outcome {
     let ClusterReleaseArgs { release, group } = &args.installed;

@@ -5,24 +5,23 @@
 
 use std::collections::BTreeSet;
 
+use kctl_client::client::{OperationApi, PluginApi};
+use kctl_client::options::FlowArgs;
+use kctl_client::progress::description::describe;
+use kctl_client::query::{self, fetch_operation, get_plugin};
+use kctl_client::request::choose_request_id;
+use kctl_client::{CommandContext, Outcome, progress};
+use kctl_install::konnect::{adapt_answer, around_installed};
+use kctl_install::operation::{finish, follow_rollback};
+use kctl_install::options::build_install_request;
+use kctl_install::summary::Wording;
 use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::operation::OperationKind;
 use kctl_protocol::proto::v1::{InstallRequest, OperationView, PluginView, StepInRequest, Target};
 
-use super::change::{finish, follow_rollback};
-use super::install::options::build_install_request;
-use super::summary::Wording;
-use crate::cli::{EnableArgs, FlowArgs};
-use crate::client::{OperationApi, PluginApi};
-use crate::command_context::CommandContext;
-use crate::commands::konnect::hooks::{adapt_answer, around_installed};
-use crate::fail::Outcome;
-use crate::progress;
-use crate::progress::description::describe;
-use crate::query::{self, fetch_operation, get_plugin};
-use crate::request::choose_request_id;
+use crate::cli::EnableArgs;
 
 pub(crate) async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
     let work = Box::pin(enable(ctx, args.clone()));

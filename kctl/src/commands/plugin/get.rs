@@ -1,12 +1,11 @@
 //! `kctl plugin get`: shows one installed plugin with its origin, files and nginx settings.
 
+use kctl_client::query::get_plugin;
+use kctl_client::{CommandContext, Outcome};
 use kctl_protocol::plural;
 use kctl_protocol::proto::v1::{PluginView, RockOrigin};
 
 use super::list::{nodes_for_table, plugin_table};
-use crate::command_context::CommandContext;
-use crate::fail::Outcome;
-use crate::query::get_plugin;
 
 pub(crate) async fn run(ctx: &CommandContext, name: String, group: String) -> Outcome {
     let view = get_plugin(ctx, &name, &group).await?;

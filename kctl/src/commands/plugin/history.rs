@@ -1,12 +1,11 @@
 //! `kctl plugin history`: lists the revisions of a plugin in a group.
 
+use kctl_client::client::PluginApi;
+use kctl_client::output::{Table, build_wide_table, format_time};
+use kctl_client::{CommandContext, Outcome};
 use kctl_protocol::proto::v1::{HistoryRequest, RevisionView};
 
 use crate::cli::GroupPluginArgs;
-use crate::client::PluginApi;
-use crate::command_context::CommandContext;
-use crate::fail::Outcome;
-use crate::output::{Table, build_wide_table, format_time};
 
 pub(crate) async fn run(ctx: &CommandContext, args: GroupPluginArgs) -> Outcome {
     let request = HistoryRequest {

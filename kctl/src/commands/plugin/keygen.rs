@@ -2,17 +2,16 @@
 
 use std::path::{Path, PathBuf};
 
+use kctl_client::output::Printer;
+use kctl_client::{Outcome, file};
+use kctl_install::signature::{signing_error, with_suffix};
 use kctl_protocol::fault::Fault;
 use kctl_protocol::signature;
 use minisign::KeyPair;
 use serde::Serialize;
 
 use super::sign::PASSWORD_VARIABLE;
-use super::signature::{signing_error, with_suffix};
 use crate::cli::KeygenArgs;
-use crate::fail::Outcome;
-use crate::file;
-use crate::output::Printer;
 
 #[derive(Serialize)]
 struct KeygenOutput {

@@ -4,6 +4,11 @@
 
 pub mod installed;
 
+use kctl_client::global_flags::Format;
+use kctl_client::output::Printer;
+use kctl_client::query::all_plugins;
+use kctl_client::{CliError, Client, Outcome};
+use kctl_install::source::pack;
 use kctl_lint::{KongTarget, LintReport, Policy};
 use kctl_package::{
     LoadOptions, LoadedPackage, OtherRelease, Package, find_clashes, parse_plugin_name,
@@ -13,13 +18,7 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::name::PluginName;
 use kctl_source::Source;
 
-use super::source::pack;
 use crate::cli::LintArgs;
-use crate::client::Client;
-use crate::fail::{CliError, Outcome};
-use crate::global_flags::Format;
-use crate::output::Printer;
-use crate::query::all_plugins;
 
 struct LintedPlugin {
     report: LintReport,

@@ -1,13 +1,11 @@
 //! `kctl plugin list`: shows the installed plugins of all groups.
 
+use kctl_client::output::{Table, build_wide_table, with_symbol};
+use kctl_client::query::{all_nodes, all_plugins};
+use kctl_client::{CommandContext, Outcome};
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::{NodeView, PluginView};
 use kctl_protocol::reach::Reach;
-
-use crate::command_context::CommandContext;
-use crate::fail::Outcome;
-use crate::output::{Table, build_wide_table, with_symbol};
-use crate::query::{all_nodes, all_plugins};
 
 pub(crate) async fn run(ctx: &CommandContext) -> Outcome {
     let plugins = all_plugins(&ctx.client).await?;

@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use kctl_client::Outcome;
+use kctl_client::output::{Printer, prefix_lines};
 use kctl_lint::KongTarget;
 use kctl_package::{Package, rock};
 use kctl_protocol::codes::Code;
@@ -11,8 +13,6 @@ use kctl_protocol::name::PluginName;
 use serde::Serialize;
 
 use crate::cli::NewArgs;
-use crate::fail::Outcome;
-use crate::output::{Printer, prefix_lines};
 
 const HANDLER: &str = r#"local Handler = {
   -- When it runs among all plugins of a request: higher is earlier. Kong's own are between 2000000 and 1.

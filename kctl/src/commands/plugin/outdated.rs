@@ -5,6 +5,11 @@
 
 use std::cmp::Ordering;
 
+use kctl_client::names::{NameKind, explain_empty_list};
+use kctl_client::output::{Table, build_table};
+use kctl_client::query::all_plugins;
+use kctl_client::{CommandContext, Outcome, plain_note};
+use kctl_install::source::Terminal;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::plural;
@@ -13,14 +18,7 @@ use kctl_rocks::{Requirement, RockVersion};
 use kctl_source::{Offer, Servers};
 use serde::Serialize;
 
-use super::source::Terminal;
 use crate::cli::OutdatedArgs;
-use crate::command_context::CommandContext;
-use crate::fail::Outcome;
-use crate::names::{NameKind, explain_empty_list};
-use crate::output::plain_note;
-use crate::output::{Table, build_table};
-use crate::query::all_plugins;
 
 #[derive(Serialize)]
 struct OutdatedPlugin {

@@ -2,6 +2,9 @@
 
 use std::path::PathBuf;
 
+use kctl_client::output::{Printer, prefix_lines};
+use kctl_client::{Outcome, file};
+use kctl_install::source;
 use kctl_package::{Package, go, rock};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -10,11 +13,7 @@ use kctl_protocol::spec::Runtime;
 use kctl_source::Source;
 use serde::Serialize;
 
-use super::source;
 use crate::cli::{PackArgs, PackFormat};
-use crate::fail::Outcome;
-use crate::file;
-use crate::output::{Printer, prefix_lines};
 
 #[derive(Serialize)]
 struct PackOutput {

@@ -1,11 +1,10 @@
 //! `kctl plugin pin | unpin`: fixes the version of a plugin in a group, or frees it again.
 
+use kctl_client::client::PluginApi;
+use kctl_client::{CommandContext, Outcome};
 use kctl_protocol::proto::v1::PinRequest;
 
 use crate::cli::PinArgs;
-use crate::client::PluginApi;
-use crate::command_context::CommandContext;
-use crate::fail::Outcome;
 
 pub(crate) async fn pin(ctx: &CommandContext, args: PinArgs, version: Option<String>) -> Outcome {
     let request = PinRequest {

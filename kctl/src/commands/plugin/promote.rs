@@ -1,9 +1,22 @@
 //! `kctl plugin promote`: an install whose source is the release that another group runs.
 //!
 //! It downloads each release from the source group, warns if it does not run well there, and then
-//! takes the steps of [`super::install`] for the target group. In all functions, `source` is the
+//! takes the steps of [`kctl_install::install`] for the target group. In all functions, `source` is the
 //! plugin as the source group has it.
 
+use kctl_client::options::value_name;
+use kctl_client::output::warn;
+use kctl_client::query::{fetch_operations, get_plugin, group_kongs, group_nodes, group_plugins};
+use kctl_client::release::{self, ensure_settled};
+use kctl_client::request::{build_policy, group_name, parse_target};
+use kctl_client::{CliError, CommandContext, Outcome};
+use kctl_install::check::{Candidate, check_for_group, print_contents};
+use kctl_install::go_server::ensure_options_are_kept;
+use kctl_install::install::{follow, start, upload};
+use kctl_install::konnect::around_install;
+use kctl_install::options::{InstallOptions, parse_method};
+use kctl_install::signature::read_signature;
+use kctl_install::{catalogue, rehearse};
 use kctl_package::{Package, find_shadowed_kong};
 use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;
@@ -12,20 +25,7 @@ use kctl_protocol::operation::Phase;
 use kctl_protocol::plural;
 use kctl_protocol::proto::v1::{InstallRequest, ListOperationsRequest, OperationView, PluginView};
 
-use super::catalogue;
-use super::install::check::{Candidate, check_for_group, print_contents};
-use super::install::go_server::ensure_options_are_kept;
-use super::install::options::parse_method;
-use super::install::{InstallOptions, follow, rehearse, start, upload};
-use super::release::{self, ensure_settled};
-use crate::cli::{PromoteArgs, value_name};
-use crate::command_context::CommandContext;
-use crate::commands::konnect::hooks::around_install;
-use crate::commands::plugin::signature::read_signature;
-use crate::fail::{CliError, Outcome};
-use crate::output::warn;
-use crate::query::{fetch_operations, get_plugin, group_kongs, group_nodes, group_plugins};
-use crate::request::{build_policy, group_name, parse_target};
+use crate::cli::PromoteArgs;
 
 pub(crate) async fn run(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
     let wanted: Vec<_> = args

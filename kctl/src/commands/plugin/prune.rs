@@ -5,20 +5,18 @@
 
 use std::collections::BTreeSet;
 
+use kctl_client::client::PluginApi;
+use kctl_client::output::{Printer, build_table, print_to_stderr};
+use kctl_client::request::choose_request_id;
+use kctl_client::{CliError, Client, CommandContext, Outcome, confirmation};
+use kctl_install::catalogue::split_reference;
 use kctl_protocol::codes::Code;
 use kctl_protocol::level::Level;
 use kctl_protocol::plural;
 use kctl_protocol::proto::v1::{PruneRequest, PruneResponse, ReleaseView};
 use kctl_protocol::size::format_size;
 
-use super::catalogue::split_reference;
 use crate::cli::PruneArgs;
-use crate::client::{Client, PluginApi};
-use crate::command_context::CommandContext;
-use crate::confirmation;
-use crate::fail::{CliError, Outcome};
-use crate::output::{Printer, build_table, print_to_stderr};
-use crate::request::choose_request_id;
 
 pub(crate) async fn run(ctx: &CommandContext, args: PruneArgs) -> Outcome {
     let (name, version) = split_reference(args.release.as_deref().unwrap_or_default())?;

@@ -3,6 +3,9 @@
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
+use kctl_client::{CommandContext, Outcome, file, plain_note, release};
+use kctl_install::catalogue;
+use kctl_install::signature::{read_signature, with_suffix};
 use kctl_lint::SandboxEvaluator;
 use kctl_package::go::Dump;
 use kctl_package::{LoadOptions, Package, load};
@@ -11,13 +14,8 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::signature::check_subject;
 use serde::Serialize;
 
-use super::{catalogue, pack, release};
+use super::pack;
 use crate::cli::{ClusterReleaseArgs, PackFormat, PullArgs};
-use crate::command_context::CommandContext;
-use crate::commands::plugin::signature::{read_signature, with_suffix};
-use crate::fail::Outcome;
-use crate::file;
-use crate::output::plain_note;
 
 #[derive(Serialize)]
 struct PullOutput {

@@ -5,6 +5,8 @@
 use std::fs::{self, File};
 use std::path::Path;
 
+use kctl_client::output::Printer;
+use kctl_client::{Outcome, file};
 use kctl_lint::SandboxEvaluator;
 use kctl_package::is_rockspec;
 use kctl_protocol::codes::Code;
@@ -15,9 +17,6 @@ use kctl_source::{Server, describe};
 use serde::Serialize;
 
 use crate::cli::PushArgs;
-use crate::fail::Outcome;
-use crate::file;
-use crate::output::Printer;
 
 /// The manifests that every server gets. The others are updated only where they exist.
 const REQUIRED_MANIFESTS: [&str; 2] = ["manifest-5.1", "manifest"];

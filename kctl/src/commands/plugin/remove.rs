@@ -6,6 +6,16 @@
 
 mod rehearsal;
 
+use kctl_client::client::PluginApi;
+use kctl_client::options::{ProgressStyle, value_name};
+use kctl_client::output::{detail, print_to_stderr, render};
+use kctl_client::progress::description::describe;
+use kctl_client::progress::{show_news, show_remarks, show_warnings};
+use kctl_client::request::{build_policy, choose_request_id, parse_target};
+use kctl_client::{CommandContext, Outcome, confirmation};
+use kctl_install::operation::{finish, plan_to_json};
+use kctl_install::removal::{follow_batch, follow_started, word_result};
+use kctl_install::{batch, konnect, summary};
 use kctl_protocol::level::Level;
 use kctl_protocol::operation::StepKind;
 use kctl_protocol::preview;
@@ -15,19 +25,7 @@ use kctl_protocol::proto::v1::{
 use kctl_protocol::report::Detail;
 use kctl_protocol::suggestion::SuggestedCommand;
 
-use super::change::{finish, plan_to_json};
-use super::{batch, summary};
-use crate::cli::{ProgressStyle, RemovalArgs, RemoveStep, value_name};
-use crate::client::PluginApi;
-use crate::command_context::CommandContext;
-use crate::commands::konnect;
-use crate::commands::plugin::removal::{follow_batch, follow_started, word_result};
-use crate::confirmation;
-use crate::fail::Outcome;
-use crate::output::{detail, print_to_stderr, render};
-use crate::progress::description::describe;
-use crate::progress::{show_news, show_remarks, show_warnings};
-use crate::request::{build_policy, choose_request_id, parse_target};
+use crate::cli::{RemovalArgs, RemoveStep};
 use rehearsal::RemovalEffect;
 
 /// Removes the plugins up to and including `step`.
@@ -42,7 +40,7 @@ pub(crate) async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveSte
     }
 
     // With Konnect, this command itself checks that the configurations are gone.
-    let configs_gone = args.configs_gone || konnect::settings::applies_to(&group);
+    let configs_gone = args.configs_gone || kctl_konnect::settings::applies_to(&group);
     // An older leader would ignore the option.
     if configs_gone {
         ctx.client
@@ -65,7 +63,7 @@ pub(crate) async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveSte
     };
     let requests: Vec<RemoveRequest> = args.names.iter().map(request).collect();
 
-    let (plan, running) = konnect::hooks::plan_removals(ctx, &group, &requests, &args.flow).await?;
+    let (plan, running) = konnect::plan_removals(ctx, &group, &requests, &args.flow).await?;
     if !running.is_empty() {
         return plan
             .run_around(Box::pin(follow_started(
@@ -101,7 +99,7 @@ async fn remove_all(
     accepted
         .operations
         .iter_mut()
-        .for_each(konnect::hooks::adapt_answer);
+        .for_each(konnect::adapt_answer);
     if args.flow.dry_run {
         return print_batch_dry_run(ctx, args, &accepted).await;
     }
@@ -123,7 +121,7 @@ fn suggest_command(args: &RemovalArgs, step: RemoveStep) -> String {
 
 async fn remove_one(ctx: &CommandContext, args: &RemovalArgs, request: &RemoveRequest) -> Outcome {
     let mut accepted = ctx.client.unary(PluginApi::remove, request.clone()).await?;
-    konnect::hooks::adapt_answer(&mut accepted);
+    konnect::adapt_answer(&mut accepted);
 
     if args.flow.dry_run
         && let Some(preview) = &accepted.preview
@@ -215,7 +213,7 @@ async fn fetch_preview(
         ..request.clone()
     };
     let mut response = ctx.client.unary(PluginApi::remove, dry_run).await?;
-    konnect::hooks::adapt_answer(&mut response);
+    konnect::adapt_answer(&mut response);
     show_warnings(style, &response.warnings);
     if let Some(preview) = response.preview {
         return Ok(preview);

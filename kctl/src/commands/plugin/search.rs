@@ -1,14 +1,13 @@
 //! `kctl plugin search`: lists the rocks whose name contains a word, each with its newest version.
 
+use kctl_client::output::{Printer, Table, build_table};
+use kctl_client::{Outcome, plain_note};
+use kctl_install::source::Terminal;
 use kctl_rocks::{Manifest, Requirement};
 use kctl_source::{Offer, Servers};
 use serde::Serialize;
 
-use super::source::Terminal;
 use crate::cli::SearchArgs;
-use crate::fail::Outcome;
-use crate::output::plain_note;
-use crate::output::{Printer, Table, build_table};
 
 /// One version of a rock on one server.
 #[derive(Serialize)]

@@ -5,17 +5,17 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use kctl_client::Outcome;
+use kctl_client::output::Printer;
+use kctl_install::signature::{default_signature_path, signing_error};
+use kctl_install::source;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::signature;
 use kctl_source::Source;
 use minisign::{SecretKey, SecretKeyBox};
 use serde::Serialize;
 
-use super::source;
 use crate::cli::SignArgs;
-use crate::commands::plugin::signature::{default_signature_path, signing_error};
-use crate::fail::Outcome;
-use crate::output::Printer;
 
 /// Password of the secret key, for scripts.
 pub const PASSWORD_VARIABLE: &str = "KCTL_KEY_PASSWORD";

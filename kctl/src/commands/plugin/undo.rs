@@ -1,5 +1,11 @@
 //! `kctl plugin undo`: returns plugins to an earlier revision.
 
+use kctl_client::client::{ChangeApi, PluginApi};
+use kctl_client::request::{build_policy, choose_request_id, parse_target};
+use kctl_client::{CommandContext, Outcome, plain_note};
+use kctl_install::konnect::adapt_answer;
+use kctl_install::operation::{finish, follow_rollback};
+use kctl_install::summary::Wording;
 use kctl_protocol::evidence::describe_migrations_left;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::level::Level;
@@ -8,18 +14,10 @@ use kctl_protocol::proto::v1::{
 };
 use kctl_protocol::suggestion::SuggestedCommand;
 
-use super::change::{finish, follow_rollback};
-use super::summary::Wording;
 use crate::cli::UndoArgs;
-use crate::client::{ChangeApi, PluginApi};
-use crate::command_context::CommandContext;
 use crate::commands::change::explain_old_members;
 use crate::commands::change::undo::show_and_finish;
-use crate::commands::konnect::hooks::adapt_answer;
 use crate::commands::konnect::undo::{around_plugin_undo, list_planned};
-use crate::fail::Outcome;
-use crate::output::plain_note;
-use crate::request::{build_policy, choose_request_id, parse_target};
 
 pub(crate) async fn run(ctx: &CommandContext, args: UndoArgs) -> Outcome {
     let (target, group) = parse_target(

@@ -8,6 +8,14 @@
 
 use std::path::Path;
 
+use kctl_apply::apply;
+use kctl_client::query::{get_plugin, group_plugins};
+use kctl_client::request::group_name;
+use kctl_client::{CliError, CommandContext, Outcome, release};
+use kctl_install::args::{InstallArgs, KeptPermissions};
+use kctl_install::konnect::around_installed;
+use kctl_install::source::Terminal;
+use kctl_install::source::args::SourceArgs;
 use kctl_lint::instance::Changes;
 use kctl_package::Package;
 use kctl_protocol::codes::Code;
@@ -18,16 +26,6 @@ use kctl_rocks::{Requirement, RockVersion};
 use kctl_source::{Offer, Options, PluginChoice, Reference, Request, Servers, find_installed};
 
 use super::outdated::{compare_with_installed, find_origin, release_version};
-use super::release;
-use super::source::Terminal;
-use crate::command_context::CommandContext;
-use crate::commands::config::apply;
-use crate::commands::konnect::hooks::around_installed;
-use crate::commands::plugin::install::args::{InstallArgs, KeptPermissions};
-use crate::commands::plugin::source::args::SourceArgs;
-use crate::fail::{CliError, Outcome};
-use crate::query::{get_plugin, group_plugins};
-use crate::request::group_name;
 
 pub(crate) async fn run(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
     if args.source.instance.is_some() || args.source.name.is_some() {

@@ -1,13 +1,13 @@
 //! `kctl plugin versions`: lists the versions of a rock on the rocks servers.
 
+use kctl_client::Outcome;
+use kctl_client::output::Printer;
+use kctl_install::source::Terminal;
 use kctl_rocks::Requirement;
 use kctl_source::Servers;
 
 use super::search::{group_by_version, rock_table};
-use super::source::Terminal;
 use crate::cli::VersionsArgs;
-use crate::fail::Outcome;
-use crate::output::Printer;
 
 pub(crate) async fn run(printer: &Printer, args: &VersionsArgs) -> Outcome {
     let mut servers = Servers::open(&args.servers.rocks_servers, &Terminal)?;

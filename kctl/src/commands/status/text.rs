@@ -5,6 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use kctl_client::output::{
+    Printer, format_age, group_by_key, join_lines, or_dash, prefix_lines, render, sort_naturally,
+};
+use kctl_client::progress::{describe_progress, description, render_traffic_table};
 use kctl_protocol::attention::{self, UnmanagedPlugin, join_first, join_names};
 use kctl_protocol::change::ChangeStepState;
 use kctl_protocol::codes::Code;
@@ -21,10 +25,6 @@ use kctl_protocol::suggestion::{SuggestedCommand, before_commands, find_commands
 use crate::commands::cluster::status::member_table;
 use crate::commands::node::list::node_table;
 use crate::commands::plugin::list::plugin_table;
-use crate::output::{
-    Printer, format_age, group_by_key, join_lines, or_dash, prefix_lines, render, sort_naturally,
-};
-use crate::progress::{describe_progress, description, render_traffic_table};
 
 pub fn describe(printer: &Printer, view: &StatusView) -> String {
     let is_brief = !printer.is_whole();
@@ -294,12 +294,12 @@ fn describe_versions_and_nodes(plugin: &UnmanagedPlugin<'_>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use kctl_client::global_flags::Format;
     use kctl_protocol::proto::v1::{
         Condition, NodePluginView, NodeStepView, OperationView, PluginView, StepView, WaitingOn,
     };
 
     use super::*;
-    use crate::global_flags::Format;
 
     /// Nodes in the order in which members send them.
     fn fleet(count: usize) -> StatusView {

@@ -4,23 +4,21 @@
 use std::fs::{self, File};
 use std::path::Path;
 
+use kctl_client::context::{self, Context};
+use kctl_client::global_flags::Global;
+use kctl_client::{CliError, Client, Outcome, query};
 use kctl_net::tls::{Material, Token};
 use kctl_protocol::certificate::JoinRole;
 use kctl_protocol::codes::{Code, Topic};
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::CreateTokenRequest;
+use kctl_setup::join_command;
+use kctl_setup::service::POLL_INTERVAL;
 use kctl_state::state::access::Role;
 use serde::Serialize;
 
 use crate::cli::LoginArgs;
-use crate::client::Client;
 use crate::commands::auth::{self, token};
-use crate::context::{self, Context};
-use crate::fail::{CliError, Outcome};
-use crate::global_flags::Global;
-use crate::query;
-use crate::setup::join_command;
-use crate::setup::service::POLL_INTERVAL;
 
 const JOIN_TOKEN_TTL_MS: u64 = 3_600_000;
 /// Enough for a cluster of five.

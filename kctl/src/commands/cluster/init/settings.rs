@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use kctl_client::paths::MEMBER_CONFIG;
 use kctl_control_plane::access::identity;
 use kctl_control_plane::config::Config;
 use kctl_net::endpoint::host_of;
@@ -12,12 +13,11 @@ use kctl_net::tls::Keys;
 use kctl_protocol::certificate::Subject;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
+use kctl_setup::address::{Host, port_of};
+use kctl_setup::files;
+use kctl_setup::join::JoinToken;
 
 use super::{conflict_error, start_over_hint};
-use crate::paths::MEMBER_CONFIG;
-use crate::setup::address::{Host, port_of};
-use crate::setup::files;
-use crate::setup::join::JoinToken;
 
 const FIRST_MEMBER_ID: u64 = 1;
 /// A joining member draws its id from this range. Its certificate names the id, so it needs one

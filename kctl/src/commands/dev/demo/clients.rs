@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use kctl_client::Outcome;
 use kctl_protocol::plural;
 use kctl_stand_in::dev::health;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
-
-use crate::fail::Outcome;
 
 /// With 20 requests a second, kctl soon has enough answers for a verdict.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(50);

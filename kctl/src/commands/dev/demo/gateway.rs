@@ -5,6 +5,7 @@ use std::io::{self, Write as _};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use kctl_client::{CliError, Outcome};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::runtime::Poller;
@@ -16,7 +17,6 @@ use tokio::net::TcpListener;
 
 use super::sample::{GOOD, GREETING_HEADER, PLUGIN};
 use crate::commands::dev::POLL_INTERVAL;
-use crate::fail::{CliError, Outcome};
 
 /// The name of the route and of its service, and the route's path.
 pub(super) const ROUTE: &str = "shop";

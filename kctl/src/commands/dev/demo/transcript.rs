@@ -4,10 +4,8 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::{env, io};
 
+use kctl_client::{CliError, Outcome, output};
 use tokio::process::Command;
-
-use crate::fail::{CliError, Outcome};
-use crate::output::{self};
 
 /// Begins a paragraph with a comment.
 pub(super) fn narrate(text: &str) -> Outcome {

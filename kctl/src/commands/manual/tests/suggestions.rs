@@ -7,11 +7,11 @@ mod sources;
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory as _, FromArgMatches as _};
+use kctl_client::output::adapt_for_local;
 use kctl_protocol::suggestion::find_commands;
 
 use crate::cli::Cli;
 use crate::local_options::read_request;
-use crate::output::adapt_for_local;
 use sources::{Kind, PLACEHOLDER, Text};
 
 /// A valid value for a placeholder that follows `previous_word`.

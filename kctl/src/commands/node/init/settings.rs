@@ -4,21 +4,21 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use kctl_client::Outcome;
+use kctl_client::paths::AGENT_CONFIG;
 use kctl_doctor::discovery::{self, Installation};
 use kctl_node_agent::config::{Config, KongSection};
 use kctl_node_agent::ledger::Ledger;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::{GroupName, NodeId};
+use kctl_setup::files::{self, NodeKind};
+use kctl_setup::plan::AgentConfig;
 use toml_edit::{DocumentMut, value};
 
 use super::conflict_error;
 use super::takeover::LocalPlugins;
 use crate::cli::NodeInitArgs;
-use crate::fail::Outcome;
-use crate::paths::AGENT_CONFIG;
-use crate::setup::files::{self, NodeKind};
-use crate::setup::plan::AgentConfig;
 
 pub struct NodeSettings {
     pub config: Config,

@@ -1,4 +1,4 @@
-//! The steps of `kctl node init` that are specific to a node. [`crate::setup`] calls those that the
+//! The steps of `kctl node init` that are specific to a node. [`kctl_setup`] calls those that the
 //! machine still needs, through [`Role`].
 //!
 //! The *ledger* is the agent's state file. It holds the *spec*, the node's desired state, which the
@@ -7,19 +7,19 @@
 use std::fs;
 use std::time::Duration;
 
+use kctl_client::client::NodeApi;
+use kctl_client::{Client, plain_note};
 use kctl_node_agent::boot_gate::{self, BootGateOptions, BootOutcome, NextStep, Obstacle};
 use kctl_node_agent::ledger::Ledger;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::node_state::NodeState;
 use kctl_protocol::proto::v1::{GetNodeRequest, NodeView};
+use kctl_setup::execute::Role;
+use kctl_setup::machine;
+use kctl_setup::service::POLL_INTERVAL;
 
 use super::Node;
-use crate::client::{Client, NodeApi};
-use crate::output::plain_note;
-use crate::setup::execute::Role;
-use crate::setup::machine;
-use crate::setup::service::POLL_INTERVAL;
 
 /// How long the boot gate waits for a member before it uses the spec that `join` has just stored.
 const GATE_WAIT: Duration = Duration::from_secs(5);

@@ -12,6 +12,11 @@
 use std::path::Path;
 use std::time::Duration;
 
+use kctl_client::client::NodeApi;
+use kctl_client::options::{FlowArgs, ProgressStyle};
+use kctl_client::paths::find_lua_dirs;
+use kctl_client::progress::{self, verdict};
+use kctl_client::{Client, Outcome};
 use kctl_host::durable;
 use kctl_host::guarded::{Place, find_other_owner};
 use kctl_kong_adapter::adapter_state::AdapterStateFile;
@@ -22,15 +27,10 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::name::{NodeId, PluginName};
 use kctl_protocol::proto::v1::GetNodeRequest;
 use kctl_reconcile::ledger_state::LedgerState;
+use kctl_setup::local::directory::{self, Directory};
+use kctl_setup::machine::write_error;
 
-use crate::cli::{FlowArgs, ProgressStyle};
-use crate::client::{Client, NodeApi};
 use crate::commands::node::adopt;
-use crate::fail::Outcome;
-use crate::local::directory::{self, Directory};
-use crate::paths::find_lua_dirs;
-use crate::progress::{self, verdict};
-use crate::setup::machine::write_error;
 
 /// Time limit for the first answer. The user's context may be that of another cluster, which is
 /// gone.

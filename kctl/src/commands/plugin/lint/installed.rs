@@ -5,6 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_client::global_flags::Format;
+use kctl_client::query::{all_nodes, all_plugins};
+use kctl_client::{CliError, CommandContext, Outcome, plain_note, release};
 use kctl_lint::{KongTarget, LintReport, UpgradeCheck, Verdict};
 use kctl_package::Package;
 use kctl_protocol::attention::join_names;
@@ -17,12 +20,6 @@ use kctl_protocol::spec::{KongState, Stage};
 use serde::Serialize;
 
 use crate::cli::LintArgs;
-use crate::command_context::CommandContext;
-use crate::commands::plugin::release;
-use crate::fail::{CliError, Outcome};
-use crate::global_flags::Format;
-use crate::output::plain_note;
-use crate::query::{all_nodes, all_plugins};
 
 #[derive(Serialize)]
 struct InstalledReport<'a> {

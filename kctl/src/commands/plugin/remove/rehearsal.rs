@@ -1,15 +1,15 @@
 //! Rehearses a removal for its preview: which routes open, and which other plugins throw. The
 //! result never stops the removal.
 
+use kctl_apply::environment::EnvValues;
+use kctl_apply::rehearsal::{GatewayChange, report_not_rehearsed};
+use kctl_client::CommandContext;
 use kctl_protocol::proto::v1::{ConfigsRequest, RehearsalView, RemovePreview};
 use kctl_protocol::rehearsal_text::describe_rehearsed_change;
 use kctl_protocol::report::{Detail, Line};
 use serde_json::{Value, json};
 
 use crate::cli::RemovalArgs;
-use crate::command_context::CommandContext;
-use crate::commands::config::environment::EnvValues;
-use crate::commands::config::rehearsal::{GatewayChange, report_not_rehearsed};
 
 /// Empty with `--no-traffic-check`, and for unconfigured plugins that no other plugin needs.
 pub struct RemovalEffect(Option<RehearsalView>);

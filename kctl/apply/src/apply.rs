@@ -1,0 +1,378 @@
+//! `kctl apply`: makes a group's plugins and their configurations match decK files or a saved plan.
+//!
+//! If a change with the same [`intent`] runs, the command follows that one ([`join`]). If only
+//! configurations change, it writes them directly. Otherwise it makes the whole [`plan`], and turns
+//! that into [`steps`]. The leader runs them ([`by_leader`]), unless a member is too old
+//! ([`by_client`]). In all cases, [`results`] prints the output.
+
+mod by_client;
+mod by_leader;
+mod configs;
+mod intent;
+mod join;
+mod results;
+mod steps;
+mod with_install;
+
+use std::collections::BTreeMap;
+
+use kctl_client::global_flags::Format;
+use kctl_client::options::FlowArgs;
+use kctl_client::progress::interrupt::until_ctrl_c;
+use kctl_client::progress::{show_log_note, show_plan, show_warnings};
+use kctl_client::query::group_plugins;
+use kctl_client::request::{choose_request_id, group_name};
+use kctl_client::{CliError, CommandContext, Outcome, note};
+use kctl_install::konnect;
+use kctl_install::source::NewLock;
+use kctl_kong_config::review::covers;
+use kctl_konnect::plan::KonnectPlan;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::RolloutPolicy;
+use kctl_protocol::suggestion::SuggestedCommand;
+
+use crate::args::ApplyArgs;
+use crate::change::{confirm, ensure_can_ask};
+use crate::files::Files;
+use crate::plan::rehearsal::skip_new_code;
+use crate::plan::releases::Timing;
+use crate::plan::{self, Plan};
+use crate::plugins::PluginChanges;
+use crate::problem::{UNCHANGED, outdated};
+use crate::report::DiffOutput;
+use crate::saved_plan::{self, SavedPlan};
+use results::{Layout, Results};
+pub use with_install::install_and_apply;
+
+/// The state that the command wants.
+struct Wanted {
+    files: Files,
+    changes: PluginChanges,
+    /// The release of every listed plugin, whether the group has it already or not.
+    digests: BTreeMap<String, String>,
+    prunes_plugins: bool,
+    saved_plan: Option<SavedPlan>,
+}
+
+pub async fn run(ctx: &CommandContext, args: ApplyArgs) -> Outcome {
+    let layout = match ctx.printer.format {
+        Format::Table | Format::Wide | Format::Name => Layout::choose(ctx, &args.flow),
+        _ => Layout::OneDocument,
+    };
+    let mut results = Results::new(ctx, layout);
+    let outcome = Box::pin(apply(&mut results, &args)).await;
+    results.finish(outcome).await
+}
+
+async fn apply(results: &mut Results<'_>, args: &ApplyArgs) -> Outcome {
+    let ctx = results.ctx;
+    let mut wanted = match &args.plan {
+        Some(path) => Wanted::from_plan(ctx, saved_plan::load(path)?, args).await?,
+        None => match Files::read(&args.files) {
+            Ok(files) => Wanted::from_files(ctx, files, args).await?,
+            Err(problems) => return results.show(*DiffOutput::from_problems(problems)),
+        },
+    };
+    results.group = group_name(&wanted.files.request.group).to_owned();
+
+    // The file of `--lock` records the exact rocks, even if no release changes.
+    let lock = if args.flow.dry_run {
+        None
+    } else {
+        wanted.changes.lock.take()
+    };
+    if let Some(lock) = &lock {
+        lock.ensure_writable()?;
+    }
+    let digests: Vec<_> = wanted.digests.values().cloned().collect();
+    let outcome = join_or_start(results, wanted, args).await;
+    save_lock(results, lock.as_ref(), &digests, outcome).await
+}
+
+impl Wanted {
+    async fn from_files(ctx: &CommandContext, mut files: Files, args: &ApplyArgs) -> Outcome<Self> {
+        let changes = PluginChanges::find(ctx, &mut files, &args.plugins, &args.flow).await?;
+        Ok(Self {
+            files,
+            digests: changes.list_wanted_digests(),
+            changes,
+            prunes_plugins: args.plugins.prune_plugins,
+            saved_plan: None,
+        })
+    }
+
+    async fn from_plan(ctx: &CommandContext, saved: SavedPlan, args: &ApplyArgs) -> Outcome<Self> {
+        let files = restore_files(&saved, args);
+        Ok(Self {
+            changes: PluginChanges::none(ctx, &files, &args.plugins, &args.flow).await?,
+            files,
+            digests: saved.list_wanted_digests(),
+            prunes_plugins: saved.removes_plugins(),
+            saved_plan: Some(saved),
+        })
+    }
+}
+
+/// Rebuilds from a saved plan what kctl had read from the decK files.
+fn restore_files(saved: &SavedPlan, args: &ApplyArgs) -> Files {
+    // A plan does not record whether its files had `_kctl.plugins`, but such files always give a
+    // forecast. Other forecasts get the flag too. Here it only lets the command skip writing
+    // configurations when there are none to change.
+    let may_list_plugins = saved.is_forecast();
+    Files {
+        request: saved.request.clone(),
+        env_values: saved.env_values.merge_with_environment(),
+        show_env_values: args.files.show_env_values,
+        failure_note: UNCHANGED,
+        lists_plugins: may_list_plugins,
+        ..Files::default()
+    }
+}
+
+async fn join_or_start(results: &mut Results<'_>, wanted: Wanted, args: &ApplyArgs) -> Outcome {
+    let ctx = results.ctx;
+    let mut intent = None;
+    if !args.flow.dry_run && by_leader::is_supported(ctx).await? {
+        let hash = intent::hash_apply(
+            &wanted.files.request,
+            &wanted.digests,
+            wanted.prunes_plugins,
+        );
+        // This comes before the plan, which would find the plugins busy.
+        if let Some(change) = intent::find_running(ctx, &results.group, &hash).await? {
+            let group = change.group.clone();
+            let listed = wanted.digests.keys();
+            let work = Box::pin(join::run(results, change, &wanted.files, &args.flow));
+            return konnect::around_installed(ctx, &group, listed, &args.flow, work).await;
+        }
+        intent = Some(hash);
+    }
+    Box::pin(plan_and_start(results, wanted, intent.as_deref(), args)).await
+}
+
+/// `intent` is `None` if the leader cannot run the steps.
+///
+/// A saved plan must make no change that it did not show.
+/// Usually it is enough that Kong still has the plan's *fingerprint*, which identifies the state
+/// that was compared. A *forecast* is a plan that expects Kong to change first, through an install
+/// or through decK. Its fingerprint cannot match, so kctl plans again and compares the changes.
+async fn plan_and_start(
+    results: &mut Results<'_>,
+    mut wanted: Wanted,
+    intent: Option<&str>,
+    args: &ApplyArgs,
+) -> Outcome {
+    let needs_plan = match &wanted.saved_plan {
+        Some(saved) => {
+            // Add the installs and removals of the plan that are still open.
+            saved.restore(&mut wanted.changes)?;
+            saved.is_forecast()
+        }
+        None => !wanted.changes.is_empty(),
+    };
+    let listed = wanted.digests.keys();
+    let konnect = wanted
+        .changes
+        .plan_konnect(results.ctx, listed, &args.flow)
+        .await?;
+    if !needs_plan {
+        return konnect
+            .run_around(Box::pin(apply_only_configs(results, &wanted, intent, args)))
+            .await;
+    }
+
+    let plan = plan::make(results.ctx, &wanted.files, &mut wanted.changes, Timing::Now).await?;
+    // A plan with problems goes on to `execute`, which prints them and fails.
+    if let Some(saved) = &wanted.saved_plan
+        && plan.report.problems.is_empty()
+        && !covers(
+            &saved.changes,
+            &steps::list_deferred(&saved.deferred),
+            &plan.changes,
+        )
+    {
+        return Err(outdated("Kong or its configurations").into());
+    }
+    execute(results, &wanted, plan, &konnect, intent, args).await
+}
+
+async fn apply_only_configs(
+    results: &mut Results<'_>,
+    wanted: &Wanted,
+    intent: Option<&str>,
+    args: &ApplyArgs,
+) -> Outcome {
+    show_warnings(args.flow.progress, &wanted.changes.warnings);
+    warn_of_unused_rollout_options(&wanted.changes, args);
+    let mut request = configs::build_request(&wanted.files, &args.plugins.rollout, intent);
+    if let Some(saved) = &wanted.saved_plan {
+        request.fingerprint.clone_from(&saved.fingerprint);
+    }
+    configs::write_configs(results, &wanted.files, request, &args.flow).await
+}
+
+fn warn_of_unused_rollout_options(changes: &PluginChanges, args: &ApplyArgs) {
+    // Only these options also apply to configurations.
+    let watch = args.plugins.rollout.watch;
+    let plain_policy = RolloutPolicy {
+        no_traffic_check: watch.no_traffic_check,
+        max_watch_ms: watch.limit.max_watch_ms,
+        accept: configs::list_accepted(&args.plugins.rollout),
+        ..RolloutPolicy::default()
+    };
+    let has_rollout_options = changes.options.request.policy != Some(plain_policy);
+    if has_rollout_options {
+        let warning = "no release changes, so the options of the rollout have no effect";
+        show_warnings(args.flow.progress, [&warning.to_owned()]);
+    }
+}
+
+async fn execute(
+    results: &mut Results<'_>,
+    wanted: &Wanted,
+    mut plan: Plan,
+    konnect: &KonnectPlan<'_>,
+    intent: Option<&str>,
+    args: &ApplyArgs,
+) -> Outcome {
+    let Wanted { files, changes, .. } = wanted;
+    let flow = &args.flow;
+    show_warnings(flow.progress, &plan.report.warnings);
+    show_log_note(flow.progress, &plan.report.log_note);
+    if !plan.report.problems.is_empty() {
+        return results.show(plan.report);
+    }
+    if !flow.dry_run {
+        ensure_can_finish(changes, &plan, flow)?;
+    }
+    let steps = steps::list(files, changes, &plan, args);
+    if !steps.is_empty() {
+        rehearse(results.ctx, changes, &mut plan, flow).await?;
+    }
+    if flow.dry_run || plan.report.is_refused() {
+        return results.show(plan.report);
+    }
+    if steps.is_empty() {
+        results.show(plan.report)?;
+        // An interrupted run may have left only the upload of a schema.
+        return konnect.run_around(Box::pin(async { Ok(()) })).await;
+    }
+    show_and_confirm(&plan.report, flow)?;
+    results.report = Some(plan.report);
+
+    // A saved plan may have only configurations left, which are one request.
+    let intent_of_steps = if changes.is_empty() { None } else { intent };
+    let Some(intent) = intent_of_steps else {
+        let runner = by_client::Runner {
+            changes,
+            intent,
+            args,
+        };
+        return konnect
+            .run_around(Box::pin(runner.run(results, &steps)))
+            .await;
+    };
+    let ctx = results.ctx;
+    let requests = steps
+        .iter()
+        .map(|step| step.to_request(&changes.options))
+        .collect();
+    let work = Box::pin(async {
+        by_leader::start(results, requests, &changes.installs, intent, flow).await?;
+        by_leader::follow(results, files, flow).await
+    });
+    let outcome = konnect.run_around(Box::pin(until_ctrl_c(ctx, work))).await;
+    if matches!(outcome, Err(CliError::Interrupted)) && results.change.is_none() {
+        let history = SuggestedCommand::new("history").group(&results.group);
+        note!("▲ The leader may have begun the change: {history}");
+    }
+    outcome
+}
+
+/// Adds the rehearsal of the whole change to the plan, if a person reads it or if it can stop the
+/// change. Without plugins to change, the write of the configurations does the latter itself.
+async fn rehearse(
+    ctx: &CommandContext,
+    changes: &PluginChanges,
+    plan: &mut Plan,
+    flow: &FlowArgs,
+) -> Outcome {
+    if flow.dry_run && !changes.installs.is_empty() {
+        let skipped = skip_new_code(&changes.options, "kctl diff -f FILE --rehearse");
+        plan.report.add_rehearsal(skipped);
+        return Ok(());
+    }
+    let will_ask = !flow.yes && !flow.dry_run;
+    if will_ask {
+        ensure_can_ask()?;
+    }
+    let can_stop_change = !changes.is_empty() && plan.edits_configs(changes);
+    if will_ask || flow.dry_run || can_stop_change {
+        let whole = plan.rehearse(ctx, changes).await;
+        plan.report.add_rehearsal(whole);
+    }
+    Ok(())
+}
+
+/// Runs the checks of the later steps now, so that they cannot fail the command after its installs.
+fn ensure_can_finish(changes: &PluginChanges, plan: &Plan, flow: &FlowArgs) -> Outcome {
+    validate_request_id(flow)?;
+    // `after_installs` counts the configurations that can be compared only after the installs.
+    let has_uncompared_configs = plan.report.after_installs > 0;
+    let writes_configs = !plan.report.changes.is_empty() || has_uncompared_configs;
+    if plan.is_read_only && writes_configs {
+        let group = &changes.options.request.group;
+        let message = format!(
+            "the nodes of group {group} have no database, and kctl may not write their configuration"
+        );
+        let hint = format!(
+            "leave the configurations out, or let kctl edit their files: kctl group set {group} --own-config"
+        );
+        return Err(Fault::new(Code::CONFIG_UNSUPPORTED, message)
+            .hint(hint)
+            .into());
+    }
+    Ok(())
+}
+
+/// Rejects a malformed `--request-id`. The id may not be used until the installs are done.
+fn validate_request_id(flow: &FlowArgs) -> Outcome {
+    choose_request_id(&flow.request_id).map(drop)
+}
+
+fn show_and_confirm(report: &DiffOutput, flow: &FlowArgs) -> Outcome {
+    confirm(report, flow)?;
+    // With --yes, `confirm` prints nothing. People should still see the plan.
+    show_plan(flow.progress, report.list_briefly());
+    Ok(())
+}
+
+/// Writes the file of `--lock` if the group has the releases with these `digests`, or may still get
+/// them. Passes `outcome` on.
+async fn save_lock(
+    results: &Results<'_>,
+    lock: Option<&NewLock>,
+    digests: &[String],
+    outcome: Outcome,
+) -> Outcome {
+    let Some(lock) = lock else {
+        return outcome;
+    };
+    let should_save = match &outcome {
+        Ok(()) | Err(CliError::Unfinished | CliError::Interrupted) => true,
+        Err(CliError::Usage(_)) => false,
+        Err(_) => {
+            let installed = group_plugins(results.ctx, &results.group)
+                .await
+                .unwrap_or_default();
+            digests
+                .iter()
+                .all(|digest| installed.iter().any(|view| view.digest == *digest))
+        }
+    };
+    if should_save {
+        lock.save()?;
+    }
+    outcome
+}

@@ -1,0 +1,127 @@
+//! Runs the steps of an `apply` from this command. A leader below feature level 6 cannot run them.
+//!
+//! If the user has reviewed a plan, kctl must write no other changes. So the write can carry a
+//! *fingerprint*, which identifies the state of Kong that was compared with the files.
+
+use kctl_client::client::PluginApi;
+use kctl_client::options::FlowArgs;
+use kctl_client::progress::interrupt::until_ctrl_c;
+use kctl_client::{Outcome, plain_note};
+use kctl_install::install;
+use kctl_kong_config::prune::spare_configs_of_removals;
+use kctl_kong_config::review::covers;
+use kctl_protocol::proto::v1::{ApplyConfigsRequest, RemoveBatchRequest};
+
+use super::configs::{build_request, write_configs};
+use super::results::Results;
+use super::steps::{ConfigStep, Step};
+use crate::args::ApplyArgs;
+use crate::change::compare;
+use crate::plugins::PluginChanges;
+use crate::problem::outdated;
+
+pub(super) struct Runner<'a> {
+    pub changes: &'a PluginChanges,
+    /// `None` below feature level 6.
+    pub intent: Option<&'a str>,
+    pub args: &'a ApplyArgs,
+}
+
+impl Runner<'_> {
+    pub async fn run(&self, results: &mut Results<'_>, steps: &[Step<'_>]) -> Outcome {
+        let ctx = results.ctx;
+        for (index, step) in steps.iter().enumerate() {
+            let later_steps = &steps[index + 1..];
+            let mut flow = self.args.flow.clone();
+            // Each step must wait for the former.
+            flow.detach &= later_steps.is_empty();
+            let work = Box::pin(self.run_step(results, step, flow));
+            until_ctrl_c(ctx, work)
+                .await
+                .inspect_err(|_| print_unstarted(later_steps))?;
+        }
+        Ok(())
+    }
+
+    async fn run_step(
+        &self,
+        results: &mut Results<'_>,
+        step: &Step<'_>,
+        mut flow: FlowArgs,
+    ) -> Outcome {
+        let ctx = results.ctx;
+        match step {
+            Step::Install(plugins) => {
+                let accepted =
+                    install::upload_and_start(ctx, plugins, &self.changes.fresh_options()).await?;
+                results
+                    .follow_operations(accepted.into_answers(), &flow)
+                    .await
+            }
+            Step::FirstValues(step) => {
+                // `--request-id` belongs to the other configurations.
+                flow.request_id = None;
+                self.write_step(results, step, flow).await
+            }
+            Step::Configure(step) => self.write_step(results, step, flow).await,
+            Step::Remove(removals) => {
+                let request = RemoveBatchRequest {
+                    // Each batch needs a new id, or the leader would take it for a retry.
+                    request_id: uuid::Uuid::now_v7().to_string(),
+                    removals: removals.clone(),
+                    dry_run: false,
+                };
+                let accepted = ctx.client.unary(PluginApi::remove_batch, request).await?;
+                results.follow_operations(accepted.operations, &flow).await
+            }
+        }
+    }
+
+    async fn write_step(
+        &self,
+        results: &mut Results<'_>,
+        step: &ConfigStep,
+        mut flow: FlowArgs,
+    ) -> Outcome {
+        let mut files = step.files.clone();
+        // With an intent, this is the only step, and its result must name the undo.
+        files.is_one_step = self.intent.is_none();
+        let removals = &self.changes.removals;
+        if !removals.is_empty() && files.request.prune {
+            let mut due = compare(results.ctx, &files.request).await?.changes;
+            files.request.prune = false;
+            files.request.delete = spare_configs_of_removals(&mut due, removals);
+        }
+
+        let mut fingerprint = String::new();
+        let review = &step.request;
+        if review.only_planned {
+            // Compare again, because the installs can take hours. Without `--yes`, the write asks again
+            // for what the plan has not shown.
+            let comparison = compare(results.ctx, &files.request).await?;
+            if covers(&review.planned, &review.unplanned, &comparison.changes) {
+                fingerprint = comparison.fingerprint;
+                let has_deferred_plugins =
+                    review.unplanned.iter().any(|field| field.path.is_empty());
+                flow.yes |= !has_deferred_plugins;
+            } else if self.args.plan.is_some() {
+                return Err(outdated("the configurations in Kong").into());
+            }
+        }
+        let request = ApplyConfigsRequest {
+            fingerprint,
+            ..build_request(&files, &self.args.plugins.rollout, self.intent)
+        };
+        write_configs(results, &files, request, &flow).await
+    }
+}
+
+fn print_unstarted(steps: &[Step<'_>]) {
+    if !steps.is_empty() {
+        let tasks: Vec<_> = steps.iter().map(Step::describe).collect();
+        plain_note!(
+            "▲ These steps start only if you run apply again: {}.",
+            tasks.join("; ")
+        );
+    }
+}

@@ -1,0 +1,211 @@
+//! Hands all steps of a command to the leader as one change, and follows that change.
+
+use kctl_client::client::ChangeApi;
+use kctl_client::options::FlowArgs;
+use kctl_client::progress::outcome::{ensure_whole, find_rejection};
+use kctl_client::progress::show_warnings;
+use kctl_client::progress::steps::{StartedStep, wait_for_end, wait_for_step};
+use kctl_client::request::choose_request_id;
+use kctl_client::{CliError, CommandContext, Outcome};
+use kctl_install::check::CheckedPlugin;
+use kctl_install::install;
+use kctl_kong_config::compare::Action;
+use kctl_protocol::change::{ChangeStepKind, ChangeStepState};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::proto::v1::{
+    ApplyConfigsRequest, ChangeStepRequest, ChangeView, ConfigComparison, ConfigProblem,
+    StartChangeRequest,
+};
+
+use super::results::{Layout, Results};
+use crate::change::{compare, preview};
+use crate::files::Files;
+use crate::problem::ONLY_INSTALLED;
+use crate::report::DiffOutput;
+
+pub(super) async fn is_supported(ctx: &CommandContext) -> Result<bool, Fault> {
+    Ok(ctx.client.level().await? >= Level::SIX)
+}
+
+/// Uploads the releases and starts the change, which is then in `results`.
+pub(super) async fn start(
+    results: &mut Results<'_>,
+    steps: Vec<ChangeStepRequest>,
+    releases: &[CheckedPlugin],
+    intent: &str,
+    flow: &FlowArgs,
+) -> Outcome {
+    let ctx = results.ctx;
+    let request = StartChangeRequest {
+        request_id: choose_request_id(&flow.request_id)?,
+        group: results.group.clone(),
+        reason: flow.reason.clone(),
+        steps,
+        intent: intent.to_owned(),
+        dry_run: false,
+    };
+    install::upload(ctx, releases).await?;
+    let details = match ctx.client.unary(ChangeApi::start, request.clone()).await {
+        // The cluster has pruned an artifact since its upload.
+        Err(fault) if fault.code == Code::ARTIFACT_NOT_FOUND => {
+            install::upload(ctx, releases).await?;
+            ctx.client.unary(ChangeApi::start, request).await?
+        }
+        details => details?,
+    };
+    let plans = details.steps.iter().flat_map(|step| &step.operations);
+    show_warnings(flow.progress, plans.flat_map(|plan| &plan.warnings));
+    results.change = details.change;
+    Ok(())
+}
+
+/// Follows the change of `results`. With `--detach`, prints only its id.
+pub(super) async fn follow(results: &mut Results<'_>, files: &Files, flow: &FlowArgs) -> Outcome {
+    if !flow.detach {
+        return follow_from(results, 0, files, flow).await;
+    }
+    match &results.change {
+        Some(change) if results.layout != Layout::OneDocument => {
+            let id = change.id;
+            results
+                .ctx
+                .printer
+                .print_value(change, &format!("change/{id}"), || format!("change {id}\n"))
+        }
+        _ => Ok(()),
+    }
+}
+
+pub(super) async fn follow_from(
+    results: &mut Results<'_>,
+    first_step: usize,
+    files: &Files,
+    flow: &FlowArgs,
+) -> Outcome {
+    let ctx = results.ctx;
+    let mut change = results.change.clone().unwrap_or_default();
+    for index in first_step..change.steps.len() {
+        let Some(step) = wait_for_step(ctx, &mut change, index, flow).await? else {
+            break;
+        };
+        results.change = Some(change.clone());
+        let outcome = if change.steps[index].kind == ChangeStepKind::Configure {
+            results
+                .follow_configs(report_configs(step, files), flow)
+                .await
+        } else {
+            results.follow_operations(step.operations, flow).await
+        };
+        leave_failure_to_change(outcome)?;
+    }
+    wait_for_end(ctx, &mut change, flow).await?;
+    results.change = Some(change.clone());
+    match find_rejection(&change) {
+        Some(fault) => explain_rejection(results, &change, fault, files).await,
+        None => ensure_whole(&change),
+    }
+}
+
+/// A failed step has printed its details. The command goes on, to learn what is missing.
+pub(super) fn leave_failure_to_change(outcome: Outcome) -> Outcome {
+    match outcome {
+        Err(CliError::OperationFailed) => Ok(()),
+        outcome => outcome,
+    }
+}
+
+fn report_configs(step: StartedStep, files: &Files) -> DiffOutput {
+    let written = step
+        .configs
+        .iter()
+        .filter(|change| change.action != Action::Delete)
+        .count();
+    let unchanged = files.request.configs.len().saturating_sub(written);
+    let comparison = ConfigComparison {
+        changes: step.configs,
+        unchanged: u32::try_from(unchanged).unwrap_or(u32::MAX),
+        ..ConfigComparison::default()
+    };
+    DiffOutput {
+        revision: step.revision,
+        is_one_step: true,
+        ..DiffOutput::new(comparison, Some(files))
+    }
+}
+
+/// The leader keeps Kong's objections out of its log, because they may quote values. So this
+/// compares again, to show them with file and line.
+async fn explain_rejection(
+    results: &mut Results<'_>,
+    change: &ChangeView,
+    mut fault: Fault,
+    files: &Files,
+) -> Outcome {
+    // Without its release, Kong would object to a plugin's values for the wrong reason.
+    let lacks_release = has_install(change, ChangeStepState::Skipped);
+    let comparison = if fault.code == Code::REHEARSAL_FAILED {
+        report_refusal(results.ctx, change, &fault, files).await
+    } else if lacks_release {
+        ConfigComparison::default()
+    } else {
+        compare(results.ctx, &files.request)
+            .await
+            .unwrap_or_default()
+    };
+    let mut report = DiffOutput::new(comparison, Some(files));
+    if !report
+        .problems
+        .iter()
+        .any(|problem| problem.code == fault.code)
+    {
+        fault.message = report.masked_values.mask_text(&fault.message);
+        return Err(fault.into());
+    }
+    if has_install(change, ChangeStepState::Succeeded) {
+        report.failure_note = ONLY_INSTALLED;
+    }
+    results.show(report)
+}
+
+/// `None` unless it fails again.
+async fn repeat_rehearsal(ctx: &CommandContext, files: &Files) -> Option<ConfigComparison> {
+    let request = ApplyConfigsRequest {
+        configs: Some(files.request.clone()),
+        ..ApplyConfigsRequest::default()
+    };
+    let comparison = preview(ctx, &request).await.ok()?;
+    let problem = comparison.problems.first()?;
+    (problem.code == Code::REHEARSAL_FAILED).then_some(comparison)
+}
+
+/// The problem of a step whose rehearsal has failed, with its findings if kctl can get them again.
+async fn report_refusal(
+    ctx: &CommandContext,
+    change: &ChangeView,
+    fault: &Fault,
+    files: &Files,
+) -> ConfigComparison {
+    if !has_install(change, ChangeStepState::Skipped)
+        && let Some(comparison) = repeat_rehearsal(ctx, files).await
+    {
+        return comparison;
+    }
+    let problem = ConfigProblem {
+        code: Code::REHEARSAL_FAILED.into(),
+        message: fault.message.clone(),
+        ..ConfigProblem::default()
+    };
+    ConfigComparison {
+        problems: vec![problem],
+        ..ConfigComparison::default()
+    }
+}
+
+fn has_install(change: &ChangeView, state: ChangeStepState) -> bool {
+    change
+        .steps
+        .iter()
+        .any(|step| step.kind == ChangeStepKind::Install && step.state == state)
+}

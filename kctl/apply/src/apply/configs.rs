@@ -1,0 +1,72 @@
+//! Writes the configurations of decK files with one request.
+
+use kctl_client::options::{AcceptArg, FlowArgs, RolloutArgs, value_name};
+use kctl_client::progress::show_plan;
+use kctl_client::{CliError, Outcome};
+use kctl_protocol::codes::Code;
+use kctl_protocol::proto::v1::ApplyConfigsRequest;
+
+use super::results::Results;
+use crate::change::{compare, confirm_and_start};
+use crate::files::Files;
+use crate::report::DiffOutput;
+
+/// `intent` is `None` below feature level 6.
+pub(super) fn build_request(
+    files: &Files,
+    rollout: &RolloutArgs,
+    intent: Option<&str>,
+) -> ApplyConfigsRequest {
+    ApplyConfigsRequest {
+        configs: Some(files.request.clone()),
+        variable_values: files.env_values.list_used_in(&files.request),
+        no_traffic_check: rollout.watch.no_traffic_check,
+        max_watch_ms: rollout.watch.limit.max_watch_ms,
+        intent: intent.unwrap_or_default().to_owned(),
+        accept: list_accepted(rollout),
+        ..ApplyConfigsRequest::default()
+    }
+}
+
+/// The effects of `--accept` that a configuration is checked for.
+pub(super) fn list_accepted(rollout: &RolloutArgs) -> Vec<String> {
+    rollout
+        .accept
+        .iter()
+        .filter(|effect| **effect != AcceptArg::Open)
+        .map(|effect| value_name(Some(*effect)))
+        .collect()
+}
+
+pub(super) async fn write_configs(
+    results: &mut Results<'_>,
+    files: &Files,
+    request: ApplyConfigsRequest,
+    flow: &FlowArgs,
+) -> Outcome {
+    // Without configurations, no node needs an Admin API.
+    if files.has_only_plugins() {
+        return results.show(DiffOutput::new(Default::default(), Some(files)));
+    }
+    let ctx = results.ctx;
+    match confirm_and_start(ctx, request, Some(files), flow).await {
+        // kctl may install plugins in this group, but not write configurations. That is an error
+        // only if Kong's configurations differ from the files.
+        Err(CliError::Fault(fault))
+            if fault.code == Code::CONFIG_UNSUPPORTED && files.lists_plugins =>
+        {
+            let report = DiffOutput::new(compare(ctx, &files.request).await?, Some(files));
+            if !report.changes.is_empty() {
+                return Err(fault.into());
+            }
+            results.show(report)
+        }
+        Err(error) => Err(error),
+        Ok(report) => {
+            if report.revision.is_some() {
+                show_plan(flow.progress, report.list_briefly());
+            }
+            results.follow_configs(report, flow).await
+        }
+    }
+}

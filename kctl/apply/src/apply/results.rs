@@ -1,0 +1,304 @@
+//! Follows each step of an `apply` once it has started, and prints the results.
+//!
+//! It makes no difference here whether the leader or this command starts the steps.
+
+use std::time::Duration;
+
+use kctl_client::client::ConfigApi;
+use kctl_client::options::{FlowArgs, TargetArgs};
+use kctl_client::output::{adapt_for_people, detail, print_folded, render, show_report};
+use kctl_client::progress::interrupt::until_ctrl_c;
+use kctl_client::progress::outcome::print_remainder;
+use kctl_client::progress::{read_clock, show_warnings, verdict};
+use kctl_client::query::{fetch_change, fetch_operation};
+use kctl_client::{CliError, CommandContext, Outcome};
+use kctl_install::operation::follow_operations;
+use kctl_install::{install, removal, summary};
+use kctl_protocol::change::ChangeKind;
+use kctl_protocol::operation::OperationKind;
+use kctl_protocol::proto::v1::{
+    ChangeView, ConfigChange, ConfigHistoryRequest, OperationAccepted, OperationView, RehearsalView,
+};
+use kctl_protocol::report::change::Achievement;
+use serde_json::json;
+
+use crate::follow::result::RevisionResult;
+use crate::follow::wait_and_print;
+use crate::inline_json::inline_json;
+use crate::masking::mask_change;
+use crate::report::DiffOutput;
+
+/// How long a command that has failed or was interrupted waits for the latest state of its change.
+const LAST_LOOK_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Layout {
+    /// Each step prints what its own command would print.
+    EachStep,
+    /// The plan, with the results added, is printed at the end.
+    OneDocument,
+    /// For people: one result for all steps, at the end.
+    OneReport,
+}
+
+impl Layout {
+    /// For the formats that have no single document.
+    pub fn choose(ctx: &CommandContext, flow: &FlowArgs) -> Self {
+        if ctx.printer.is_table() && !flow.detach {
+            Self::OneReport
+        } else {
+            Self::EachStep
+        }
+    }
+}
+
+pub(super) struct Results<'a> {
+    pub ctx: &'a CommandContext,
+    pub layout: Layout,
+    pub group: String,
+    pub report: Option<DiffOutput>,
+    /// The change of several steps that the leader runs for this command.
+    pub change: Option<ChangeView>,
+    operations: Vec<OperationView>,
+    /// What the revisions have changed. Unlike the plan, this includes deferred plugins.
+    written: Vec<ConfigChange>,
+    done: Achievement,
+}
+
+impl<'a> Results<'a> {
+    pub fn new(ctx: &'a CommandContext, layout: Layout) -> Self {
+        Self {
+            ctx,
+            layout,
+            group: String::new(),
+            report: None,
+            change: None,
+            operations: Vec::new(),
+            written: Vec::new(),
+            done: Achievement::default(),
+        }
+    }
+
+    /// Shows a plan or a comparison. Fails if it has problems.
+    pub fn show(&mut self, report: DiffOutput) -> Outcome {
+        // A step without differences is no result of the change.
+        if self.layout == Layout::OneReport && report.is_one_step && report.problems.is_empty() {
+            return Ok(());
+        }
+        if self.layout != Layout::OneDocument {
+            return report.print(self.ctx);
+        }
+        let outcome = report.ensure_no_problem();
+        self.merge(report);
+        outcome
+    }
+
+    /// The rehearsal of the whole change.
+    pub fn find_rehearsal(&self) -> Option<&RehearsalView> {
+        self.report.as_ref()?.rehearsal.as_ref()
+    }
+
+    fn merge(&mut self, step: DiffOutput) {
+        let Some(report) = &mut self.report else {
+            self.report = Some(step);
+            return;
+        };
+        report.problems.extend(step.problems);
+        if step.rehearsal.is_some() {
+            report.rehearsal = step.rehearsal;
+        }
+        for warning in step.warnings {
+            if !report.warnings.contains(&warning) {
+                report.warnings.push(warning);
+            }
+        }
+        if step.revision.is_some() {
+            report.revision = step.revision;
+            report.result = None;
+        }
+    }
+
+    /// Follows the revision of `report`, if it has one.
+    pub async fn follow_configs(&mut self, mut report: DiffOutput, flow: &FlowArgs) -> Outcome {
+        let ctx = self.ctx;
+        let Some(revision) = report.revision else {
+            return self.show(report);
+        };
+        // The leader stores no report with the steps that it runs.
+        if report.rehearsal.is_none() {
+            report.rehearsal = self.find_rehearsal().cloned();
+        }
+        let is_only_step =
+            self.change.is_none() && self.operations.is_empty() && !report.is_one_step;
+        if self.layout == Layout::EachStep || (self.layout == Layout::OneReport && is_only_step) {
+            return until_ctrl_c(
+                ctx,
+                wait_and_print(ctx, &self.group, revision, report, flow),
+            )
+            .await;
+        }
+        show_warnings(flow.progress, &report.describe_unlisted());
+        self.written.extend_from_slice(&report.changes);
+        self.merge(report);
+        if flow.detach {
+            return Ok(());
+        }
+        until_ctrl_c(ctx, self.record_revision(revision, flow)).await
+    }
+
+    async fn record_revision(&mut self, revision: u32, flow: &FlowArgs) -> Outcome {
+        let mut result = RevisionResult::wait(self.ctx, &self.group, revision, flow).await?;
+        let report = self.report.get_or_insert_default();
+        result.masked_values = report.masked_values.clone();
+        report.result = Some(result.to_view());
+        result.add_to(&mut self.done);
+        result.ensure_succeeded()
+    }
+
+    /// Follows the installs or the removals of one step.
+    pub async fn follow_operations(
+        &mut self,
+        mut answers: Vec<OperationAccepted>,
+        flow: &FlowArgs,
+    ) -> Outcome {
+        answers.retain(|answer| answer.operation.is_some());
+        if self.layout == Layout::EachStep {
+            return self.follow_and_print(answers, flow).await;
+        }
+        // The document needs the operations even if the command stops watching them.
+        let earlier = self.operations.len();
+        self.operations
+            .extend(answers.iter().filter_map(|answer| answer.operation.clone()));
+        if flow.detach {
+            return Ok(());
+        }
+        let ended = follow_operations(self.ctx, &answers, flow).await?;
+        self.operations.truncate(earlier);
+        self.operations.extend_from_slice(&ended);
+        summary::add_operations(&mut self.done, &ended, &answers);
+        verdict::ensure_all_succeeded(&self.ctx.client, &ended)
+    }
+
+    async fn follow_and_print(&self, answers: Vec<OperationAccepted>, flow: &FlowArgs) -> Outcome {
+        let Some(first) = answers.first().and_then(|answer| answer.operation.as_ref()) else {
+            return Ok(());
+        };
+        if first.kind != OperationKind::Remove {
+            return install::follow_started(self.ctx, answers, flow).await;
+        }
+        let target_in_messages = TargetArgs {
+            all_nodes: true,
+            local: false,
+            nodes: Vec::new(),
+            group: (self.group != "default").then(|| self.group.clone()),
+        };
+        removal::follow_started(self.ctx, answers, &target_in_messages, flow).await
+    }
+
+    /// Ends the command: says what became of the change, and prints the document.
+    pub async fn finish(mut self, outcome: Outcome) -> Outcome {
+        let limit = if outcome.is_ok() {
+            Duration::MAX
+        } else {
+            LAST_LOOK_TIMEOUT
+        };
+        // Without an answer, the output has the last known state.
+        let _unanswered = tokio::time::timeout(limit, self.refresh()).await;
+        if let (Some(change), Some(report)) = (&mut self.change, &self.report) {
+            mask_change(change, &report.masked_values);
+        }
+        if outcome.is_err() && self.layout == Layout::OneReport {
+            // The steps that have succeeded may have warnings.
+            show_report(&self.done.list_lines(detail()).into());
+        }
+        if let Some(change) = &self.change
+            && outcome.is_err()
+        {
+            print_remainder(self.ctx, change);
+        }
+        match self.layout {
+            Layout::OneReport if outcome.is_ok() => self.print_success()?,
+            Layout::OneReport | Layout::EachStep => {}
+            Layout::OneDocument => self.print_document(&outcome)?,
+        }
+        outcome
+    }
+
+    /// Updates what the command has not followed to its end.
+    async fn refresh(&mut self) -> Outcome {
+        let id = match &self.change {
+            Some(change) => change.is_running().then_some(change.id),
+            None if self.layout == Layout::OneDocument => self.find_change_of_revision().await?,
+            None => None,
+        };
+        if let Some(id) = id {
+            self.change = Some(fetch_change(&self.ctx.client, &self.group, id).await?);
+        }
+        for operation in &mut self.operations {
+            if !operation.has_ended() {
+                *operation = fetch_operation(self.ctx, &operation.id).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// `None` without a revision, and below feature level 6.
+    async fn find_change_of_revision(&self) -> Outcome<Option<u32>> {
+        let Some(number) = self.report.as_ref().and_then(|report| report.revision) else {
+            return Ok(None);
+        };
+        let request = ConfigHistoryRequest {
+            group: self.group.clone(),
+        };
+        let history = self.ctx.client.unary(ConfigApi::history, request).await?;
+        let revision = history.revisions.iter().find(|view| view.number == number);
+        Ok(revision.map(|view| view.change).filter(|id| *id != 0))
+    }
+
+    fn print_success(self) -> Outcome {
+        let rehearsal = self.find_rehearsal().cloned();
+        let mut done = Achievement {
+            rehearsal,
+            configs: self.written,
+            duration: read_clock(),
+            undo: self
+                .change
+                .as_ref()
+                .and_then(ChangeView::suggest_undo)
+                .map(String::from),
+            ..self.done
+        };
+        match (self.change, done.operations.len() + done.revisions.len()) {
+            // The only step has printed its own result.
+            (None, 0) => return Ok(()),
+            (Some(_), 0) => return print_folded("✔ Nothing to do.\n"),
+            // The plan has shown the parts.
+            (Some(change), 2..) if change.kind == ChangeKind::Apply => {
+                done.title = Some("Applied".to_owned())
+            }
+            _ => {}
+        }
+        print_folded(&adapt_for_people(&render(&done.to_report(detail()))))
+    }
+
+    fn print_document(self, outcome: &Outcome) -> Outcome {
+        // A check of the plan has printed its own report.
+        if self.report.is_none() && matches!(outcome, Err(CliError::LintErrors)) {
+            return Ok(());
+        }
+        let mut report = self.report.unwrap_or_default();
+        if let Err(CliError::Fault(fault) | CliError::Usage(fault)) = outcome {
+            report.problems.push(fault.clone().into());
+        }
+        if outcome.is_ok() && !self.written.is_empty() {
+            report.changes = self.written;
+            report.after_installs = 0;
+        }
+        let mut document = inline_json(&report);
+        document["operations"] = json!(self.operations);
+        document["change"] = json!(self.change);
+        self.ctx
+            .printer
+            .print_data(&document, "config", String::new)
+    }
+}

@@ -1,0 +1,184 @@
+//! Turns a plan of `kctl apply` into steps: install releases, write configurations, and remove
+//! plugins. In that order, a plugin that replaces another works before the other goes.
+
+use std::collections::BTreeSet;
+
+use kctl_client::options::{AcceptArg, RolloutArgs};
+use kctl_install::check::CheckedPlugin;
+use kctl_install::install;
+use kctl_install::options::InstallOptions;
+use kctl_protocol::attention::join_names;
+use kctl_protocol::proto::v1::{
+    ChangeStepRequest, ConfigChange, ConfigStepRequest, PluginConfig, RemoveRequest, UnplannedField,
+};
+use kctl_state::state::batch::MAX_BATCH;
+
+use super::configs::list_accepted;
+use crate::args::ApplyArgs;
+use crate::files::Files;
+use crate::plan::Plan;
+use crate::plan::releases::build_removal;
+use crate::plugin_diff::Install;
+use crate::plugins::PluginChanges;
+use crate::problem::ONLY_INSTALLED;
+
+pub(super) enum Step<'a> {
+    Install(&'a [CheckedPlugin]),
+    /// A release that rejects Kong's present values needs the new ones before its install.
+    FirstValues(Box<ConfigStep>),
+    Configure(Box<ConfigStep>),
+    Remove(Vec<RemoveRequest>),
+}
+
+pub(super) struct ConfigStep {
+    pub files: Files,
+    pub request: ConfigStepRequest,
+}
+
+impl Step<'_> {
+    pub fn to_request(&self, options: &InstallOptions) -> ChangeStepRequest {
+        let mut request = ChangeStepRequest::default();
+        match self {
+            Self::Install(plugins) => request.installs = install::build_step(plugins, options),
+            Self::FirstValues(step) | Self::Configure(step) => {
+                request.configs = Some(step.request.clone())
+            }
+            Self::Remove(removals) => request.removals.clone_from(removals),
+        }
+        request
+    }
+
+    pub fn describe(&self) -> String {
+        match self {
+            Self::Install(plugins) => {
+                let names: Vec<_> = plugins
+                    .iter()
+                    .map(|plugin| plugin.package.plugin.to_string())
+                    .collect();
+                format!("install {}", join_names(&names))
+            }
+            Self::FirstValues(_) | Self::Configure(_) => "write the configurations".to_owned(),
+            Self::Remove(removals) => {
+                let names: Vec<_> = removals.iter().map(|removal| &removal.plugin).collect();
+                format!("remove {}", join_names(&names))
+            }
+        }
+    }
+}
+
+pub(super) fn list<'a>(
+    files: &Files,
+    changes: &'a PluginChanges,
+    plan: &Plan,
+    args: &ApplyArgs,
+) -> Vec<Step<'a>> {
+    let mut steps = Vec::new();
+    if let Some(files) = &plan.first_values {
+        let installs = &plan.report.installs;
+        steps.push(Step::FirstValues(plan_configs(
+            files,
+            plan,
+            args,
+            |plugin| {
+                installs
+                    .iter()
+                    .any(|install| install.values_first && install.plugin == *plugin)
+            },
+        )));
+    }
+    steps.extend(changes.installs.chunks(MAX_BATCH).map(Step::Install));
+
+    if !files.has_only_plugins() && !plan.is_read_only {
+        // A removal deletes the configurations of its plugin itself.
+        let mut step = plan_configs(files, plan, args, |plugin| {
+            !changes.removals.contains(plugin)
+        });
+        if !changes.installs.is_empty() {
+            step.files.failure_note = ONLY_INSTALLED;
+        }
+        steps.push(Step::Configure(step));
+    }
+    for names in changes.removals.chunks(MAX_BATCH) {
+        let removals = names.iter().map(|name| build_removal(changes, name));
+        steps.push(Step::Remove(removals.collect()));
+    }
+    steps
+}
+
+/// Builds the step that writes `files`, with what the plan has shown for the included plugins.
+fn plan_configs(
+    files: &Files,
+    plan: &Plan,
+    args: &ApplyArgs,
+    includes_plugin: impl Fn(&String) -> bool,
+) -> Box<ConfigStep> {
+    let deferred = files
+        .request
+        .configs
+        .iter()
+        .filter(|config| plan.deferred.contains(&config.plugin));
+    let mut planned = plan.changes.clone();
+    planned.extend(deferred.map(announce));
+    planned.retain(|change| includes_plugin(&change.plugin));
+
+    let mut unplanned = list_deferred(&plan.deferred);
+    for install in &plan.report.installs {
+        unplanned.extend(install.fields.iter().map(|field| UnplannedField {
+            plugin: install.plugin.clone(),
+            path: field.path.clone(),
+        }));
+    }
+    unplanned.retain(|field| includes_plugin(&field.plugin));
+
+    let mut rollout = args.plugins.rollout.clone();
+    // The rehearsal of the whole change stops no revert, so that of a step must not either.
+    if plan.report.installs.iter().any(Install::is_downgrade) {
+        rollout.accept.push(AcceptArg::Rehearsal);
+    }
+
+    let is_reviewed = !args.flow.yes || args.plan.is_some();
+    Box::new(ConfigStep {
+        files: Files {
+            is_one_step: true,
+            ..files.clone()
+        },
+        request: ConfigStepRequest {
+            planned,
+            only_planned: is_reviewed,
+            unplanned,
+            ..build_unreviewed(files, &rollout)
+        },
+    })
+}
+
+/// The request for configurations that were not compared with Kong.
+pub(super) fn build_unreviewed(files: &Files, rollout: &RolloutArgs) -> ConfigStepRequest {
+    ConfigStepRequest {
+        configs: Some(files.request.clone()),
+        variable_values: files.env_values.list_used_in(&files.request),
+        no_traffic_check: rollout.watch.no_traffic_check,
+        max_watch_ms: rollout.watch.limit.max_watch_ms,
+        accept: list_accepted(rollout),
+        planned: files.request.configs.iter().map(announce).collect(),
+        ..ConfigStepRequest::default()
+    }
+}
+
+/// Stands for a configuration whose differences are unknown, so that the change can name its plugin.
+fn announce(config: &PluginConfig) -> ConfigChange {
+    ConfigChange {
+        plugin: config.plugin.clone(),
+        ..ConfigChange::default()
+    }
+}
+
+/// The configurations of a *deferred* plugin can be compared only after its install.
+pub(super) fn list_deferred(plugins: &BTreeSet<String>) -> Vec<UnplannedField> {
+    plugins
+        .iter()
+        .map(|plugin| UnplannedField {
+            plugin: plugin.clone(),
+            path: String::new(),
+        })
+        .collect()
+}

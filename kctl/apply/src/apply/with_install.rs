@@ -1,0 +1,194 @@
+//! `kctl plugin install --config`: applies decK files once every node has the plugins.
+//!
+//! Scripts get the output of the install, and then that of the configurations.
+
+use kctl_client::options::{AcceptArg, FlowArgs};
+use kctl_client::output::detail;
+use kctl_client::progress::interrupt::until_ctrl_c;
+use kctl_client::progress::show_plan;
+use kctl_client::progress::steps::wait_for_step;
+use kctl_client::request::group_name;
+use kctl_client::{CommandContext, Outcome, plain_note};
+use kctl_install::args::InstallArgs;
+use kctl_install::check::{CheckedPlugin, check};
+use kctl_install::install::{self, Accepted};
+use kctl_install::options::InstallOptions;
+use kctl_install::source::NewLock;
+use kctl_protocol::proto::v1::ChangeStepRequest;
+use kctl_source::Request;
+
+use super::configs::{build_request, write_configs};
+use super::results::{Layout, Results};
+use super::{by_leader, intent, save_lock, steps};
+use crate::args::FilesArgs;
+use crate::files::Files;
+use crate::plan;
+use crate::plan::rehearsal::ChangedReleases;
+use crate::plan::releases::Timing;
+use crate::problem::ONLY_INSTALLED;
+use crate::report::{DiffOutput, read_files_or_report};
+
+const INSTALL_STEP: usize = 0;
+
+/// An install whose plugins have passed their checks.
+struct CheckedInstall {
+    plugins: Vec<CheckedPlugin>,
+    options: InstallOptions,
+    lock: Option<NewLock>,
+}
+
+impl CheckedInstall {
+    async fn prepare(ctx: &CommandContext, args: &InstallArgs, sources: Request) -> Outcome<Self> {
+        let (mut plugins, options) = install::resolve_args(ctx, args, sources).await?;
+        let lock = plugins.iter_mut().find_map(|plugin| plugin.lock.take());
+        let plugins = check(ctx, plugins, &options).await?;
+        Ok(Self {
+            plugins,
+            options,
+            lock,
+        })
+    }
+
+    async fn roll_out(self, ctx: &CommandContext) -> Outcome {
+        install::roll_out_checked(ctx, &self.plugins, self.lock, &self.options).await
+    }
+}
+
+pub async fn install_and_apply(
+    ctx: &CommandContext,
+    mut args: InstallArgs,
+    sources: Request,
+) -> Outcome {
+    if args.config.is_empty() {
+        return install::run(ctx, args, sources).await;
+    }
+    let files = read_files_or_report(
+        ctx,
+        &FilesArgs::with_defaults(&args.config, args.target.group.as_deref()),
+    )?;
+    plan::check_without_schemas(ctx, &files, Timing::Now).await?;
+    if files.request.configs.is_empty() {
+        return install::run(ctx, args, sources).await;
+    }
+
+    let checked = Box::pin(CheckedInstall::prepare(ctx, &args, sources)).await?;
+    let changed = ChangedReleases::find(ctx, &checked.plugins, &checked.options).await?;
+    if changed.has_downgrade() {
+        // The install has its options already, so this reaches only the step of the configurations.
+        args.rollout.accept.push(AcceptArg::Rehearsal);
+    }
+    let whole = changed.rehearse(ctx, &files, &checked.options).await?;
+    let report = DiffOutput::new(whole, Some(&files));
+    if report.is_refused() {
+        return report.print(ctx);
+    }
+    show_plan(args.flow.progress, report.list_findings(detail()));
+    if args.flow.dry_run {
+        return checked.roll_out(ctx).await;
+    }
+
+    let mut results = Results::new(ctx, Layout::choose(ctx, &args.flow));
+    results.group = group_name(&files.request.group).to_owned();
+    results.report = Some(report);
+    // After an install on some nodes, the leader would wait in vain for the others to get the plugin.
+    let outcome = if args.target.nodes.is_empty() && by_leader::is_supported(ctx).await? {
+        Box::pin(run_as_change(&mut results, &args, checked, &files)).await
+    } else {
+        Box::pin(run_in_turn(&mut results, &args, checked, files)).await
+    };
+    results.finish(outcome).await
+}
+
+async fn run_as_change(
+    results: &mut Results<'_>,
+    args: &InstallArgs,
+    checked: CheckedInstall,
+    files: &Files,
+) -> Outcome {
+    let ctx = results.ctx;
+    let CheckedInstall {
+        plugins,
+        options,
+        lock,
+    } = checked;
+    if let Some(lock) = &lock {
+        lock.ensure_writable()?;
+    }
+    install::check_go_plugins(ctx, &plugins, &options).await?;
+
+    let installs = install::build_step(&plugins, &options);
+    let digests: Vec<_> = installs
+        .iter()
+        .map(|install| install.digest.clone())
+        .collect();
+    let intent = intent::hash_install(&files.request, &installs);
+    let requests = vec![
+        ChangeStepRequest {
+            installs,
+            ..ChangeStepRequest::default()
+        },
+        ChangeStepRequest {
+            configs: Some(steps::build_unreviewed(files, &args.rollout)),
+            ..ChangeStepRequest::default()
+        },
+    ];
+    by_leader::start(results, requests, &plugins, &intent, &args.flow).await?;
+    let outcome = until_ctrl_c(ctx, Box::pin(follow(results, &plugins, &options, files))).await;
+    save_lock(results, lock.as_ref(), &digests, outcome).await
+}
+
+async fn follow(
+    results: &mut Results<'_>,
+    plugins: &[CheckedPlugin],
+    options: &InstallOptions,
+    files: &Files,
+) -> Outcome {
+    let ctx = results.ctx;
+    let flow = &options.flow;
+    // Even `--detach` waits for this step to start, because it prints the ids of the operations.
+    let change = results.change.get_or_insert_default();
+    if let Some(step) = wait_for_step(ctx, change, INSTALL_STEP, flow).await? {
+        let outcome = if results.layout == Layout::OneReport {
+            results.follow_operations(step.operations, flow).await
+        } else {
+            install::follow(
+                ctx,
+                Accepted::of_step(plugins, &step.operations),
+                plugins,
+                options,
+            )
+            .await
+        };
+        by_leader::leave_failure_to_change(outcome)?;
+        if options.flow.detach {
+            // The id stays the only output, even if the change is complete by now.
+            results.change = None;
+            return Ok(());
+        }
+    }
+    by_leader::follow_from(results, INSTALL_STEP + 1, files, flow).await
+}
+
+async fn run_in_turn(
+    results: &mut Results<'_>,
+    args: &InstallArgs,
+    checked: CheckedInstall,
+    mut files: Files,
+) -> Outcome {
+    // The request id and the timeout belong to the install, and no second question follows it.
+    let flow = FlowArgs {
+        timeout: None,
+        request_id: None,
+        yes: true,
+        ..args.flow.clone()
+    };
+    let no_intent = None;
+    let request = build_request(&files, &args.rollout, no_intent);
+    checked.roll_out(results.ctx).await?;
+    if flow.detach {
+        plain_note!("▲ --detach skips the configurations; after the install: kctl apply -f FILE");
+        return Ok(());
+    }
+    files.failure_note = ONLY_INSTALLED;
+    write_configs(results, &files, request, &flow).await
+}

@@ -1,0 +1,189 @@
+//! The steps that every change of plugin configurations takes: compare, rehearse, confirm, apply,
+//! follow.
+
+use kctl_client::client::ConfigApi;
+use kctl_client::options::FlowArgs;
+use kctl_client::progress::{show_log_note, show_news, show_plan, show_warnings};
+use kctl_client::request::choose_request_id;
+use kctl_client::{CommandContext, Outcome, confirmation};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::proto::v1::{
+    ApplyConfigsRequest, ConfigComparison, ConfigsAccepted, ConfigsRequest,
+};
+
+use crate::files::Files;
+use crate::follow;
+use crate::problem::outdated;
+use crate::rehearsal::{NEEDS_OPERATOR, OLDER_MEMBER, announce_long_wait, report_not_rehearsed};
+use crate::report::DiffOutput;
+
+/// Shows the differences, asks for confirmation, applies exactly these differences, and waits until
+/// the nodes serve them.
+pub async fn confirm_and_apply(
+    ctx: &CommandContext,
+    apply: ApplyConfigsRequest,
+    flow: &FlowArgs,
+) -> Outcome {
+    let group = apply.configs.as_ref().map(|request| request.group.clone());
+    let no_files = None;
+    let report = confirm_and_start(ctx, apply, no_files, flow).await?;
+    match report.revision {
+        Some(revision) => {
+            show_plan(flow.progress, report.list_briefly());
+            follow::wait_and_print(ctx, &group.unwrap_or_default(), revision, report, flow).await
+        }
+        None => report.print(ctx),
+    }
+}
+
+/// Like [`confirm_and_apply`], but returns the report once the leader has the revision. It has none
+/// after a dry run, with problems, or without differences. `flow` gives `apply` its id and reason.
+///
+/// A fingerprint identifies the state of Kong that was compared. If `apply` has one, and Kong's
+/// differs by now, nothing is applied.
+pub(crate) async fn confirm_and_start(
+    ctx: &CommandContext,
+    apply: ApplyConfigsRequest,
+    files: Option<&Files>,
+    flow: &FlowArgs,
+) -> Outcome<DiffOutput> {
+    let is_planned = !apply.fingerprint.is_empty();
+    let request_id = choose_request_id(&flow.request_id)?;
+    // If the user has reviewed the differences, the leader must apply exactly those. Otherwise it
+    // compares by itself, and merges the request with what changes in the meantime.
+    let wants_preview = !flow.yes || flow.dry_run;
+    let approved_fingerprint = if wants_preview || is_planned {
+        let will_ask = !flow.yes && confirmation::has_terminal();
+        let comparison = if flow.dry_run || will_ask {
+            preview(ctx, &apply).await?
+        } else {
+            compare_for_change(ctx, &apply).await?
+        };
+        if is_planned && apply.fingerprint != comparison.fingerprint {
+            return Err(outdated("Kong or its configurations").into());
+        }
+        let report = DiffOutput::new(comparison, files);
+        show_warnings(flow.progress, &report.warnings);
+        show_log_note(flow.progress, &report.log_note);
+        if flow.dry_run || !report.problems.is_empty() {
+            return Ok(report);
+        }
+        if !report.changes.is_empty() {
+            confirm(&report, flow)?;
+        }
+        report.fingerprint
+    } else {
+        // An empty fingerprint turns the leader's check off.
+        String::new()
+    };
+
+    let apply = ApplyConfigsRequest {
+        request_id,
+        reason: flow.reason.clone(),
+        dry_run: false,
+        fingerprint: approved_fingerprint,
+        ..apply
+    };
+    let accepted = send(ctx, &apply).await?;
+
+    let comparison = match accepted.comparison {
+        Some(comparison) => comparison,
+        // The answer to a retry has none.
+        None => compare_for_change(ctx, &apply).await?,
+    };
+    let report = DiffOutput::new(comparison, files);
+    show_warnings(flow.progress, &report.warnings);
+    show_log_note(flow.progress, &report.log_note);
+    Ok(DiffOutput {
+        revision: (accepted.revision != follow::NO_NEW_REVISION).then_some(accepted.revision),
+        ..report
+    })
+}
+
+/// Shows the differences and asks for confirmation.
+pub fn confirm(report: &DiffOutput, flow: &FlowArgs) -> Outcome {
+    if flow.yes {
+        return Ok(());
+    }
+    ensure_can_ask()?;
+    show_news(report.to_question());
+    confirmation::require_typed_word("yes")
+}
+
+pub fn ensure_can_ask() -> Outcome {
+    confirmation::ensure_terminal("changing plugin configurations")
+}
+
+/// Compares and rehearses. The leader remembers the rehearsal for the real request.
+pub(crate) async fn preview(
+    ctx: &CommandContext,
+    apply: &ApplyConfigsRequest,
+) -> Result<ConfigComparison, Fault> {
+    if apply.no_traffic_check {
+        return compare_for_change(ctx, apply).await;
+    }
+    let dry_run = ApplyConfigsRequest {
+        dry_run: true,
+        // With the id of the real request, the leader could take this for a retry.
+        request_id: uuid::Uuid::now_v7().to_string(),
+        intent: String::new(),
+        fingerprint: String::new(),
+        ..apply.clone()
+    };
+    match send(ctx, &dry_run).await {
+        Err(fault) if fault.code == Code::ROLE_TOO_LOW => {
+            let mut comparison = compare_for_change(ctx, apply).await?;
+            if lacks_rehearsal(&comparison) {
+                comparison.rehearsal = Some(report_not_rehearsed(NEEDS_OPERATOR));
+            }
+            Ok(comparison)
+        }
+        accepted => Ok(accepted?.comparison.unwrap_or_default()),
+    }
+}
+
+/// Sends the request. An older leader does not say that it has not rehearsed, so this adds that.
+async fn send(ctx: &CommandContext, apply: &ApplyConfigsRequest) -> Result<ConfigsAccepted, Fault> {
+    let mut accepted =
+        announce_long_wait(ctx.client.unary(ConfigApi::apply, apply.clone())).await?;
+    // An error in reading the level must not hide that the revision is stored.
+    if !apply.no_traffic_check
+        && let Some(comparison) = &mut accepted.comparison
+        && lacks_rehearsal(comparison)
+        && ctx
+            .client
+            .level()
+            .await
+            .is_ok_and(|level| level < Level::SIX)
+    {
+        comparison.rehearsal = Some(report_not_rehearsed(OLDER_MEMBER));
+    }
+    Ok(accepted)
+}
+
+fn lacks_rehearsal(comparison: &ConfigComparison) -> bool {
+    let has_valid_changes = !comparison.changes.is_empty() && comparison.problems.is_empty();
+    has_valid_changes && comparison.rehearsal.is_none()
+}
+
+/// Like [`compare`], but without warnings about a check that is turned off.
+async fn compare_for_change(
+    ctx: &CommandContext,
+    apply: &ApplyConfigsRequest,
+) -> Result<ConfigComparison, Fault> {
+    let mut comparison = compare(ctx, &apply.configs.clone().unwrap_or_default()).await?;
+    if apply.no_traffic_check {
+        comparison.traffic_warnings.clear();
+        comparison.log_note.clear();
+    }
+    Ok(comparison)
+}
+
+pub async fn compare(
+    ctx: &CommandContext,
+    request: &ConfigsRequest,
+) -> Result<ConfigComparison, Fault> {
+    ctx.client.unary(ConfigApi::compare, request.clone()).await
+}

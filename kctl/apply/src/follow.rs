@@ -1,0 +1,250 @@
+//! Follows a change of plugin configurations until the nodes serve it, and prints the result.
+//!
+//! Each change makes a numbered revision of a group's configurations. Once Kong has it, the leader
+//! watches the traffic, and undoes the revision if it harms clients.
+//!
+//! That check of the traffic is the revision's *watch*. In this file, `own_revision` is the one
+//! that this command made. `newest` differs from it if an undo or another change has followed.
+
+pub mod result;
+
+use std::time::Duration;
+
+use kctl_client::client::ConfigApi;
+use kctl_client::options::{FlowArgs, ProgressStyle};
+use kctl_client::output::{detail, render};
+use kctl_client::progress::{WaitThrottle, read_clock, show_warnings};
+use kctl_client::{CliError, CommandContext, Outcome, note, plain_note};
+use kctl_protocol::attention::join_names;
+use kctl_protocol::codes::Code;
+use kctl_protocol::proto::v1::{ConfigHistoryRequest, ConfigRevisionView, ErrorView};
+use kctl_protocol::report::change::Achievement;
+use kctl_protocol::report::{Line, Mark, Report};
+use kctl_protocol::suggestion::SuggestedCommand;
+use tokio::time::Instant;
+
+use crate::environment::EnvValues;
+use crate::inline_json::inline_json;
+use crate::report::DiffOutput;
+use result::RevisionResult;
+
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Within these limits, the pause is the time so far divided by this.
+const POLL_DIVISOR: u32 = 60;
+
+/// The revision number with which the leader says that nothing had to be changed.
+pub const NO_NEW_REVISION: u32 = 0;
+
+/// Waits until Kong has the revision and its watch is over, and prints the result.
+pub async fn wait_and_print(
+    ctx: &CommandContext,
+    group: &str,
+    revision: u32,
+    mut report: DiffOutput,
+    flow: &FlowArgs,
+) -> Outcome {
+    if revision == NO_NEW_REVISION {
+        return report.print(ctx);
+    }
+
+    report.revision = Some(revision);
+    // Warn of installed plugins that the user's files do not list.
+    let warning = report.describe_unlisted();
+    show_warnings(flow.progress, &warning);
+    let name = format!("config/{revision}");
+    if flow.detach {
+        return ctx.printer.print_value(&inline_json(&report), &name, || {
+            format!("revision {revision}\n")
+        });
+    }
+
+    let mut result = tokio::select! {
+        result = RevisionResult::wait(ctx, group, revision, flow) => result?,
+        // With --local, the embedded daemons handle Ctrl-C.
+        _ = tokio::signal::ctrl_c(), if !ctx.client.is_local => {
+            let history = SuggestedCommand::new("history").group(group);
+            note!("\nno longer watching; the configurations are written, and the change continues: {history}");
+            return Err(CliError::Interrupted);
+        }
+    };
+    result.masked_values = report.masked_values.clone();
+    report.result = Some(result.to_view());
+
+    let mut done = Achievement {
+        configs: report.changes.clone(),
+        rehearsal: report.rehearsal.clone(),
+        duration: read_clock(),
+        undo: result.find_undo(ctx).await.map(String::from),
+        ..Achievement::default()
+    };
+    result.add_to(&mut done);
+    // Programs get the report of a harmful revision too. People get only the error.
+    ctx.printer
+        .print_value(&inline_json(&report), &name, || match done.revisions[..] {
+            [] => String::new(),
+            _ => render(&done.to_report(detail())),
+        })?;
+    result.ensure_succeeded()
+}
+
+/// Prints each configuration that Kong has rejected, and fails if there is one.
+fn ensure_none_rejected(newest: &ConfigRevisionView, masked_values: &EnvValues) -> Outcome {
+    for problem in &newest.refused {
+        plain_note!(
+            "✖ Kong rejected {}\n    {}",
+            masked_values.mask_text(&problem.message),
+            problem.code
+        );
+    }
+    if newest.refused.is_empty() {
+        Ok(())
+    } else {
+        Err(CliError::OperationFailed)
+    }
+}
+
+/// Polls until Kong has the newest revision and its watch is over. Returns all revisions.
+///
+/// It cannot wait for the command's own revision: a newer one includes it, so Kong may never get
+/// it alone.
+async fn wait_for_newest_revision(
+    ctx: &CommandContext,
+    group: &str,
+    own_revision: u32,
+    flow: &FlowArgs,
+) -> Outcome<Vec<ConfigRevisionView>> {
+    let start = Instant::now();
+    let deadline = flow.timeout.map(|timeout| start + timeout);
+    let history = SuggestedCommand::new("config history").group(group);
+    let mut waits = WaitThrottle::new(flow.progress, flow.timeout);
+    let mut last_message = String::new();
+    loop {
+        let request = ConfigHistoryRequest {
+            group: group.to_owned(),
+        };
+        let revisions = ctx
+            .client
+            .unary(ConfigApi::history, request)
+            .await
+            .map_err(|fault| CliError::from(fault).while_following(&history))?
+            .revisions;
+        let newest = revisions.last().cloned().unwrap_or_default();
+        // The watch for denials goes on after a newer revision has come.
+        let is_own_watched = revisions
+            .iter()
+            .any(|view| view.number == own_revision && view.watching);
+        if newest.applied && !newest.watching && !is_own_watched {
+            return Ok(revisions);
+        }
+
+        if let Some(wait) = newest
+            .waiting
+            .as_ref()
+            .filter(|wait| !wait.message.is_empty())
+        {
+            waits.show(wait);
+            if flow.progress == ProgressStyle::Json && wait.message != last_message {
+                eprintln!("{}", serde_json::to_string(&newest).unwrap_or_default());
+                last_message.clone_from(&wait.message);
+            }
+        }
+
+        if deadline.is_some_and(|deadline| Instant::now() > deadline) {
+            note!("still in progress; to see the state: {history}");
+            return Err(CliError::Unfinished);
+        }
+        let pause = start.elapsed() / POLL_DIVISOR;
+        tokio::time::sleep(pause.clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)).await;
+    }
+}
+
+/// Masks the values that the files took from environment variables. They may be secrets, and a
+/// plugin may quote its configuration in an error.
+fn mask_messages(mut revision: ConfigRevisionView, values: &EnvValues) -> ConfigRevisionView {
+    for error in revision.harm.iter_mut().chain(&mut revision.undo_error) {
+        error.message = values.mask_text(&error.message);
+    }
+    for problem in &mut revision.refused {
+        problem.message = values.mask_text(&problem.message);
+    }
+    for line in &mut revision.what {
+        *line = values.mask_text(line);
+    }
+    revision.checked = values.mask_text(&revision.checked);
+    if let Some(notes) = &mut revision.traffic_notes {
+        for text in notes.warnings.iter_mut().chain(&mut notes.gaps) {
+            *text = values.mask_text(text);
+        }
+    }
+    revision
+}
+
+/// Says whether a harmful revision was undone. `newest` is the revision that Kong has now.
+fn describe_harm(
+    own_revision: &ConfigRevisionView,
+    harm: &ErrorView,
+    newest: &ConfigRevisionView,
+    group: &str,
+) -> Report {
+    let (subject, undo) = match own_revision.change {
+        0 => (
+            format!("revision {}", own_revision.number),
+            SuggestedCommand::new("config undo"),
+        ),
+        change => (
+            format!("change {change}"),
+            SuggestedCommand::new("undo").arg(change),
+        ),
+    };
+    let was_undone = newest.undo_to == Some(own_revision.number - 1) && newest.refused.is_empty();
+    let keep = format!(
+        "to keep such a change, add {}",
+        name_option_to_keep(&harm.code)
+    );
+    let (mark, outcome, next) = match &own_revision.undo_error {
+        Some(why) => (
+            Mark::Failure,
+            format!("kctl could not roll {subject} back: {}", why.message),
+            format!("try: {}", undo.group(group)),
+        ),
+        None if was_undone && newest.kept.is_empty() => (
+            Mark::Undone,
+            format!("Rolled back: the edits of {subject} are taken back."),
+            keep,
+        ),
+        None if was_undone => (
+            Mark::Warning,
+            format!(
+                "Rolled {subject} back, except what was changed without kctl since: {}.",
+                join_names(&newest.kept)
+            ),
+            keep,
+        ),
+        None => (
+            Mark::Failure,
+            format!("Another change has followed {subject}."),
+            format!(
+                "check it: {}",
+                SuggestedCommand::new("config history").group(group)
+            ),
+        ),
+    };
+    Report {
+        lines: Vec::new(),
+        results: vec![
+            Line::of_problem(Mark::Failure, &harm.message, &harm.code),
+            Line::new(mark, outcome),
+        ],
+        next: vec![next],
+    }
+}
+
+/// The option with which kctl keeps a revision that it has undone with this code.
+pub fn name_option_to_keep(code: &str) -> &'static str {
+    if Code::parse(code) == Code::CONFIG_DENIES {
+        "--accept 4xx"
+    } else {
+        "--no-traffic-check"
+    }
+}

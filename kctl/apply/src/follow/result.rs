@@ -1,0 +1,105 @@
+//! The result of a revision, for commands that print it as a part of their own output.
+
+use kctl_client::options::FlowArgs;
+use kctl_client::output::show_report;
+use kctl_client::{CliError, CommandContext, Outcome};
+use kctl_install::summary;
+use kctl_protocol::codes::Code;
+use kctl_protocol::proto::v1::{ConfigRevisionView, DenialsView};
+use kctl_protocol::report::change::Achievement;
+use kctl_protocol::report::{Line, Mark, Report};
+use kctl_protocol::suggestion::SuggestedCommand;
+
+use super::{describe_harm, ensure_none_rejected, mask_messages, wait_for_newest_revision};
+use crate::environment::EnvValues;
+
+#[derive(Debug)]
+pub struct RevisionResult {
+    group: String,
+    own_revision: ConfigRevisionView,
+    newest: ConfigRevisionView,
+    pub masked_values: EnvValues,
+}
+
+impl RevisionResult {
+    /// Waits until Kong has the revision and its watch is over.
+    pub async fn wait(
+        ctx: &CommandContext,
+        group: &str,
+        revision: u32,
+        flow: &FlowArgs,
+    ) -> Outcome<Self> {
+        let revisions = wait_for_newest_revision(ctx, group, revision, flow).await?;
+        let own_revision = revisions.iter().find(|view| view.number == revision);
+        let used_in_files = [];
+        Ok(Self {
+            group: group.to_owned(),
+            own_revision: own_revision.cloned().unwrap_or_default(),
+            newest: revisions.last().cloned().unwrap_or_default(),
+            masked_values: EnvValues::new(used_in_files),
+        })
+    }
+
+    pub fn to_view(&self) -> ConfigRevisionView {
+        mask_messages(self.own_revision.clone(), &self.masked_values)
+    }
+
+    /// Adds the revision, unless it did harm.
+    pub fn add_to(&self, done: &mut Achievement) {
+        let mut view = self.to_view();
+        if view.checked.is_empty() && self.newest.number != view.number {
+            view.checked = "not checked (a newer revision came during the watch)".to_owned();
+        }
+        view.refused.clone_from(&self.newest.refused);
+        done.revisions.extend(view.harm.is_none().then_some(view));
+    }
+
+    /// The command that takes the revision back. `None` if the leader would reject it, or if a
+    /// warning of denials names it.
+    pub(crate) async fn find_undo(&self, ctx: &CommandContext) -> Option<SuggestedCommand> {
+        let own = &self.own_revision;
+        if own.denials.is_some() || !ctx.printer.is_table() {
+            return None;
+        }
+        if own.change != 0 {
+            return summary::find_undo(ctx, &self.group, own.change).await;
+        }
+        // A cluster with older members records no changes, and can only undo its newest revision.
+        let is_undoable = own.number == self.newest.number && own.undo_to.is_none();
+        is_undoable.then(|| SuggestedCommand::new("config undo").group(&self.group))
+    }
+
+    /// Fails if the revision did harm or Kong rejected a part of it, after printing the details.
+    pub fn ensure_succeeded(&self) -> Outcome {
+        let own_revision = self.to_view();
+        if let Some(harm) = &own_revision.harm {
+            show_report(&describe_harm(
+                &own_revision,
+                harm,
+                &self.newest,
+                &self.group,
+            ));
+            return Err(CliError::OperationFailed);
+        }
+        if let Some(open) = &own_revision.denials {
+            warn_of_denials(open);
+        }
+        ensure_none_rejected(&self.newest, &self.masked_values)
+    }
+}
+
+/// Prints the denials, and both ways to end the problem.
+fn warn_of_denials(denials: &DenialsView) {
+    show_report(&Report {
+        lines: Vec::new(),
+        results: vec![Line::of_problem(
+            Mark::Failure,
+            &denials.message,
+            Code::CONFIG_DENIES,
+        )],
+        next: vec![
+            format!("if that is intended: {}", denials.suggest_accept()),
+            format!("undo: {}", denials.suggest_undo()),
+        ],
+    });
+}

@@ -1,0 +1,120 @@
+//! Compares decK files with Kong as it will be after the installs. The answer is the *forecast*.
+//!
+//! The forecast needs the schemas of the new releases. If one is unknown, that plugin's
+//! configurations are *deferred*: they are left out here, and compared after the install.
+//!
+//! kctl creates no routes, services or consumers. A plan for [`Timing::Later`] assumes that decK
+//! will have created those that the files define.
+
+use kctl_client::client::ConfigApi;
+use kctl_client::{CommandContext, Outcome};
+use kctl_kong_config::scope::DeclaredObject;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::proto::v1::{ComingObject, ConfigForecast, ConfigsRequest, ForecastRequest};
+
+use super::releases::Timing;
+use super::values::Schemas;
+use crate::change::compare;
+use crate::files::Files;
+use crate::report::DiffOutput;
+
+pub(super) fn without_deferred(files: &Files, schemas: &Schemas) -> Files {
+    files.filter_by_plugin(|plugin| !schemas.is_deferred(plugin))
+}
+
+/// Requests the forecast. An older cluster cannot make one. Then this defers all plugins whose
+/// schemas change, and compares the others with Kong as it is now.
+pub(super) async fn forecast_or_defer_all(
+    ctx: &CommandContext,
+    files: &Files,
+    schemas: &mut Schemas,
+    timing: Timing,
+) -> Result<ConfigForecast, Fault> {
+    match request_forecast(ctx, files, schemas, timing).await {
+        Err(fault) if fault.code == Code::FEATURE_LEVEL => {
+            schemas.defer_all(&fault.message);
+            let request = without_deferred(files, schemas).request;
+            Ok(ConfigForecast {
+                comparison: Some(compare(ctx, &request).await?),
+                ..ConfigForecast::default()
+            })
+        }
+        // Data planes have no configurations to compare, and these files need only releases.
+        Err(fault) if fault.code == Code::CONFIG_UNSUPPORTED && files.has_only_plugins() => {
+            Ok(ConfigForecast::default())
+        }
+        outcome => outcome,
+    }
+}
+
+async fn request_forecast(
+    ctx: &CommandContext,
+    files: &Files,
+    schemas: &Schemas,
+    timing: Timing,
+) -> Result<ConfigForecast, Fault> {
+    ctx.client
+        .require_level(Level::FIVE, "comparing with coming releases")
+        .await?;
+    let request = build_request(&without_deferred(files, schemas), schemas, timing);
+    ctx.client.unary(ConfigApi::forecast, request).await
+}
+
+pub(super) fn build_request(files: &Files, schemas: &Schemas, timing: Timing) -> ForecastRequest {
+    ForecastRequest {
+        configs: Some(files.request.clone()),
+        schemas: schemas.to_messages(),
+        objects: match timing {
+            Timing::Later => files.objects.iter().cloned().map(to_message).collect(),
+            Timing::Now => Vec::new(),
+        },
+    }
+}
+
+fn to_message(object: DeclaredObject) -> ComingObject {
+    ComingObject {
+        kind: object.kind.as_str().to_owned(),
+        name: object.name.unwrap_or_default(),
+        id: object.id.unwrap_or_default(),
+        custom_id: object.custom_id.unwrap_or_default(),
+    }
+}
+
+/// Checks configurations of plugins that are not installed yet, as far as that is possible without
+/// their schemas.
+pub(crate) async fn check_without_schemas(
+    ctx: &CommandContext,
+    files: &Files,
+    timing: Timing,
+) -> Outcome {
+    const CHECKABLE_WITHOUT_SCHEMA: [Code; 5] = [
+        Code::CONFIG_REFERENCE_UNKNOWN,
+        Code::CONFIG_REFERENCE_AMBIGUOUS,
+        Code::CONFIG_ID_INVALID,
+        Code::CONFIG_INSTANCE_NAME_INVALID,
+        Code::CONFIG_TAG_INVALID,
+    ];
+    if files.request.configs.is_empty() {
+        return Ok(());
+    }
+    // These files may be only a part of the request, so what they lack is not to be deleted.
+    let request = ConfigsRequest {
+        prune: false,
+        ..files.request.clone()
+    };
+    let mut report = DiffOutput::new(compare(ctx, &request).await?, Some(files));
+    report
+        .problems
+        .retain(|problem| CHECKABLE_WITHOUT_SCHEMA.contains(&problem.code));
+    if timing == Timing::Later {
+        report.problems.retain(|problem| !problem.awaits_deck);
+    }
+    if report.problems.is_empty() {
+        Ok(())
+    } else {
+        // This returns an error, because the report has problems.
+        report.print(ctx)
+    }
+}

@@ -1,0 +1,146 @@
+//! Rehearses the whole effect of a command with several steps: new code with new values, and
+//! without the removed plugins. Each step is rehearsed too, but a refusal there comes after the
+//! earlier steps have changed the gateway.
+
+use kctl_client::options::{PreflightArg, value_name};
+use kctl_client::query::group_plugins;
+use kctl_client::request::group_name;
+use kctl_client::{CommandContext, Outcome};
+use kctl_install::check::CheckedPlugin;
+use kctl_install::options::InstallOptions;
+use kctl_protocol::proto::v1::ConfigComparison;
+
+use super::releases::Timing;
+use super::values::Schemas;
+use super::{Plan, forecast};
+use crate::files::Files;
+use crate::plugin_diff::Install;
+use crate::plugins::PluginChanges;
+use crate::rehearsal::{GatewayChange, skip};
+
+impl Plan {
+    /// Whether it changes configurations other than by removing their plugins.
+    pub fn edits_configs(&self, changes: &PluginChanges) -> bool {
+        let mut plugins = self.changes.iter().map(|change| &change.plugin);
+        !self.deferred.is_empty() || plugins.any(|plugin| !changes.removals.contains(plugin))
+    }
+
+    /// The result has no rehearsal if only releases change: their upgrades show the whole effect.
+    pub async fn rehearse(
+        &self,
+        ctx: &CommandContext,
+        changes: &PluginChanges,
+    ) -> ConfigComparison {
+        let edits_configs = self.edits_configs(changes);
+        let mut removals = self.report.removals.iter();
+        if !edits_configs && removals.all(|removal| removal.configurations == Some(0)) {
+            return ConfigComparison::default();
+        }
+        let mut change = GatewayChange {
+            forecast: self.request.clone(),
+            releases: changes.installs.clone(),
+            removals: changes.removals.clone(),
+            accept: list_accepted(&changes.options),
+        };
+        // A rehearsal stops no removal.
+        if !edits_configs {
+            change.accept_findings();
+        }
+        rehearse_if_allowed(ctx, change, &self.report.installs, &changes.options).await
+    }
+}
+
+/// The releases that `kctl plugin install --config` changes. That command makes no [`Plan`].
+pub(crate) struct ChangedReleases {
+    releases: Vec<CheckedPlugin>,
+    installs: Vec<Install>,
+}
+
+impl ChangedReleases {
+    pub async fn find(
+        ctx: &CommandContext,
+        plugins: &[CheckedPlugin],
+        options: &InstallOptions,
+    ) -> Outcome<Self> {
+        let installed = group_plugins(ctx, group_name(&options.request.group)).await?;
+        let mut releases = Vec::new();
+        let mut installs = Vec::new();
+        for plugin in plugins {
+            let package = &plugin.package;
+            let current = installed
+                .iter()
+                .find(|view| view.name == package.plugin.as_str());
+            if current.is_some_and(|view| view.digest == package.digest().to_string()) {
+                continue;
+            }
+            releases.push(plugin.clone());
+            installs.push(Install {
+                plugin: package.plugin.to_string(),
+                from: current.map(|view| view.version.clone()).unwrap_or_default(),
+                to: package.version.clone(),
+                ..Install::default()
+            });
+        }
+        Ok(Self { releases, installs })
+    }
+
+    pub fn has_downgrade(&self) -> bool {
+        self.installs.iter().any(Install::is_downgrade)
+    }
+
+    pub async fn rehearse(
+        self,
+        ctx: &CommandContext,
+        files: &Files,
+        options: &InstallOptions,
+    ) -> Outcome<ConfigComparison> {
+        let Self { releases, installs } = self;
+        if options.flow.dry_run && !options.request.rehearse && !releases.is_empty() {
+            return Ok(skip_new_code(options, "--dry-run --rehearse"));
+        }
+        let schemas = Schemas::read(ctx, &releases, &installs, options).await?;
+        let change = GatewayChange {
+            forecast: forecast::build_request(files, &schemas, Timing::Now),
+            releases,
+            removals: Vec::new(),
+            accept: list_accepted(options),
+        };
+        Ok(rehearse_if_allowed(ctx, change, &installs, options).await)
+    }
+}
+
+/// The result for a plain dry run, which uploads nothing, because its code may be unreviewed.
+pub(crate) fn skip_new_code(options: &InstallOptions, alternative: &str) -> ConfigComparison {
+    let policy = options.request.policy.as_ref();
+    if policy.is_some_and(|policy| policy.no_traffic_check) {
+        return ConfigComparison::default();
+    }
+    skip(&format!(
+        "--dry-run runs no new code on a node; `{alternative}` does"
+    ))
+}
+
+fn list_accepted(options: &InstallOptions) -> Vec<String> {
+    options.request.policy.clone().unwrap_or_default().accept
+}
+
+/// Keeps the exceptions that the rehearsal of an upgrade has.
+async fn rehearse_if_allowed(
+    ctx: &CommandContext,
+    mut change: GatewayChange,
+    installs: &[Install],
+    options: &InstallOptions,
+) -> ConfigComparison {
+    let policy = options.request.policy.clone().unwrap_or_default();
+    if policy.no_traffic_check {
+        return ConfigComparison::default();
+    }
+    if !installs.is_empty() && policy.preflight == value_name(Some(PreflightArg::Parse)) {
+        return skip("--preflight parse starts no scratch Kong for a release");
+    }
+    // A former release brings its former faults back, and they must not hold up a revert.
+    if installs.iter().any(Install::is_downgrade) {
+        change.accept_findings();
+    }
+    change.rehearse(ctx).await
+}

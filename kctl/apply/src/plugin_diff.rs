@@ -1,0 +1,55 @@
+//! The installs and removals of plugins, as `kctl diff` shows them.
+
+use std::cmp::Ordering;
+
+use kctl_install::release_diff::FieldChange;
+use kctl_package::diff::Change;
+use kctl_protocol::version;
+use serde::Serialize;
+
+#[derive(Debug, Default, Serialize)]
+pub struct Install {
+    pub plugin: String,
+    /// The installed version; empty if the plugin is not installed.
+    pub from: String,
+    pub to: String,
+    pub digest: String,
+    /// Empty for a first install.
+    pub files: Vec<ChangedFile>,
+    pub fields: Vec<FieldChange>,
+    /// The former and the new priority, if they differ.
+    pub priority: Option<[f64; 2]>,
+    pub dropped: Vec<DroppedValue>,
+    /// The files' values are written before the install, because the release rejects Kong's.
+    pub values_first: bool,
+}
+
+/// A plan ends up in logs and comments, so it has no content of files.
+#[derive(Debug, Serialize)]
+pub struct ChangedFile {
+    pub path: String,
+    pub change: Change,
+}
+
+/// A value in Kong that the release has no field for.
+#[derive(Debug, Serialize)]
+pub struct DroppedValue {
+    pub scope: String,
+    pub path: String,
+    /// JSON.
+    pub old: String,
+}
+
+#[derive(Debug, Serialize)]
+pub struct Removal {
+    pub plugin: String,
+    pub version: String,
+    /// The number of the plugin's configurations in Kong, managed or not. `None` if unknown.
+    pub configurations: Option<usize>,
+}
+
+impl Install {
+    pub fn is_downgrade(&self) -> bool {
+        version::compare(&self.to, &self.from) == Some(Ordering::Less)
+    }
+}

@@ -1,0 +1,125 @@
+//! Turns the options that changes share into the parts of a request to the leader.
+
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::proto::v1::{Probe, RolloutPolicy, Target};
+use kctl_protocol::time::millis;
+
+use crate::options::{AcceptArg, RolloutArgs, TargetArgs, WatchLimitArgs, value_name};
+use crate::{CliError, CommandContext, Outcome};
+
+/// The target nodes and the group. A change without a target is an error, so that nothing changes
+/// everywhere by accident.
+pub fn parse_target(args: &TargetArgs, example: &str) -> Outcome<(Target, String)> {
+    // An empty name stands for the default group.
+    let group = args.group.clone().unwrap_or_default();
+    let names_nodes = !args.nodes.is_empty();
+    let names_only_group = args.group.is_some() && !names_nodes;
+    let all_nodes = args.all_nodes || args.local || names_only_group;
+    let has_no_target = !all_nodes && !names_nodes;
+    let has_two_targets = all_nodes && names_nodes;
+    if has_no_target || has_two_targets {
+        return Err(CliError::usage(
+            Code::TARGET_REQUIRED,
+            "a change needs one target: --all-nodes, --group GROUP or --node NODE; \
+             without a cluster, --local",
+            format!("for example: {example}"),
+        ));
+    }
+
+    let target = Target {
+        all_nodes,
+        nodes: args.nodes.clone(),
+    };
+    Ok((target, group))
+}
+
+/// The name of a request's group. A request may leave the default group out.
+pub fn group_name(group: &str) -> &str {
+    if group.is_empty() { "default" } else { group }
+}
+
+/// Builds the rollout policy from the command line.
+///
+/// # Errors
+/// `FEATURE_LEVEL` for options that an older leader would ignore.
+pub async fn build_policy(
+    ctx: &CommandContext,
+    args: &RolloutArgs,
+) -> Result<RolloutPolicy, Fault> {
+    if !args.probes.probe.is_empty() {
+        ctx.client.require_level(Level::THREE, "--probe").await?;
+    }
+    if args.accept.contains(&AcceptArg::Rehearsal) {
+        ctx.client
+            .require_level(Level::SIX, "--accept rehearsal")
+            .await?;
+    } else if args.accept.contains(&AcceptArg::Open) {
+        ctx.client
+            .require_level(Level::FIVE, "--accept open")
+            .await?;
+    } else if !args.accept.is_empty() {
+        ctx.client.require_level(Level::FOUR, "--accept").await?;
+    }
+
+    let probe = |request: &String| Probe {
+        request: request.clone(),
+        host: args.probes.probe_host.clone().unwrap_or_default(),
+        headers: args.probes.probe_header.clone(),
+        status: args.probes.probe_status.unwrap_or_default(),
+    };
+    // Zero and the empty string mean that an option was not given, so the leader's default applies.
+    Ok(RolloutPolicy {
+        no_traffic_check: args.watch.no_traffic_check,
+        max_watch_ms: read_max_watch(ctx, args.watch.limit).await?,
+        accept: args
+            .accept
+            .iter()
+            .map(|effect| value_name(Some(*effect)))
+            .collect(),
+        probes: args.probes.probe.iter().map(probe).collect(),
+        canary: args.canary.clone().unwrap_or_default(),
+        waves: args.waves.clone(),
+        max_parallel: args.max_parallel.clone().unwrap_or_default(),
+        max_failures: args.max_failures,
+        preflight: value_name(args.preflight),
+        node_deadline_ms: args.node_deadline.map_or(0, millis),
+        bake_ms: args.bake.map_or(0, millis),
+        progress_deadline_ms: args.progress_deadline.map_or(0, millis),
+        pause_after: args.pause_after.clone(),
+        on_failure: value_name(args.on_failure),
+    })
+}
+
+/// Returns `--max-watch` in milliseconds.
+///
+/// # Errors
+/// `FEATURE_LEVEL` if an older leader would ignore the option.
+pub async fn read_max_watch(
+    ctx: &CommandContext,
+    args: WatchLimitArgs,
+) -> Result<Option<u64>, Fault> {
+    if args.max_watch_ms.is_some() {
+        ctx.client.require_level(Level::SIX, "--max-watch").await?;
+    }
+
+    Ok(args.max_watch_ms)
+}
+
+/// Validates `--request-id`, or generates an id. The leader recognises a retry by it.
+pub fn choose_request_id(given: &Option<String>) -> Outcome<String> {
+    match given {
+        // The id becomes that of the operation, and the leader serves operations in the order of
+        // their ids. A version 7 UUID sorts by time, so older operations get a node first.
+        None => Ok(uuid::Uuid::now_v7().to_string()),
+        Some(id) => match uuid::Uuid::parse_str(id) {
+            Ok(id) => Ok(id.to_string()),
+            Err(_) => Err(CliError::usage(
+                Code::INVALID_REQUEST_ID,
+                format!("{id:?} is not a UUID"),
+                "leave --request-id out",
+            )),
+        },
+    }
+}

@@ -1,0 +1,55 @@
+//! The first step of an install: turns paths, URLs and names into packed plugins.
+
+use kctl_client::{CliError, Outcome};
+use kctl_package::LoadedPackage;
+use kctl_protocol::codes::Code;
+use kctl_source::{Destination, FetchedSources, Request, Source};
+
+use crate::source::{self, NewLock, Terminal};
+
+/// A packed plugin, held in memory.
+#[derive(Debug)]
+pub struct ResolvedPlugin {
+    /// Where it came from. Its signature may be beside it.
+    pub source: Source,
+    pub loaded: LoadedPackage,
+    /// The lock to write once the install has succeeded.
+    pub lock: Option<NewLock>,
+}
+
+/// Packs every plugin of the request. With `single_plugin_option`, several plugins are an error
+/// that names this option.
+pub async fn resolve(
+    request: Request,
+    destination: &impl Destination,
+    single_plugin_option: Option<&str>,
+) -> Outcome<Vec<ResolvedPlugin>> {
+    let mut fetched = FetchedSources::new(
+        request.with_installed_origins(destination).await?,
+        &Terminal,
+    )
+    .await?;
+
+    let mut sources = fetched.each_plugin()?;
+    if let Some(option) = single_plugin_option
+        && sources.len() > 1
+    {
+        return Err(CliError::usage(
+            Code::SEVERAL_PLUGINS,
+            format!("{option} works with one plugin, but the command names several"),
+            "use a command of its own for that plugin",
+        ));
+    }
+
+    let mut lock = source::add_dependencies(&mut fetched, &mut sources, destination).await?;
+    let mut plugins = Vec::new();
+    for source in sources {
+        plugins.push(ResolvedPlugin {
+            loaded: source::pack_chosen_plugin(&source)?,
+            source,
+            // One lock covers all plugins; the first plugin carries it.
+            lock: lock.take(),
+        });
+    }
+    Ok(plugins)
+}

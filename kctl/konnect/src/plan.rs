@@ -1,0 +1,227 @@
+//! Observes Konnect and the group, and plans the steps for each plugin. It changes nothing.
+
+use std::collections::BTreeMap;
+
+use kctl_client::Outcome;
+use kctl_client::options::LintPolicyArgs;
+use kctl_client::output::{attach, print_folded};
+use kctl_package::Package;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use serde_json::json;
+
+use crate::order::{self, FieldChange, Fit, SchemaState, Step};
+use crate::release::{Misfit, compare_fields, find_misfits, schema_text};
+use crate::session::Session;
+
+/// What a command wants for a plugin.
+#[derive(Debug)]
+pub enum Goal {
+    Release(Box<Package>),
+    /// The release that the group runs after the command's work.
+    Installed,
+    Absent,
+}
+
+pub type Goals = BTreeMap<String, Goal>;
+
+/// The options of a command that decide which releases pass.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Checks<'a> {
+    pub force_config: bool,
+    pub lint: Option<&'a LintPolicyArgs>,
+}
+
+#[derive(Debug)]
+pub(crate) struct PluginSteps {
+    pub plugin: String,
+    pub goal: Goal,
+    pub steps: Vec<Step>,
+}
+
+impl PluginSteps {
+    pub fn begins_in_konnect(&self) -> bool {
+        !matches!(self.goal, Goal::Installed) && self.steps.first() != Some(&Step::ChangeNodes)
+    }
+}
+
+/// The default is the plan for a group without Konnect.
+#[derive(Debug, Default)]
+pub struct KonnectPlan<'a> {
+    pub(crate) session: Option<Session<'a>>,
+    pub(crate) plugins: Vec<PluginSteps>,
+}
+
+impl<'a> KonnectPlan<'a> {
+    /// In a dry run, this also shows the plan.
+    pub async fn make(mut session: Session<'a>, goals: Goals, checks: Checks<'_>) -> Outcome<Self> {
+        for (plugin, goal) in &goals {
+            if matches!(goal, Goal::Release(_)) && session.find_plugin(plugin).await?.is_none() {
+                session.new_plugins.push(plugin.clone());
+            }
+        }
+        let mut plugins = Vec::new();
+        for (plugin, goal) in goals {
+            let steps = match &goal {
+                Goal::Release(package) => plan_release(&session, package, checks).await?,
+                Goal::Installed if session.flow.dry_run => {
+                    preview_upload(&session, &plugin).await?
+                }
+                Goal::Installed => Vec::new(),
+                Goal::Absent => plan_removal(&session, &plugin).await?,
+            };
+            plugins.push(PluginSteps {
+                plugin,
+                goal,
+                steps,
+            });
+        }
+        if plugins
+            .iter()
+            .any(|plugin| plugin.steps.contains(&Step::PutSchema))
+        {
+            session.warn_of_other_data_planes().await?;
+        }
+        if session.flow.dry_run {
+            show(&session, &plugins)?;
+        }
+        Ok(Self {
+            session: Some(session),
+            plugins,
+        })
+    }
+
+    /// For `Goal::Installed`, only a dry run plans the upload ahead.
+    pub fn uploads_schema(&self) -> bool {
+        self.plugins
+            .iter()
+            .any(|plugin| plugin.steps.contains(&Step::PutSchema))
+    }
+
+    /// Whether Konnect changes before the nodes. The leader should then accept a dry run first.
+    pub fn begins_in_konnect(&self) -> bool {
+        self.plugins.iter().any(PluginSteps::begins_in_konnect)
+    }
+}
+
+async fn plan_release(
+    session: &Session<'_>,
+    wanted: &Package,
+    checks: Checks<'_>,
+) -> Outcome<Vec<Step>> {
+    session.lint(wanted, checks.lint)?;
+    if !wanted.runtime().is_lua() {
+        return Ok(vec![Step::ChangeNodes]);
+    }
+    let plugin = wanted.plugin.as_str();
+    let schema = session.compare_schema(wanted).await?;
+    let running = download_running(session, plugin).await?;
+
+    let mut fields = FieldChange::None;
+    let mut misfits = Vec::new();
+    let keeps_schema = running.as_ref().map(schema_text) == Some(schema_text(wanted));
+    if schema != SchemaState::Missing && !keeps_schema {
+        let configurations = session.konnect().await?.list_configurations(plugin).await?;
+        misfits = find_misfits(&configurations, running.as_ref(), wanted)?;
+        if let Some(running) = &running {
+            fields = compare_fields(running, wanted)?;
+        }
+    }
+
+    let worst = misfits.iter().map(|misfit| misfit.fit).max();
+    let objection = describe_misfits(session, wanted, misfits);
+    match order::plan_release(schema, fields, worst.unwrap_or(Fit::Fits)) {
+        Some(steps) => {
+            if worst.is_some() && session.flow.dry_run {
+                session.warn(format!(
+                    "the command will stop after the upload while {objection}"
+                ));
+            }
+            Ok(steps)
+        }
+        None if checks.force_config => {
+            session.warn(format!(
+                "the data planes will take no new configuration while {objection}"
+            ));
+            Ok(order::plan_forced_release(schema))
+        }
+        None => {
+            let hint = "give them values that both releases accept, or change the schema over two \
+                releases; or add --force-config, and write them again right afterwards";
+            Err(Fault::new(Code::CONFIG_BREAKS, objection).hint(hint).into())
+        }
+    }
+}
+
+pub async fn download_running(session: &Session<'_>, plugin: &str) -> Outcome<Option<Package>> {
+    let Some(view) = session.find_plugin(plugin).await? else {
+        return Ok(None);
+    };
+    match session.download(&view).await {
+        // A release that the members have lost must not prevent its upgrade.
+        Err(fault) if fault.code == Code::ARTIFACT_NOT_FOUND => Ok(None),
+        package => Ok(Some(package?)),
+    }
+}
+
+pub(crate) fn describe_misfits(
+    session: &Session<'_>,
+    release: &Package,
+    misfits: Vec<Misfit>,
+) -> String {
+    let lines = misfits.into_iter().map(|misfit| misfit.line).collect();
+    let list = session.format_configurations(lines);
+    format!(
+        "{} {} rejects Konnect's values in {list}",
+        release.plugin, release.version
+    )
+}
+
+async fn plan_removal(session: &Session<'_>, plugin: &str) -> Outcome<Vec<Step>> {
+    // The schema of a plugin that kctl does not manage is not ours to delete.
+    if session.find_plugin(plugin).await?.is_none() {
+        return Ok(vec![Step::ChangeNodes]);
+    }
+    session.wait_until_removable(plugin).await?;
+    let schema = match session.konnect().await?.find_schema(plugin).await? {
+        Some(_) => SchemaState::Different,
+        None => SchemaState::Missing,
+    };
+    Ok(order::plan_removal(schema))
+}
+
+async fn preview_upload(session: &Session<'_>, plugin: &str) -> Outcome<Vec<Step>> {
+    if let Some(running) = download_running(session, plugin).await?
+        && session.compare_schema(&running).await? != SchemaState::Same
+    {
+        return Ok(vec![Step::PutSchema]);
+    }
+    Ok(Vec::new())
+}
+
+fn show(session: &Session<'_>, plugins: &[PluginSteps]) -> Outcome {
+    let mut text = String::new();
+    let mut entries = Vec::new();
+    for PluginSteps { plugin, steps, .. } in plugins {
+        entries.push(json!({"plugin": plugin, "steps": steps}));
+        if matches!(steps[..], [] | [Step::ChangeNodes]) {
+            text += &format!("kctl changes nothing in Konnect for {plugin}.\n");
+            continue;
+        }
+        text += &format!("With Konnect, the steps for {plugin} are:\n");
+        for (index, step) in steps.iter().enumerate() {
+            text += &format!("  {} {}", index + 1, step.describe());
+            let is_last = index + 1 == steps.len();
+            if is_last && *step == Step::PutSchema {
+                text += ", if all nodes of the group run the release";
+            }
+            text += "\n";
+        }
+    }
+    let printer = &session.ctx.printer;
+    if printer.is_table() {
+        return print_folded(&text);
+    }
+    attach("konnect", entries.into());
+    Ok(())
+}

@@ -1,0 +1,137 @@
+//! Compares a release's schema with the running release and with Konnect's configurations.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use kctl_kong_config::fit::fit;
+use kctl_kong_config::schema::Schema;
+use kctl_lint::{KongTarget, SchemaReading};
+use kctl_package::{KnownKong, Package};
+use serde_json::{Value, json};
+
+use crate::Configuration;
+use crate::order::{FieldChange, Fit};
+
+/// A configuration that does not suit a release.
+pub(crate) struct Misfit {
+    pub fit: Fit,
+    /// Names the configuration and its fields, but no values.
+    pub line: String,
+}
+
+/// Returns an empty text if the release has no schema.lua in UTF-8. A release in Go has none.
+pub fn schema_text(package: &Package) -> &str {
+    std::str::from_utf8(package.file("schema.lua").unwrap_or_default()).unwrap_or_default()
+}
+
+pub(crate) fn compare_fields(running: &Package, wanted: &Package) -> io::Result<FieldChange> {
+    let (Some(old), Some(new)) = (list_fields(running)?, list_fields(wanted)?) else {
+        return Ok(FieldChange::None);
+    };
+    Ok(match (new.is_subset(&old), old.is_subset(&new)) {
+        (true, true) => FieldChange::None,
+        (false, true) => FieldChange::Adds,
+        (true, false) => FieldChange::Drops,
+        (false, false) => FieldChange::AddsAndDrops,
+    })
+}
+
+/// Every plugin has the fields outside `config`, even if its schema does not name them.
+fn list_fields(package: &Package) -> io::Result<Option<BTreeSet<String>>> {
+    let Ok(schema) = kctl_lint::inspect(&package.clone().into())?.schema else {
+        return Ok(None);
+    };
+    let paths = schema.fields.into_keys();
+    Ok(Some(
+        paths.filter(|path| path.starts_with("config.")).collect(),
+    ))
+}
+
+/// What the linter cannot judge is left to the preflight on the nodes.
+pub(crate) fn find_misfits(
+    configurations: &[Configuration],
+    running: Option<&Package>,
+    wanted: &Package,
+) -> io::Result<Vec<Misfit>> {
+    let Some(schema) = read_schema(wanted)? else {
+        return Ok(Vec::new());
+    };
+    let stored: Vec<Value> = configurations.iter().map(to_payload).collect();
+    let mut trimmed = stored.clone();
+    for entity in &mut trimmed {
+        if let Some(Value::Object(config)) = entity.get_mut("config") {
+            fit(&schema, config);
+        }
+    }
+    let rejected_now = list_rejected_fields(wanted, &stored)?;
+    let rejected_by_wanted = list_rejected_fields(wanted, &trimmed)?;
+    let rejected_by_running = list_rejected_fields(running.unwrap_or(wanted), &trimmed)?;
+
+    let mut misfits = Vec::new();
+    for (index, fields) in rejected_now.iter().enumerate() {
+        if fields.is_empty() {
+            continue;
+        }
+        let suits_both =
+            rejected_by_wanted[index].is_empty() && rejected_by_running[index].is_empty();
+        misfits.push(Misfit {
+            fit: if suits_both {
+                Fit::Outdated
+            } else {
+                Fit::Rejected
+            },
+            line: format!("{}: {}", configurations[index], fields.join(", ")),
+        });
+    }
+    Ok(misfits)
+}
+
+fn newest_kong() -> KnownKong {
+    KongTarget::default().into()
+}
+
+fn read_schema(package: &Package) -> io::Result<Option<Schema>> {
+    Ok(
+        match kctl_lint::read_schema(&package.clone().into(), &newest_kong())? {
+            SchemaReading::Known(known) => Schema::parse(&known.schema).ok(),
+            SchemaReading::Unknown(_) => None,
+        },
+    )
+}
+
+/// One list for each entity.
+fn list_rejected_fields(package: &Package, entities: &[Value]) -> io::Result<Vec<Vec<String>>> {
+    let texts: Vec<String> = entities.iter().map(Value::to_string).collect();
+    let verdicts = kctl_lint::validate_values(&package.clone().into(), &newest_kong(), &texts)?;
+    let mut lists = vec![Vec::new(); entities.len()];
+    for (list, verdict) in lists.iter_mut().zip(verdicts) {
+        if verdict.is_certain {
+            list.extend(
+                verdict
+                    .objections
+                    .into_iter()
+                    .map(|objection| objection.path),
+            );
+        }
+    }
+    Ok(lists)
+}
+
+/// What a plugin's schema checks. By Konnect's manual, null fields do not affect data planes.
+fn to_payload(configuration: &Configuration) -> Value {
+    let entity = &configuration.entity;
+    let mut payload = json!({"config": entity["config"], "protocols": entity["protocols"]});
+    remove_nulls(&mut payload);
+    payload
+}
+
+fn remove_nulls(value: &mut Value) {
+    match value {
+        Value::Object(fields) => {
+            fields.retain(|_, field| !field.is_null());
+            fields.values_mut().for_each(remove_nulls);
+        }
+        Value::Array(items) => items.iter_mut().for_each(remove_nulls),
+        _ => {}
+    }
+}

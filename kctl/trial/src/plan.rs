@@ -1,0 +1,175 @@
+//! Plans the requests of `kctl plugin try`: the user's *probes* from `--probe`, and *generated*
+//! ones. Each plugin gets its own copy of a request, which the explorer varies for it. Pure.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+use kctl_protocol::name::PluginName;
+use kctl_protocol::probe::Probe;
+use kctl_protocol::rehearsal::RehearsalTask;
+use kctl_protocol::spec::Failure;
+use kctl_rehearsal::entities::{Kind, Query, Source as _, Store};
+use kctl_rehearsal::plan::{Coverage, Origin, Plan, Request, Route, Sample};
+use kctl_rehearsal::planner::{self, Tasks};
+use kctl_rehearsal::stubs::StubAnswers;
+use serde_json::{Value, json};
+
+use crate::gateway::{self, NAME, ROUTE_ID};
+use crate::probes::ProbeWithBody;
+
+const POST_BODY: &str = r#"{"hello":"world"}"#;
+
+/// Plans the probes, or else one GET and one POST, for a gateway that has only kctl's own route.
+pub fn for_own_route(document: Value, plugins: &[PluginName], probes: &[ProbeWithBody]) -> Plan {
+    let requests = if probes.is_empty() {
+        plugins.iter().flat_map(build_default_requests).collect()
+    } else {
+        build_probe_requests(plugins, probes)
+    };
+    let route = Route {
+        label: NAME.into(),
+        plugins: plugins.iter().map(PluginName::to_string).collect(),
+        ..Route::default()
+    };
+    let coverage = Coverage {
+        configurations: 1,
+        ..Coverage::default()
+    };
+    Plan {
+        document,
+        routes: [(ROUTE_ID.into(), route)].into(),
+        requests,
+        coverage: plugins
+            .iter()
+            .map(|plugin| (plugin.clone(), coverage.clone()))
+            .collect(),
+        ..Plan::default()
+    }
+}
+
+/// Plans the probes, and the requests that a rehearsal would send on this gateway.
+pub async fn for_files(
+    gateway: &Value,
+    plugins: &[PluginName],
+    probes: &[ProbeWithBody],
+) -> Result<Plan, Failure> {
+    let task = RehearsalTask {
+        probes: probes.iter().map(|probe| probe.head.clone()).collect(),
+        ..RehearsalTask::default()
+    };
+    let tasks: Tasks = plugins
+        .iter()
+        .map(|plugin| (plugin.clone(), task.clone()))
+        .collect();
+    let store = Store::from_declarative(gateway);
+    let mut plan = planner::plan(std::slice::from_ref(&store), &tasks).await?;
+
+    // The planner drops a probe without a route, but a test must check its status. Probes come
+    // first, so that they find a plugin's counters and caches untouched.
+    let mut requests = build_probe_requests(plugins, probes);
+    for request in &mut requests {
+        request.is_https = plan
+            .requests
+            .iter()
+            .any(|planned| planned.is_https && planned.head == request.head);
+    }
+    requests.extend(
+        plan.requests
+            .drain(..)
+            .filter(|request| !request.is_probe()),
+    );
+    plan.requests = requests;
+
+    // If all configurations are disabled, the planner writes no document.
+    plan.document["_format_version"] = json!("3.0");
+    // The planner takes only the consumers that Kong's own plugins need. A plugin may look up any.
+    for kind in Kind::ALL {
+        if kind.is_credential() || matches!(kind, Kind::Consumers | Kind::Acls) {
+            add_missing_rows(&store, kind, &mut plan.document).await?;
+        }
+    }
+    Ok(plan)
+}
+
+async fn add_missing_rows(store: &Store, kind: Kind, document: &mut Value) -> Result<(), Failure> {
+    let read_id = |row: &Value| row["id"].to_string();
+    let known_ids = BTreeSet::from_iter(gateway::list(document, kind.table()).iter().map(read_id));
+    let mut add = |row: Value| {
+        if !known_ids.contains(&read_id(&row)) {
+            gateway::append(document, kind.table(), planner::to_declarative(row));
+        }
+        ControlFlow::Continue(())
+    };
+    store.scan(Query::All(kind), &mut add).await
+}
+
+/// Removes the configurations of the plugins that this Kong cannot load, and marks them as left out
+/// on their routes.
+pub fn leave_out_missing_plugins(plan: &mut Plan, is_available: impl Fn(&str) -> bool) {
+    if let Some(Value::Array(entities)) = plan.document.get_mut("plugins") {
+        entities.retain(|entity| entity["name"].as_str().is_some_and(&is_available));
+    }
+    for route in plan.routes.values_mut() {
+        for plugin in route
+            .plugins
+            .iter()
+            .filter(|plugin| !is_available(plugin.as_str()))
+        {
+            route.left_out.entry(plugin.clone()).or_default();
+        }
+    }
+}
+
+/// Whether the planner found a route for none of the enabled configurations of some plugin.
+pub fn has_plugin_without_route(plan: &Plan) -> bool {
+    plan.coverage.iter().any(|(plugin, coverage)| {
+        let mut generated = plan.requests.iter().filter(|request| !request.is_probe());
+        !coverage.gaps.is_empty() && !generated.any(|request| request.plugin == *plugin)
+    })
+}
+
+fn build_probe_requests(plugins: &[PluginName], probes: &[ProbeWithBody]) -> Vec<Request> {
+    let mut requests = Vec::new();
+    for plugin in plugins {
+        requests.extend(probes.iter().map(|probe| Request {
+            body: probe.body.clone(),
+            ..build_request(plugin, Origin::Probe, probe.head.clone())
+        }));
+    }
+    requests
+}
+
+fn build_default_requests(plugin: &PluginName) -> Vec<Request> {
+    let sample = Sample {
+        route_id: ROUTE_ID.into(),
+        consumer_id: None,
+        is_spare: false,
+        configurations: 1,
+    };
+    let head = Probe {
+        method: "GET".into(),
+        path: "/".into(),
+        headers: Vec::new(),
+        status: None,
+    };
+    let get = build_request(plugin, Origin::Generated(sample), head);
+
+    let mut post = get.clone();
+    post.head.method = "POST".into();
+    post.head.headers = vec![("content-type".into(), "application/json".into())];
+    post.body = POST_BODY.into();
+    vec![get, post]
+}
+
+fn build_request(plugin: &PluginName, origin: Origin, head: Probe) -> Request {
+    Request {
+        plugin: plugin.clone(),
+        origin,
+        head,
+        body: String::new(),
+        is_https: false,
+        credentials: Vec::new(),
+        stubs: StubAnswers::default(),
+        variant: None,
+    }
+}

@@ -1,0 +1,135 @@
+//! `--save FILE` and `--against FILE`: runs the Kongs for a *behaviour file*, which has requests and
+//! their results. `kctl_rehearsal::behaviour` decides what it holds and what differs.
+
+mod arguments;
+mod baseline;
+mod comparison;
+mod storage;
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use kctl_client::{Outcome, plain_note};
+use kctl_kong::scratch::rehearsal::{Confinement, Rehearser, Setup, StartError};
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
+use kctl_protocol::plural;
+use kctl_rehearsal::behaviour::format::{Behaviour, Kong};
+use kctl_rehearsal::behaviour::{self, Recording};
+use kctl_rehearsal::plan::Plan;
+use kctl_rehearsal::run::Run;
+
+pub use self::baseline::Baseline;
+pub use self::comparison::SavedComparison;
+pub use self::storage::check_target;
+use crate::args::TryArgs;
+use crate::kong::TrialKong;
+use crate::staged::Staged;
+
+/// After this pause, a signature or a countdown that has the time in seconds gets another value.
+const CLOCK_TICK: Duration = Duration::from_secs(1);
+const HOSTNAME_FILE: &str = "/proc/sys/kernel/hostname";
+
+/// The gateway of one trial, and the means to run it.
+pub struct Session<'a> {
+    /// After [`Baseline::complete`].
+    pub args: &'a TryArgs,
+    pub kong: &'a TrialKong,
+    pub rehearser: Rehearser<'a>,
+    pub setup: &'a Setup,
+    pub staged: &'a Staged<'a>,
+    pub explain_start_error: &'a dyn Fn(StartError) -> Fault,
+}
+
+impl Session<'_> {
+    fn describe_kong(&self) -> Kong {
+        Kong {
+            version: self.kong.dialect.version.to_string(),
+            stand_in: self.kong.is_stand_in,
+        }
+    }
+
+    fn list_plugins(&self) -> BTreeSet<PluginName> {
+        let packages = self.staged.packages();
+        packages.map(|package| package.plugin.clone()).collect()
+    }
+
+    async fn replay(&self, setup: &Setup, plan: &Plan) -> Result<Run, Fault> {
+        let run = Box::pin(self.rehearser.replay(setup, plan)).await;
+        run.map_err(self.explain_start_error)
+    }
+
+    /// Sends the requests through the gateway without the tried plugins.
+    async fn run_control(&self, plan: &Plan) -> Result<Run, Fault> {
+        let setup = Setup {
+            document: behaviour::remove_plugins(&self.setup.document, &self.list_plugins()),
+            ..self.setup.clone()
+        };
+        self.replay(&setup, plan).await
+    }
+}
+
+/// Saves the result of `Rehearser::explore`, also if requests have problems. Fresh Kongs get just
+/// the chosen requests, so that caches and counters are as in a later comparison.
+pub async fn save(
+    path: &Path,
+    session: &Session<'_>,
+    explored: &Plan,
+    exploration: &Run,
+) -> Outcome {
+    let secrets = session.staged.collect_secrets(explored);
+    let plan = behaviour::select_requests(explored, exploration, &secrets);
+    let run = session.replay(session.setup, &plan).await?;
+    let (control, ()) = tokio::join!(session.run_control(&plan), tokio::time::sleep(CLOCK_TICK));
+    let control = control?;
+    let second_plan = match session.rehearser.confinement {
+        Confinement::Sealed => behaviour::add_repeats(&plan),
+        // The repeats would reach real services.
+        Confinement::Open => plan.clone(),
+    };
+    let rerun = session.replay(session.setup, &second_plan).await?;
+
+    let recording = Recording {
+        kong: &session.describe_kong(),
+        plugins: &session.list_plugins(),
+        plan: &plan,
+        secrets: &secrets,
+        run: &run,
+        control: &control,
+    };
+    let arguments = arguments::save(session.args, &secrets);
+    let hostname = std::fs::read_to_string(HOSTNAME_FILE).unwrap_or_default();
+    write_and_report(
+        path,
+        &behaviour::record(&recording, &rerun, arguments, hostname.trim()),
+    )
+}
+
+fn write_and_report(path: &Path, behaviour: &Behaviour) -> Outcome {
+    let results = Vec::from_iter(
+        behaviour
+            .requests()
+            .filter_map(|request| request.results.first()),
+    );
+    if results.is_empty() {
+        let message = format!("Kong got no request, so {} was not written", path.display());
+        return Err(Fault::new(Code::NOT_WRITTEN, message)
+            .hint("to see why, repeat the command without --save")
+            .into());
+    }
+    storage::write(path, behaviour)?;
+    if results.len() < behaviour.requests().count() {
+        plain_note!("▲ some saved requests have no result, because the run ended early");
+    }
+    if results
+        .iter()
+        .any(|result| !result.random_statuses.is_empty())
+    {
+        plain_note!("▲ chance or the clock decides some statuses, so each save may differ");
+    }
+    let requests = plural::count(results.len(), "request");
+    plain_note!("Saved {requests} to {}", path.display());
+    Ok(())
+}

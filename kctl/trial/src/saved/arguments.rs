@@ -1,0 +1,144 @@
+//! Keeps the arguments that make the gateway in a behaviour file, so that `--against` needs only
+//! the secret ones again.
+
+use std::path::{Component, Path, PathBuf};
+
+use kctl_client::options::ProbeArgs;
+use kctl_kong_config::secret::MASK;
+use kctl_rehearsal::behaviour::Secrets;
+use kctl_rehearsal::behaviour::format::Arguments;
+use serde_json::Value;
+
+use crate::args::TryArgs;
+use crate::input::parse_assignment;
+
+pub fn save(args: &TryArgs, secrets: &Secrets) -> Arguments {
+    let mask_all = |texts: &[String]| Vec::from_iter(texts.iter().map(|text| secrets.mask(text)));
+    let fields = list_assignments(args)
+        .map(|(field, value)| format!("{}={}", secrets.mask(&field), secrets.mask(&value)));
+    Arguments {
+        fields: fields.collect(),
+        files: args.files.iter().map(|path| name_file(path)).collect(),
+        probes: mask_all(&args.probes.probe),
+        probe_host: args
+            .probes
+            .probe_host
+            .as_deref()
+            .map(|host| secrets.mask(host)),
+        probe_headers: mask_all(&args.probes.probe_header),
+        network: args.network,
+    }
+}
+
+/// An absolute path differs on each machine.
+fn name_file(path: &Path) -> String {
+    match path.file_name() {
+        Some(name) if path.is_absolute() => name.to_string_lossy().into_owned(),
+        _ => path.to_string_lossy().into_owned(),
+    }
+}
+
+/// Adds the arguments that `file` has saved, unless `args` replaces them. Returns the arguments
+/// that only the user can add.
+#[must_use]
+pub fn restore(saved: &Arguments, file: &Path, args: &mut TryArgs) -> Vec<String> {
+    let mut missing = restore_fields(&saved.fields, args);
+    if args.files.is_empty() {
+        for name in saved.files.iter().filter(|name| stays_in_directory(name)) {
+            let places = [PathBuf::from(name), file.with_file_name(name)];
+            args.files
+                .extend(places.into_iter().find(|path| path.exists()));
+        }
+        if args.files.len() < saved.files.len() {
+            missing.extend(saved.files.iter().map(|name| format!("-f {}", quote(name))));
+        }
+    }
+    missing.extend(restore_probes(saved, &mut args.probes));
+    // A file must not be able to lift the seal.
+    if saved.network && !args.network {
+        missing.push("--network".into());
+    }
+    missing
+}
+
+/// Only the user may point kctl at files elsewhere on the machine.
+fn stays_in_directory(name: &str) -> bool {
+    Path::new(name)
+        .components()
+        .all(|part| matches!(part, Component::Normal(_) | Component::CurDir))
+}
+
+/// Only the user may give a plugin a value from a vault, because the report can show it.
+fn refers_to_vault(value: &str) -> bool {
+    let unescaped = serde_json::from_str::<Value>(value).unwrap_or_else(|_| value.into());
+    unescaped.to_string().contains("{vault://")
+}
+
+fn restore_fields(saved: &[String], args: &mut TryArgs) -> Vec<String> {
+    let given = Vec::from_iter(list_assignments(args).map(|(field, _)| field));
+    let mut words = Vec::new();
+    let mut missing = Vec::new();
+    for word in saved {
+        // Any other word would name a source.
+        let Some((field, value)) = parse_assignment(Path::new(word)) else {
+            continue;
+        };
+        if given.iter().any(|other| is_same_field(&field, other)) {
+            continue;
+        }
+        if word.contains(MASK) || refers_to_vault(&value) {
+            missing.push(quote(word));
+        } else {
+            words.push(PathBuf::from(word));
+        }
+    }
+    words.append(&mut args.source.dependencies);
+    args.source.dependencies = words;
+    missing
+}
+
+fn is_same_field(saved: &str, given: &str) -> bool {
+    let [saved, given] = [saved, given].map(|field| field.trim_start_matches("config."));
+    match saved.split_once(MASK) {
+        // The key of a map is masked.
+        Some((map, _)) => given.starts_with(map),
+        None => saved == given,
+    }
+}
+
+/// The probes decide which routes and consumers the gateway gets.
+fn restore_probes(saved: &Arguments, args: &mut ProbeArgs) -> Vec<String> {
+    if !args.probe.is_empty() {
+        return Vec::new();
+    }
+    let mut words = Vec::new();
+    for (option, values) in [
+        ("--probe", saved.probes.as_slice()),
+        ("--probe-host", saved.probe_host.as_slice()),
+        ("--probe-header", saved.probe_headers.as_slice()),
+    ] {
+        words.extend(
+            values
+                .iter()
+                .map(|value| format!("{option} {}", quote(value))),
+        );
+    }
+    if words.iter().any(|word| word.contains(MASK)) {
+        return words;
+    }
+    args.probe.clone_from(&saved.probes);
+    args.probe_host.clone_from(&saved.probe_host);
+    args.probe_header.clone_from(&saved.probe_headers);
+    Vec::new()
+}
+
+fn list_assignments(args: &TryArgs) -> impl Iterator<Item = (String, String)> {
+    args.source
+        .dependencies
+        .iter()
+        .filter_map(|word| parse_assignment(word))
+}
+
+fn quote(word: &str) -> String {
+    shlex::try_quote(word).unwrap_or_default().into_owned()
+}

@@ -1,0 +1,189 @@
+//! Repeats the requests of the *baseline*: the behaviour file that `--against` names.
+
+use std::path::{Path, PathBuf};
+
+use kctl_client::Outcome;
+use kctl_client::output::replace_controls;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::rehearsal::{IntendedEffects, Severity};
+use kctl_rehearsal::behaviour::format::Behaviour;
+use kctl_rehearsal::behaviour::{self, Missing, Recording};
+use kctl_rehearsal::plan::{Plan, Request};
+use kctl_rehearsal::run::Run;
+
+use super::comparison::SavedComparison;
+use super::{Session, arguments, storage};
+use crate::args::TryArgs;
+
+pub struct Baseline {
+    path: PathBuf,
+    behaviour: Behaviour,
+}
+
+pub struct Replay {
+    /// With the saved requests and variants.
+    pub plan: Plan,
+    pub run: Run,
+    pub comparison: SavedComparison,
+}
+
+impl Baseline {
+    /// Returns `None` if `against` names a release.
+    pub fn find(against: &Path) -> Outcome<Option<Self>> {
+        if !storage::is_meant(against) {
+            return Ok(None);
+        }
+        Ok(Some(Self {
+            path: against.to_owned(),
+            behaviour: storage::read(against)?,
+        }))
+    }
+
+    /// Adds the saved fields, decK files and probes to `args`, and clears `against`.
+    pub fn complete(&self, args: &TryArgs) -> Outcome<TryArgs> {
+        let mut args = args.clone();
+        args.against = None;
+        let missing = arguments::restore(&self.behaviour.arguments, &self.path, &mut args);
+        if missing.is_empty() {
+            return Ok(args);
+        }
+        let hint = format!(
+            "add them, with their real values: kctl plugin try … {}",
+            missing.join(" ")
+        );
+        Err(self
+            .explain("was saved with arguments that kctl cannot restore", &hint)
+            .into())
+    }
+
+    /// Repeats the saved requests on the gateway of `present`. A failure must repeat in a second run.
+    pub async fn compare(
+        &self,
+        session: &Session<'_>,
+        present: &Plan,
+        intended: IntendedEffects,
+    ) -> Outcome<Replay> {
+        self.check_session(session)?;
+        let kong = session.describe_kong();
+        let plugins = session.list_plugins();
+        let secrets = session.staged.collect_secrets(present);
+        let restored = behaviour::restore_plan(&self.behaviour, present, &secrets)
+            .map_err(|missing| self.explain_missing(&missing))?;
+        let plan = &restored.plan;
+        let run = session.replay(session.setup, plan).await?;
+        let control = session.run_control(plan).await?;
+        let recording = Recording {
+            kong: &kong,
+            plugins: &plugins,
+            plan,
+            secrets: &secrets,
+            run: &run,
+            control: &control,
+        };
+
+        let mut result = behaviour::compare(&restored, &recording, intended);
+        let mut warnings = self.list_warnings(session, present, plan);
+        if result.find_failure().is_some() {
+            let rerun = session.replay(session.setup, plan).await?;
+            let second = behaviour::compare(
+                &restored,
+                &Recording {
+                    run: &rerun,
+                    ..recording
+                },
+                intended,
+            );
+            if second.find_failure().is_none() && second.unsent == 0 {
+                warnings.push("the differences showed in only one of two runs".into());
+                for difference in &mut result.differences {
+                    difference.severity = Severity::Warning;
+                }
+            }
+        }
+        let comparison = SavedComparison {
+            file: self.path.display().to_string(),
+            saved_on: self.behaviour.kong.clone(),
+            result,
+            warnings,
+            intended,
+        };
+        Ok(Replay {
+            plan: restored.plan,
+            run,
+            comparison,
+        })
+    }
+
+    fn check_session(&self, session: &Session<'_>) -> Result<(), Fault> {
+        let saved_kong = &self.behaviour.kong;
+        // A pass would look like a statement about the next Kong.
+        if session.kong.is_stand_in && !saved_kong.stand_in {
+            return Err(self.explain(
+                &format!("was saved on {saved_kong}, and this machine has only the stand-in"),
+                "put a real `kong` into PATH, or write a file for the stand-in with --save",
+            ));
+        }
+        let tried = session.list_plugins();
+        match self
+            .behaviour
+            .plugins
+            .keys()
+            .find(|plugin| !tried.contains(*plugin))
+        {
+            Some(plugin) => Err(self.explain(
+                &format!("was saved with the plugin {plugin}"),
+                "name its source: kctl plugin try SOURCE… --against FILE",
+            )),
+            None => Ok(()),
+        }
+    }
+
+    fn list_warnings(&self, session: &Session<'_>, present: &Plan, saved: &Plan) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if self.behaviour.kong.stand_in && !session.kong.is_stand_in {
+            warnings.push(
+                "the stand-in has only a part of Kong's API, which may cause differences; \
+                           write the file on a real Kong with --save"
+                    .into(),
+            );
+        }
+        let is_saved = |request: &Request| {
+            saved
+                .requests
+                .iter()
+                .any(|other| has_same_target(request, other))
+        };
+        if let Some(new) = present.requests.iter().find(|request| !is_saved(request)) {
+            warnings.push(format!(
+                "new requests such as {} for {} were not sent; add them with --save",
+                new.head, new.plugin
+            ));
+        }
+        warnings
+    }
+
+    fn explain_missing(&self, missing: &Missing) -> Fault {
+        let problem = match missing {
+            Missing::Route(label) => format!("needs the route {label}, which this trial lacks"),
+            Missing::Value(name) => format!("needs the secret value of {name}"),
+        };
+        self.explain(
+            &problem,
+            "pass the fields, files, probes and variables of the save, or renew it with --save",
+        )
+    }
+
+    /// Both texts may quote the file.
+    fn explain(&self, problem: &str, hint: &str) -> Fault {
+        let message = replace_controls(&format!("{} {problem}", self.path.display()));
+        Fault::new(Code::BEHAVIOUR_INPUT_MISSING, message).hint(replace_controls(hint))
+    }
+}
+
+fn has_same_target(one: &Request, other: &Request) -> bool {
+    one.plugin == other.plugin
+        && one.origin == other.origin
+        && one.head.method == other.head.method
+        && one.head.path == other.head.path
+}

@@ -1,0 +1,149 @@
+//! Decides what makes `kctl plugin try` fail, and what the author can do next. Pure.
+//!
+//! A request is a *probe* if the author gave it with `--probe`; otherwise kctl has generated it. A
+//! *need* is something that the plugin asked for and that the temporary Kong lacks, such as the
+//! network. `intended` has the effects that the author allows with `--accept`.
+
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::rehearsal::{Difference, DifferenceKind, IntendedEffects, RehearsalReport};
+use kctl_protocol::rehearsal_text::accepting_word;
+use kctl_rehearsal::plan::{Origin, Request};
+use kctl_rehearsal::run::{Answer, Call, Exchange, Need, Phase};
+
+use crate::settings::suggest_for_error;
+use crate::staged::Staged;
+use crate::text::escape;
+
+pub const FIX_HINT: &str =
+    "correct the plugin; to repeat after each edit: kctl plugin try … --watch";
+/// `--network` lets the plugin both open connections and write files.
+const NETWORK_HINT: &str = "to allow it: kctl plugin try … --network";
+
+/// The uncaught errors among `calls`.
+pub fn find_errors(calls: &[Call], staged: &Staged<'_>) -> Vec<Fault> {
+    let mut faults = Vec::new();
+    for call in calls {
+        if let Some(error) = &call.error {
+            faults.push(describe_error(call, &staged.quote(error)));
+        }
+    }
+    faults
+}
+
+fn describe_error(call: &Call, error: &str) -> Fault {
+    let headline = error.lines().next().unwrap_or_default();
+    let error = escape(headline.trim_end_matches(':'));
+    let code = match (call.phase, call.is_timer) {
+        (Phase::InitWorker, false) => Code::INIT_WORKER_FAILED,
+        _ => Code::PLUGIN_THROWS,
+    };
+    let timer = if call.is_timer { "a timer of " } else { "" };
+    let phase = phase_name(call.phase);
+    let message = format!("{} throws in {timer}{phase}: {error}", call.plugin);
+    let hint = describe_first_need(call).or_else(|| suggest_for_error(&call.plugin, &error));
+    Fault::new(code, message).hint(hint.unwrap_or_else(|| FIX_HINT.to_owned()))
+}
+
+fn phase_name(phase: Phase) -> &'static str {
+    match phase {
+        Phase::Load => "its main chunk",
+        Phase::InitWorker => "init_worker",
+        Phase::Configure => "configure",
+        Phase::Rewrite => "rewrite",
+        Phase::Access => "access",
+        Phase::Response => "response",
+        Phase::HeaderFilter => "header_filter",
+        Phase::BodyFilter => "body_filter",
+        Phase::Log => "log",
+    }
+}
+
+/// What is wrong with the answer to a request.
+pub fn check_answer(
+    request: &Request,
+    exchange: &Exchange,
+    intended: IntendedEffects,
+) -> Option<Fault> {
+    let fault = |code, what: &str| {
+        Some(Fault::new(code, format!("{} {what}", request.head)).hint(FIX_HINT))
+    };
+    let problem = match exchange.answer {
+        Answer::Response { status, .. } => check_status(request, status, intended),
+        // The author has accepted a slow plugin, which includes a timeout.
+        Answer::TimedOut if intended.slower => None,
+        Answer::TimedOut => fault(Code::NO_ANSWER, "got no answer in time"),
+        Answer::Broken => fault(Code::NO_ANSWER, "got no complete answer"),
+        Answer::Crashed => fault(
+            Code::WORKERS_CRASH,
+            "crashed Kong's worker or the plugin's server",
+        ),
+    };
+    // An unmet need is the likely cause, so it replaces the hint.
+    match exchange.calls.iter().find_map(describe_first_need) {
+        Some(need) => problem.map(|problem| problem.hint(need)),
+        None => problem,
+    }
+}
+
+/// Whether `--accept 4xx` covers this status. It does not override a probe's expected status.
+fn is_accepted_rejection(request: &Request, status: u16, intended: IntendedEffects) -> bool {
+    let has_expected_status = request.head.status.is_some();
+    !has_expected_status && intended.rejections && (400..500).contains(&status)
+}
+
+fn check_status(request: &Request, status: u16, intended: IntendedEffects) -> Option<Fault> {
+    let head = &request.head;
+    let message = match request.origin {
+        Origin::Probe if is_accepted_rejection(request, status, intended) => return None,
+        Origin::Probe => match head.check(status) {
+            Ok(_) => return None,
+            Err(message) => message,
+        },
+        // Generated requests lack the plugin's own credentials, so it may well deny them.
+        Origin::Generated(_) if status < 500 => return None,
+        Origin::Generated(_) => format!("{head} got status {status}"),
+    };
+    Some(Fault::new(Code::STATUS_UNEXPECTED, message).hint(format!(
+        "if that is right, expect it with --probe '{head} {status}'"
+    )))
+}
+
+/// The first difference that would stop an upgrade.
+pub fn check_comparison(report: &RehearsalReport) -> Option<Fault> {
+    let failure = report.failures().next()?;
+    let hint = match accepting_word(failure.kind) {
+        Some(word) => format!("if that is intended, add --accept {word}"),
+        None => "correct the plugin; if the rehearsal is wrong, add --accept rehearsal".to_owned(),
+    };
+    let message = escape(&format!("an upgrade would fail: {failure}"));
+    Some(Fault::new(Code::REHEARSAL_FAILED, message).hint(hint))
+}
+
+/// The problem that `--strict` makes of an invented request's error or hang.
+pub fn check_strictly(difference: &Difference) -> Option<Fault> {
+    let code = match difference.kind {
+        DifferenceKind::Error => Code::PLUGIN_THROWS,
+        DifferenceKind::Hang => Code::NO_ANSWER,
+        _ => return None,
+    };
+    let message = escape(&format!("an invented request fails: {difference}"));
+    Some(Fault::new(code, message).hint("correct the plugin, or leave out --strict"))
+}
+
+fn describe_first_need(call: &Call) -> Option<String> {
+    call.needs.iter().copied().find_map(describe_need)
+}
+
+/// Returns `None` for the parts that a trial plainly invents, such as the upstream's answer.
+pub fn describe_need(need: Need) -> Option<String> {
+    let lacking = match need {
+        Need::Network | Need::Service => format!("the network; {NETWORK_HINT}"),
+        Need::Files => format!("this machine's files or sockets; {NETWORK_HINT}"),
+        Need::Database => {
+            "Kong's database, which is read-only here, and has only entities from -f".to_owned()
+        }
+        _ => return None,
+    };
+    Some(format!("the plugin needs {lacking}"))
+}

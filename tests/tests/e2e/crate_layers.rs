@@ -151,16 +151,14 @@ fn the_architecture_lists_every_crate() {
 }
 
 #[test]
-fn only_the_command_line_exceeds_the_limit_on_lines() {
+fn no_crate_exceeds_the_limit_on_lines() {
     for measured in Workspace::read().packages {
-        if measured.name != "kctl" {
-            let lines = count_lines(&measured.source_dir());
-            assert!(
-                lines <= MAX_LINES,
-                "{} has {lines} lines; split it",
-                measured.name
-            );
-        }
+        let lines = count_lines(&measured.source_dir());
+        assert!(
+            lines <= MAX_LINES,
+            "{} has {lines} lines; split it",
+            measured.name
+        );
     }
 }
 

@@ -119,7 +119,7 @@ fn restore_files(saved: &SavedPlan, args: &ApplyArgs) -> Files {
     // A plan does not record whether its files had `_kctl.plugins`, but such files always give a
     // forecast. Other forecasts get the flag too. Here it only lets the command skip writing
     // configurations when there are none to change.
-    let may_list_plugins = saved.is_forecast();
+    let may_list_plugins = saved.is_checked_by_changes();
     Files {
         request: saved.request.clone(),
         env_values: saved.env_values.merge_with_environment(),
@@ -167,7 +167,7 @@ async fn plan_and_start(
         Some(saved) => {
             // Add the installs and removals of the plan that are still open.
             saved.restore(&mut wanted.changes)?;
-            saved.is_forecast()
+            saved.is_checked_by_changes()
         }
         None => !wanted.changes.is_empty(),
     };
@@ -188,7 +188,7 @@ async fn plan_and_start(
         && plan.report.problems.is_empty()
         && !covers(
             &saved.changes,
-            &steps::list_deferred(&saved.deferred),
+            &steps::list_whole_plugins(&saved.uncompared),
             &plan.changes,
         )
     {

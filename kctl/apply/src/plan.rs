@@ -8,10 +8,12 @@
 //! If the linter cannot read a schema, that plugin's configurations are *deferred*: they are
 //! compared only after the install.
 
-mod forecast;
+mod comparison;
+mod findings;
+mod new_schema;
 pub mod rehearsal;
 pub mod releases;
-mod values;
+mod schemas;
 
 use std::collections::BTreeSet;
 
@@ -29,10 +31,11 @@ use crate::files::Files;
 use crate::plugin_diff::Install;
 use crate::plugins::PluginChanges;
 use crate::report::DiffOutput;
-pub(crate) use forecast::check_without_schemas;
-use forecast::{forecast_or_defer_all, without_deferred};
+pub(crate) use comparison::check_without_schemas;
+use comparison::{compare_with_new_schemas, select_comparable};
+use findings::Findings;
 use releases::Timing;
-use values::{Findings, Schemas};
+use schemas::Schemas;
 
 #[derive(Debug)]
 pub struct Plan {
@@ -40,10 +43,10 @@ pub struct Plan {
     /// The changes of `report`, without its masking of values from environment variables.
     pub changes: Vec<ConfigChange>,
     /// The plugins whose configurations are deferred.
-    pub deferred: BTreeSet<String>,
+    pub uncompared: BTreeSet<String>,
     /// Configurations to write before the installs instead of after them, because the new releases
     /// reject the values that Kong has now.
-    pub first_values: Option<Files>,
+    pub before_installs: Option<Files>,
     /// kctl may not write this group's configurations.
     pub is_read_only: bool,
     /// What a [`rehearsal`] compares. It has the deferred configurations too, because they may fit
@@ -74,10 +77,10 @@ pub async fn make(
     .await?;
 
     // An older cluster cannot make a forecast. Then all plugins with a new schema are deferred.
-    let mut forecast = forecast_or_defer_all(ctx, files, &mut schemas, timing).await?;
-    let compared_files = without_deferred(files, &schemas);
-    let deferred_files = files.filter_by_plugin(|plugin| schemas.is_deferred(plugin));
-    check_without_schemas(ctx, &deferred_files, timing).await?;
+    let mut forecast = compare_with_new_schemas(ctx, files, &mut schemas, timing).await?;
+    let compared_files = select_comparable(files, &schemas);
+    let uncompared_files = files.filter_by_plugin(|plugin| schemas.is_unknown(plugin));
+    check_without_schemas(ctx, &uncompared_files, timing).await?;
 
     let mut comparison = forecast.comparison.take().unwrap_or_default();
     let policy = plugin_changes
@@ -95,8 +98,8 @@ pub async fn make(
         let message = files.env_values.mask_text(&harm.message);
         return Err(Fault::new(code.clone(), message).hint(code.todo()).into());
     }
-    let deferred = list_configured_plugins(&deferred_files);
-    trim_comparison(&mut comparison, &deferred, &plugin_changes.options);
+    let uncompared = list_configured_plugins(&uncompared_files);
+    trim_comparison(&mut comparison, &uncompared, &plugin_changes.options);
 
     // These plugins have secrets that their schemas do not mark.
     schemas.mask_all_values_of(&forecast.with_secret_fields);
@@ -107,7 +110,7 @@ pub async fn make(
         compared_files: &compared_files,
         configs_in_kong: &forecast.inherited,
     };
-    let first_values = value_check
+    let before_installs = value_check
         .run(
             &mut installs,
             &mut plugin_changes.options,
@@ -125,7 +128,7 @@ pub async fn make(
     let mut report = DiffOutput {
         installs,
         removals,
-        after_installs: deferred_files.request.configs.len(),
+        after_installs: uncompared_files.request.configs.len(),
         from_deck: objects_for_deck_to_create,
         ..DiffOutput::new(comparison, Some(&compared_files))
     };
@@ -134,10 +137,10 @@ pub async fn make(
     Ok(Plan {
         report,
         changes: unmasked_changes,
-        deferred,
-        first_values,
+        uncompared,
+        before_installs,
         is_read_only: forecast.read_only,
-        request: forecast::build_request(files, &schemas, timing),
+        request: comparison::build_request(files, &schemas, timing),
     })
 }
 
@@ -149,14 +152,14 @@ fn list_configured_plugins(files: &Files) -> BTreeSet<String> {
 /// Removes the changes and warnings that do not apply to this plan.
 fn trim_comparison(
     comparison: &mut ConfigComparison,
-    deferred: &BTreeSet<String>,
+    uncompared: &BTreeSet<String>,
     options: &InstallOptions,
 ) {
     // The compared request lacked the deferred configurations. So with `--prune`, the comparison
     // wrongly lists them as deletions.
     comparison
         .changes
-        .retain(|change| !deferred.contains(&change.plugin));
+        .retain(|change| !uncompared.contains(&change.plugin));
     let policy = options.request.policy.as_ref();
     if policy.is_some_and(|policy| policy.no_traffic_check) {
         comparison.traffic_warnings.clear();
@@ -184,7 +187,7 @@ struct ValueCheck<'a> {
 }
 
 impl ValueCheck<'_> {
-    /// Adds its findings to `comparison` and `warnings`. Returns [`Plan::first_values`].
+    /// Adds its findings to `comparison` and `warnings`. Returns [`Plan::before_installs`].
     async fn run(
         &self,
         installs: &mut [Install],
@@ -197,9 +200,10 @@ impl ValueCheck<'_> {
         // A release may reject a value in Kong that the files replace anyway. Then plan to write
         // the new value before the install, and validate again for that order.
         let plugins = &findings.with_outdated_values;
-        let first_values =
-            select_first_values(self.ctx, self.files, plugins, &comparison.changes).await?;
-        if first_values.is_some() {
+        let before_installs =
+            select_configs_before_installs(self.ctx, self.files, plugins, &comparison.changes)
+                .await?;
+        if before_installs.is_some() {
             for install in installs.iter_mut() {
                 install.values_first = plugins.contains(&install.plugin);
             }
@@ -208,7 +212,7 @@ impl ValueCheck<'_> {
 
         findings.add_problems_to(comparison);
         warnings.extend(findings.warnings);
-        Ok(first_values)
+        Ok(before_installs)
     }
 
     fn validate(
@@ -224,7 +228,7 @@ impl ValueCheck<'_> {
 
 /// Selects the configurations of `plugins`, to write them before the installs. Returns `None` if
 /// there are no such plugins, or if the releases that run now would reject the new values.
-async fn select_first_values(
+async fn select_configs_before_installs(
     ctx: &CommandContext,
     files: &Files,
     plugins: &BTreeSet<String>,

@@ -23,11 +23,11 @@ use crate::plugins::PluginChanges;
 use crate::problem::{NEW_PLAN, outdated};
 
 /// The format of a plan that changes only configurations. It was compared with the present Kong.
-const COMPARISON_FORMAT: u32 = 1;
+const FINGERPRINT_FORMAT: u32 = 1;
 /// The format of a *forecast*: a plan for a Kong that may change first, because the user's files
 /// also say which plugins to install, or because decK has to create routes or services.
 /// It has its own number so that an older kctl rejects it.
-const FORECAST_FORMAT: u32 = 2;
+const CHANGES_FORMAT: u32 = 2;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct SavedPlan {
@@ -45,8 +45,8 @@ pub struct SavedPlan {
     pub changes: Vec<ConfigChange>,
     /// The plugins that `changes` leaves out, because their schemas are known only after the
     /// install.
-    #[serde(default)]
-    pub deferred: BTreeSet<String>,
+    #[serde(default, rename = "deferred")]
+    pub uncompared: BTreeSet<String>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -116,8 +116,8 @@ impl SavedRelease {
 impl SavedPlan {
     /// Whether Kong may change before the configurations are applied, through plugin installs or
     /// through decK. The `fingerprint` is then of no use, and `changes` says what was reviewed.
-    pub fn is_forecast(&self) -> bool {
-        self.kctl_plan == FORECAST_FORMAT
+    pub fn is_checked_by_changes(&self) -> bool {
+        self.kctl_plan == CHANGES_FORMAT
     }
 
     pub fn removes_plugins(&self) -> bool {
@@ -189,16 +189,16 @@ fn find_installed_digest(plugin_changes: &PluginChanges, plugin: &str) -> Option
 pub fn save(path: &Path, files: &Files, plugin_changes: &PluginChanges, plan: &Plan) -> Outcome {
     // `from_deck` lists the routes, services and consumers that decK has to create first.
     let format = if files.lists_plugins || !plan.report.from_deck.is_empty() {
-        FORECAST_FORMAT
+        CHANGES_FORMAT
     } else {
-        COMPARISON_FORMAT
+        FINGERPRINT_FORMAT
     };
     let names = plugin_changes.listed.iter().chain(&plugin_changes.removals);
     let saved = SavedPlan {
         kctl_plan: format,
         fingerprint: plan.report.fingerprint.clone(),
         changes: plan.changes.clone(),
-        deferred: plan.deferred.clone(),
+        uncompared: plan.uncompared.clone(),
         request: files.request.clone(),
         env_values: files
             .env_values
@@ -244,7 +244,7 @@ pub fn load(path: &Path) -> Result<SavedPlan, Fault> {
     let text = kctl_net::file::read(path, MAX_PLAN_BYTES).map_err(|e| invalid(e.to_string()))?;
     let plan: SavedPlan =
         serde_json::from_slice(&text).map_err(|e| invalid(format!("not a plan of kctl: {e}")))?;
-    if [COMPARISON_FORMAT, FORECAST_FORMAT].contains(&plan.kctl_plan) {
+    if [FINGERPRINT_FORMAT, CHANGES_FORMAT].contains(&plan.kctl_plan) {
         Ok(plan)
     } else {
         Err(invalid("another version of kctl wrote it".into()))

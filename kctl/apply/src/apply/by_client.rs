@@ -58,7 +58,7 @@ impl Runner<'_> {
                     .follow_operations(accepted.into_answers(), &flow)
                     .await
             }
-            Step::FirstValues(step) => {
+            Step::ConfigureFirst(step) => {
                 // `--request-id` belongs to the other configurations.
                 flow.request_id = None;
                 self.write_step(results, step, flow).await
@@ -101,9 +101,9 @@ impl Runner<'_> {
             let comparison = compare(results.ctx, &files.request).await?;
             if covers(&review.planned, &review.unplanned, &comparison.changes) {
                 fingerprint = comparison.fingerprint;
-                let has_deferred_plugins =
+                let has_uncompared_plugins =
                     review.unplanned.iter().any(|field| field.path.is_empty());
-                flow.yes |= !has_deferred_plugins;
+                flow.yes |= !has_uncompared_plugins;
             } else if self.args.plan.is_some() {
                 return Err(outdated("the configurations in Kong").into());
             }

@@ -25,7 +25,7 @@ use crate::problem::ONLY_INSTALLED;
 pub(super) enum Step<'a> {
     Install(&'a [CheckedPlugin]),
     /// A release that rejects Kong's present values needs the new ones before its install.
-    FirstValues(Box<ConfigStep>),
+    ConfigureFirst(Box<ConfigStep>),
     Configure(Box<ConfigStep>),
     Remove(Vec<RemoveRequest>),
 }
@@ -40,7 +40,7 @@ impl Step<'_> {
         let mut request = ChangeStepRequest::default();
         match self {
             Self::Install(plugins) => request.installs = install::build_step(plugins, options),
-            Self::FirstValues(step) | Self::Configure(step) => {
+            Self::ConfigureFirst(step) | Self::Configure(step) => {
                 request.configs = Some(step.request.clone())
             }
             Self::Remove(removals) => request.removals.clone_from(removals),
@@ -57,7 +57,7 @@ impl Step<'_> {
                     .collect();
                 format!("install {}", join_names(&names))
             }
-            Self::FirstValues(_) | Self::Configure(_) => "write the configurations".to_owned(),
+            Self::ConfigureFirst(_) | Self::Configure(_) => "write the configurations".to_owned(),
             Self::Remove(removals) => {
                 let names: Vec<_> = removals.iter().map(|removal| &removal.plugin).collect();
                 format!("remove {}", join_names(&names))
@@ -73,9 +73,9 @@ pub(super) fn list<'a>(
     args: &ApplyArgs,
 ) -> Vec<Step<'a>> {
     let mut steps = Vec::new();
-    if let Some(files) = &plan.first_values {
+    if let Some(files) = &plan.before_installs {
         let installs = &plan.report.installs;
-        steps.push(Step::FirstValues(plan_configs(
+        steps.push(Step::ConfigureFirst(plan_configs(
             files,
             plan,
             args,
@@ -112,16 +112,16 @@ fn plan_configs(
     args: &ApplyArgs,
     includes_plugin: impl Fn(&String) -> bool,
 ) -> Box<ConfigStep> {
-    let deferred = files
+    let uncompared = files
         .request
         .configs
         .iter()
-        .filter(|config| plan.deferred.contains(&config.plugin));
+        .filter(|config| plan.uncompared.contains(&config.plugin));
     let mut planned = plan.changes.clone();
-    planned.extend(deferred.map(announce));
+    planned.extend(uncompared.map(announce));
     planned.retain(|change| includes_plugin(&change.plugin));
 
-    let mut unplanned = list_deferred(&plan.deferred);
+    let mut unplanned = list_whole_plugins(&plan.uncompared);
     for install in &plan.report.installs {
         unplanned.extend(install.fields.iter().map(|field| UnplannedField {
             plugin: install.plugin.clone(),
@@ -173,7 +173,7 @@ fn announce(config: &PluginConfig) -> ConfigChange {
 }
 
 /// The configurations of a *deferred* plugin can be compared only after its install.
-pub(super) fn list_deferred(plugins: &BTreeSet<String>) -> Vec<UnplannedField> {
+pub(super) fn list_whole_plugins(plugins: &BTreeSet<String>) -> Vec<UnplannedField> {
     plugins
         .iter()
         .map(|plugin| UnplannedField {

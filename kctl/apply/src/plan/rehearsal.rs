@@ -10,10 +10,11 @@ use kctl_install::check::CheckedPlugin;
 use kctl_install::options::InstallOptions;
 use kctl_protocol::proto::v1::ConfigComparison;
 
+use super::Plan;
 use super::releases::Timing;
-use super::values::Schemas;
-use super::{Plan, forecast};
+use super::schemas::Schemas;
 use crate::files::Files;
+use crate::plan::comparison;
 use crate::plugin_diff::Install;
 use crate::plugins::PluginChanges;
 use crate::rehearsal::{GatewayChange, skip};
@@ -22,7 +23,7 @@ impl Plan {
     /// Whether it changes configurations other than by removing their plugins.
     pub fn edits_configs(&self, changes: &PluginChanges) -> bool {
         let mut plugins = self.changes.iter().map(|change| &change.plugin);
-        !self.deferred.is_empty() || plugins.any(|plugin| !changes.removals.contains(plugin))
+        !self.uncompared.is_empty() || plugins.any(|plugin| !changes.removals.contains(plugin))
     }
 
     /// The result has no rehearsal if only releases change: their upgrades show the whole effect.
@@ -100,7 +101,7 @@ impl ChangedReleases {
         }
         let schemas = Schemas::read(ctx, &releases, &installs, options).await?;
         let change = GatewayChange {
-            forecast: forecast::build_request(files, &schemas, Timing::Now),
+            forecast: comparison::build_request(files, &schemas, Timing::Now),
             releases,
             removals: Vec::new(),
             accept: list_accepted(options),

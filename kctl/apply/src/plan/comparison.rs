@@ -15,18 +15,18 @@ use kctl_protocol::level::Level;
 use kctl_protocol::proto::v1::{ComingObject, ConfigForecast, ConfigsRequest, ForecastRequest};
 
 use super::releases::Timing;
-use super::values::Schemas;
+use super::schemas::Schemas;
 use crate::change::compare;
 use crate::files::Files;
 use crate::report::DiffOutput;
 
-pub(super) fn without_deferred(files: &Files, schemas: &Schemas) -> Files {
-    files.filter_by_plugin(|plugin| !schemas.is_deferred(plugin))
+pub(super) fn select_comparable(files: &Files, schemas: &Schemas) -> Files {
+    files.filter_by_plugin(|plugin| !schemas.is_unknown(plugin))
 }
 
 /// Requests the forecast. An older cluster cannot make one. Then this defers all plugins whose
 /// schemas change, and compares the others with Kong as it is now.
-pub(super) async fn forecast_or_defer_all(
+pub(super) async fn compare_with_new_schemas(
     ctx: &CommandContext,
     files: &Files,
     schemas: &mut Schemas,
@@ -34,8 +34,8 @@ pub(super) async fn forecast_or_defer_all(
 ) -> Result<ConfigForecast, Fault> {
     match request_forecast(ctx, files, schemas, timing).await {
         Err(fault) if fault.code == Code::FEATURE_LEVEL => {
-            schemas.defer_all(&fault.message);
-            let request = without_deferred(files, schemas).request;
+            schemas.forget_all(&fault.message);
+            let request = select_comparable(files, schemas).request;
             Ok(ConfigForecast {
                 comparison: Some(compare(ctx, &request).await?),
                 ..ConfigForecast::default()
@@ -58,7 +58,7 @@ async fn request_forecast(
     ctx.client
         .require_level(Level::FIVE, "comparing with coming releases")
         .await?;
-    let request = build_request(&without_deferred(files, schemas), schemas, timing);
+    let request = build_request(&select_comparable(files, schemas), schemas, timing);
     ctx.client.unary(ConfigApi::forecast, request).await
 }
 

@@ -52,7 +52,7 @@ impl Findings {
     }
 
     /// Checks the configurations that the request has for the plugin of `install`.
-    pub(super) fn check_requested(
+    pub(super) fn check_files(
         &mut self,
         schema: &NewSchema,
         request: &ConfigsRequest,
@@ -106,7 +106,7 @@ impl Findings {
 
     /// Checks the plugin's configurations in Kong. Those that fail for the same reason share one
     /// message, which names their scopes, such as `route cart`.
-    pub(super) fn check_inherited(
+    pub(super) fn check_kong(
         &mut self,
         ctx: &CommandContext,
         schema: &NewSchema,

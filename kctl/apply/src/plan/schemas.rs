@@ -7,9 +7,6 @@
 //! A plugin is *deferred* if the linter cannot load its schema. Kong then checks its values after
 //! the install.
 
-mod findings;
-mod new_schema;
-
 use std::collections::BTreeMap;
 
 use kctl_client::{CommandContext, Outcome};
@@ -21,16 +18,16 @@ use kctl_lint::{SchemaReading, UnknownSchema};
 use kctl_package::{KnownKong, LoadedPackage};
 use kctl_protocol::proto::v1::{ComingSchema, ConfigsRequest, InheritedConfig};
 
+use crate::plan::findings::Findings;
+use crate::plan::new_schema::NewSchema;
 use crate::plugin_diff::{DroppedValue, Install};
-pub use findings::Findings;
-use new_schema::NewSchema;
 
 /// The schemas that the installs change, by plugin. Kong's own validator covers all others.
 #[derive(Default)]
 pub struct Schemas {
     known: BTreeMap<String, NewSchema>,
     /// For each deferred plugin, the reason why its schema is unknown.
-    deferred: BTreeMap<String, String>,
+    unknown: BTreeMap<String, String>,
 }
 
 impl Schemas {
@@ -89,15 +86,15 @@ impl Schemas {
                 self.known.insert(name, schema);
             }
             SchemaReading::Unknown(UnknownSchema { reason, .. }) => {
-                self.deferred
+                self.unknown
                     .insert(name, format!("its schema is unknown: {reason}"));
             }
         }
     }
 
-    pub fn defer_all(&mut self, why: &str) {
+    pub fn forget_all(&mut self, why: &str) {
         let known = std::mem::take(&mut self.known);
-        self.deferred
+        self.unknown
             .extend(known.into_keys().map(|plugin| (plugin, why.to_owned())));
     }
 
@@ -110,8 +107,8 @@ impl Schemas {
         }
     }
 
-    pub fn is_deferred(&self, plugin: &str) -> bool {
-        self.deferred.contains_key(plugin)
+    pub fn is_unknown(&self, plugin: &str) -> bool {
+        self.unknown.contains_key(plugin)
     }
 
     pub fn to_messages(&self) -> Vec<ComingSchema> {
@@ -135,7 +132,7 @@ impl Schemas {
         options: &mut InstallOptions,
     ) -> Outcome<Findings> {
         let mut findings = Findings::default();
-        self.warn_of_deferred(request, installs, &mut findings);
+        self.warn_of_unknown(request, installs, &mut findings);
         for install in installs {
             let Some(schema) = self.known.get(&install.plugin) else {
                 continue;
@@ -144,8 +141,8 @@ impl Schemas {
                 .iter()
                 .filter(|config| is_inherited_by(config, install))
                 .collect();
-            findings.check_requested(schema, request, install)?;
-            findings.check_inherited(ctx, schema, &inherited, install, options)?;
+            findings.check_files(schema, request, install)?;
+            findings.check_kong(ctx, schema, &inherited, install, options)?;
 
             install.dropped = inherited.into_iter().flat_map(list_dropped).collect();
             if needs_permission_to_drop(install) {
@@ -155,13 +152,13 @@ impl Schemas {
         Ok(findings)
     }
 
-    fn warn_of_deferred(
+    fn warn_of_unknown(
         &self,
         request: &ConfigsRequest,
         installs: &[Install],
         findings: &mut Findings,
     ) {
-        for (plugin, why) in &self.deferred {
+        for (plugin, why) in &self.unknown {
             findings.warnings.push(format!(
                 "the values of {plugin} are checked only after its install, because {why}"
             ));

@@ -116,8 +116,8 @@ impl Wanted {
 
 /// Rebuilds from a saved plan what kctl had read from the decK files.
 fn restore_files(saved: &SavedPlan, args: &ApplyArgs) -> Files {
-    // A plan does not record whether its files had `_kctl.plugins`, but such files always give a
-    // forecast. Other forecasts get the flag too. Here it only lets the command skip writing
+    // A plan does not record whether its files had `_kctl.plugins`, but such a plan is always
+    // checked by its changes. A wrong flag does no harm: it only lets the command skip writing
     // configurations when there are none to change.
     let may_list_plugins = saved.is_checked_by_changes();
     Files {
@@ -153,10 +153,9 @@ async fn join_or_start(results: &mut Results<'_>, wanted: Wanted, args: &ApplyAr
 
 /// `intent` is `None` if the leader cannot run the steps.
 ///
-/// A saved plan must make no change that it did not show.
-/// Usually it is enough that Kong still has the plan's *fingerprint*, which identifies the state
-/// that was compared. A *forecast* is a plan that expects Kong to change first, through an install
-/// or through decK. Its fingerprint cannot match, so kctl plans again and compares the changes.
+/// A saved plan must make no change that it did not show. Usually it is enough that Kong's state is
+/// the one that was compared. If an install or decK changes Kong first, kctl plans again and
+/// compares the changes.
 async fn plan_and_start(
     results: &mut Results<'_>,
     mut wanted: Wanted,
@@ -182,7 +181,8 @@ async fn plan_and_start(
             .await;
     }
 
-    let plan = plan::make(results.ctx, &wanted.files, &mut wanted.changes, Timing::Now).await?;
+    let plan = plan::make(results.ctx, &wanted.files, &wanted.changes, Timing::Now).await?;
+    wanted.changes.options.drop_values = plan.list_plugins_that_drop_values();
     // A plan with problems goes on to `execute`, which prints them and fails.
     if let Some(saved) = &wanted.saved_plan
         && plan.report.problems.is_empty()

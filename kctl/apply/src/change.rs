@@ -168,6 +168,12 @@ fn lacks_rehearsal(comparison: &ConfigComparison) -> bool {
     has_valid_changes && comparison.rehearsal.is_none()
 }
 
+/// For `--no-traffic-check`.
+pub(crate) fn drop_traffic_warnings(comparison: &mut ConfigComparison) {
+    comparison.traffic_warnings.clear();
+    comparison.log_note.clear();
+}
+
 /// Like [`compare`], but without warnings about a check that is turned off.
 async fn compare_for_change(
     ctx: &CommandContext,
@@ -175,8 +181,7 @@ async fn compare_for_change(
 ) -> Result<ConfigComparison, Fault> {
     let mut comparison = compare(ctx, &apply.configs.clone().unwrap_or_default()).await?;
     if apply.no_traffic_check {
-        comparison.traffic_warnings.clear();
-        comparison.log_note.clear();
+        drop_traffic_warnings(&mut comparison);
     }
     Ok(comparison)
 }

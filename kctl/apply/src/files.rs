@@ -108,6 +108,11 @@ impl Files {
         })
     }
 
+    pub fn list_configured_plugins(&self) -> BTreeSet<String> {
+        let configs = &self.request.configs;
+        configs.iter().map(|config| config.plugin.clone()).collect()
+    }
+
     /// A copy with only the configurations of some plugins. It asks for no plugin to be installed.
     pub fn filter_by_plugin(&self, keeps_plugin: impl Fn(&str) -> bool) -> Self {
         let mut files = Self {

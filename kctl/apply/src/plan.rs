@@ -1,12 +1,9 @@
 //! Finds out all that `kctl apply` would do, and all that would stop it, without changing anything.
 //!
 //! 1. [`releases`] tries the installs and removals on the leader, and describes them.
-//! 2. The linter reads the schemas of the new releases. An agent compares the files with Kong as if
-//!    it had these schemas already. Its answer is the [`forecast`].
-//! 3. [`values`] runs the new schemas' validators, which Kong cannot do yet.
-//!
-//! If the linter cannot read a schema, that plugin's configurations are *deferred*: they are
-//! compared only after the install.
+//! 2. The linter reads the [`schemas`] of the new releases.
+//! 3. An agent compares the files with Kong as if it had these schemas already ([`comparison`]).
+//! 4. The linter runs the new schemas' validators, which Kong cannot do yet ([`findings`]).
 
 mod comparison;
 mod findings;
@@ -24,205 +21,151 @@ use kctl_install::options::InstallOptions;
 use kctl_kong_config::prune::list_deleted_ids;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::proto::v1::{ConfigChange, ConfigComparison, ForecastRequest, InheritedConfig};
+use kctl_protocol::proto::v1::{ConfigChange, ConfigComparison, ForecastRequest};
 
-use crate::change::compare;
+use crate::change::{compare, drop_traffic_warnings};
 use crate::files::Files;
-use crate::plugin_diff::Install;
 use crate::plugins::PluginChanges;
 use crate::report::DiffOutput;
 pub(crate) use comparison::check_without_schemas;
 use comparison::{compare_with_new_schemas, select_comparable};
-use findings::Findings;
-use releases::Timing;
+use findings::{
+    Findings, list_dropped_values, list_plugins_with_outdated_values, select_configs_at_start,
+};
+use releases::{ReleasePlan, Timing};
 use schemas::Schemas;
+
+const READ_ONLY_WARNING: &str = "apply cannot write these configurations, because the group has \
+                                 neither a database nor --own-config";
 
 #[derive(Debug)]
 pub struct Plan {
     pub report: DiffOutput,
     /// The changes of `report`, without its masking of values from environment variables.
     pub changes: Vec<ConfigChange>,
-    /// The plugins whose configurations are deferred.
+    /// The plugins that `changes` leaves out, because the linter cannot read their new schemas.
     pub uncompared: BTreeSet<String>,
     /// Configurations to write before the installs instead of after them, because the new releases
     /// reject the values that Kong has now.
     pub before_installs: Option<Files>,
     /// kctl may not write this group's configurations.
     pub is_read_only: bool,
-    /// What a [`rehearsal`] compares. It has the deferred configurations too, because they may fit
-    /// the schemas that Kong has now.
+    /// What a [`rehearsal`] compares. It has the uncompared plugins too, because their
+    /// configurations may fit the schemas that Kong has now.
     request: ForecastRequest,
 }
 
-/// Makes the plan. `timing` says whether it is applied now, or later, after decK has created the
-/// routes, services and consumers of the files.
-///
-/// A new release may lack a field that has a value in Kong. The permission to drop that value is
-/// recorded in `plugin_changes.options`, for the install.
+impl Plan {
+    /// The value for [`InstallOptions::drop_values`]. A plan without problems loses only values
+    /// that the user wants to lose.
+    pub fn list_plugins_that_drop_values(&self) -> BTreeSet<String> {
+        let installs = self.report.installs.iter();
+        installs
+            // `dropped` does not cover the configurations that are written before the install.
+            .filter(|install| !install.dropped.is_empty() || install.values_first)
+            .map(|install| install.plugin.clone())
+            .collect()
+    }
+}
+
 pub async fn make(
     ctx: &CommandContext,
     files: &Files,
-    plugin_changes: &mut PluginChanges,
+    plugins: &PluginChanges,
     timing: Timing,
 ) -> Outcome<Plan> {
-    let mut warnings = plugin_changes.warnings.clone();
-    let mut installs = releases::plan_installs(ctx, plugin_changes, timing, &mut warnings).await?;
-    let removals = releases::plan_removals(ctx, plugin_changes, timing, &mut warnings).await?;
-    let mut schemas = Schemas::read(
-        ctx,
-        &plugin_changes.installs,
-        &installs,
-        &plugin_changes.options,
-    )
-    .await?;
+    let options = &plugins.options;
+    let ReleasePlan {
+        mut installs,
+        removals,
+        mut warnings,
+    } = ReleasePlan::make(ctx, plugins, timing).await?;
 
-    // An older cluster cannot make a forecast. Then all plugins with a new schema are deferred.
-    let mut forecast = compare_with_new_schemas(ctx, files, &mut schemas, timing).await?;
+    let mut schemas = Schemas::read(ctx, &plugins.installs, &installs, options).await?;
+    let answer = compare_with_new_schemas(ctx, files, &mut schemas, timing).await?;
+    schemas.mask_all_values_of(&answer.with_secret_fields);
     let compared_files = select_comparable(files, &schemas);
     let uncompared_files = files.filter_by_plugin(|plugin| schemas.is_unknown(plugin));
     check_without_schemas(ctx, &uncompared_files, timing).await?;
 
-    let mut comparison = forecast.comparison.take().unwrap_or_default();
-    let policy = plugin_changes
-        .options
-        .request
-        .policy
-        .clone()
-        .unwrap_or_default();
-    // The step that writes the values would refuse them only after the installs.
-    if let Some(harm) = &comparison.harm
-        && timing == Timing::Now
-        && !policy.accept.contains(&value_name(Some(AcceptArg::Harm)))
-    {
-        let code = Code::RETURNS_TO_HARM;
-        let message = files.env_values.mask_text(&harm.message);
-        return Err(Fault::new(code.clone(), message).hint(code.todo()).into());
+    let uncompared = uncompared_files.list_configured_plugins();
+    let mut comparison = answer.comparison.unwrap_or_default();
+    // With `--prune`, it takes the configurations that it did not get for deletions.
+    comparison
+        .changes
+        .retain(|change| !uncompared.contains(&change.plugin));
+    if options.policy().no_traffic_check {
+        drop_traffic_warnings(&mut comparison);
     }
-    let uncompared = list_configured_plugins(&uncompared_files);
-    trim_comparison(&mut comparison, &uncompared, &plugin_changes.options);
-
-    // These plugins have secrets that their schemas do not mark.
-    schemas.mask_all_values_of(&forecast.with_secret_fields);
-    let value_check = ValueCheck {
-        ctx,
-        schemas: &schemas,
-        files,
-        compared_files: &compared_files,
-        configs_in_kong: &forecast.inherited,
-    };
-    let before_installs = value_check
-        .run(
-            &mut installs,
-            &mut plugin_changes.options,
-            &mut comparison,
-            &mut warnings,
-        )
-        .await?;
-
-    if forecast.read_only && !comparison.changes.is_empty() {
-        warnings.push("apply cannot write these configurations, because the group has neither a database nor --own-config".to_owned());
+    if timing == Timing::Now {
+        ensure_no_return_to_harm(&comparison, files, options)?;
     }
 
-    let unmasked_changes = comparison.changes.clone();
-    let objects_for_deck_to_create = forecast.awaited;
+    // A release starts with the values that Kong has now. If it rejects one that the files replace
+    // anyway, the new value can be written before the install.
+    let configs_in_kong = schemas.judge_configs_in_kong(&answer.inherited)?;
+    let outdated = list_plugins_with_outdated_values(&configs_in_kong);
+    let before_installs =
+        select_configs_before_installs(ctx, files, &outdated, &comparison.changes).await?;
+
+    let mut findings = Findings::of_unknown_schemas(&schemas, &installs, files.request.prune);
+    for install in &mut installs {
+        let Some(schema) = schemas.known.get(&install.plugin) else {
+            continue;
+        };
+        install.values_first = before_installs.is_some() && outdated.contains(&install.plugin);
+        let at_start = select_configs_at_start(&configs_in_kong, install);
+        install.dropped = list_dropped_values(&at_start);
+        findings.check_files(schema, &compared_files.request, install)?;
+        findings.check_kong(
+            &at_start,
+            install,
+            options.request.force_config,
+            &ctx.printer,
+        );
+    }
+    findings.add_problems_to(&mut comparison);
+    warnings.extend(findings.warnings);
+    if answer.read_only && !comparison.changes.is_empty() {
+        warnings.push(READ_ONLY_WARNING.to_owned());
+    }
+
+    let changes = comparison.changes.clone();
     let mut report = DiffOutput {
         installs,
         removals,
         after_installs: uncompared_files.request.configs.len(),
-        from_deck: objects_for_deck_to_create,
+        from_deck: answer.awaited,
         ..DiffOutput::new(comparison, Some(&compared_files))
     };
-    add_masked_warnings(&mut report, &warnings);
+    for warning in warnings {
+        report.add_warning(adapt_suggestions(&report.masked_values.mask_text(&warning)));
+    }
     report.mask_plan();
     Ok(Plan {
         report,
-        changes: unmasked_changes,
+        changes,
         uncompared,
         before_installs,
-        is_read_only: forecast.read_only,
+        is_read_only: answer.read_only,
         request: comparison::build_request(files, &schemas, timing),
     })
 }
 
-fn list_configured_plugins(files: &Files) -> BTreeSet<String> {
-    let configs = &files.request.configs;
-    configs.iter().map(|config| config.plugin.clone()).collect()
-}
-
-/// Removes the changes and warnings that do not apply to this plan.
-fn trim_comparison(
-    comparison: &mut ConfigComparison,
-    uncompared: &BTreeSet<String>,
+/// The step that writes the values would refuse them only after the installs.
+fn ensure_no_return_to_harm(
+    comparison: &ConfigComparison,
+    files: &Files,
     options: &InstallOptions,
-) {
-    // The compared request lacked the deferred configurations. So with `--prune`, the comparison
-    // wrongly lists them as deletions.
-    comparison
-        .changes
-        .retain(|change| !uncompared.contains(&change.plugin));
-    let policy = options.request.policy.as_ref();
-    if policy.is_some_and(|policy| policy.no_traffic_check) {
-        comparison.traffic_warnings.clear();
-        comparison.log_note.clear();
-    }
-}
-
-fn add_masked_warnings(report: &mut DiffOutput, warnings: &[String]) {
-    for warning in warnings {
-        let warning = adapt_suggestions(&report.masked_values.mask_text(warning));
-        if !report.warnings.contains(&warning) {
-            report.warnings.push(warning);
+) -> Result<(), Fault> {
+    let accepted = options.policy().accept;
+    match &comparison.harm {
+        Some(harm) if !accepted.contains(&value_name(Some(AcceptArg::Harm))) => {
+            let code = Code::RETURNS_TO_HARM;
+            let message = files.env_values.mask_text(&harm.message);
+            Err(Fault::new(code.clone(), message).hint(code.todo()))
         }
-    }
-}
-
-/// Checks that the new releases accept both the values in Kong and those in the files.
-struct ValueCheck<'a> {
-    ctx: &'a CommandContext,
-    schemas: &'a Schemas,
-    files: &'a Files,
-    /// `files` without the deferred configurations.
-    compared_files: &'a Files,
-    configs_in_kong: &'a [InheritedConfig],
-}
-
-impl ValueCheck<'_> {
-    /// Adds its findings to `comparison` and `warnings`. Returns [`Plan::before_installs`].
-    async fn run(
-        &self,
-        installs: &mut [Install],
-        options: &mut InstallOptions,
-        comparison: &mut ConfigComparison,
-        warnings: &mut Vec<String>,
-    ) -> Outcome<Option<Files>> {
-        let mut findings = self.validate(installs, options)?;
-
-        // A release may reject a value in Kong that the files replace anyway. Then plan to write
-        // the new value before the install, and validate again for that order.
-        let plugins = &findings.with_outdated_values;
-        let before_installs =
-            select_configs_before_installs(self.ctx, self.files, plugins, &comparison.changes)
-                .await?;
-        if before_installs.is_some() {
-            for install in installs.iter_mut() {
-                install.values_first = plugins.contains(&install.plugin);
-            }
-            findings = self.validate(installs, options)?;
-        }
-
-        findings.add_problems_to(comparison);
-        warnings.extend(findings.warnings);
-        Ok(before_installs)
-    }
-
-    fn validate(
-        &self,
-        installs: &mut [Install],
-        options: &mut InstallOptions,
-    ) -> Outcome<Findings> {
-        let request = &self.compared_files.request;
-        self.schemas
-            .validate(self.ctx, request, self.configs_in_kong, installs, options)
+        _ => Ok(()),
     }
 }
 

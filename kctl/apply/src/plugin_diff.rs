@@ -3,7 +3,9 @@
 use std::cmp::Ordering;
 
 use kctl_install::release_diff::FieldChange;
+use kctl_package::Package;
 use kctl_package::diff::Change;
+use kctl_protocol::proto::v1::PluginView;
 use kctl_protocol::version;
 use serde::Serialize;
 
@@ -49,6 +51,16 @@ pub struct Removal {
 }
 
 impl Install {
+    pub fn of(package: &Package, current: Option<&PluginView>) -> Self {
+        Self {
+            plugin: package.plugin.to_string(),
+            from: current.map(|view| view.version.clone()).unwrap_or_default(),
+            to: package.version.clone(),
+            digest: package.digest().to_string(),
+            ..Self::default()
+        }
+    }
+
     pub fn is_downgrade(&self) -> bool {
         version::compare(&self.to, &self.from) == Some(Ordering::Less)
     }

@@ -323,12 +323,7 @@ impl PluginChanges {
     /// Handles each installed plugin that the files do not list. If they configure it, it stays.
     /// Otherwise `--prune-plugins` removes it, and without that option the report only names it.
     fn decide_on_unlisted(&mut self, files: &mut Files, prune_plugins: bool) {
-        let configured: BTreeSet<&String> = files
-            .request
-            .configs
-            .iter()
-            .map(|config| &config.plugin)
-            .collect();
+        let configured = files.list_configured_plugins();
         for PluginView { name, .. } in &self.installed {
             if self.listed.contains(name) {
                 continue;

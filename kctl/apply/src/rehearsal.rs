@@ -23,7 +23,7 @@ pub(crate) const NEEDS_OPERATOR: &str = "that needs the role operator";
 #[derive(Debug, Default)]
 pub struct GatewayChange {
     /// The group and the configurations, with the schemas and routes that Kong still lacks.
-    pub forecast: ForecastRequest,
+    pub request: ForecastRequest,
     pub releases: Vec<CheckedPlugin>,
     pub removals: Vec<String>,
     /// The values of `--accept`.
@@ -64,7 +64,7 @@ impl GatewayChange {
             digest: release.package.digest().to_string(),
         });
         let request = RehearseConfigsRequest {
-            change: Some(self.forecast),
+            change: Some(self.request),
             removed_plugins: self.removals,
             releases: releases.collect(),
             accept: self.accept,

@@ -154,6 +154,12 @@ impl DiffOutput {
         }
     }
 
+    pub fn add_warning(&mut self, warning: String) {
+        if !self.warnings.contains(&warning) {
+            self.warnings.push(warning);
+        }
+    }
+
     pub fn has_differences(&self) -> bool {
         !self.changes.is_empty() || !self.installs.is_empty() || !self.removals.is_empty()
     }

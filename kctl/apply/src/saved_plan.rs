@@ -22,11 +22,10 @@ use crate::plan::Plan;
 use crate::plugins::PluginChanges;
 use crate::problem::{NEW_PLAN, outdated};
 
-/// The format of a plan that changes only configurations. It was compared with the present Kong.
+/// A plan that changes only configurations. It holds while Kong has the same fingerprint.
 const FINGERPRINT_FORMAT: u32 = 1;
-/// The format of a *forecast*: a plan for a Kong that may change first, because the user's files
-/// also say which plugins to install, or because decK has to create routes or services.
-/// It has its own number so that an older kctl rejects it.
+/// A plan for a Kong that installs or decK may change first. It holds while a new plan has no other
+/// changes. It has its own number so that an older kctl rejects it.
 const CHANGES_FORMAT: u32 = 2;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -114,8 +113,7 @@ impl SavedRelease {
 }
 
 impl SavedPlan {
-    /// Whether Kong may change before the configurations are applied, through plugin installs or
-    /// through decK. The `fingerprint` is then of no use, and `changes` says what was reviewed.
+    /// Whether `changes` says what was reviewed, instead of `fingerprint`.
     pub fn is_checked_by_changes(&self) -> bool {
         self.kctl_plan == CHANGES_FORMAT
     }

@@ -79,6 +79,10 @@ impl InstallOptions {
         })
     }
 
+    pub fn policy(&self) -> RolloutPolicy {
+        self.request.policy.clone().unwrap_or_default()
+    }
+
     /// Whether the plugin may replace modules of Kong.
     pub(crate) fn allows_shadow(&self, plugin: &str) -> bool {
         self.request.allow_shadow || self.allow_shadow.contains(plugin)

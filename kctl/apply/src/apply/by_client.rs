@@ -1,7 +1,7 @@
 //! Runs the steps of an `apply` from this command. A leader below feature level 6 cannot run them.
 //!
-//! If the user has reviewed a plan, kctl must write no other changes. So the write can carry a
-//! *fingerprint*, which identifies the state of Kong that was compared with the files.
+//! If the user has reviewed a plan, kctl must write no other changes. So the write can name
+//! the state of Kong that was compared with the files.
 
 use kctl_client::client::PluginApi;
 use kctl_client::options::FlowArgs;

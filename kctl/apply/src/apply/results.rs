@@ -60,7 +60,7 @@ pub(super) struct Results<'a> {
     /// The change of several steps that the leader runs for this command.
     pub change: Option<ChangeView>,
     operations: Vec<OperationView>,
-    /// What the revisions have changed. Unlike the plan, this includes deferred plugins.
+    /// What the revisions have changed. Unlike the plan, this includes uncompared plugins.
     written: Vec<ConfigChange>,
     done: Achievement,
 }
@@ -108,9 +108,7 @@ impl<'a> Results<'a> {
             report.rehearsal = step.rehearsal;
         }
         for warning in step.warnings {
-            if !report.warnings.contains(&warning) {
-                report.warnings.push(warning);
-            }
+            report.add_warning(warning);
         }
         if step.revision.is_some() {
             report.revision = step.revision;

@@ -172,7 +172,7 @@ fn announce(config: &PluginConfig) -> ConfigChange {
     }
 }
 
-/// The configurations of a *deferred* plugin can be compared only after its install.
+/// An empty path stands for all fields of the plugin.
 pub(super) fn list_whole_plugins(plugins: &BTreeSet<String>) -> Vec<UnplannedField> {
     plugins
         .iter()

@@ -1,7 +1,5 @@
-//! Compares decK files with Kong as it will be after the installs. The answer is the *forecast*.
-//!
-//! The forecast needs the schemas of the new releases. If one is unknown, that plugin's
-//! configurations are *deferred*: they are left out here, and compared after the install.
+//! Compares decK files with Kong as it will be after the installs. A plugin whose new schema is
+//! unknown is left out, and compared only after its install.
 //!
 //! kctl creates no routes, services or consumers. A plan for [`Timing::Later`] assumes that decK
 //! will have created those that the files define.
@@ -24,15 +22,14 @@ pub(super) fn select_comparable(files: &Files, schemas: &Schemas) -> Files {
     files.filter_by_plugin(|plugin| !schemas.is_unknown(plugin))
 }
 
-/// Requests the forecast. An older cluster cannot make one. Then this defers all plugins whose
-/// schemas change, and compares the others with Kong as it is now.
+/// An older cluster compares only with Kong as it is now. Then all new `schemas` become unknown.
 pub(super) async fn compare_with_new_schemas(
     ctx: &CommandContext,
     files: &Files,
     schemas: &mut Schemas,
     timing: Timing,
 ) -> Result<ConfigForecast, Fault> {
-    match request_forecast(ctx, files, schemas, timing).await {
+    match request_comparison(ctx, files, schemas, timing).await {
         Err(fault) if fault.code == Code::FEATURE_LEVEL => {
             schemas.forget_all(&fault.message);
             let request = select_comparable(files, schemas).request;
@@ -49,7 +46,7 @@ pub(super) async fn compare_with_new_schemas(
     }
 }
 
-async fn request_forecast(
+async fn request_comparison(
     ctx: &CommandContext,
     files: &Files,
     schemas: &Schemas,

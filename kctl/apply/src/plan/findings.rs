@@ -1,15 +1,13 @@
 //! Turns the verdicts of a new release's schema into the problems and warnings of a plan.
 //!
-//! A release is loaded with the configurations that Kong has now, which it *inherits*. It gets
-//! those of the request (the user's files) afterwards, so it must accept both.
-//!
-//! The linter can only imitate some of Kong's rules. A verdict is *certain* if it needed no such
-//! rule. A certain objection is a problem, which stops the plan. Any other is a warning.
+//! A release starts with the configurations that Kong has now, and gets those of the user's files
+//! afterwards. So it must accept both. The linter can only imitate some of Kong's rules; a verdict
+//! that needed such a rule is not certain, and gives only a warning.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_client::{CommandContext, Outcome};
-use kctl_install::options::InstallOptions;
+use kctl_client::Outcome;
+use kctl_client::output::Printer;
 use kctl_lint::{Objection, ValueVerdict};
 use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;
@@ -17,18 +15,85 @@ use kctl_protocol::proto::v1::{ConfigComparison, ConfigProblem, ConfigsRequest, 
 use serde_json::Value;
 
 use super::new_schema::{NewSchema, build_body, find_value};
-use crate::plugin_diff::Install;
+use crate::plan::schemas::Schemas;
+use crate::plugin_diff::{DroppedValue, Install};
+
+/// A configuration that Kong has now, with the verdict of its plugin's new schema.
+pub(super) struct ConfigInKong<'a> {
+    /// Its field `requested` says whether the files replace or delete it.
+    pub config: &'a InheritedConfig,
+    pub body: Value,
+    pub verdict: ValueVerdict,
+}
+
+/// The plugins whose new releases reject values that the files replace anyway.
+pub(super) fn list_plugins_with_outdated_values(configs: &[ConfigInKong<'_>]) -> BTreeSet<String> {
+    let mut plugins = BTreeSet::new();
+    for ConfigInKong {
+        config, verdict, ..
+    } in configs
+    {
+        if config.requested && verdict.is_certain && !verdict.objections.is_empty() {
+            plugins.insert(config.plugin.clone());
+        }
+    }
+    plugins
+}
+
+/// The configurations that are still as they are now when the new release starts.
+pub(super) fn select_configs_at_start<'a>(
+    configs: &'a [ConfigInKong<'a>],
+    install: &Install,
+) -> Vec<&'a ConfigInKong<'a>> {
+    let mut at_start = Vec::new();
+    for judged in configs {
+        let is_replaced_first = install.values_first && judged.config.requested;
+        if judged.config.plugin == install.plugin && !is_replaced_first {
+            at_start.push(judged);
+        }
+    }
+    at_start
+}
+
+/// The values that the new release has no field for.
+pub(super) fn list_dropped_values(configs: &[&ConfigInKong<'_>]) -> Vec<DroppedValue> {
+    let mut values = Vec::new();
+    for ConfigInKong { config, .. } in configs {
+        values.extend(config.dropped.iter().map(|field| DroppedValue {
+            scope: config.scope.clone(),
+            path: field.path.clone(),
+            old: field.old.clone(),
+        }));
+    }
+    values
+}
 
 #[derive(Default)]
-pub struct Findings {
-    /// A problem has the `index` of its configuration in the request, or none for an inherited one.
+pub(super) struct Findings {
+    /// A problem has the `index` of its configuration in the request, or none for one in Kong.
     problems: Vec<ConfigProblem>,
     pub warnings: Vec<String>,
-    /// The plugins whose releases reject inherited values that the request replaces anyway.
-    pub with_outdated_values: BTreeSet<String>,
 }
 
 impl Findings {
+    pub fn of_unknown_schemas(schemas: &Schemas, installs: &[Install], prunes: bool) -> Self {
+        let mut findings = Self::default();
+        for (plugin, why) in &schemas.unknown {
+            findings.warnings.push(format!(
+                "the values of {plugin} are checked only after its install, because {why}"
+            ));
+            let is_upgrade = installs
+                .iter()
+                .any(|install| install.plugin == *plugin && !install.from.is_empty());
+            if prunes && is_upgrade {
+                findings.warnings.push(format!(
+                    "the configurations of {plugin} that --prune deletes are not listed"
+                ));
+            }
+        }
+        findings
+    }
+
     /// Adds the problems to those that the comparison with Kong has found, except duplicates and
     /// those that cannot be judged yet.
     pub fn add_problems_to(&self, comparison: &mut ConfigComparison) {
@@ -42,7 +107,7 @@ impl Findings {
             let should_add = match problem.index {
                 // The comparison's own problem for the same configuration has better advice.
                 Some(index) => !invalid_indexes.contains(&index),
-                // The configuration is inherited. Only a valid request shows if it is replaced.
+                // The configuration is in Kong. Only a valid request shows if it is replaced.
                 None => is_request_valid,
             };
             if should_add {
@@ -52,7 +117,7 @@ impl Findings {
     }
 
     /// Checks the configurations that the request has for the plugin of `install`.
-    pub(super) fn check_files(
+    pub fn check_files(
         &mut self,
         schema: &NewSchema,
         request: &ConfigsRequest,
@@ -106,68 +171,43 @@ impl Findings {
 
     /// Checks the plugin's configurations in Kong. Those that fail for the same reason share one
     /// message, which names their scopes, such as `route cart`.
-    pub(super) fn check_kong(
+    pub fn check_kong(
         &mut self,
-        ctx: &CommandContext,
-        schema: &NewSchema,
-        inherited: &[&InheritedConfig],
+        configs: &[&ConfigInKong<'_>],
         install: &Install,
-        options: &InstallOptions,
-    ) -> Outcome {
-        let no_protocols = &[];
-        let bodies: Vec<_> = inherited
-            .iter()
-            .map(|config| build_body(&config.config, no_protocols))
-            .collect();
+        force_config: bool,
+        printer: &Printer,
+    ) {
         let mut scopes_by_reason: BTreeMap<Rejection, Vec<&str>> = BTreeMap::new();
-        for ((config, body), verdict) in inherited.iter().zip(&bodies).zip(schema.judge(&bodies)?) {
-            let is_surely_rejected = verdict.is_certain && !verdict.objections.is_empty();
-            let is_replaced_by_request = config.requested;
-            if is_surely_rejected && is_replaced_by_request {
-                self.with_outdated_values.insert(install.plugin.clone());
-            }
-            for rejection in list_rejections(install, config, body, &verdict) {
-                scopes_by_reason
-                    .entry(rejection)
-                    .or_default()
-                    .push(&config.scope);
+        for judged in configs {
+            for rejection in list_rejections(install, judged) {
+                let scopes = scopes_by_reason.entry(rejection).or_default();
+                scopes.push(&judged.config.scope);
             }
         }
 
-        for (rejection, scopes) in scopes_by_reason {
+        for (Rejection { reason, is_certain }, scopes) in scopes_by_reason {
             // People get a shortened list. Scripts need every scope, and have only this message.
-            let scopes = if ctx.printer.is_table() {
+            let scopes = if printer.is_table() {
                 join_names(&scopes)
             } else {
                 scopes.join(", ")
             };
-            self.add_rejection(rejection, &scopes, install, options);
-        }
-        Ok(())
-    }
-
-    fn add_rejection(
-        &mut self,
-        rejection: Rejection,
-        scopes: &str,
-        install: &Install,
-        options: &InstallOptions,
-    ) {
-        let Rejection { reason, is_certain } = rejection;
-        let verb = if is_certain { "rejects" } else { "may reject" };
-        let message = format!(
-            "{} {} starts with the values that Kong has now, and {verb} those of \
-             {scopes}: {reason}",
-            install.plugin, install.to
-        );
-        if is_certain && !options.request.force_config {
-            self.problems.push(ConfigProblem {
-                code: Code::CONFIG_BREAKS.into(),
-                message,
-                ..ConfigProblem::default()
-            });
-        } else {
-            self.warnings.push(message);
+            let verb = if is_certain { "rejects" } else { "may reject" };
+            let message = format!(
+                "{} {} starts with the values that Kong has now, and {verb} those of \
+                 {scopes}: {reason}",
+                install.plugin, install.to
+            );
+            if is_certain && !force_config {
+                self.problems.push(ConfigProblem {
+                    code: Code::CONFIG_BREAKS.into(),
+                    message,
+                    ..ConfigProblem::default()
+                });
+            } else {
+                self.warnings.push(message);
+            }
         }
     }
 }
@@ -187,19 +227,19 @@ fn describe_doubts(plugin: &str, version: &str, objections: &[Objection]) -> Vec
         .collect()
 }
 
-/// Why a release does not accept an inherited configuration.
+/// Why a release does not accept a configuration in Kong.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rejection {
     reason: String,
     is_certain: bool,
 }
 
-fn list_rejections(
-    install: &Install,
-    config: &InheritedConfig,
-    body: &Value,
-    verdict: &ValueVerdict,
-) -> Vec<Rejection> {
+fn list_rejections(install: &Install, judged: &ConfigInKong<'_>) -> Vec<Rejection> {
+    let ConfigInKong {
+        config,
+        body,
+        verdict,
+    } = judged;
     let mut rejections = Vec::new();
     for Objection { path, message } in &verdict.objections {
         // Kong shows only the fields of the running release, but may still store the values of an

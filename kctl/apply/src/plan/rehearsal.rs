@@ -38,10 +38,10 @@ impl Plan {
             return ConfigComparison::default();
         }
         let mut change = GatewayChange {
-            forecast: self.request.clone(),
+            request: self.request.clone(),
             releases: changes.installs.clone(),
             removals: changes.removals.clone(),
-            accept: list_accepted(&changes.options),
+            accept: changes.options.policy().accept,
         };
         // A rehearsal stops no removal.
         if !edits_configs {
@@ -75,12 +75,7 @@ impl ChangedReleases {
                 continue;
             }
             releases.push(plugin.clone());
-            installs.push(Install {
-                plugin: package.plugin.to_string(),
-                from: current.map(|view| view.version.clone()).unwrap_or_default(),
-                to: package.version.clone(),
-                ..Install::default()
-            });
+            installs.push(Install::of(package, current));
         }
         Ok(Self { releases, installs })
     }
@@ -101,10 +96,10 @@ impl ChangedReleases {
         }
         let schemas = Schemas::read(ctx, &releases, &installs, options).await?;
         let change = GatewayChange {
-            forecast: comparison::build_request(files, &schemas, Timing::Now),
+            request: comparison::build_request(files, &schemas, Timing::Now),
             releases,
             removals: Vec::new(),
-            accept: list_accepted(options),
+            accept: options.policy().accept,
         };
         Ok(rehearse_if_allowed(ctx, change, &installs, options).await)
     }
@@ -112,17 +107,12 @@ impl ChangedReleases {
 
 /// The result for a plain dry run, which uploads nothing, because its code may be unreviewed.
 pub(crate) fn skip_new_code(options: &InstallOptions, alternative: &str) -> ConfigComparison {
-    let policy = options.request.policy.as_ref();
-    if policy.is_some_and(|policy| policy.no_traffic_check) {
+    if options.policy().no_traffic_check {
         return ConfigComparison::default();
     }
     skip(&format!(
         "--dry-run runs no new code on a node; `{alternative}` does"
     ))
-}
-
-fn list_accepted(options: &InstallOptions) -> Vec<String> {
-    options.request.policy.clone().unwrap_or_default().accept
 }
 
 /// Keeps the exceptions that the rehearsal of an upgrade has.
@@ -132,7 +122,7 @@ async fn rehearse_if_allowed(
     installs: &[Install],
     options: &InstallOptions,
 ) -> ConfigComparison {
-    let policy = options.request.policy.clone().unwrap_or_default();
+    let policy = options.policy();
     if policy.no_traffic_check {
         return ConfigComparison::default();
     }

@@ -7,6 +7,7 @@ use kctl_client::options::{AcceptArg, value_name};
 use kctl_client::{CommandContext, Outcome, release};
 use kctl_install::check::CheckedPlugin;
 use kctl_install::install::request_dry_run;
+use kctl_install::options::InstallOptions;
 use kctl_install::{catalogue, release_diff};
 use kctl_package::Package;
 use kctl_protocol::codes::Code;
@@ -23,53 +24,109 @@ const RAISE_VERSION: &str = "raise VERSION in handler.lua or the version of the 
 /// When a plan is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Timing {
-    /// The plan is applied later, after decK, and perhaps by another user.
+    /// After decK has created the routes, services and consumers, and perhaps by another user.
     Later,
     Now,
 }
 
-/// Describes each install, and lets the leader check it in a dry run.
-///
-/// # Errors
-/// What the leader would reject the installs for, such as `VERSION_CONFLICT`.
-pub(crate) async fn plan_installs(
-    ctx: &CommandContext,
-    changes: &PluginChanges,
-    timing: Timing,
-    warnings: &mut Vec<String>,
-) -> Outcome<Vec<Install>> {
-    let mut installs = Vec::new();
-    for plugin in &changes.installs {
-        let current = changes.find_current(plugin.package.plugin.as_str());
-        installs.push(describe_install(ctx, &plugin.package, current, warnings).await?);
-    }
+#[derive(Default)]
+pub(super) struct ReleasePlan {
+    pub installs: Vec<Install>,
+    pub removals: Vec<Removal>,
+    pub warnings: Vec<String>,
+}
 
-    for (plugins, installs) in changes
-        .installs
-        .chunks(MAX_BATCH)
-        .zip(installs.chunks_mut(MAX_BATCH))
-    {
-        dry_run_batch(ctx, plugins, installs, changes, timing, warnings).await?;
+impl ReleasePlan {
+    /// # Errors
+    /// What the leader would reject an install or a removal for, such as `VERSION_CONFLICT`.
+    pub async fn make(
+        ctx: &CommandContext,
+        changes: &PluginChanges,
+        timing: Timing,
+    ) -> Outcome<Self> {
+        let mut plan = Self {
+            warnings: changes.warnings.clone(),
+            ..Self::default()
+        };
+        for CheckedPlugin { package, .. } in &changes.installs {
+            let current = changes.find_current(package.plugin.as_str());
+            let mut install = Install::of(package, current);
+            if let Some(current) = current {
+                let warnings = compare_with_current(ctx, &mut install, package, current).await?;
+                plan.warnings.extend(warnings);
+            }
+            plan.installs.push(install);
+        }
+
+        let batches = changes.installs.chunks(MAX_BATCH);
+        for (plugins, installs) in batches.zip(plan.installs.chunks_mut(MAX_BATCH)) {
+            let options = changes.fresh_options();
+            let warnings = dry_run_batch(ctx, plugins, installs, options, timing).await?;
+            plan.warnings.extend(warnings);
+        }
+        if plan.installs.len() > MAX_BATCH {
+            plan.warnings.push(format!(
+                "the releases go out {MAX_BATCH} at a time; a failure rolls back only those of its rollout"
+            ));
+        }
+
+        for plugin in &changes.removals {
+            let request = build_removal(changes, plugin);
+            let configurations = match ctx.client.unary(PluginApi::preview_remove, request).await {
+                Ok(preview) => count_configurations(&preview),
+                Err(fault) => {
+                    plan.warnings.push(downgrade_to_warning(fault, timing)?);
+                    None
+                }
+            };
+            let version = changes.find_current(plugin).map(|view| &view.version);
+            plan.removals.push(Removal {
+                plugin: plugin.clone(),
+                version: version.cloned().unwrap_or_default(),
+                configurations,
+            });
+        }
+        Ok(plan)
     }
-    if installs.len() > MAX_BATCH {
+}
+
+/// Adds to `install` how `package` differs from the installed release. Returns the warnings.
+async fn compare_with_current(
+    ctx: &CommandContext,
+    install: &mut Install,
+    package: &Package,
+    current: &PluginView,
+) -> Outcome<Vec<String>> {
+    let plugin = &package.plugin;
+    let mut warnings = Vec::new();
+    if !current.target_nodes.is_empty() {
         warnings.push(format!(
-            "the releases go out {MAX_BATCH} at a time; a failure rolls back only those of its rollout"
+            "{plugin} is on some nodes only, and will be on all"
         ));
     }
-    Ok(installs)
+    match release::download(&ctx.client, &current.digest, &current.version).await {
+        Ok(former) => add_differences(install, former, package)?,
+        Err(Fault { message, .. }) => {
+            warnings.push(format!("cannot show how {plugin} changes: {message}"))
+        }
+    }
+    // The files differ from the installed ones, or there would be no install. So the version must
+    // differ too. This check comes last, so that the error can name a changed file.
+    if install.from == install.to {
+        return Err(version_conflict(install).into());
+    }
+    Ok(warnings)
 }
 
 /// Lets the leader check one batch, and updates `installs` with the versions that it would use.
-/// `installs` describes the `plugins`, in the same order.
+/// `installs` describes the `plugins`, in the same order. Returns the warnings.
 async fn dry_run_batch(
     ctx: &CommandContext,
     plugins: &[CheckedPlugin],
     installs: &mut [Install],
-    changes: &PluginChanges,
+    mut options: InstallOptions,
     timing: Timing,
-    warnings: &mut Vec<String>,
-) -> Outcome {
-    let mut options = changes.fresh_options();
+) -> Outcome<Vec<String>> {
     let mut answers = request_dry_run(ctx, plugins, &options).await;
     // A plan for later only warns of a release that a rescue has taken back.
     if timing == Timing::Later
@@ -81,6 +138,7 @@ async fn dry_run_batch(
         policy.accept.push(value_name(Some(AcceptArg::Harm)));
         answers = request_dry_run(ctx, plugins, &options).await;
     }
+    let mut warnings = Vec::new();
     match answers {
         Ok(answers) => {
             for (answer, install) in answers.into_iter().zip(installs) {
@@ -99,7 +157,7 @@ async fn dry_run_batch(
             ensure_versions_are_free(ctx, installs).await?;
         }
     }
-    Ok(())
+    Ok(warnings)
 }
 
 /// Fails if the cluster has other files under one of the versions. The leader checks this in a dry
@@ -125,44 +183,6 @@ fn downgrade_to_warning(fault: Fault, timing: Timing) -> Result<String, Fault> {
         "pins, signatures and nodes are not checked: {}",
         fault.message
     ))
-}
-
-async fn describe_install(
-    ctx: &CommandContext,
-    package: &Package,
-    current: Option<&PluginView>,
-    warnings: &mut Vec<String>,
-) -> Outcome<Install> {
-    let mut install = Install {
-        plugin: package.plugin.to_string(),
-        to: package.version.clone(),
-        digest: package.digest().to_string(),
-        ..Install::default()
-    };
-    let Some(current) = current else {
-        return Ok(install);
-    };
-    install.from.clone_from(&current.version);
-    if !current.target_nodes.is_empty() {
-        warnings.push(format!(
-            "{} is on some nodes only, and will be on all",
-            install.plugin
-        ));
-    }
-
-    match release::download(&ctx.client, &current.digest, &current.version).await {
-        Ok(former) => add_differences(&mut install, former, package)?,
-        Err(fault) => warnings.push(format!(
-            "cannot show how {} changes: {}",
-            install.plugin, fault.message
-        )),
-    }
-    // The files differ from the installed ones, or there would be no install. So the version must
-    // differ too. This check comes last, so that the error can name a changed file.
-    if install.from == install.to {
-        return Err(version_conflict(&install).into());
-    }
-    Ok(install)
 }
 
 /// Records the files, the schema fields and the priority that differ from the `former` release.
@@ -194,39 +214,6 @@ fn version_conflict(install: &Install) -> Fault {
         "the code of {plugin} has changed{example}, but the cluster has a release {to} already"
     );
     Fault::new(Code::VERSION_CONFLICT, message).hint(RAISE_VERSION)
-}
-
-/// # Errors
-/// What the leader would reject a removal for.
-pub(crate) async fn plan_removals(
-    ctx: &CommandContext,
-    changes: &PluginChanges,
-    timing: Timing,
-    warnings: &mut Vec<String>,
-) -> Outcome<Vec<Removal>> {
-    let mut removals = Vec::new();
-    for plugin in &changes.removals {
-        let preview = match ctx
-            .client
-            .unary(PluginApi::preview_remove, build_removal(changes, plugin))
-            .await
-        {
-            Ok(preview) => Some(preview),
-            Err(fault) => {
-                warnings.push(downgrade_to_warning(fault, timing)?);
-                None
-            }
-        };
-        removals.push(Removal {
-            plugin: plugin.clone(),
-            version: changes
-                .find_current(plugin)
-                .map(|view| view.version.clone())
-                .unwrap_or_default(),
-            configurations: preview.as_ref().and_then(count_configurations),
-        });
-    }
-    Ok(removals)
 }
 
 /// Counts distinct ids: without a database, the preview has each configuration once for every node.

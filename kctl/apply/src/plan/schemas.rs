@@ -1,11 +1,4 @@
-//! Reads the schemas of releases that Kong does not have yet, and checks values against them.
-//!
-//! A release must accept two sets of values. It is loaded with those that Kong has now, which it
-//! *inherits*. It gets those of the files of `kctl apply` afterwards. An install with
-//! `values_first` has the files' values written before it, because it would reject Kong's.
-//!
-//! A plugin is *deferred* if the linter cannot load its schema. Kong then checks its values after
-//! the install.
+//! Reads the schemas of releases that Kong does not have yet.
 
 use std::collections::BTreeMap;
 
@@ -16,18 +9,18 @@ use kctl_kong_config::schema::Schema;
 use kctl_kong_config::secret::Secrets;
 use kctl_lint::{SchemaReading, UnknownSchema};
 use kctl_package::{KnownKong, LoadedPackage};
-use kctl_protocol::proto::v1::{ComingSchema, ConfigsRequest, InheritedConfig};
+use kctl_protocol::proto::v1::{ComingSchema, InheritedConfig};
 
-use crate::plan::findings::Findings;
-use crate::plan::new_schema::NewSchema;
-use crate::plugin_diff::{DroppedValue, Install};
+use crate::plan::findings::ConfigInKong;
+use crate::plan::new_schema::{NewSchema, build_body};
+use crate::plugin_diff::Install;
 
 /// The schemas that the installs change, by plugin. Kong's own validator covers all others.
 #[derive(Default)]
-pub struct Schemas {
-    known: BTreeMap<String, NewSchema>,
-    /// For each deferred plugin, the reason why its schema is unknown.
-    unknown: BTreeMap<String, String>,
+pub(super) struct Schemas {
+    pub known: BTreeMap<String, NewSchema>,
+    /// Why the schema is unknown. Kong checks the values of such a plugin after its install.
+    pub unknown: BTreeMap<String, String>,
 }
 
 impl Schemas {
@@ -60,36 +53,28 @@ impl Schemas {
             // tell whether it is unchanged.
             let keeps_schema =
                 plugin.package.runtime().is_lua() && keeps_schema_files(install, &reading);
-            if !keeps_schema {
-                schemas.insert(install.plugin.clone(), reading, loaded, &kong);
+            if keeps_schema {
+                continue;
+            }
+            let name = install.plugin.clone();
+            match reading {
+                SchemaReading::Known(read) => {
+                    let schema = NewSchema {
+                        loaded,
+                        kong: kong.clone(),
+                        secrets: Secrets::new(Schema::parse(&read.schema).ok().as_ref()),
+                        json: read.schema,
+                        simulated: read.simulated,
+                    };
+                    schemas.known.insert(name, schema);
+                }
+                SchemaReading::Unknown(UnknownSchema { reason, .. }) => {
+                    let why = format!("its schema is unknown: {reason}");
+                    schemas.unknown.insert(name, why);
+                }
             }
         }
         Ok(schemas)
-    }
-
-    fn insert(
-        &mut self,
-        name: String,
-        reading: SchemaReading,
-        loaded: LoadedPackage,
-        kong: &KnownKong,
-    ) {
-        match reading {
-            SchemaReading::Known(read) => {
-                let schema = NewSchema {
-                    loaded,
-                    kong: kong.clone(),
-                    secrets: Secrets::new(Schema::parse(&read.schema).ok().as_ref()),
-                    json: read.schema,
-                    simulated: read.simulated,
-                };
-                self.known.insert(name, schema);
-            }
-            SchemaReading::Unknown(UnknownSchema { reason, .. }) => {
-                self.unknown
-                    .insert(name, format!("its schema is unknown: {reason}"));
-            }
-        }
     }
 
     pub fn forget_all(&mut self, why: &str) {
@@ -111,6 +96,27 @@ impl Schemas {
         self.unknown.contains_key(plugin)
     }
 
+    /// Validates the configurations of the plugins with a known schema.
+    pub fn judge_configs_in_kong<'a>(
+        &self,
+        configs: &'a [InheritedConfig],
+    ) -> Outcome<Vec<ConfigInKong<'a>>> {
+        let mut judged = Vec::new();
+        for (plugin, schema) in &self.known {
+            let own = Vec::from_iter(configs.iter().filter(|config| config.plugin == *plugin));
+            let bodies = Vec::from_iter(own.iter().map(|config| build_body(&config.config, &[])));
+            let verdicts = schema.judge(&bodies)?;
+            for ((config, body), verdict) in own.into_iter().zip(bodies).zip(verdicts) {
+                judged.push(ConfigInKong {
+                    config,
+                    body,
+                    verdict,
+                });
+            }
+        }
+        Ok(judged)
+    }
+
     pub fn to_messages(&self) -> Vec<ComingSchema> {
         self.known
             .iter()
@@ -120,73 +126,6 @@ impl Schemas {
             })
             .collect()
     }
-
-    /// Checks both sets of values for each install. A release *drops* the inherited values that it
-    /// has no field for: `installs` get their list, and `options` the permission to drop them.
-    pub fn validate(
-        &self,
-        ctx: &CommandContext,
-        request: &ConfigsRequest,
-        inherited: &[InheritedConfig],
-        installs: &mut [Install],
-        options: &mut InstallOptions,
-    ) -> Outcome<Findings> {
-        let mut findings = Findings::default();
-        self.warn_of_unknown(request, installs, &mut findings);
-        for install in installs {
-            let Some(schema) = self.known.get(&install.plugin) else {
-                continue;
-            };
-            let inherited: Vec<_> = inherited
-                .iter()
-                .filter(|config| is_inherited_by(config, install))
-                .collect();
-            findings.check_files(schema, request, install)?;
-            findings.check_kong(ctx, schema, &inherited, install, options)?;
-
-            install.dropped = inherited.into_iter().flat_map(list_dropped).collect();
-            if needs_permission_to_drop(install) {
-                options.drop_values.insert(install.plugin.clone());
-            }
-        }
-        Ok(findings)
-    }
-
-    fn warn_of_unknown(
-        &self,
-        request: &ConfigsRequest,
-        installs: &[Install],
-        findings: &mut Findings,
-    ) {
-        for (plugin, why) in &self.unknown {
-            findings.warnings.push(format!(
-                "the values of {plugin} are checked only after its install, because {why}"
-            ));
-            let is_upgrade = installs
-                .iter()
-                .any(|install| install.plugin == *plugin && has_former_version(install));
-            if request.prune && is_upgrade {
-                findings.warnings.push(format!(
-                    "the configurations of {plugin} that --prune deletes are not listed"
-                ));
-            }
-        }
-    }
-}
-
-fn has_former_version(install: &Install) -> bool {
-    !install.from.is_empty()
-}
-
-/// Whether the new release will be loaded with this configuration as Kong has it now.
-fn is_inherited_by(config: &InheritedConfig, install: &Install) -> bool {
-    if config.plugin != install.plugin {
-        return false;
-    }
-    // `requested` means that the files replace or delete the configuration. With `values_first`,
-    // kctl does that before the install.
-    let is_replaced_before_install = config.requested && install.values_first;
-    !is_replaced_before_install
 }
 
 /// Whether the install is an upgrade that changes none of the files that the schema loads.
@@ -203,19 +142,4 @@ fn keeps_schema_files(install: &Install, reading: &SchemaReading) -> bool {
     changed_files
         .iter()
         .all(|file| !schema_files.contains(&file.path))
-}
-
-/// Whether the install may lose values. [`Findings`] reports any loss that the user did not want.
-fn needs_permission_to_drop(install: &Install) -> bool {
-    // With `values_first`, `dropped` does not cover the configurations that the files replace.
-    let may_drop_unlisted_values = install.values_first;
-    !install.dropped.is_empty() || may_drop_unlisted_values
-}
-
-fn list_dropped(config: &InheritedConfig) -> impl Iterator<Item = DroppedValue> {
-    config.dropped.iter().map(|field| DroppedValue {
-        scope: config.scope.clone(),
-        path: field.path.clone(),
-        old: field.old.clone(),
-    })
 }

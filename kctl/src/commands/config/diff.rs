@@ -40,8 +40,8 @@ async fn show_differences(ctx: &CommandContext, args: DiffArgs) -> Outcome {
         ..FlowArgs::default()
     };
     let konnect = changes.plan_konnect(ctx, &changes.listed, &dry_run).await?;
-    let time_of_apply = Timing::Later;
-    let mut plan = plan::make(ctx, &files, &mut changes, time_of_apply).await?;
+    let mut plan = plan::make(ctx, &files, &changes, Timing::Later).await?;
+    changes.options.drop_values = plan.list_plugins_that_drop_values();
     if ctx.printer.is_table() {
         warn(&plan.report.warnings);
     }

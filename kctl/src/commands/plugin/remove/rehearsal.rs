@@ -40,7 +40,7 @@ impl RemovalEffect {
                 .collect(),
             ..GatewayChange::default()
         };
-        change.forecast.configs = Some(ConfigsRequest {
+        change.request.configs = Some(ConfigsRequest {
             group: first.group.clone(),
             ..ConfigsRequest::default()
         });

@@ -246,11 +246,13 @@ impl PluginChanges {
         let mut changed = Vec::new();
         // This command has no option that is limited to one plugin, such as `--name`.
         let single_plugin_option = None;
-        let plugins = resolve(batch.request, &destination, single_plugin_option).await?;
+        let (plugins, lock) = resolve(batch.request, &destination, single_plugin_option).await?;
+        match (&mut self.lock, lock) {
+            (Some(earlier), Some(lock)) => earlier.merge(lock),
+            (None, lock) => self.lock = lock,
+            (Some(_), None) => {}
+        }
         for mut plugin in plugins {
-            if let Some(lock) = plugin.lock.take() {
-                self.merge_lock(lock);
-            }
             plugin.loaded.package = self.adapt_to_group(ctx, plugin.loaded.package).await?;
 
             let package = &plugin.loaded.package;
@@ -260,13 +262,6 @@ impl PluginChanges {
             }
         }
         Ok(changed)
-    }
-
-    fn merge_lock(&mut self, addition: NewLock) {
-        match &mut self.lock {
-            Some(lock) => lock.merge(addition),
-            None => self.lock = Some(addition),
-        }
     }
 
     /// Adjusts the package as an install into this group would: the files that kctl adds to load C

@@ -98,9 +98,7 @@ pub async fn export_sources(printer: &Printer, args: &ExportArgs) -> Outcome {
         kongs: vec![image_kong],
     };
 
-    let mut plugins = pack_sources(args, &destination).await?;
-    // One lock covers the whole command, and one of the plugins carries it.
-    let new_lock = plugins.iter_mut().find_map(|plugin| plugin.lock.take());
+    let (plugins, new_lock) = pack_sources(args, &destination).await?;
     let mut releases = Vec::new();
     for plugin in plugins {
         releases.push(prepare_release(plugin, local_kong.as_ref())?);
@@ -131,16 +129,16 @@ pub async fn export_sources(printer: &Printer, args: &ExportArgs) -> Outcome {
 async fn pack_sources(
     args: &ExportArgs,
     destination: &ImageDestination,
-) -> Outcome<Vec<ResolvedPlugin>> {
+) -> Outcome<(Vec<ResolvedPlugin>, Option<NewLock>)> {
     let single_plugin_option = args.source.single_plugin_option();
     let request = args.source.request_with(Options {
         takes_all_plugins: single_plugin_option.is_none(),
         ..args.source.options()
     })?;
-    let mut plugins = resolve(request, destination, single_plugin_option).await?;
+    let (mut plugins, lock) = resolve(request, destination, single_plugin_option).await?;
     warn_of_skipped_executables(&plugins);
     forget_files_packed_elsewhere(&mut plugins);
-    Ok(plugins)
+    Ok((plugins, lock))
 }
 
 /// Completes a packed plugin with its priority and its signature, and prints its summary.

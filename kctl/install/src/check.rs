@@ -44,14 +44,10 @@ pub struct CheckedPlugin {
     pub signature: String,
 }
 
-pub async fn check(
-    ctx: &CommandContext,
-    plugins: Vec<ResolvedPlugin>,
-    options: &InstallOptions,
-) -> Outcome<Vec<CheckedPlugin>> {
-    // Checks that need no cluster come first, so that their errors do not wait for a leader.
-    let candidates = prepare(ctx, plugins, options).await?;
-    check_for_group(ctx, candidates, options).await
+impl CheckedPlugin {
+    pub fn name(&self) -> String {
+        self.package.plugin.to_string()
+    }
 }
 
 /// Gives each plugin its final files and version, prints its summary, and finds its signature.
@@ -61,7 +57,7 @@ pub async fn prepare(
     options: &InstallOptions,
 ) -> Outcome<Vec<Candidate>> {
     let mut candidates = Vec::new();
-    for ResolvedPlugin { source, loaded, .. } in plugins {
+    for ResolvedPlugin { source, loaded } in plugins {
         let mut loaded =
             instances::prepare_instance_upgrade(ctx, &source, loaded, &options.request).await?;
         loaded.package =

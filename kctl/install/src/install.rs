@@ -17,10 +17,9 @@ use kctl_client::output::show_detail;
 use kctl_client::query::group_plugins;
 use kctl_client::request::group_name;
 use kctl_client::{CliError, CommandContext, Outcome};
-use kctl_package::Package;
 use kctl_package::upload::messages;
+use kctl_package::{Package, PackagedFile};
 use kctl_protocol::codes::Code;
-use kctl_protocol::digest::FileEntry;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::level::Level;
 use kctl_protocol::plural;
@@ -32,74 +31,87 @@ use kctl_protocol::proto::v1::{
 use kctl_source::Request;
 
 use crate::args::InstallArgs;
-use crate::check::{CheckedPlugin, check};
+use crate::check::{self, CheckedPlugin};
 use crate::konnect::{adapt_answer, around_install};
 use crate::operation::finish;
-use crate::options::{self, InstallOptions};
+use crate::options::{InstallOptions, single_plugin_option};
 use crate::resolve::{ResolvedPlugin, resolve};
 use crate::source::{Destination, NewLock};
 use crate::summary::Wording;
 use crate::{batch, rehearse, reproduce};
 
-/// The leader's answer. Several plugins start as a batch, so that every node reloads once.
+/// An install whose plugins have passed their checks.
 #[derive(Debug)]
-pub enum Accepted {
-    One(Box<OperationAccepted>),
-    Batch(BatchAccepted),
+pub struct CheckedInstall {
+    pub plugins: Vec<CheckedPlugin>,
+    pub options: InstallOptions,
+    pub lock: Option<NewLock>,
 }
 
-impl Accepted {
-    /// The answer that a request for `plugins` would have got. A step of a change lists only the
-    /// plugins that needed an operation.
-    pub fn of_step(plugins: &[CheckedPlugin], started: &[OperationAccepted]) -> Self {
-        let (mut accepted, names) = batch::collect_started(started.to_vec());
-        accepted.operations.clear();
-        for plugin in plugins {
-            let position = names
-                .iter()
-                .position(|name| name == plugin.package.plugin.as_str());
-            accepted.operations.push(
-                position
-                    .map(|index| started[index].clone())
-                    .unwrap_or_default(),
-            );
-        }
-        match &accepted.operations[..] {
-            [answer] => Self::One(Box::new(answer.clone())),
-            _ => Self::Batch(accepted),
-        }
+pub async fn run(ctx: &CommandContext, args: &InstallArgs, sources: Request) -> Outcome {
+    let install = CheckedInstall::prepare(ctx, args, sources).await?;
+    install.roll_out(ctx).await
+}
+
+impl CheckedInstall {
+    /// Runs the steps that change nothing.
+    pub async fn prepare(
+        ctx: &CommandContext,
+        args: &InstallArgs,
+        sources: Request,
+    ) -> Outcome<Self> {
+        let options = InstallOptions::of(ctx, args).await?;
+        let destination = Destination {
+            cluster: Some((ctx, group_name(&options.request.group))),
+            kong: args.linter.kong,
+            may_ask: !args.flow.yes,
+        };
+        let (plugins, lock) = resolve(sources, &destination, single_plugin_option(args)).await?;
+        ensure_native_is_allowed(args, &plugins)?;
+        // Checks that need no cluster come first, so that their errors do not wait for a leader.
+        let candidates = check::prepare(ctx, plugins, &options).await?;
+        let plugins = check::check_for_group(ctx, candidates, &options).await?;
+        Ok(Self {
+            plugins,
+            options,
+            lock,
+        })
     }
 
-    /// One answer for each plugin.
-    pub fn into_answers(self) -> Vec<OperationAccepted> {
-        match self {
-            Self::One(accepted) => vec![*accepted],
-            Self::Batch(batch) => batch.operations,
+    /// Runs the remaining steps, and writes the lock file.
+    pub async fn roll_out(&self, ctx: &CommandContext) -> Outcome {
+        let Self {
+            plugins, options, ..
+        } = self;
+        if options.request.rehearse {
+            // `--rehearse` is a dry run in which one node tests the releases, and writes no lock file.
+            return rehearse::run(ctx, plugins.clone(), options).await;
         }
+        around_install(ctx, plugins, options, Box::pin(self.change_nodes(ctx))).await
     }
-}
 
-pub async fn run(ctx: &CommandContext, args: InstallArgs, sources: Request) -> Outcome {
-    let (plugins, options) = resolve_args(ctx, &args, sources).await?;
-    roll_out(ctx, plugins, &options).await
-}
+    async fn change_nodes(&self, ctx: &CommandContext) -> Outcome {
+        let Self {
+            plugins, options, ..
+        } = self;
+        let dry_run = options.flow.dry_run;
+        if dry_run {
+            let plan = start(ctx, plugins, options, dry_run).await?;
+            return follow(ctx, plan, plugins, options).await;
+        }
 
-/// Checks the options of the command line, and runs [`resolve`].
-pub async fn resolve_args(
-    ctx: &CommandContext,
-    args: &InstallArgs,
-    sources: Request,
-) -> Outcome<(Vec<ResolvedPlugin>, InstallOptions)> {
-    let mut options = InstallOptions::of(ctx, args).await?;
-    options.allow_shadow.clone_from(&args.kept.shadow);
-    let destination = Destination {
-        cluster: Some((ctx, group_name(&options.request.group))),
-        kong: args.linter.kong,
-        may_ask: !args.flow.yes,
-    };
-    let plugins = resolve(sources, &destination, options::single_plugin_option(args)).await?;
-    ensure_native_is_allowed(args, &plugins)?;
-    Ok((plugins, options))
+        if let Some(lock) = &self.lock {
+            lock.ensure_writable()?;
+        }
+        let accepted = upload_and_start(ctx, plugins, options).await?;
+        let outcome = follow(ctx, accepted, plugins, options).await;
+        if let Some(lock) = &self.lock
+            && should_save_lock(ctx, &outcome, &options.request.group, plugins).await
+        {
+            lock.save()?;
+        }
+        outcome
+    }
 }
 
 /// All plugins of an upgrade are packed with the same options, but the permission that one of them
@@ -119,62 +131,11 @@ fn ensure_native_is_allowed(args: &InstallArgs, plugins: &[ResolvedPlugin]) -> R
     Ok(())
 }
 
-/// Runs the steps after [`resolve`], and writes the lock file.
-pub(crate) async fn roll_out(
-    ctx: &CommandContext,
-    mut plugins: Vec<ResolvedPlugin>,
-    options: &InstallOptions,
-) -> Outcome {
-    // The lock file (`--lock`) lists the rocks of the whole command. One of the plugins carries it.
-    let lock = plugins.iter_mut().find_map(|plugin| plugin.lock.take());
-    let plugins = check(ctx, plugins, options).await?;
-    roll_out_checked(ctx, &plugins, lock, options).await
-}
-
-/// Runs the steps after [`check`], and writes the lock file.
-pub async fn roll_out_checked(
-    ctx: &CommandContext,
-    plugins: &[CheckedPlugin],
-    lock: Option<NewLock>,
-    options: &InstallOptions,
-) -> Outcome {
-    if options.request.rehearse {
-        // `--rehearse` is a dry run in which one node tests the releases, and writes no lock file.
-        return rehearse::run(ctx, plugins.to_vec(), options).await;
-    }
-    let work = Box::pin(change_nodes(ctx, plugins, lock, options));
-    around_install(ctx, plugins, options, work).await
-}
-
-async fn change_nodes(
-    ctx: &CommandContext,
-    plugins: &[CheckedPlugin],
-    lock: Option<NewLock>,
-    options: &InstallOptions,
-) -> Outcome {
-    let dry_run = options.flow.dry_run;
-    if dry_run {
-        let plan = start(ctx, plugins, options, dry_run).await?;
-        return follow(ctx, plan, plugins, options).await;
-    }
-    if let Some(lock) = &lock {
-        lock.ensure_writable()?;
-    }
-    let accepted = upload_and_start(ctx, plugins, options).await?;
-    let outcome = follow(ctx, accepted, plugins, options).await;
-    if let Some(lock) = lock
-        && should_save_lock(ctx, &outcome, &options.request.group, plugins).await
-    {
-        lock.save()?;
-    }
-    outcome
-}
-
 pub async fn upload_and_start(
     ctx: &CommandContext,
     plugins: &[CheckedPlugin],
     options: &InstallOptions,
-) -> Result<Accepted, Fault> {
+) -> Result<BatchAccepted, Fault> {
     check_go_plugins(ctx, plugins, options).await?;
     upload(ctx, plugins).await?;
     let dry_run = false;
@@ -295,13 +256,14 @@ fn set_provisional(mut message: UploadMessage, provisional: bool) -> UploadMessa
 }
 
 /// Sends the install request to the leader. `dry_run` is either the user's `--dry-run`, or set for
-/// kctl's own check before the real request.
+/// kctl's own check before the real request. Several plugins start as a batch, so that every node
+/// reloads once.
 pub async fn start(
     ctx: &CommandContext,
     plugins: &[CheckedPlugin],
     options: &InstallOptions,
     dry_run: bool,
-) -> Result<Accepted, Fault> {
+) -> Result<BatchAccepted, Fault> {
     // kctl's own check needs another request id, because the leader recognises retries by that id.
     let is_check = dry_run && !options.flow.dry_run;
     let request_id = if is_check {
@@ -311,11 +273,14 @@ pub async fn start(
     };
     let request = |plugin: &CheckedPlugin| build_request(plugin, options, &request_id, dry_run);
     if let [plugin] = plugins {
-        return Ok(Accepted::One(Box::new(
-            ctx.client
-                .unary(PluginApi::install, request(plugin))
-                .await?,
-        )));
+        let answer = ctx
+            .client
+            .unary(PluginApi::install, request(plugin))
+            .await?;
+        return Ok(BatchAccepted {
+            batch: String::new(),
+            operations: vec![answer],
+        });
     }
 
     let batch = InstallBatchRequest {
@@ -324,9 +289,7 @@ pub async fn start(
         dry_run,
         rehearse: options.request.rehearse,
     };
-    Ok(Accepted::Batch(
-        ctx.client.unary(PluginApi::install_batch, batch).await?,
-    ))
+    ctx.client.unary(PluginApi::install_batch, batch).await
 }
 
 /// The installs of one step of a change. The leader gives them their request id.
@@ -374,22 +337,17 @@ fn build_request(
 
 /// Lists the files for a dry run, so that the leader checks them as it would after the upload.
 fn declare_files(package: &Package) -> DeclaredFiles {
-    let declare = |entry: &FileEntry| FileView {
+    DeclaredFiles {
+        files: package.files.iter().map(declare_file).collect(),
+        modules: package.extras.iter().map(declare_file).collect(),
+    }
+}
+
+fn declare_file(PackagedFile { entry, .. }: &PackagedFile) -> FileView {
+    FileView {
         path: entry.path.clone(),
         sha256: entry.sha256.to_string(),
         size: entry.size,
-    };
-    DeclaredFiles {
-        files: package
-            .files
-            .iter()
-            .map(|file| declare(&file.entry))
-            .collect(),
-        modules: package
-            .extras
-            .iter()
-            .map(|file| declare(&file.entry))
-            .collect(),
     }
 }
 
@@ -413,16 +371,15 @@ pub async fn request_dry_run(
     options: &InstallOptions,
 ) -> Result<Vec<OperationAccepted>, Fault> {
     let dry_run = true;
-    Ok(start(ctx, plugins, options, dry_run).await?.into_answers())
+    Ok(start(ctx, plugins, options, dry_run).await?.operations)
 }
 
 /// Like [`follow`], for answers that all have an operation.
 pub async fn follow_started(
     ctx: &CommandContext,
-    mut answers: Vec<OperationAccepted>,
+    answers: Vec<OperationAccepted>,
     flow: &FlowArgs,
 ) -> Outcome {
-    answers.iter_mut().for_each(adapt_answer);
     let (accepted, names) = batch::collect_started(answers);
     if let ([answer], [name]) = (&accepted.operations[..], &names[..]) {
         return finish_one(ctx, answer.clone(), flow, name, name).await;
@@ -432,20 +389,15 @@ pub async fn follow_started(
 
 async fn finish_one(
     ctx: &CommandContext,
-    accepted: OperationAccepted,
+    mut accepted: OperationAccepted,
     flow: &FlowArgs,
     name: &str,
     release: &str,
 ) -> Outcome {
+    adapt_answer(&mut accepted);
     let resource = format!("plugin/{name}");
-    let outcome = finish(
-        ctx,
-        accepted.clone(),
-        flow,
-        &resource,
-        Wording::of_install(release),
-    )
-    .await;
+    let wording = Wording::of_install(release);
+    let outcome = finish(ctx, accepted.clone(), flow, &resource, wording).await;
     reproduce::advise_on_outcome(ctx, &[accepted], &outcome).await;
     outcome
 }
@@ -463,32 +415,41 @@ async fn finish_batch(
     outcome
 }
 
+/// `accepted` has an answer for each of `plugins`.
 pub async fn follow(
     ctx: &CommandContext,
-    accepted: Accepted,
+    mut accepted: BatchAccepted,
     plugins: &[CheckedPlugin],
     options: &InstallOptions,
 ) -> Outcome {
-    let flow = &options.flow;
-    let names: Vec<String> = plugins
-        .iter()
-        .map(|plugin| plugin.package.plugin.to_string())
-        .collect();
-    match accepted {
-        Accepted::Batch(accepted) => finish_batch(ctx, accepted, flow, &names).await,
-        Accepted::One(mut accepted) => {
-            adapt_answer(&mut accepted);
-            let name = &names[0];
-            let package = &plugins[0].package;
-            let is_already_installed = accepted.operation.is_none();
-            let release = if is_already_installed {
-                describe_unchanged(ctx, package, group_name(&options.request.group)).await
-            } else {
-                format!("{name} {}", package.version)
-            };
-            finish_one(ctx, *accepted, flow, name, &release).await
-        }
+    let [CheckedPlugin { package, .. }] = plugins else {
+        let names = Vec::from_iter(plugins.iter().map(CheckedPlugin::name));
+        return finish_batch(ctx, accepted, &options.flow, &names).await;
+    };
+    let answer = accepted.operations.pop().unwrap_or_default();
+    let release = match answer.operation {
+        Some(_) => format!("{} {}", package.plugin, package.version),
+        None => describe_unchanged(ctx, package, group_name(&options.request.group)).await,
+    };
+    let name = package.plugin.as_str();
+    finish_one(ctx, answer, &options.flow, name, &release).await
+}
+
+/// Like [`follow`], for a step of a change. That lists only the plugins that needed an operation.
+pub async fn follow_step(
+    ctx: &CommandContext,
+    started: Vec<OperationAccepted>,
+    plugins: &[CheckedPlugin],
+    options: &InstallOptions,
+) -> Outcome {
+    let (mut accepted, names) = batch::collect_started(started);
+    let started = std::mem::take(&mut accepted.operations);
+    for plugin in plugins {
+        let position = names.iter().position(|name| *name == plugin.name());
+        let answer = position.map(|index| started[index].clone());
+        accepted.operations.push(answer.unwrap_or_default());
     }
+    follow(ctx, accepted, plugins, options).await
 }
 
 /// Names the installed release with the files of `package`. Its version may be another.

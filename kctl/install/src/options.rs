@@ -52,6 +52,7 @@ impl InstallOptions {
         };
         Ok(Self {
             request,
+            allow_shadow: args.kept.shadow.clone(),
             lint: args.linter.clone(),
             signature: args.signature.clone(),
             ..defaults

@@ -13,17 +13,15 @@ pub struct ResolvedPlugin {
     /// Where it came from. Its signature may be beside it.
     pub source: Source,
     pub loaded: LoadedPackage,
-    /// The lock to write once the install has succeeded.
-    pub lock: Option<NewLock>,
 }
 
 /// Packs every plugin of the request. With `single_plugin_option`, several plugins are an error
-/// that names this option.
+/// that names this option. Also returns the lock to write once the command has succeeded.
 pub async fn resolve(
     request: Request,
     destination: &impl Destination,
     single_plugin_option: Option<&str>,
-) -> Outcome<Vec<ResolvedPlugin>> {
+) -> Outcome<(Vec<ResolvedPlugin>, Option<NewLock>)> {
     let mut fetched = FetchedSources::new(
         request.with_installed_origins(destination).await?,
         &Terminal,
@@ -41,15 +39,13 @@ pub async fn resolve(
         ));
     }
 
-    let mut lock = source::add_dependencies(&mut fetched, &mut sources, destination).await?;
+    let lock = source::add_dependencies(&mut fetched, &mut sources, destination).await?;
     let mut plugins = Vec::new();
     for source in sources {
         plugins.push(ResolvedPlugin {
             loaded: source::pack_chosen_plugin(&source)?,
             source,
-            // One lock covers all plugins; the first plugin carries it.
-            lock: lock.take(),
         });
     }
-    Ok(plugins)
+    Ok((plugins, lock))
 }

@@ -175,11 +175,10 @@ impl Input {
             may_ask: false,
         };
         let mut plugins = Plugins::default();
-        // A command has only one lock file, so keep the first lock that a plugin brings.
-        let mut lock = None;
-        for plugin in resolve(request, &destination, self.single_plugin_option).await? {
+        let (resolved, lock) = resolve(request, &destination, self.single_plugin_option).await?;
+        for plugin in resolved {
             kong.ensure_not_bundled(&plugin.loaded.package.plugin)?;
-            lock = lock.or(plugin.lock);
+
             plugins.sources.push(plugin.source.path);
             plugins.releases.push(Release {
                 loaded: plugin.loaded,

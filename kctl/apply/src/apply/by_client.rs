@@ -54,9 +54,7 @@ impl Runner<'_> {
             Step::Install(plugins) => {
                 let accepted =
                     install::upload_and_start(ctx, plugins, &self.changes.fresh_options()).await?;
-                results
-                    .follow_operations(accepted.into_answers(), &flow)
-                    .await
+                results.follow_operations(accepted.operations, &flow).await
             }
             Step::ConfigureFirst(step) => {
                 // `--request-id` belongs to the other configurations.

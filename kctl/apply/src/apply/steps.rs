@@ -51,10 +51,7 @@ impl Step<'_> {
     pub fn describe(&self) -> String {
         match self {
             Self::Install(plugins) => {
-                let names: Vec<_> = plugins
-                    .iter()
-                    .map(|plugin| plugin.package.plugin.to_string())
-                    .collect();
+                let names: Vec<_> = plugins.iter().map(CheckedPlugin::name).collect();
                 format!("install {}", join_names(&names))
             }
             Self::ConfigureFirst(_) | Self::Configure(_) => "write the configurations".to_owned(),

@@ -10,10 +10,9 @@ use kctl_client::progress::steps::wait_for_step;
 use kctl_client::request::group_name;
 use kctl_client::{CommandContext, Outcome, plain_note};
 use kctl_install::args::InstallArgs;
-use kctl_install::check::{CheckedPlugin, check};
-use kctl_install::install::{self, Accepted};
+use kctl_install::check::CheckedPlugin;
+use kctl_install::install::{self, CheckedInstall};
 use kctl_install::options::InstallOptions;
-use kctl_install::source::NewLock;
 use kctl_protocol::proto::v1::ChangeStepRequest;
 use kctl_source::Request;
 
@@ -30,37 +29,13 @@ use crate::report::{DiffOutput, read_files_or_report};
 
 const INSTALL_STEP: usize = 0;
 
-/// An install whose plugins have passed their checks.
-struct CheckedInstall {
-    plugins: Vec<CheckedPlugin>,
-    options: InstallOptions,
-    lock: Option<NewLock>,
-}
-
-impl CheckedInstall {
-    async fn prepare(ctx: &CommandContext, args: &InstallArgs, sources: Request) -> Outcome<Self> {
-        let (mut plugins, options) = install::resolve_args(ctx, args, sources).await?;
-        let lock = plugins.iter_mut().find_map(|plugin| plugin.lock.take());
-        let plugins = check(ctx, plugins, &options).await?;
-        Ok(Self {
-            plugins,
-            options,
-            lock,
-        })
-    }
-
-    async fn roll_out(self, ctx: &CommandContext) -> Outcome {
-        install::roll_out_checked(ctx, &self.plugins, self.lock, &self.options).await
-    }
-}
-
 pub async fn install_and_apply(
     ctx: &CommandContext,
     mut args: InstallArgs,
     sources: Request,
 ) -> Outcome {
     if args.config.is_empty() {
-        return install::run(ctx, args, sources).await;
+        return install::run(ctx, &args, sources).await;
     }
     let files = read_files_or_report(
         ctx,
@@ -68,7 +43,7 @@ pub async fn install_and_apply(
     )?;
     plan::check_without_schemas(ctx, &files, Timing::Now).await?;
     if files.request.configs.is_empty() {
-        return install::run(ctx, args, sources).await;
+        return install::run(ctx, &args, sources).await;
     }
 
     let checked = Box::pin(CheckedInstall::prepare(ctx, &args, sources)).await?;
@@ -151,13 +126,7 @@ async fn follow(
         let outcome = if results.layout == Layout::OneReport {
             results.follow_operations(step.operations, flow).await
         } else {
-            install::follow(
-                ctx,
-                Accepted::of_step(plugins, &step.operations),
-                plugins,
-                options,
-            )
-            .await
+            install::follow_step(ctx, step.operations, plugins, options).await
         };
         by_leader::leave_failure_to_change(outcome)?;
         if options.flow.detach {

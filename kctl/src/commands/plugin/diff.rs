@@ -66,7 +66,10 @@ async fn pack_as_upgrade(
         Err(CliError::Fault(fault)) if fault.code == Code::NAME_MISMATCH => {
             return Err(fault.hint(hint).into());
         }
-        plugins => plugins?.remove(0),
+        resolved => {
+            let (mut plugins, _lock) = resolved?;
+            plugins.remove(0)
+        }
     };
     if plugin.loaded.package.plugin != old.plugin {
         let message = format!(

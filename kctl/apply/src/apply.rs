@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use kctl_client::global_flags::Format;
 use kctl_client::options::FlowArgs;
 use kctl_client::progress::interrupt::until_ctrl_c;
-use kctl_client::progress::{show_log_note, show_plan, show_warnings};
+use kctl_client::progress::{show_plan, show_warnings};
 use kctl_client::query::group_plugins;
 use kctl_client::request::{choose_request_id, group_name};
 use kctl_client::{CliError, CommandContext, Outcome, note};
@@ -71,7 +71,7 @@ async fn apply(results: &mut Results<'_>, args: &ApplyArgs) -> Outcome {
         Some(path) => Wanted::from_plan(ctx, saved_plan::load(path)?, args).await?,
         None => match Files::read(&args.files) {
             Ok(files) => Wanted::from_files(ctx, files, args).await?,
-            Err(problems) => return results.show(*DiffOutput::from_problems(problems)),
+            Err(problems) => return results.show(DiffOutput::from_problems(problems)),
         },
     };
     results.group = group_name(&wanted.files.request.group).to_owned();
@@ -238,8 +238,7 @@ async fn execute(
 ) -> Outcome {
     let Wanted { files, changes, .. } = wanted;
     let flow = &args.flow;
-    show_warnings(flow.progress, &plan.report.warnings);
-    show_log_note(flow.progress, &plan.report.log_note);
+    plan.report.show_warnings(flow.progress);
     if !plan.report.problems.is_empty() {
         return results.show(plan.report);
     }

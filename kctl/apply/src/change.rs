@@ -3,8 +3,8 @@
 
 use kctl_client::client::ConfigApi;
 use kctl_client::options::FlowArgs;
-use kctl_client::progress::{show_log_note, show_news, show_plan, show_warnings};
-use kctl_client::request::choose_request_id;
+use kctl_client::progress::{show_news, show_plan};
+use kctl_client::request::{choose_request_id, new_request_id};
 use kctl_client::{CommandContext, Outcome, confirmation};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -65,8 +65,7 @@ pub(crate) async fn confirm_and_start(
             return Err(outdated("Kong or its configurations").into());
         }
         let report = DiffOutput::new(comparison, files);
-        show_warnings(flow.progress, &report.warnings);
-        show_log_note(flow.progress, &report.log_note);
+        report.show_warnings(flow.progress);
         if flow.dry_run || !report.problems.is_empty() {
             return Ok(report);
         }
@@ -94,8 +93,7 @@ pub(crate) async fn confirm_and_start(
         None => compare_for_change(ctx, &apply).await?,
     };
     let report = DiffOutput::new(comparison, files);
-    show_warnings(flow.progress, &report.warnings);
-    show_log_note(flow.progress, &report.log_note);
+    report.show_warnings(flow.progress);
     Ok(DiffOutput {
         revision: (accepted.revision != follow::NO_NEW_REVISION).then_some(accepted.revision),
         ..report
@@ -127,7 +125,7 @@ pub(crate) async fn preview(
     let dry_run = ApplyConfigsRequest {
         dry_run: true,
         // With the id of the real request, the leader could take this for a retry.
-        request_id: uuid::Uuid::now_v7().to_string(),
+        request_id: new_request_id(),
         intent: String::new(),
         fingerprint: String::new(),
         ..apply.clone()

@@ -6,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use kctl_kong_config::deck::{
-    self, DeckContents, FilePosition, LocatedEntry, PluginRequirement, Source,
+    self, DeckProblem, FilePosition, LocatedEntry, PluginRequirement, Source,
 };
 use kctl_kong_config::message::to_message;
 use kctl_kong_config::scope::DeclaredObject;
@@ -59,12 +59,7 @@ impl Files {
             return Ok(Self::default());
         }
         let contents = read_all(&args.files)?;
-        let sources: Vec<_> = contents
-            .iter()
-            .map(|(name, bytes)| Source { name, bytes })
-            .collect();
-
-        let (document, used_values) = parse_recording_env_values(&sources)?;
+        let (document, used_values) = parse_recording_env_values(&contents, deck::read)?;
 
         // `select_tags` limit what `--prune` deletes, so all files must have the same.
         if args.prune
@@ -75,7 +70,7 @@ impl Files {
         if let Some(workspace) = &document.workspace
             && workspace != "default"
         {
-            let file = sources.first().map_or("", |source| source.name);
+            let file = contents.first().map_or("", |(name, _)| name);
             let problem = unsupported_workspace(file, workspace);
             return Err(vec![problem]);
         }
@@ -158,16 +153,18 @@ impl Files {
 
 /// Parses the files. Also returns the values that they take from the environment, to mask them
 /// later.
-fn parse_recording_env_values(
-    sources: &[Source<'_>],
-) -> Result<(DeckContents, BTreeSet<String>), Vec<ProblemOutput>> {
+pub fn parse_recording_env_values<T>(
+    contents: &[(String, Vec<u8>)],
+    parse: impl Fn(&[Source<'_>], &dyn Fn(&str) -> Option<String>) -> Result<T, Vec<DeckProblem>>,
+) -> Result<(T, BTreeSet<String>), Vec<ProblemOutput>> {
+    let sources = Vec::from_iter(contents.iter().map(|(name, bytes)| Source { name, bytes }));
     let used_values = RefCell::new(BTreeSet::new());
     let read_variable = |name: &str| -> Option<String> {
         let value = std::env::var(name).ok()?;
         used_values.borrow_mut().insert(value.clone());
         Some(value)
     };
-    let document = deck::read(sources, &read_variable)
+    let document = parse(&sources, &read_variable)
         .map_err(|problems| Vec::from_iter(problems.into_iter().map(ProblemOutput::from)))?;
     Ok((document, used_values.take()))
 }

@@ -10,14 +10,14 @@ pub mod result;
 
 use std::time::Duration;
 
-use kctl_client::client::ConfigApi;
 use kctl_client::options::{FlowArgs, ProgressStyle};
 use kctl_client::output::{detail, render};
 use kctl_client::progress::{WaitThrottle, read_clock, show_warnings};
+use kctl_client::query::fetch_config_history;
 use kctl_client::{CliError, CommandContext, Outcome, note, plain_note};
 use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;
-use kctl_protocol::proto::v1::{ConfigHistoryRequest, ConfigRevisionView, ErrorView};
+use kctl_protocol::proto::v1::{ConfigRevisionView, ErrorView};
 use kctl_protocol::report::change::Achievement;
 use kctl_protocol::report::{Line, Mark, Report};
 use kctl_protocol::suggestion::SuggestedCommand;
@@ -120,12 +120,7 @@ async fn wait_for_newest_revision(
     let mut waits = WaitThrottle::new(flow.progress, flow.timeout);
     let mut last_message = String::new();
     loop {
-        let request = ConfigHistoryRequest {
-            group: group.to_owned(),
-        };
-        let revisions = ctx
-            .client
-            .unary(ConfigApi::history, request)
+        let revisions = fetch_config_history(&ctx.client, group)
             .await
             .map_err(|fault| CliError::from(fault).while_following(&history))?
             .revisions;

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_client::options::FlowArgs;
 use kctl_client::query::group_plugins;
-use kctl_client::request::{build_policy, group_name};
+use kctl_client::request::{build_policy, group_name, new_request_id};
 use kctl_client::{CliError, CommandContext, Outcome, release};
 use kctl_install::check::{Candidate, CheckedPlugin, check_for_group, prepare};
 use kctl_install::go_server::inherit_options;
@@ -154,7 +154,7 @@ impl PluginChanges {
     /// The options with a new request id. The leader treats a request with a used id as a retry.
     pub fn fresh_options(&self) -> InstallOptions {
         let mut options = self.options.clone();
-        options.request.request_id = uuid::Uuid::now_v7().to_string();
+        options.request.request_id = new_request_id();
         options
     }
 

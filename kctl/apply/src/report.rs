@@ -8,7 +8,9 @@ mod text;
 use std::collections::BTreeMap;
 
 use kctl_client::global_flags::Format;
+use kctl_client::options::ProgressStyle;
 use kctl_client::output::adapt_suggestions;
+use kctl_client::progress::{show_log_note, show_warnings};
 use kctl_client::{CliError, CommandContext, Outcome};
 use kctl_install::rehearse::Rehearsals;
 use kctl_kong_config::deck::FilePosition;
@@ -119,11 +121,11 @@ impl DiffOutput {
         }
     }
 
-    pub fn from_problems(problems: Vec<ProblemOutput>) -> Box<Self> {
-        Box::new(Self {
+    pub fn from_problems(problems: Vec<ProblemOutput>) -> Self {
+        Self {
             problems,
             ..Self::default()
-        })
+        }
     }
 
     /// Prints the report to standard output, and fails if there are problems.
@@ -152,6 +154,11 @@ impl DiffOutput {
         } else {
             self.render()
         }
+    }
+
+    pub fn show_warnings(&self, style: ProgressStyle) {
+        show_warnings(style, &self.warnings);
+        show_log_note(style, &self.log_note);
     }
 
     pub fn add_warning(&mut self, warning: String) {

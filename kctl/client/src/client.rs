@@ -139,14 +139,18 @@ impl Client {
         };
         let caller = CallerHeaders::new(token)?;
         let dialer = dialer(Arc::new(Tcp), context.insecure).with_keys(keys);
-        Ok(Self {
-            caller,
+        Ok(Self::with_dialer(context, caller, dialer))
+    }
+
+    fn with_dialer(context: Context, caller: CallerHeaders, dialer: Dialer) -> Self {
+        Self {
             context,
+            caller,
             dialer,
             last_connection: LastConnection::default(),
             artifacts: ArtifactCache::default(),
             is_local: false,
-        })
+        }
     }
 
     /// A client that shows the certificate of this machine's member or node, in place of a token.
@@ -163,14 +167,11 @@ impl Client {
             endpoints,
             ..Context::default()
         };
-        Ok(Self {
-            caller: CallerHeaders::new(None)?,
+        Ok(Self::with_dialer(
             context,
+            CallerHeaders::new(None)?,
             dialer,
-            last_connection: LastConnection::default(),
-            artifacts: ArtifactCache::default(),
-            is_local: false,
-        })
+        ))
     }
 
     /// A client of the member that runs inside this process.
@@ -183,13 +184,10 @@ impl Client {
             endpoints: vec![url],
             ..Context::default()
         };
+        let caller = CallerHeaders::new(None)?;
         Ok(Self {
-            caller: CallerHeaders::new(None)?,
-            context,
-            dialer: dialer(network, insecure),
-            last_connection: LastConnection::default(),
-            artifacts: ArtifactCache::default(),
             is_local: true,
+            ..Self::with_dialer(context, caller, dialer(network, insecure))
         })
     }
 

@@ -11,12 +11,12 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::BUNDLED;
 use kctl_protocol::proto::v1::{
-    ListGroupsRequest, ListOperationsRequest, ListTokensRequest, OperationView, ReleasesRequest,
+    ListGroupsRequest, ListOperationsRequest, ListTokensRequest, OperationView,
 };
 use kctl_protocol::spelling::did_you_mean;
 
-use crate::client::{AuthApi, GroupApi, OperationApi, PluginApi};
-use crate::query::{all_nodes, all_plugins, get_cluster};
+use crate::client::{AuthApi, GroupApi};
+use crate::query::{all_nodes, all_plugins, fetch_operations, get_cluster, list_releases};
 use crate::{CommandContext, complete, note};
 
 /// How many operations are searched for names, because `plugin undo` also takes a removed plugin.
@@ -160,14 +160,7 @@ async fn suggest_release(
     version: &str,
     plugins: &[String],
 ) -> Result<String, Fault> {
-    let request = ReleasesRequest {
-        name: plugin.to_owned(),
-    };
-    let releases = ctx
-        .client
-        .unary(PluginApi::releases, request)
-        .await?
-        .releases;
+    let releases = list_releases(&ctx.client, plugin).await?;
     if releases.is_empty() {
         return Ok(did_you_mean(plugin, plugins));
     }
@@ -231,9 +224,5 @@ async fn fetch_recent_operations(ctx: &CommandContext) -> Result<Vec<OperationVi
         limit: RECENT_OPERATIONS,
         ..ListOperationsRequest::default()
     };
-    Ok(ctx
-        .client
-        .unary(OperationApi::list, request)
-        .await?
-        .operations)
+    fetch_operations(ctx, request).await
 }

@@ -4,14 +4,15 @@ use kctl_package::KnownKong;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::node_state::NodeState;
 use kctl_protocol::proto::v1::{
-    CallerView, ChangeView, ClusterRequest, ClusterView, GetChangeRequest, GetNodeRequest,
-    GetOperationRequest, GetPluginRequest, ListNodesRequest, ListOperationsRequest,
-    ListPluginsRequest, NodeView, OperationView, PluginView, WhoAmIRequest,
+    CallerView, ChangeView, ClusterRequest, ClusterView, ConfigHistoryRequest,
+    ConfigHistoryResponse, GetChangeRequest, GetNodeRequest, GetOperationRequest, GetPluginRequest,
+    ListNodesRequest, ListOperationsRequest, ListPluginsRequest, NodeView, OperationView,
+    PluginView, ReleaseView, ReleasesRequest, WhoAmIRequest,
 };
 use kctl_protocol::spec::KongLibraries;
 use kctl_protocol::version::kong_numbers;
 
-use crate::client::{AuthApi, ChangeApi, ClusterApi, NodeApi, OperationApi, PluginApi};
+use crate::client::{AuthApi, ChangeApi, ClusterApi, ConfigApi, NodeApi, OperationApi, PluginApi};
 use crate::output::remember_changes;
 use crate::{Client, CommandContext, Outcome};
 
@@ -101,16 +102,12 @@ fn keep_one_node_per_version(nodes: &mut Vec<NodeView>) {
     nodes.dedup_by(|a, b| kong_numbers(&a.kong_version) == kong_numbers(&b.kong_version));
 }
 
-pub async fn get_node(ctx: &CommandContext, id: &str) -> Result<NodeView, Fault> {
-    ctx.client
-        .unary(
-            NodeApi::get,
-            GetNodeRequest {
-                id: id.to_owned(),
-                with_modules: false,
-            },
-        )
-        .await
+pub async fn get_node(client: &Client, id: &str) -> Result<NodeView, Fault> {
+    let request = GetNodeRequest {
+        id: id.to_owned(),
+        with_modules: false,
+    };
+    client.unary(NodeApi::get, request).await
 }
 
 pub async fn get_cluster(client: &Client) -> Result<ClusterView, Fault> {
@@ -131,12 +128,27 @@ pub async fn fetch_operation(ctx: &CommandContext, id: &str) -> Outcome<Operatio
 pub async fn fetch_operations(
     ctx: &CommandContext,
     request: ListOperationsRequest,
-) -> Outcome<Vec<OperationView>> {
-    Ok(ctx
-        .client
-        .unary(OperationApi::list, request)
-        .await?
-        .operations)
+) -> Result<Vec<OperationView>, Fault> {
+    let response = ctx.client.unary(OperationApi::list, request).await?;
+    Ok(response.operations)
+}
+
+pub async fn fetch_config_history(
+    client: &Client,
+    group: &str,
+) -> Result<ConfigHistoryResponse, Fault> {
+    let request = ConfigHistoryRequest {
+        group: group.to_owned(),
+    };
+    client.unary(ConfigApi::history, request).await
+}
+
+/// All releases of a plugin, oldest first.
+pub async fn list_releases(client: &Client, name: &str) -> Result<Vec<ReleaseView>, Fault> {
+    let request = ReleasesRequest {
+        name: name.to_owned(),
+    };
+    Ok(client.unary(PluginApi::releases, request).await?.releases)
 }
 
 pub async fn fetch_change(client: &Client, group: &str, id: u32) -> Result<ChangeView, Fault> {

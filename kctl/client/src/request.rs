@@ -107,19 +107,24 @@ pub async fn read_max_watch(
     Ok(args.max_watch_ms)
 }
 
-/// Validates `--request-id`, or generates an id. The leader recognises a retry by it.
+/// The leader recognises a retry by its request id.
+pub fn new_request_id() -> String {
+    // The id becomes that of the operation, and the leader serves operations in the order of their
+    // ids. A version 7 UUID sorts by time, so older operations get a node first.
+    uuid::Uuid::now_v7().to_string()
+}
+
+/// Validates `--request-id`, or generates an id.
 pub fn choose_request_id(given: &Option<String>) -> Outcome<String> {
-    match given {
-        // The id becomes that of the operation, and the leader serves operations in the order of
-        // their ids. A version 7 UUID sorts by time, so older operations get a node first.
-        None => Ok(uuid::Uuid::now_v7().to_string()),
-        Some(id) => match uuid::Uuid::parse_str(id) {
-            Ok(id) => Ok(id.to_string()),
-            Err(_) => Err(CliError::usage(
-                Code::INVALID_REQUEST_ID,
-                format!("{id:?} is not a UUID"),
-                "leave --request-id out",
-            )),
-        },
+    let Some(id) = given else {
+        return Ok(new_request_id());
+    };
+    match uuid::Uuid::parse_str(id) {
+        Ok(id) => Ok(id.to_string()),
+        Err(_) => Err(CliError::usage(
+            Code::INVALID_REQUEST_ID,
+            format!("{id:?} is not a UUID"),
+            "leave --request-id out",
+        )),
     }
 }

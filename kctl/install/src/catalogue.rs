@@ -2,14 +2,13 @@
 //!
 //! The catalogue is the control plane's list of all uploaded releases, installed or not.
 
-use kctl_client::client::PluginApi;
-use kctl_client::query::{all_plugins, get_plugin};
+use kctl_client::query::{all_plugins, get_plugin, list_releases};
 use kctl_client::{CommandContext, Outcome};
 use kctl_package::{Package, check_version, without_revision};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::level::Level;
-use kctl_protocol::proto::v1::{PluginView, ReleaseView, ReleasesRequest};
+use kctl_protocol::proto::v1::{PluginView, ReleaseView};
 
 /// Splits `NAME[@VERSION]`.
 pub fn split_reference(reference: &str) -> Result<(&str, Option<&str>), Fault> {
@@ -19,22 +18,10 @@ pub fn split_reference(reference: &str) -> Result<(&str, Option<&str>), Fault> {
     }
 }
 
-/// All releases of a plugin, oldest first.
-async fn list_releases(ctx: &CommandContext, name: &str) -> Result<Vec<ReleaseView>, Fault> {
-    let request = ReleasesRequest {
-        name: name.to_owned(),
-    };
-    Ok(ctx
-        .client
-        .unary(PluginApi::releases, request)
-        .await?
-        .releases)
-}
-
 /// Finds the release with this version. Errors count as "not found", because an older leader does
 /// not know the request. If the version is taken after all, a later upload reports the conflict.
 pub async fn find_version(ctx: &CommandContext, name: &str, version: &str) -> Option<ReleaseView> {
-    list_releases(ctx, name)
+    list_releases(&ctx.client, name)
         .await
         .ok()?
         .into_iter()
@@ -72,7 +59,7 @@ pub async fn find(
     ctx.client
         .require_level(Level::THREE, "reading a release from the cluster")
         .await?;
-    let releases = list_releases(ctx, name).await?;
+    let releases = list_releases(&ctx.client, name).await?;
     if let Some(release) = releases.iter().find(|release| release.version == version) {
         return Ok(release.clone());
     }

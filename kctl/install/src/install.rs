@@ -15,7 +15,7 @@ use kctl_client::client::{Api as _, ArtifactApi, PluginApi};
 use kctl_client::options::FlowArgs;
 use kctl_client::output::show_detail;
 use kctl_client::query::group_plugins;
-use kctl_client::request::group_name;
+use kctl_client::request::{group_name, new_request_id};
 use kctl_client::{CliError, CommandContext, Outcome};
 use kctl_package::upload::messages;
 use kctl_package::{Package, PackagedFile};
@@ -267,7 +267,7 @@ pub async fn start(
     // kctl's own check needs another request id, because the leader recognises retries by that id.
     let is_check = dry_run && !options.flow.dry_run;
     let request_id = if is_check {
-        uuid::Uuid::now_v7().to_string()
+        new_request_id()
     } else {
         options.request.request_id.clone()
     };

@@ -3,6 +3,7 @@
 use kctl_client::client::PluginApi;
 use kctl_client::options::FlowArgs;
 use kctl_client::progress::{has_stopped, verdict};
+use kctl_client::request::new_request_id;
 use kctl_client::{CommandContext, Outcome};
 use kctl_konnect::execute::Work;
 use kctl_konnect::plan::{Checks, Goal, Goals, KonnectPlan};
@@ -88,7 +89,7 @@ pub async fn plan_removals<'a>(
     if running.is_empty() && plan.begins_in_konnect() {
         for request in requests {
             let dry_run = RemoveRequest {
-                request_id: uuid::Uuid::now_v7().to_string(),
+                request_id: new_request_id(),
                 dry_run: true,
                 ..request.clone()
             };

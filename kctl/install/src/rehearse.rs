@@ -6,6 +6,7 @@
 //! and only those are uploaded.
 
 use kctl_client::output::{prefix_lines, warn};
+use kctl_client::request::new_request_id;
 use kctl_client::{CliError, CommandContext, Outcome, note, progress};
 use kctl_protocol::codes::Code;
 use kctl_protocol::level::Level;
@@ -251,7 +252,7 @@ async fn select_upgrades(
     let mut plan_options = options.clone();
     plan_options.request.rehearse = false;
     // The leader recognises retries by the request id, so leave the user's id for the rehearsal.
-    plan_options.request.request_id = uuid::Uuid::now_v7().to_string();
+    plan_options.request.request_id = new_request_id();
     let plans = request_dry_run(ctx, &plugins, &plan_options).await?;
 
     let mut selection = Selection::default();

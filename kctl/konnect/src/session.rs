@@ -7,7 +7,7 @@ use kctl_client::options::{FlowArgs, LintPolicyArgs};
 use kctl_client::progress::{show_plan, show_warnings};
 use kctl_client::query::{fetch_operation, group_nodes, group_plugins};
 use kctl_client::release::download;
-use kctl_client::request::group_name;
+use kctl_client::request::{group_name, new_request_id};
 use kctl_client::{CommandContext, Outcome};
 use kctl_kong_config::ordering::depends_on;
 use kctl_lint::{LintReport, Severity, format_location};
@@ -222,7 +222,7 @@ impl<'a> Session<'a> {
     pub async fn wait_until_removable(&self, plugin: &str) -> Outcome {
         self.ensure_unconfigured(plugin).await?;
         let request = RemoveRequest {
-            request_id: uuid::Uuid::now_v7().to_string(),
+            request_id: new_request_id(),
             plugin: plugin.to_owned(),
             group: self.group.clone(),
             target: Some(Target {

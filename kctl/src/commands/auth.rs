@@ -5,8 +5,6 @@
 
 pub mod token;
 
-use std::io::IsTerminal as _;
-
 use kctl_client::client::AuthApi;
 use kctl_client::context::{self, Context};
 use kctl_client::context_choice::{choose_name, choose_name_for_login, token_from_environment};
@@ -68,7 +66,7 @@ fn read_token(token: Option<String>) -> Outcome<String> {
     if let Some(token) = token_from_environment()? {
         return Ok(token);
     }
-    if std::io::stdin().is_terminal() {
+    if confirmation::has_terminal() {
         return Ok(confirmation::ask("Token: ")?);
     }
     let bytes = file::read_stream(std::io::stdin(), file::MAX_SETTINGS_BYTES);

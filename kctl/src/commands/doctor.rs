@@ -4,8 +4,6 @@ pub mod cluster;
 pub mod local;
 mod show;
 
-use std::io::{self, IsTerminal as _};
-
 use kctl_client::{CliError, Outcome, confirmation};
 use kctl_doctor::{Finding, Severity};
 use kctl_protocol::codes::Code;
@@ -40,7 +38,7 @@ fn confirm_repairs(findings: Vec<Finding>, yes: bool) -> Outcome<Vec<Finding>> {
         return Ok(findings);
     }
 
-    if !io::stdin().is_terminal() {
+    if !confirmation::has_terminal() {
         let codes = need_confirmation
             .iter()
             .map(|f| f.code.as_str())

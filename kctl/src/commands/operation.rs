@@ -122,15 +122,12 @@ fn id_argument(command: &mut OperationCommand) -> Option<(&mut OperationName, Pu
 }
 
 async fn list(ctx: &CommandContext, limit: u32, running: bool) -> Outcome {
-    let operations = fetch_operations(
-        ctx,
-        ListOperationsRequest {
-            limit,
-            running,
-            batch: String::new(),
-        },
-    )
-    .await?;
+    let request = ListOperationsRequest {
+        limit,
+        running,
+        batch: String::new(),
+    };
+    let operations = fetch_operations(ctx, request).await?;
     ctx.printer.print_list(
         &operations,
         |operation| operation.id.clone(),

@@ -1,12 +1,11 @@
 //! Reads the decK files of `kctl plugin try -f`.
 
-use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use kctl_apply::files::read_all;
+use kctl_apply::files::{parse_recording_env_values, read_all};
 use kctl_apply::problem::ProblemOutput;
-use kctl_kong_config::deck::{self, Source};
+use kctl_kong_config::deck;
 use kctl_lint::format_location;
 use kctl_protocol::fault::Fault;
 use serde_json::Value;
@@ -26,23 +25,17 @@ impl DeckFiles {
             return Ok(None);
         }
         let contents = read_all(paths).map_err(describe_first)?;
-        let sources = Vec::from_iter(contents.iter().map(|(name, bytes)| Source { name, bytes }));
-        let env_values = RefCell::new(BTreeSet::new());
-        let read_variable = |name: &str| -> Option<String> {
-            let value = std::env::var(name).ok()?;
-            env_values.borrow_mut().insert(value.clone());
-            Some(value)
-        };
-        let gateway = deck::read_gateway(&sources, &read_variable).map_err(describe_first)?;
+        let (gateway, env_values) =
+            parse_recording_env_values(&contents, deck::read_gateway).map_err(describe_first)?;
         Ok(Some(Self {
             gateway,
-            env_values: env_values.take(),
+            env_values,
         }))
     }
 }
 
-fn describe_first(mut problems: Vec<impl Into<ProblemOutput>>) -> Fault {
-    let first: ProblemOutput = problems.remove(0).into();
+fn describe_first(mut problems: Vec<ProblemOutput>) -> Fault {
+    let first = problems.remove(0);
     let mut message = format_location(&first.place.file, first.place.line);
     if !first.place.path.is_empty() {
         message += &format!("{}: ", first.place.path);

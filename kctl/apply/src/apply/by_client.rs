@@ -6,6 +6,7 @@
 use kctl_client::client::PluginApi;
 use kctl_client::options::FlowArgs;
 use kctl_client::progress::interrupt::until_ctrl_c;
+use kctl_client::request::new_request_id;
 use kctl_client::{Outcome, plain_note};
 use kctl_install::install;
 use kctl_kong_config::prune::spare_configs_of_removals;
@@ -65,7 +66,7 @@ impl Runner<'_> {
             Step::Remove(removals) => {
                 let request = RemoveBatchRequest {
                     // Each batch needs a new id, or the leader would take it for a retry.
-                    request_id: uuid::Uuid::now_v7().to_string(),
+                    request_id: new_request_id(),
                     removals: removals.clone(),
                     dry_run: false,
                 };

@@ -4,20 +4,19 @@
 
 use std::time::Duration;
 
-use kctl_client::client::ConfigApi;
 use kctl_client::options::{FlowArgs, TargetArgs};
 use kctl_client::output::{adapt_for_people, detail, print_folded, render, show_report};
 use kctl_client::progress::interrupt::until_ctrl_c;
 use kctl_client::progress::outcome::print_remainder;
 use kctl_client::progress::{read_clock, show_warnings, verdict};
-use kctl_client::query::{fetch_change, fetch_operation};
+use kctl_client::query::{fetch_change, fetch_config_history, fetch_operation};
 use kctl_client::{CliError, CommandContext, Outcome};
 use kctl_install::operation::follow_operations;
 use kctl_install::{install, removal, summary};
 use kctl_protocol::change::ChangeKind;
 use kctl_protocol::operation::OperationKind;
 use kctl_protocol::proto::v1::{
-    ChangeView, ConfigChange, ConfigHistoryRequest, OperationAccepted, OperationView, RehearsalView,
+    ChangeView, ConfigChange, OperationAccepted, OperationView, RehearsalView,
 };
 use kctl_protocol::report::change::Achievement;
 use serde_json::json;
@@ -245,10 +244,7 @@ impl<'a> Results<'a> {
         let Some(number) = self.report.as_ref().and_then(|report| report.revision) else {
             return Ok(None);
         };
-        let request = ConfigHistoryRequest {
-            group: self.group.clone(),
-        };
-        let history = self.ctx.client.unary(ConfigApi::history, request).await?;
+        let history = fetch_config_history(&self.ctx.client, &self.group).await?;
         let revision = history.revisions.iter().find(|view| view.number == number);
         Ok(revision.map(|view| view.change).filter(|id| *id != 0))
     }

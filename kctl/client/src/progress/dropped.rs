@@ -2,11 +2,11 @@
 
 use kctl_protocol::operation::OperationKind;
 use kctl_protocol::plural;
-use kctl_protocol::proto::v1::{ConfigHistoryRequest, DroppedValuesView, OperationView};
+use kctl_protocol::proto::v1::{DroppedValuesView, OperationView};
 
 use crate::Client;
-use crate::client::ConfigApi;
 use crate::output::print_to_stderr;
+use crate::query::fetch_config_history;
 
 pub(super) async fn show(client: &Client, operations: &[OperationView]) {
     let Some(upgrade) = operations
@@ -17,10 +17,7 @@ pub(super) async fn show(client: &Client, operations: &[OperationView]) {
     };
     // Only a caller who may read the group's configurations gets them. An error here must not hide
     // the operation's result.
-    let request = ConfigHistoryRequest {
-        group: upgrade.group.clone(),
-    };
-    let Ok(history) = client.unary(ConfigApi::history, request).await else {
+    let Ok(history) = fetch_config_history(client, &upgrade.group).await else {
         return;
     };
     for dropped in history

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kctl_client::plain_note;
+use kctl_client::request::new_request_id;
 use kctl_conf_editor::kong_conf::ensure_usable_lua_dir;
 use kctl_host::directory_lock::{LOCK_FILE, LockFile};
 use kctl_host::durable::{make_directories, sorted_entries};
@@ -290,7 +291,7 @@ impl Directory {
         let earlier_text = fs::read_to_string(&path).unwrap_or_default();
         let id = match earlier_text.strip_prefix(&first_line) {
             Some(earlier_id) => earlier_id.to_owned(),
-            None => uuid::Uuid::now_v7().to_string(),
+            None => new_request_id(),
         };
 
         write_private(&path, format!("{first_line}{id}").as_bytes())

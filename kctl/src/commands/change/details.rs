@@ -4,6 +4,7 @@ use kctl_apply::environment::EnvValues;
 use kctl_apply::inline_json::inline_json;
 use kctl_client::output::{adapt_for_people, adapt_suggestions, join_lines, remember_changes};
 use kctl_client::progress::description::describe;
+use kctl_client::query::fetch_config_history;
 use kctl_client::{CommandContext, Outcome};
 use kctl_protocol::proto::v1::{
     AttentionView, ChangeDetails, ChangeStepView, ChangeView, ConfigChange,
@@ -14,7 +15,6 @@ use serde::Serialize;
 
 use super::releases::ReleaseDifferences;
 use super::text::{describe_origin, describe_outcome, indent};
-use crate::commands::config::history::fetch_history;
 
 #[derive(Serialize)]
 struct Step<'a> {
@@ -75,7 +75,9 @@ async fn describe_watch(ctx: &CommandContext, group: &str, revision: u32) -> Vec
     if revision == 0 || !ctx.printer.is_table() {
         return Vec::new();
     }
-    let history = fetch_history(ctx, group).await.unwrap_or_default();
+    let history = fetch_config_history(&ctx.client, group)
+        .await
+        .unwrap_or_default();
     let own = history
         .revisions
         .iter()

@@ -3,6 +3,7 @@
 use kctl_client::output::{Table, format_time, replace_controls};
 use kctl_protocol::proto::v1::{AttentionView, ChangeView};
 use kctl_protocol::report::change::name_outcome;
+use kctl_protocol::text::abbreviate;
 
 /// A row of a history names this many releases and configurations, unless the format is wide.
 const LINES_IN_ROW: usize = 3;
@@ -48,11 +49,9 @@ pub fn build_rows(cells: &[String], mut what: Vec<String>, reason: &str, wide: b
         row.push(line);
         rows.push(row);
     }
+    let max_chars = if wide { usize::MAX } else { MAX_CELL_CHARS };
     for cell in rows.iter_mut().flatten() {
-        *cell = replace_controls(cell);
-        if !wide && let Some((end, _)) = cell.char_indices().nth(MAX_CELL_CHARS) {
-            cell.replace_range(end.., "…");
-        }
+        *cell = abbreviate(replace_controls(cell), max_chars);
     }
     rows
 }

@@ -1,6 +1,5 @@
 //! `kctl undo`: takes a whole change back, and keeps later ones.
 
-use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use kctl_apply::environment::EnvValues;
@@ -67,7 +66,7 @@ fn needs_confirmation(args: &ChangeUndoArgs) -> bool {
     if args.flow.yes || args.flow.dry_run {
         return false;
     }
-    args.id.is_none() || io::stdin().is_terminal()
+    args.id.is_none() || confirmation::has_terminal()
 }
 
 /// Shows the plan and asks. Returns the id of the change that the user has agreed to undo.

@@ -1,19 +1,18 @@
 //! `kctl config history`: lists the revisions of a group's plugin configurations.
 
 use kctl_apply::environment::EnvValues;
-use kctl_client::client::ConfigApi;
 use kctl_client::global_flags::Format;
 use kctl_client::output::{
     Table, adapt_suggestions, build_table, format_time, or_dash, prefix_lines, replace_controls,
 };
+use kctl_client::query::fetch_config_history;
 use kctl_client::{CommandContext, Outcome};
-use kctl_protocol::fault::Fault;
-use kctl_protocol::proto::v1::{ConfigHistoryRequest, ConfigHistoryResponse, ConfigRevisionView};
+use kctl_protocol::proto::v1::ConfigRevisionView;
 
 use crate::commands::change::text::build_rows;
 
 pub(crate) async fn run(ctx: &CommandContext, group: &str) -> Outcome {
-    let mut history = fetch_history(ctx, group).await?;
+    let mut history = fetch_config_history(&ctx.client, group).await?;
     let values = EnvValues::without_files();
     for line in history
         .revisions
@@ -32,16 +31,6 @@ pub(crate) async fn run(ctx: &CommandContext, group: &str) -> Outcome {
         }
         text
     })
-}
-
-pub(crate) async fn fetch_history(
-    ctx: &CommandContext,
-    group: &str,
-) -> Result<ConfigHistoryResponse, Fault> {
-    let request = ConfigHistoryRequest {
-        group: group.to_owned(),
-    };
-    ctx.client.unary(ConfigApi::history, request).await
 }
 
 fn table(revisions: &[ConfigRevisionView], wide: bool) -> Table {

@@ -3,7 +3,7 @@
 use kctl_apply::follow::{NO_NEW_REVISION, wait_and_print};
 use kctl_apply::report::DiffOutput;
 use kctl_client::client::ConfigApi;
-use kctl_client::progress::{show_log_note, show_plan, show_warnings};
+use kctl_client::progress::show_plan;
 use kctl_client::request::{choose_request_id, read_max_watch};
 use kctl_client::{CommandContext, Outcome};
 use kctl_protocol::level::Level;
@@ -28,8 +28,7 @@ pub(crate) async fn run(ctx: &CommandContext, args: ConfigUndoArgs) -> Outcome {
     };
     let accepted = ctx.client.unary(ConfigApi::undo, request).await?;
     let report = DiffOutput::new(accepted.comparison.unwrap_or_default(), None);
-    show_warnings(args.flow.progress, &report.warnings);
-    show_log_note(args.flow.progress, &report.log_note);
+    report.show_warnings(args.flow.progress);
     if accepted.revision != NO_NEW_REVISION {
         show_plan(args.flow.progress, report.list_briefly());
     }

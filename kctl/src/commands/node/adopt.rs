@@ -20,7 +20,7 @@ use crate::cli::AdoptArgs;
 
 pub(crate) async fn run(ctx: &CommandContext, args: AdoptArgs) -> Outcome {
     let id = args.node.clone();
-    let node = get_node(ctx, &id).await?;
+    let node = get_node(&ctx.client, &id).await?;
     let mut plugins = args.plugins.clone();
     if plugins.is_empty() {
         plugins = list_adoptable_plugins(&ctx.client, &node).await;

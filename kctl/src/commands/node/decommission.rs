@@ -100,7 +100,7 @@ async fn wait_until_gone(ctx: &CommandContext, args: &DecommissionArgs) -> Outco
     let poller = Poller::every(POLL_INTERVAL).for_at_most(args.timeout);
     let mut throttle = WaitThrottle::new(ProgressStyle::Auto, args.timeout);
     loop {
-        let view = match get_node(ctx, &args.node).await {
+        let view = match get_node(&ctx.client, &args.node).await {
             Ok(view) => view,
             Err(fault) if fault.code == Code::NODE_NOT_FOUND => return Ok(()),
             Err(fault) => return Err(fault.into()),

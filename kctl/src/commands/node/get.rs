@@ -9,7 +9,7 @@ use kctl_protocol::reach::state_on;
 use super::list::node_table;
 
 pub(crate) async fn run(ctx: &CommandContext, id: String) -> Outcome {
-    let view = get_node(ctx, &id).await?;
+    let view = get_node(&ctx.client, &id).await?;
     let resource_name = format!("node/{}", view.id);
     ctx.printer.print_value(&view, &resource_name, || {
         ctx.printer.render_table(&node_table([&view])) + &describe_details(&view)

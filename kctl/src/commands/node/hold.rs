@@ -56,7 +56,7 @@ pub(crate) async fn drain(ctx: &CommandContext, args: NodesArgs) -> Outcome {
 async fn wait_for_drain(ctx: &CommandContext, node: &str) -> Outcome<String> {
     let poller = Poller::every(POLL_INTERVAL).for_at_most(DRAIN_TIMEOUT);
     loop {
-        let view = get_node(ctx, node).await?;
+        let view = get_node(&ctx.client, node).await?;
         let find_condition = |code: Code| view.conditions.iter().find(|c| c.code == code);
         if let Some(failure) = find_condition(Code::DRAIN_FAILED) {
             return Ok(format!(

@@ -32,16 +32,13 @@ pub(crate) async fn find(ctx: &CommandContext, id: &str) -> Outcome<Vec<Operatio
 
 /// The operations of a batch; empty if the batch does not exist.
 pub(crate) async fn fetch_batch(ctx: &CommandContext, batch: &str) -> Outcome<Vec<OperationView>> {
-    fetch_operations(
-        ctx,
-        ListOperationsRequest {
-            limit: LIMIT,
-            // Include the operations that have ended.
-            running: false,
-            batch: batch.to_owned(),
-        },
-    )
-    .await
+    let request = ListOperationsRequest {
+        limit: LIMIT,
+        // Include the operations that have ended.
+        running: false,
+        batch: batch.to_owned(),
+    };
+    Ok(fetch_operations(ctx, request).await?)
 }
 
 /// Prints the operations, for people or as JSON.

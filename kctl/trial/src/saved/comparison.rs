@@ -6,6 +6,7 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::plural;
 use kctl_protocol::rehearsal::{IntendedEffects, Severity};
 use kctl_protocol::rehearsal_text::accepting_word;
+use kctl_protocol::text::abbreviate;
 use kctl_rehearsal::behaviour::format::Kong;
 use kctl_rehearsal::behaviour::{ChangedValues, Comparison};
 use serde::Serialize;
@@ -107,9 +108,6 @@ fn describe_value(value: Option<&str>) -> String {
     match value {
         None => "(absent)".into(),
         Some("") => "(empty)".into(),
-        Some(text) => match text.char_indices().nth(MAX_VALUE_CHARS) {
-            Some((end, _)) => format!("{}…", &text[..end]),
-            None => text.to_owned(),
-        },
+        Some(text) => abbreviate(text.to_owned(), MAX_VALUE_CHARS),
     }
 }

@@ -7,14 +7,14 @@
 use std::fs;
 use std::time::Duration;
 
-use kctl_client::client::NodeApi;
+use kctl_client::query::get_node;
 use kctl_client::{Client, plain_note};
 use kctl_node_agent::boot_gate::{self, BootGateOptions, BootOutcome, NextStep, Obstacle};
 use kctl_node_agent::ledger::Ledger;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::node_state::NodeState;
-use kctl_protocol::proto::v1::{GetNodeRequest, NodeView};
+use kctl_protocol::proto::v1::NodeView;
 use kctl_setup::execute::Role;
 use kctl_setup::machine;
 use kctl_setup::service::POLL_INTERVAL;
@@ -145,13 +145,8 @@ impl Node {
             .map(|url| url.replacen("http://", "https://", 1))
             .collect();
 
-        let request = GetNodeRequest {
-            id: self.config.node.to_string(),
-            with_modules: false,
-        };
-        Client::with_machine_certificate(members, certificates)?
-            .unary(NodeApi::get, request)
-            .await
+        let client = Client::with_machine_certificate(members, certificates)?;
+        get_node(&client, self.config.node.as_str()).await
     }
 
     /// Gives an error of joining a hint that fits this command's options.

@@ -12,10 +12,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use kctl_client::client::NodeApi;
 use kctl_client::options::{FlowArgs, ProgressStyle};
 use kctl_client::paths::find_lua_dirs;
 use kctl_client::progress::{self, verdict};
+use kctl_client::query::get_node;
 use kctl_client::{Client, Outcome};
 use kctl_host::durable;
 use kctl_host::guarded::{Place, find_other_owner};
@@ -25,7 +25,6 @@ use kctl_node_agent::ledger::Ledger;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::{NodeId, PluginName};
-use kctl_protocol::proto::v1::GetNodeRequest;
 use kctl_reconcile::ledger_state::LedgerState;
 use kctl_setup::local::directory::{self, Directory};
 use kctl_setup::machine::write_error;
@@ -96,13 +95,8 @@ impl LocalPlugins {
 
     /// Lets the cluster manage those of the plugins that its group does not have.
     pub async fn adopt(&self, client: &Client, node: &NodeId) -> Outcome {
-        let request = GetNodeRequest {
-            id: node.to_string(),
-            with_modules: false,
-        };
-        let response =
-            tokio::time::timeout(FIRST_RESPONSE_TIMEOUT, client.unary(NodeApi::get, request)).await;
-        let Ok(response) = response else {
+        let call = get_node(client, node.as_str());
+        let Ok(response) = tokio::time::timeout(FIRST_RESPONSE_TIMEOUT, call).await else {
             return Err(Fault::new(Code::UNREACHABLE, "no member of your context answers").into());
         };
         let view = response?;

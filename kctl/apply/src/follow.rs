@@ -59,8 +59,9 @@ pub async fn wait_and_print(
         });
     }
 
-    let mut result = tokio::select! {
-        result = RevisionResult::wait(ctx, group, revision, flow) => result?,
+    let masked_values = report.masked_values.clone();
+    let result = tokio::select! {
+        result = RevisionResult::wait(ctx, group, revision, masked_values, flow) => result?,
         // With --local, the embedded daemons handle Ctrl-C.
         _ = tokio::signal::ctrl_c(), if !ctx.client.is_local => {
             let history = SuggestedCommand::new("history").group(group);
@@ -68,7 +69,7 @@ pub async fn wait_and_print(
             return Err(CliError::Interrupted);
         }
     };
-    result.masked_values = report.masked_values.clone();
+
     report.result = Some(result.to_view());
 
     let mut done = Achievement {

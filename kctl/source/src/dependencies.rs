@@ -19,6 +19,7 @@ mod solver;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use self::input::SolverInput;
 use kctl_package::{KnownKong, OtherRelease, Package, RockContents, without_revision};
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::PluginView;
@@ -26,7 +27,6 @@ use kctl_rocks::{
     KongRocks, LockedRock, Provided, Provider, Requirement, RockVersion, Root, Solution, split_name,
 };
 
-use self::input::SolverInput;
 use crate::releases::ClusterReleases;
 use crate::rocks::{self, Rock};
 use crate::{FetchedSources, Source};
@@ -64,14 +64,6 @@ pub struct Resolution {
     pub left_out: Vec<(String, Vec<String>)>,
 }
 
-/// Whether the solver has to run.
-enum SolverDecision {
-    Run,
-    NothingToResolve,
-    /// The user does not allow downloading these missing rocks, so the nodes must have them.
-    ExpectOnNodes(Vec<String>),
-}
-
 impl FetchedSources {
     /// Adds to each of `plugins` the rocks that it needs.
     pub async fn add_dependencies(
@@ -96,17 +88,20 @@ impl FetchedSources {
         }
         let kongs = rocks_of(&target_kongs);
 
-        let resolution = match self.decide_on_solver(&input, &kongs, destination)? {
-            SolverDecision::Run => self.resolve(plugins, input, kongs, destination).await?,
-            SolverDecision::NothingToResolve => Resolution::default(),
-            SolverDecision::ExpectOnNodes(missing) => {
-                // The missing rocks count as if `--provided` named them.
-                let names = missing
-                    .iter()
-                    .map(|name| without_namespace(name).to_owned());
-                self.new_lock.provided.extend(names);
-                Resolution::default()
-            }
+        // kctl resolves the dependencies of a local plugin only with a server that the user named,
+        // or with their consent: the nodes may have them already, and anyone may have published a
+        // rock of that name on the public server.
+        let names_rocks = !self.new_lock.requested.is_empty();
+        let should_resolve = if self.catalog.servers.is_chosen_by_user() || names_rocks {
+            // `resolve` reports an unreadable dependency.
+            has_requirements || input.parse_error.is_some()
+        } else {
+            self.ask_to_fetch_missing(&input, &kongs, destination)?
+        };
+        let resolution = if should_resolve {
+            self.resolve(plugins, input, kongs, destination).await?
+        } else {
+            Resolution::default()
         };
         self.ensure_all_locked_rocks_are_used()?;
         Ok(resolution)
@@ -191,49 +186,30 @@ impl FetchedSources {
         }
     }
 
-    /// Decides whether the solver runs. This may ask the user.
-    ///
-    /// kctl resolves the dependencies of a local plugin only with a server that the user named, or
-    /// with their consent: the nodes may have them already, and anyone may have published a rock of
-    /// that name on the public server.
-    fn decide_on_solver(
-        &self,
+    /// Whether rocks are missing, and may come from the public server. Those that may not count as
+    /// if `--provided` named them.
+    fn ask_to_fetch_missing(
+        &mut self,
         input: &SolverInput,
         kongs: &[KongRocks],
         destination: &impl Destination,
-    ) -> Result<SolverDecision, Fault> {
-        let requirements: Vec<&Requirement> = input
-            .roots
-            .iter()
-            .flat_map(|root| &root.requirements)
-            .collect();
-
-        let command_names_rocks = !self.new_lock.requested.is_empty();
-        if self.catalog.servers.is_chosen_by_user() || command_names_rocks {
-            // An unreadable dependency also leads to `resolve`, which reports it.
-            if requirements.is_empty() && input.parse_error.is_none() {
-                return Ok(SolverDecision::NothingToResolve);
-            }
-            return Ok(SolverDecision::Run);
-        }
-
+    ) -> Result<bool, Fault> {
         // The installed plugins are not known yet; only `resolve` asks for them.
         let provided = self.collect_provided(kongs, &[], input);
+        let requirements = input.roots.iter().flat_map(|root| &root.requirements);
         let missing: BTreeSet<String> = requirements
-            .into_iter()
             .filter(|requirement| !provided.has(requirement))
             .map(Requirement::full_name)
             .collect();
-        if missing.is_empty() {
-            return Ok(SolverDecision::NothingToResolve);
-        }
-
         let missing = Vec::from_iter(missing);
-        if destination.may_fetch(&missing)? {
-            Ok(SolverDecision::Run)
-        } else {
-            Ok(SolverDecision::ExpectOnNodes(missing))
+        if !missing.is_empty() && destination.may_fetch(&missing)? {
+            return Ok(true);
         }
+        let names = missing
+            .iter()
+            .map(|name| without_namespace(name).to_owned());
+        self.new_lock.provided.extend(names);
+        Ok(false)
     }
 
     /// Collects the rocks that need not be packed, each with what provides it.

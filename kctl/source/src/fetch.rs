@@ -28,7 +28,6 @@ use kctl_rocks::{Lock, Requirement};
 
 use crate::host::Host;
 use crate::origins::Origins;
-use crate::plugins::FirstSource;
 use crate::rocks::{Catalog, PublishedRock, Rock, Servers};
 use crate::{Options, PluginChoice, Reference, Request, Source, bundled};
 
@@ -186,8 +185,8 @@ impl FetchedSources {
             .libraries
             .first()
             .is_some_and(|library| library.owner.is_none());
-        let first_source = self.put_plugins_first();
-        if first_source == FirstSource::NoPlugin && begins_with_named_library {
+        let has_plugin = self.put_plugins_first();
+        if !has_plugin && begins_with_named_library {
             self.treat_first_library_as_plugin().await?;
         }
 

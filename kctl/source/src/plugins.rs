@@ -15,13 +15,6 @@ use kctl_protocol::fault::Fault;
 
 use crate::{FetchedSources, PluginChoice, Source, rocks};
 
-/// What the sources begin with, once they are in order.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum FirstSource {
-    Plugin,
-    NoPlugin,
-}
-
 /// What an attempt to pack a source shows.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Content {
@@ -99,19 +92,14 @@ impl FetchedSources {
 
     /// Scripts for LuaRocks name libraries before their plugin. If the command begins with a
     /// library, this turns `lib-1 plugin-a lib-2 plugin-b` into `plugin-a lib-1 plugin-b lib-2`.
-    /// Returns [`FirstSource::NoPlugin`], and changes nothing, if all sources are libraries.
-    pub(super) fn put_plugins_first(&mut self) -> FirstSource {
-        match self
-            .sources
-            .iter()
-            .position(|source| !self.is_library(source))
-        {
-            None => return FirstSource::NoPlugin,
-            // The command already begins with a plugin.
-            Some(0) => {}
-            Some(_) => self.move_libraries_behind_plugins(),
+    /// Returns whether there is any plugin.
+    pub(super) fn put_plugins_first(&mut self) -> bool {
+        let mut sources = self.sources.iter();
+        let first_plugin = sources.position(|source| !self.is_library(source));
+        if first_plugin.is_some_and(|position| position > 0) {
+            self.move_libraries_behind_plugins();
         }
-        FirstSource::Plugin
+        first_plugin.is_some()
     }
 
     fn move_libraries_behind_plugins(&mut self) {

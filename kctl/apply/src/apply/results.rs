@@ -144,9 +144,9 @@ impl<'a> Results<'a> {
     }
 
     async fn record_revision(&mut self, revision: u32, flow: &FlowArgs) -> Outcome {
-        let mut result = RevisionResult::wait(self.ctx, &self.group, revision, flow).await?;
         let report = self.report.get_or_insert_default();
-        result.masked_values = report.masked_values.clone();
+        let masked = report.masked_values.clone();
+        let result = RevisionResult::wait(self.ctx, &self.group, revision, masked, flow).await?;
         report.result = Some(result.to_view());
         result.add_to(&mut self.done);
         result.ensure_succeeded()

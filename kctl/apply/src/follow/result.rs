@@ -18,7 +18,7 @@ pub struct RevisionResult {
     group: String,
     own_revision: ConfigRevisionView,
     newest: ConfigRevisionView,
-    pub masked_values: EnvValues,
+    masked_values: EnvValues,
 }
 
 impl RevisionResult {
@@ -27,16 +27,17 @@ impl RevisionResult {
         ctx: &CommandContext,
         group: &str,
         revision: u32,
+        masked_values: EnvValues,
         flow: &FlowArgs,
     ) -> Outcome<Self> {
         let revisions = wait_for_newest_revision(ctx, group, revision, flow).await?;
         let own_revision = revisions.iter().find(|view| view.number == revision);
-        let used_in_files = [];
+
         Ok(Self {
             group: group.to_owned(),
             own_revision: own_revision.cloned().unwrap_or_default(),
             newest: revisions.last().cloned().unwrap_or_default(),
-            masked_values: EnvValues::new(used_in_files),
+            masked_values,
         })
     }
 

@@ -95,7 +95,7 @@ impl<'a> Takeover<'a> {
         let with_secret = self
             .servers
             .iter()
-            .find(|(_, server)| matches!(ReportedArgs::of(server), ReportedArgs::Masked));
+            .find(|(_, server)| has_masked_args(server));
         if let Some((node, server)) = with_secret {
             let message = format!(
                 "the server of {plugin} on node {node} has arguments that may be secret: {}",
@@ -151,30 +151,12 @@ impl<'a> Takeover<'a> {
     }
 }
 
-/// What an agent has reported about the arguments of a server.
-enum ReportedArgs {
-    Complete,
-    /// The agent has hidden those that look secret.
-    Masked,
-    /// The agent could not find them, or is too old to report them.
-    Unknown,
-}
-
-impl ReportedArgs {
-    fn of(server: &FoundServerView) -> Self {
-        if server.has_all_args {
-            Self::Complete
-        } else if server.args.is_empty() {
-            Self::Unknown
-        } else {
-            Self::Masked
-        }
-    }
-}
-
+/// `None` if the agent has masked them, could not find them, or is too old to report them.
 fn read_complete_args(server: &FoundServerView) -> Option<Vec<String>> {
-    match ReportedArgs::of(server) {
-        ReportedArgs::Complete => Some(server.args.clone()),
-        ReportedArgs::Masked | ReportedArgs::Unknown => None,
-    }
+    server.has_all_args.then(|| server.args.clone())
+}
+
+/// Whether the agent has hidden arguments that look secret.
+fn has_masked_args(server: &FoundServerView) -> bool {
+    !server.has_all_args && !server.args.is_empty()
 }

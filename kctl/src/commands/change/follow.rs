@@ -3,6 +3,7 @@
 //! [`steps`] waits until a step has started. Its operations or its revision then show their own
 //! progress, and [`outcome`] says what is missing. Every call finds the current leader anew.
 
+use kctl_apply::environment::EnvValues;
 use kctl_apply::follow::result::RevisionResult;
 use kctl_client::options::FlowArgs;
 use kctl_client::progress::interrupt::until_ctrl_c;
@@ -49,7 +50,9 @@ async fn follow_steps(ctx: &CommandContext, followed: &mut Followed, flow: &Flow
             break;
         };
         if let Some(revision) = step.revision {
-            let result = RevisionResult::wait(ctx, &followed.change.group, revision, flow).await?;
+            let group = &followed.change.group;
+            let masked = EnvValues::without_files();
+            let result = RevisionResult::wait(ctx, group, revision, masked, flow).await?;
             result.add_to(&mut followed.done);
             followed.revisions.push(result);
         }

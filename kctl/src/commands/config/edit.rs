@@ -24,8 +24,8 @@ use kctl_protocol::proto::v1::{
 use kctl_protocol::suggestion::SuggestedCommand;
 
 use super::show::{
-    Secrets, build_empty_config, describe_scope, fetch_configs, has_name, matches_scope,
-    not_found_error, parse_scope, scope_parts, warn_of_unknown_scope,
+    build_empty_config, describe_scope, fetch_configs, has_name, matches_scope, not_found_error,
+    parse_scope, scope_parts, warn_of_unknown_scope,
 };
 use crate::cli::{ConfigIdsArgs, ConfigSetArgs, ConfigWatchArgs, ScopeArgs};
 
@@ -61,10 +61,8 @@ pub(crate) async fn set(ctx: &CommandContext, mut args: ConfigSetArgs) -> Outcom
         group: group.clone(),
         ..ConfigsRequest::default()
     };
-    if let Some(outcome) =
-        apply_patches(ctx, &request, vec![patch.clone()], &args.flow, &args.watch).await
-    {
-        return outcome;
+    if try_patches(ctx, &request, vec![patch.clone()], &args.flow, &args.watch).await? {
+        return Ok(());
     }
 
     let patch = parse_patch(&patch)?;
@@ -81,28 +79,28 @@ pub(crate) async fn set(ctx: &CommandContext, mut args: ConfigSetArgs) -> Outcom
     apply_request(ctx, request, &args.flow, &args.watch).await
 }
 
-/// Adds the patches to the request and applies it. Returns `None` if a member or an agent is below
-/// feature level 7, and takes only whole configurations.
-async fn apply_patches(
+/// Adds the patches to the request and applies it. Returns `false`, and changes nothing, if a member
+/// or an agent is below feature level 7, and takes only whole configurations.
+async fn try_patches(
     ctx: &CommandContext,
     request: &ConfigsRequest,
     patches: Vec<ConfigPatch>,
     flow: &FlowArgs,
     watch: &ConfigWatchArgs,
-) -> Option<Outcome> {
-    let may_fall_back = patches.iter().all(|patch| !patch.restore);
-    match ctx.client.level().await {
-        Ok(level) if level < Level::SEVEN => return None,
-        Ok(_) => {}
-        Err(fault) => return Some(Err(fault.into())),
+) -> Outcome<bool> {
+    if ctx.client.level().await? < Level::SEVEN {
+        return Ok(false);
     }
+    let may_fall_back = patches.iter().all(|patch| !patch.restore);
     let request = ConfigsRequest {
         patches,
         ..request.clone()
     };
     match apply_request(ctx, request, flow, watch).await {
-        Err(CliError::Fault(fault)) if fault.code == Code::FEATURE_LEVEL && may_fall_back => None,
-        outcome => Some(outcome),
+        Err(CliError::Fault(fault)) if fault.code == Code::FEATURE_LEVEL && may_fall_back => {
+            Ok(false)
+        }
+        outcome => outcome.map(|()| true),
     }
 }
 
@@ -110,7 +108,7 @@ async fn apply_patches(
 async fn warn_of_enabled_configs(ctx: &CommandContext, args: &ConfigSetArgs) -> Outcome {
     let plugin = &args.plugin;
     let group = &args.group.group;
-    let scopes: Vec<_> = fetch_configs(ctx, group, Secrets::Masked, None)
+    let scopes: Vec<_> = fetch_configs(ctx, group)
         .await?
         .into_iter()
         .filter_map(|view| view.config)
@@ -196,7 +194,7 @@ async fn find_named_configs(
     ctx: &CommandContext,
     args: &ConfigIdsArgs,
 ) -> Outcome<Vec<ConfigView>> {
-    let existing = fetch_configs(ctx, &args.group.group, Secrets::Masked, None).await?;
+    let existing = fetch_configs(ctx, &args.group.group).await?;
     let mut views = Vec::new();
     for name in &args.ids {
         let name = name.strip_prefix("config/").unwrap_or(name);
@@ -297,16 +295,9 @@ pub(crate) async fn adopt(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome 
         }),
         ..ConfigPatch::default()
     });
-    match apply_patches(ctx, &request, patches.collect(), &args.flow, &args.watch).await {
-        Some(outcome) => outcome,
-        None => {
-            apply_request(
-                ctx,
-                ConfigsRequest { configs, ..request },
-                &args.flow,
-                &args.watch,
-            )
-            .await
-        }
+    if try_patches(ctx, &request, patches.collect(), &args.flow, &args.watch).await? {
+        return Ok(());
     }
+    let request = ConfigsRequest { configs, ..request };
+    apply_request(ctx, request, &args.flow, &args.watch).await
 }

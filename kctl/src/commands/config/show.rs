@@ -28,35 +28,27 @@ use serde_json::Value;
 use super::caveats::{warn_of_ordering, warn_of_unknown_fields};
 use crate::cli::{ConfigExportArgs, ConfigGetArgs, ConfigListArgs, ScopeArgs};
 
-/// Whether the leader sends the values of secret fields.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Secrets {
-    Masked,
-    Shown,
-}
-
-impl Secrets {
-    fn from_flag(with_secrets: bool) -> Self {
-        if with_secrets {
-            Self::Shown
-        } else {
-            Self::Masked
-        }
-    }
-}
-
-/// Fetches all configurations of a group. With a `scope`, each view's `effective` says what happens
-/// to a request in that scope: Kong uses the configuration (`Some(true)`), a more specific one wins
-/// (`Some(false)`), or it does not apply (`None`).
+/// Fetches all configurations of a group, with their secrets masked.
 pub(crate) async fn fetch_configs(
     ctx: &CommandContext,
     group: &str,
-    secrets: Secrets,
+) -> Result<Vec<ConfigView>, Fault> {
+    let with_secrets = false;
+    request_configs(ctx, group, with_secrets, None).await
+}
+
+/// With a `scope`, each view's `effective` says what happens to a request in that scope: Kong uses
+/// the configuration (`Some(true)`), a more specific one wins (`Some(false)`), or it does not apply
+/// (`None`).
+async fn request_configs(
+    ctx: &CommandContext,
+    group: &str,
+    with_secrets: bool,
     scope: Option<ConfigScope>,
 ) -> Result<Vec<ConfigView>, Fault> {
     let request = ListConfigsRequest {
         group: group.to_owned(),
-        with_secrets: secrets == Secrets::Shown,
+        with_secrets,
         request: scope,
         exact_scope: false,
     };
@@ -64,7 +56,7 @@ pub(crate) async fn fetch_configs(
 }
 
 pub(crate) async fn list(ctx: &CommandContext, args: ConfigListArgs) -> Outcome {
-    let mut views = fetch_configs(ctx, &args.group.group, Secrets::Masked, None).await?;
+    let mut views = fetch_configs(ctx, &args.group.group).await?;
     warn_of_ordering(ctx, &args.group.group, &views).await;
     if args.managed {
         views.retain(|view| view.managed);
@@ -220,8 +212,7 @@ pub(crate) async fn get(ctx: &CommandContext, args: ConfigGetArgs) -> Outcome {
         ));
     }
 
-    let secrets = Secrets::from_flag(args.with_secrets);
-    let all = fetch_configs(ctx, &args.group.group, secrets, request_scope).await?;
+    let all = request_configs(ctx, &args.group.group, args.with_secrets, request_scope).await?;
     warn_of_ordering(ctx, &args.group.group, &all).await;
     let (views, others): (Vec<_>, Vec<_>) =
         all.into_iter().partition(|view| is_selected(view, &args));
@@ -297,8 +288,7 @@ fn effective_table(views: &[ConfigView]) -> Table {
 }
 
 pub(crate) async fn export(ctx: &CommandContext, args: ConfigExportArgs) -> Outcome {
-    let secrets = Secrets::from_flag(args.with_secrets);
-    let mut views = fetch_configs(ctx, &args.group.group, secrets, None).await?;
+    let mut views = request_configs(ctx, &args.group.group, args.with_secrets, None).await?;
     let unmanaged = views.iter().filter(|view| !view.managed).count();
     if unmanaged > 0 {
         warn([describe_unmanaged(unmanaged, &args)]);

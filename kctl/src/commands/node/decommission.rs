@@ -12,7 +12,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::level::Level;
 use kctl_protocol::node_state::NodeState;
-use kctl_protocol::proto::v1::{DecommissionRequest, NodeView};
+use kctl_protocol::proto::v1::DecommissionRequest;
 use kctl_protocol::runtime::{Poller, TimedOut};
 
 use super::{POLL_INTERVAL, print_result};
@@ -106,10 +106,14 @@ async fn wait_until_gone(ctx: &CommandContext, args: &DecommissionArgs) -> Outco
             Err(fault) => return Err(fault.into()),
         };
 
-        match read_progress(&view) {
-            Progress::Leaving => {}
-            Progress::Gone => return Ok(()),
-            Progress::Cancelled => {
+        if view.leaving.is_none() {
+            // A decommissioned node is still listed if its agent registered again and was rejected.
+            let mut conditions = view.conditions.iter();
+            if conditions.any(|condition| condition.code == Code::NODE_DECOMMISSIONED) {
+                return Ok(());
+            }
+            // A node that the cluster has just forgotten may still look live, but has no group.
+            if view.state == NodeState::Live && !view.group.is_empty() {
                 let message = format!("the decommission of node {} was cancelled", args.node);
                 return Err(Fault::new(Code::SUPERSEDED, message)
                     .hint("kctl audit")
@@ -130,33 +134,5 @@ async fn wait_until_gone(ctx: &CommandContext, args: &DecommissionArgs) -> Outco
             );
             return Err(CliError::Unfinished);
         }
-    }
-}
-
-/// The state of a decommission, according to the cluster's view of the node.
-enum Progress {
-    Leaving,
-    Gone,
-    Cancelled,
-}
-
-fn read_progress(view: &NodeView) -> Progress {
-    if view.leaving.is_some() {
-        return Progress::Leaving;
-    }
-    // A decommissioned node is still listed if its agent registered again and was rejected.
-    let is_rejected = view
-        .conditions
-        .iter()
-        .any(|c| c.code == Code::NODE_DECOMMISSIONED);
-    if is_rejected {
-        return Progress::Gone;
-    }
-    // A node that the cluster has just forgotten may still look live, but has no group.
-    let is_registered = !view.group.is_empty();
-    if view.state == NodeState::Live && is_registered {
-        Progress::Cancelled
-    } else {
-        Progress::Leaving
     }
 }

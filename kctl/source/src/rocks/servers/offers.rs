@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use kctl_package::limits::MAX_COMPRESSED;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::RockOrigin;
-use kctl_rocks::{Requirement, RockVersion, full_name};
+use kctl_rocks::{Requirement, full_name};
 
 use super::{Offer, Servers};
 use crate::download::{Failure, FailureKind};
@@ -20,26 +20,6 @@ use crate::rocks::server::Server;
 enum UnlistedSearch {
     UntilFound,
     AllServers,
-}
-
-/// The preferred kind comes first.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum VersionKind {
-    Release,
-    PreRelease,
-    Development,
-    DevelopmentPreRelease,
-}
-
-impl VersionKind {
-    fn of(version: &RockVersion) -> Self {
-        match (version.is_development(), version.is_pre_release()) {
-            (false, false) => Self::Release,
-            (false, true) => Self::PreRelease,
-            (true, false) => Self::Development,
-            (true, true) => Self::DevelopmentPreRelease,
-        }
-    }
 }
 
 impl Servers {
@@ -121,13 +101,14 @@ impl Servers {
     }
 
     /// The files of a rock in the loaded manifests, the preferred one first: by server, releases
-    /// before pre-releases, then the newest.
+    /// before pre-releases before development versions, then the newest.
     pub fn offers(&self, wanted: &Requirement) -> Vec<Offer> {
         let mut offers = Vec::new();
         for (server, manifest) in self.walk_route(wanted).manifests {
             let mut files = manifest.files(&wanted.name);
-            // The sort is stable, so the newest version stays first within each kind.
-            files.sort_by_key(|file| VersionKind::of(&file.version));
+            // The sort is stable, so the newest version stays first among those of one kind.
+            files
+                .sort_by_key(|file| (file.version.is_development(), file.version.is_pre_release()));
             offers.extend(files.into_iter().map(|file| Offer {
                 server: server.clone(),
                 file,

@@ -36,21 +36,6 @@ struct Release<'a> {
     nodes: Vec<&'a NodeView>,
 }
 
-/// A [`Release`] before its download.
-struct ReleaseUse<'a> {
-    version: &'a str,
-    nodes: Vec<&'a NodeView>,
-}
-
-impl<'a> ReleaseUse<'a> {
-    fn new(version: &'a str) -> Self {
-        Self {
-            version,
-            nodes: Vec::new(),
-        }
-    }
-}
-
 pub(crate) async fn run(ctx: &CommandContext, args: &LintArgs) -> Outcome {
     let group = args.cluster.group.as_deref();
     let name = args.source.name.as_deref();
@@ -210,27 +195,27 @@ async fn download_releases<'a>(
     plugins: impl Iterator<Item = &'a PluginView>,
     nodes: &[&'a NodeView],
 ) -> Result<Vec<Release<'a>>, Fault> {
-    // The key is the plugin's name and the release's digest.
-    let mut in_use: BTreeMap<(&str, &str), ReleaseUse<'a>> = BTreeMap::new();
+    // The version and the nodes, by the plugin's name and the release's digest.
+    let mut in_use: BTreeMap<(&str, &str), (&str, Vec<&NodeView>)> = BTreeMap::new();
     for plugin in plugins {
         in_use.insert(
             (&plugin.name, &plugin.digest),
-            ReleaseUse::new(&plugin.version),
+            (&plugin.version, Vec::new()),
         );
     }
     for &node in nodes {
         for plugin in &node.plugins {
             if plugin.stage == Stage::Enabled {
-                let release = in_use
+                let (_, nodes) = in_use
                     .entry((&plugin.name, &plugin.digest))
-                    .or_insert_with(|| ReleaseUse::new(&plugin.version));
-                release.nodes.push(node);
+                    .or_insert((&plugin.version, Vec::new()));
+                nodes.push(node);
             }
         }
     }
 
     let mut releases = Vec::new();
-    for ((_, digest), ReleaseUse { version, nodes }) in in_use {
+    for ((_, digest), (version, nodes)) in in_use {
         // Without a digest, the plugin has no release to download.
         if digest.is_empty() {
             continue;

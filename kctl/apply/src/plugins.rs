@@ -8,12 +8,12 @@
 //! ```
 //!
 //! For each of these *entries*, [`supply`] decides where its release comes from. Sources are then
-//! fetched and packed in batches. A *batch* is one request for several sources, so that they can
+//! fetched and packed in requests. A *batch* is one request for several sources, so that they can
 //! share libraries. Each package that differs from the installed one is an install.
 
+mod location;
 mod matching;
 mod sources;
-mod supply;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,9 +39,9 @@ use kctl_source::find_installed;
 
 use crate::args::FilePluginsArgs;
 use crate::files::Files;
+use location::{ReleaseLocation, locate_release};
 use matching::{check_version, has_same_content, has_version};
-use sources::{Batches, EntryBatch, find_entry};
-use supply::{Supply, locate_release};
+use sources::{SourceRequest, SourceRequests, find_entry};
 
 /// What has to change so that the group has the plugins of the files.
 #[derive(Debug)]
@@ -183,7 +183,7 @@ impl PluginChanges {
         entries: &[PluginRequirement],
         rocks: &RocksArgs,
     ) -> Outcome<Vec<Candidate>> {
-        let mut batches = Batches::default();
+        let mut requests = SourceRequests::default();
         let mut candidates = Vec::new();
         for entry in deduplicate(entries)? {
             let current = find_installed(&self.installed, &entry.name).cloned();
@@ -191,33 +191,33 @@ impl PluginChanges {
             let name = current.as_ref().map_or(&entry.name, |plugin| &plugin.name);
             self.listed.insert(name.clone());
             match locate_release(ctx, entry, current.as_ref(), rocks).await? {
-                Supply::Installed => {}
-                Supply::Stored(candidate) => candidates.push(*candidate),
-                Supply::Source {
+                ReleaseLocation::Installed => {}
+                ReleaseLocation::Stored(candidate) => candidates.push(*candidate),
+                ReleaseLocation::Source {
                     reference,
                     found_rock,
                 } => {
                     let current_package = download_current(ctx, current.as_ref()).await;
                     self.keep_permission_to_shadow(current_package.as_ref());
-                    let batch = batches.assign(
+                    let sources = requests.assign(
                         &reference,
                         current_package.as_ref(),
                         rocks.clone().options(),
                     )?;
-                    batch.add(entry, reference, current_package.as_ref());
+                    sources.add(entry, reference, current_package.as_ref());
                     // For an entry without a source, a rock was looked up by name. An upgrade must
                     // come from the server on which that rock was found.
                     let is_upgrade = current.is_some();
                     if is_upgrade && let Some(origin) = found_rock {
-                        batch.request.add_origin(origin);
+                        sources.request.add_origin(origin);
                     }
                 }
             }
         }
 
         let mut changed = Vec::new();
-        for batch in batches.all {
-            changed.extend(self.pack_changed(ctx, batch).await?);
+        for sources in requests.all {
+            changed.extend(self.pack_changed(ctx, sources).await?);
         }
         candidates.extend(prepare(ctx, changed, &self.options).await?);
         Ok(candidates)
@@ -232,11 +232,11 @@ impl PluginChanges {
         }
     }
 
-    /// Packs the plugins of a batch, and returns those that differ from the installed ones.
+    /// Packs the plugins of a sources, and returns those that differ from the installed ones.
     async fn pack_changed(
         &mut self,
         ctx: &CommandContext,
-        batch: EntryBatch<'_>,
+        sources: SourceRequest<'_>,
     ) -> Outcome<Vec<ResolvedPlugin>> {
         let destination = Destination {
             cluster: Some((ctx, &self.options.request.group)),
@@ -246,7 +246,7 @@ impl PluginChanges {
         let mut changed = Vec::new();
         // This command has no option that is limited to one plugin, such as `--name`.
         let single_plugin_option = None;
-        let (plugins, lock) = resolve(batch.request, &destination, single_plugin_option).await?;
+        let (plugins, lock) = resolve(sources.request, &destination, single_plugin_option).await?;
         match (&mut self.lock, lock) {
             (Some(earlier), Some(lock)) => earlier.merge(lock),
             (None, lock) => self.lock = lock,
@@ -257,7 +257,7 @@ impl PluginChanges {
 
             let package = &plugin.loaded.package;
             self.listed.insert(package.plugin.to_string());
-            if self.needs_install(find_entry(&batch.entries, package), package)? {
+            if self.needs_install(find_entry(&sources.entries, package), package)? {
                 changed.push(plugin);
             }
         }

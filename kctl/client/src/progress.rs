@@ -32,7 +32,7 @@ use crate::{CliError, Client, Outcome, note};
 use lines::ProgressLines;
 pub use lines::describe_progress;
 pub use traffic::render_traffic_table;
-pub use waits::{WaitThrottle, is_ordinary};
+pub use waits::{WaitThrottle, is_routine_wait};
 
 /// How often to check whether a wait has become long enough to print, while no update arrives.
 const TICK: Duration = Duration::from_millis(500);

@@ -52,7 +52,7 @@ pub struct MemberFacts {
     /// The text of member.toml, if the file does not exist yet.
     pub new_config: Option<String>,
     pub data_dir: PathBuf,
-    pub has_store: bool,
+    pub has_raft_data: bool,
     pub account: Account,
     pub user_exists: bool,
     /// It has a join token and no certificate yet.
@@ -103,7 +103,7 @@ pub fn plan_member(machine: &Machine, facts: &MemberFacts) -> Plan {
     if account == Account::SystemUser && !facts.user_exists {
         plan.steps.push(Step::CreateUser);
     }
-    if !facts.has_store {
+    if !facts.has_raft_data {
         plan.steps.push(Step::OwnDataDir(facts.data_dir.clone()));
     }
     if let Some(text) = &facts.new_config {

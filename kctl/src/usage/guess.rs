@@ -73,14 +73,14 @@ fn guess_command(root: &Command, line: &Line, count: usize) -> Option<Guess> {
 }
 
 fn choose_candidate(root: &Command, mistake: &str, candidates: &[Line]) -> Option<Guess> {
-    let fitting = select_fitting(root, candidates);
-    if let [(Fit::Exact, only)] = fitting.as_slice()
+    let accepted = select_accepted(root, candidates);
+    if let [(Fit::Exact, only)] = accepted.as_slice()
         && READ_ONLY_VERBS.contains(&only.find_command(root).get_name())
     {
         return Some(Guess::Run(only.clone()));
     }
-    if !fitting.is_empty() {
-        return advise(root, mistake, &fitting);
+    if !accepted.is_empty() {
+        return advise(root, mistake, &accepted);
     }
 
     // No candidate takes the arguments, so suggest the help of the likeliest one.
@@ -124,12 +124,12 @@ fn guess_arguments(
     }
 
     // The arguments may be meant for another command.
-    let mut fitting = select_fitting(root, &list_candidates(root, line, command_path.len()));
+    let mut accepted = select_accepted(root, &list_candidates(root, line, command_path.len()));
     // A wrong option does not show that another noun was meant.
     if rejected.starts_with('-') {
-        fitting.retain(|(_, other)| other.words.first() == line.words.first());
+        accepted.retain(|(_, other)| other.words.first() == line.words.first());
     }
-    advise(root, &mistake, &fitting)
+    advise(root, &mistake, &accepted)
 }
 
 /// The candidates for the longest run of leading words that matches any command. The run has at
@@ -218,23 +218,23 @@ fn measure_distance_to_path(typed: &[String], path: &[&str]) -> Option<usize> {
 }
 
 /// The candidates that take the line's arguments: the best of each noun.
-fn select_fitting(root: &Command, candidates: &[Line]) -> Vec<(Fit, Line)> {
-    let mut fitting = Vec::new();
+fn select_accepted(root: &Command, candidates: &[Line]) -> Vec<(Fit, Line)> {
+    let mut accepted = Vec::new();
     for same_noun in candidates.chunk_by(|a, b| a.words.first() == b.words.first()) {
         let repaired = same_noun
             .iter()
             .filter_map(|line| repair(root, line.clone()));
-        fitting.extend(repaired.min_by_key(|(fit, _)| *fit));
+        accepted.extend(repaired.min_by_key(|(fit, _)| *fit));
     }
-    fitting
+    accepted
 }
 
-fn advise(root: &Command, mistake: &str, fitting: &[(Fit, Line)]) -> Option<Guess> {
-    if fitting.is_empty() {
+fn advise(root: &Command, mistake: &str, accepted: &[(Fit, Line)]) -> Option<Guess> {
+    if accepted.is_empty() {
         return None;
     }
     let mut text = format!("{mistake}; did you mean:");
-    for (fit, line) in fitting.iter().take(MAX_SUGGESTIONS) {
+    for (fit, line) in accepted.iter().take(MAX_SUGGESTIONS) {
         let command = line.find_command(root);
         let about = command
             .get_about()

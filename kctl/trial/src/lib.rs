@@ -59,19 +59,19 @@ use input::{Input, Packed};
 use kong::TrialKong;
 use prepared::Prepared;
 use report::{Comparison, Report};
-use saved::{Baseline, Session};
+use saved::{SavedFile, Session};
 use staged::Staged;
 use watch::Watcher;
 
 pub async fn run(printer: &Printer, args: &TryArgs) -> Outcome {
-    let baseline = args
+    let saved_file = args
         .against
         .as_deref()
-        .map(Baseline::find)
+        .map(SavedFile::find)
         .transpose()?
         .flatten();
-    let args = match &baseline {
-        Some(baseline) => baseline.complete(args)?,
+    let args = match &saved_file {
+        Some(saved_file) => saved_file.complete(args)?,
         None => args.clone(),
     };
     let input = Input::of(&args)?;
@@ -86,7 +86,7 @@ pub async fn run(printer: &Printer, args: &TryArgs) -> Outcome {
             printer,
             args: &args,
             input,
-            baseline,
+            saved_file,
             kong: TrialKong::find(!args.files.is_empty()).await?,
         };
         if args.watch {
@@ -110,7 +110,7 @@ struct Trial<'a> {
     args: &'a TryArgs,
     input: Input,
     /// The file of `--against`.
-    baseline: Option<Baseline>,
+    saved_file: Option<SavedFile>,
     kong: TrialKong,
 }
 
@@ -217,9 +217,11 @@ impl Trial<'_> {
             staged: &prepared.staged,
             explain_start_error: &explain,
         };
-        if let Some(baseline) = &self.baseline {
+        if let Some(saved_file) = &self.saved_file {
             let intended = self.input.task.intended;
-            let replay = baseline.compare(&session, &prepared.plan, intended).await?;
+            let replay = saved_file
+                .compare(&session, &prepared.plan, intended)
+                .await?;
             let comparison = Comparison::Saved(Box::new(replay.comparison));
             return Ok(self.report(prepared, &replay.plan, &replay.run, comparison));
         }

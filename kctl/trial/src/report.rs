@@ -1,7 +1,7 @@
 //! The result of a *trial*, one run of `kctl plugin try`, as `-o json` prints it.
 //!
 //! The *stand-in* is kctl's imitation of Kong, for a machine without one. `intended` has the
-//! effects that the user allows with `--accept`. [`requests`] says which requests are *plain*, and
+//! effects that the user allows with `--accept`. [`requests`] says which requests are *shown*, and
 //! which are *invented*.
 
 use std::collections::BTreeSet;
@@ -43,7 +43,7 @@ pub struct Report {
     pub stand_in: bool,
     /// What the plugin logged before the first request.
     pub start_log: Vec<LogLine>,
-    /// The plain requests.
+    /// The shown requests.
     pub requests: Vec<RequestReport>,
     pub invented_requests: usize,
     /// One for each cause.
@@ -95,16 +95,16 @@ impl Report {
         report.add_problems(&verdict::find_errors(&run.background, staged));
         report.warn_of_needs(&run.background);
 
-        let plain = requests::list_plain(plan, run);
-        for &position in &plain {
-            report.add_plain(position, plan, run, staged, intended);
+        let shown = requests::list_shown(plan, run);
+        for &position in &shown {
+            report.add_shown(position, plan, run, staged, intended);
         }
         report.invented_requests = run
             .exchanges
             .keys()
-            .filter(|position| !plain.contains(position))
+            .filter(|position| !shown.contains(position))
             .count();
-        report.invented_errors = requests::find_invented_errors(plan, run, &plain);
+        report.invented_errors = requests::find_invented_errors(plan, run, &shown);
         report.warn_of_early_end(run);
         report.add_comparison(comparison);
         report.add_plugins(plan, run, staged);
@@ -170,7 +170,7 @@ impl Report {
         }
     }
 
-    fn add_plain(
+    fn add_shown(
         &mut self,
         position: usize,
         plan: &Plan,

@@ -1,6 +1,6 @@
 //! Sorts the requests of `kctl plugin try` into two kinds. Pure.
 //!
-//! The *plain* requests are the user's probes, or without any, the generated ones. The report shows
+//! The *shown* requests are the user's probes, or without any, the generated ones. The report shows
 //! each, and their errors fail the trial. All others are *invented*, and their errors only warn.
 
 use kctl_protocol::rehearsal::Difference;
@@ -9,8 +9,8 @@ use kctl_rehearsal::explore::Variant;
 use kctl_rehearsal::plan::{Plan, Request};
 use kctl_rehearsal::run::{Exchange, Need, Run};
 
-/// The positions of the plain requests in the plan.
-pub fn list_plain(plan: &Plan, run: &Run) -> Vec<usize> {
+/// The positions of the shown requests in the plan.
+pub fn list_shown(plan: &Plan, run: &Run) -> Vec<usize> {
     let has_probes = plan.requests.iter().any(Request::is_probe);
     let mut positions = Vec::new();
     for (position, request) in plan.requests.iter().enumerate() {
@@ -43,8 +43,8 @@ fn throws_for_invented_consumer(request: &Request, exchanges: &[Exchange]) -> bo
         && calls.any(|call| call.error.is_some() && call.needs.contains(&Need::Consumer))
 }
 
-/// The errors, crashes and hangs that none of the `plain` requests shows, one for each cause.
-pub fn find_invented_errors(plan: &Plan, run: &Run, plain: &[usize]) -> Vec<Difference> {
+/// The errors, crashes and hangs that none of the `shown` requests shows, one for each cause.
+pub fn find_invented_errors(plan: &Plan, run: &Run, shown: &[usize]) -> Vec<Difference> {
     let has_generated = !plan.requests.iter().all(Request::is_probe);
     let mut plan = plan.clone();
     let mut run = run.clone();
@@ -52,7 +52,7 @@ pub fn find_invented_errors(plan: &Plan, run: &Run, plain: &[usize]) -> Vec<Diff
         let Some(exchanges) = run.exchanges.get_mut(&position) else {
             continue;
         };
-        let is_reported = plain.contains(&position) && exchanges.first().is_some_and(has_failed);
+        let is_reported = shown.contains(&position) && exchanges.first().is_some_and(has_failed);
         if !is_reported {
             // `find_errors` reports only variants.
             request.variant.get_or_insert_with(|| Variant::of(position));

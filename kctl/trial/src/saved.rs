@@ -2,8 +2,8 @@
 //! their results. `kctl_rehearsal::behaviour` decides what it holds and what differs.
 
 mod arguments;
-mod baseline;
 mod comparison;
+mod replay;
 mod storage;
 
 use std::collections::BTreeSet;
@@ -21,8 +21,8 @@ use kctl_rehearsal::behaviour::{self, Recording};
 use kctl_rehearsal::plan::Plan;
 use kctl_rehearsal::run::Run;
 
-pub use self::baseline::Baseline;
 pub use self::comparison::SavedComparison;
+pub use self::replay::SavedFile;
 pub use self::storage::check_target;
 use crate::args::TryArgs;
 use crate::kong::TrialKong;
@@ -34,7 +34,7 @@ const HOSTNAME_FILE: &str = "/proc/sys/kernel/hostname";
 
 /// The gateway of one trial, and the means to run it.
 pub struct Session<'a> {
-    /// After [`Baseline::complete`].
+    /// After [`SavedFile::complete`].
     pub args: &'a TryArgs,
     pub kong: &'a TrialKong,
     pub rehearser: Rehearser<'a>,

@@ -1,4 +1,4 @@
-//! Sorts the plugins that decK files list in `_kctl.plugins` into batches. Each batch is one
+//! Sorts the plugins that decK files list in `_kctl.plugins` into requests. Each batch is one
 //! request to fetch sources, as `kctl plugin install` makes it. Plugins may share libraries, so as
 //! many entries as possible go into the same batch.
 //!
@@ -20,12 +20,12 @@ use kctl_rocks::{Requirement, RockVersion};
 use kctl_source::{Options, PluginChoice, Reference, Request, Servers};
 
 /// Entries that are fetched and resolved together.
-pub struct EntryBatch<'a> {
+pub struct SourceRequest<'a> {
     pub entries: Vec<&'a PluginRequirement>,
     pub request: Request,
 }
 
-impl<'a> EntryBatch<'a> {
+impl<'a> SourceRequest<'a> {
     fn new(options: Options) -> Self {
         Self {
             entries: Vec::new(),
@@ -63,23 +63,23 @@ impl<'a> EntryBatch<'a> {
 
 /// Sorts entries into one shared batch, and a separate batch for each entry that cannot join it.
 #[derive(Default)]
-pub struct Batches<'a> {
+pub struct SourceRequests<'a> {
     /// In the order of their first entries.
-    pub all: Vec<EntryBatch<'a>>,
+    pub all: Vec<SourceRequest<'a>>,
     /// The position of the shared batch in `all`, once it exists.
     shared_index: Option<usize>,
     /// The rocks in the shared batch, by name.
     shared_rocks: BTreeMap<String, Requirement>,
 }
 
-impl<'a> Batches<'a> {
+impl<'a> SourceRequests<'a> {
     /// Assigns a source to a batch, and returns that batch.
     pub fn assign(
         &mut self,
         reference: &Reference,
         installed: Option<&Package>,
         mut options: Options,
-    ) -> Outcome<&mut EntryBatch<'a>> {
+    ) -> Outcome<&mut SourceRequest<'a>> {
         // Keep the `--allow-shadow` and `--allow-native` that the installed release needed. Such an
         // entry gets its own batch, so that they do not spread to other plugins.
         options.load.allow_shadow = installed.is_some_and(release::has_shadows);
@@ -105,7 +105,7 @@ impl<'a> Batches<'a> {
 
     /// Appends an empty batch, and returns its position.
     fn push_empty(&mut self, options: Options) -> usize {
-        self.all.push(EntryBatch::new(options));
+        self.all.push(SourceRequest::new(options));
         self.all.len() - 1
     }
 

@@ -18,12 +18,13 @@ use kctl_protocol::report::{Line, Mark, merge_lines};
 use kctl_state::state::operation::TRAFFIC_SEPARATOR;
 
 use super::waits::{WaitThrottle, has_all_steps};
-use super::{is_done, is_ordinary, render_traffic_table, show_news};
+use super::{is_done, render_traffic_table, show_news};
 use crate::note;
 use crate::options::ProgressStyle;
 use crate::output::{
     adapt_for_people, detail, group_by_key, prefix_lines, print_to_stderr, show_report, terminal,
 };
+use crate::progress::is_routine_wait;
 
 pub(super) struct ProgressLines {
     style: ProgressStyle,
@@ -220,7 +221,7 @@ fn describe_wait(wait: &WaitingOn, others: usize) -> String {
         Code::OLD_WORKERS => {
             "\n  websockets and long requests keep workers alive: kctl explain OLD_WORKERS"
         }
-        code if is_ordinary(&code) => return format!("… {message}"),
+        code if is_routine_wait(&code) => return format!("… {message}"),
         _ => "",
     };
     let others = match others {

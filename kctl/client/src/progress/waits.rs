@@ -73,7 +73,7 @@ impl WaitThrottle {
     /// Whether to print a wait now; if so, it counts as printed.
     pub(super) fn should_print_update(&mut self, stage: &str, wait: &WaitingOn) -> bool {
         let reason = Code::parse(&wait.reason);
-        if !is_ordinary(&reason) {
+        if !is_routine_wait(&reason) {
             return self
                 .printed
                 .insert((stage.to_owned(), reason, wait.node.clone()));
@@ -97,7 +97,7 @@ impl WaitThrottle {
 }
 
 /// Whether a wait is part of every healthy change, and ends by itself.
-pub fn is_ordinary(reason: &Code) -> bool {
+pub fn is_routine_wait(reason: &Code) -> bool {
     matches!(
         reason,
         Code::IN_PROGRESS

@@ -290,7 +290,7 @@ fn ends_by_itself(wait: &WaitingOn) -> bool {
     };
     match Code::parse(&wait.reason) {
         Code::OLD_WORKERS => !wait.since.is_some_and(is_overdue),
-        reason => progress::is_ordinary(&reason),
+        reason => progress::is_routine_wait(&reason),
     }
 }
 

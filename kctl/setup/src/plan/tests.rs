@@ -24,7 +24,7 @@ fn new_member() -> MemberFacts {
     MemberFacts {
         new_config: Some("id = 2".into()),
         data_dir: "/data".into(),
-        has_store: false,
+        has_raft_data: false,
         account: Account::SystemUser,
         user_exists: false,
         needs_certificate: true,
@@ -38,7 +38,7 @@ fn new_member() -> MemberFacts {
 fn old_member(account: Account) -> MemberFacts {
     MemberFacts {
         new_config: None,
-        has_store: true,
+        has_raft_data: true,
         needs_certificate: false,
         account,
         user_exists: account == Account::SystemUser,

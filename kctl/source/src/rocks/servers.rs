@@ -10,7 +10,7 @@
 
 mod not_found;
 mod offers;
-mod route;
+mod walk;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

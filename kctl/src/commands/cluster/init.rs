@@ -140,7 +140,7 @@ fn start_over_hint(config: &Config) -> String {
 
 /// The account that owns an existing store. The member keeps running as that account, even if it is
 /// not kctl's system user.
-fn find_store_owner(data_dir: &Path, system_uid: Option<u32>) -> Account {
+fn find_data_owner(data_dir: &Path, system_uid: Option<u32>) -> Account {
     match data_dir.metadata() {
         Ok(metadata) if Some(metadata.uid()) != system_uid => Account::Owner {
             uid: metadata.uid(),
@@ -172,10 +172,10 @@ impl Member<'_> {
     async fn gather_facts(&self, new_config: Option<String>) -> Outcome<MemberFacts> {
         let config = &self.config;
         let certificates = self.certificates()?;
-        let has_store = identity::has_store(config);
+        let has_raft_data = identity::has_store(config);
         let is_certified = if certificates.chain.is_empty() {
             false
-        } else if has_store {
+        } else if has_raft_data {
             true
         } else {
             // An earlier attempt may have got its certificate for other addresses.
@@ -191,8 +191,8 @@ impl Member<'_> {
         }
 
         let user = machine::find_system_user();
-        let account = if has_store {
-            find_store_owner(&config.data_dir, user.map(|(uid, _gid)| uid))
+        let account = if has_raft_data {
+            find_data_owner(&config.data_dir, user.map(|(uid, _gid)| uid))
         } else {
             Account::SystemUser
         };
@@ -202,7 +202,7 @@ impl Member<'_> {
             is_running: self.is_running(is_configured).await?,
             new_config,
             data_dir: config.data_dir.clone(),
-            has_store,
+            has_raft_data,
             account,
             user_exists: user.is_some(),
             needs_certificate: self.token.is_some() && !is_certified,

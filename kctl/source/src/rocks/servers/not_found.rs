@@ -1,6 +1,6 @@
 //! Words the error for a rock that no rocks server lists.
 //!
-//! A [`RouteWalk`] has the servers that kctl has read for the rock (`manifests`), those that have
+//! A [`ServerWalk`] has the servers that kctl has read for the rock (`manifests`), those that have
 //! failed, and the failure that kept it from asking further servers (`blocking_error`).
 
 use kctl_protocol::codes::Code;
@@ -8,7 +8,7 @@ use kctl_protocol::fault::Fault;
 use kctl_rocks::{Manifest, Requirement, full_name};
 
 use super::Servers;
-use super::route::RouteWalk;
+use crate::rocks::servers::walk::ServerWalk;
 
 /// How many other versions an error suggests.
 const MAX_VERSIONS_SHOWN: usize = 8;
@@ -16,7 +16,7 @@ const MAX_VERSIONS_SHOWN: usize = 8;
 impl Servers {
     /// Says where kctl has looked and which server failed, and suggests other versions or names.
     pub fn not_found(&self, wanted: &Requirement) -> Fault {
-        let walk = self.walk_route(wanted);
+        let walk = self.walk_servers(wanted);
         let (message, hint) = self.describe_missing_rock(wanted, &walk);
 
         let with_cause = |fault: &Fault| {
@@ -41,7 +41,7 @@ impl Servers {
     fn describe_missing_rock(
         &self,
         wanted: &Requirement,
-        walk: &RouteWalk<'_>,
+        walk: &ServerWalk<'_>,
     ) -> (String, String) {
         let name = wanted.full_name();
         let rock = wanted

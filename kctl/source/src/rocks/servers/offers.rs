@@ -60,7 +60,7 @@ impl Servers {
         search: UnlistedSearch,
     ) -> Result<(), Fault> {
         self.load_manifests(wanted).await?;
-        for server in self.route(wanted) {
+        for server in self.list_servers_for(wanted) {
             // Check this anew for each server: the search on the previous one may have failed,
             // and so ended the route.
             if !self.can_reach(&server, wanted) {
@@ -93,7 +93,7 @@ impl Servers {
         let has_match = offers
             .iter()
             .any(|offer| wanted.can_select(&offer.file.version));
-        if !has_match && self.walk_route(wanted).blocking_error.is_some() {
+        if !has_match && self.walk_servers(wanted).blocking_error.is_some() {
             return Err(self.not_found(wanted));
         }
         self.warn_of_failure(wanted);
@@ -104,7 +104,7 @@ impl Servers {
     /// before pre-releases before development versions, then the newest.
     pub fn offers(&self, wanted: &Requirement) -> Vec<Offer> {
         let mut offers = Vec::new();
-        for (server, manifest) in self.walk_route(wanted).manifests {
+        for (server, manifest) in self.walk_servers(wanted).manifests {
             let mut files = manifest.files(&wanted.name);
             // The sort is stable, so the newest version stays first among those of one kind.
             files
@@ -119,7 +119,7 @@ impl Servers {
 
     /// The names of all rocks in the namespace of `wanted`.
     pub fn names(&self, wanted: &Requirement) -> BTreeSet<&str> {
-        self.walk_route(wanted)
+        self.walk_servers(wanted)
             .manifests
             .into_iter()
             .flat_map(|(_, manifest)| manifest.names())
@@ -137,7 +137,7 @@ impl Servers {
             .map(|name| Requirement::any(&full_name(pattern.namespace.as_deref(), name)))
             .collect();
         if matches.is_empty()
-            && let Some(fault) = self.walk_route(pattern).blocking_error
+            && let Some(fault) = self.walk_servers(pattern).blocking_error
         {
             return Err(fault);
         }
@@ -191,7 +191,7 @@ impl Servers {
 
     /// A server that has failed may have the rock, so kctl must not report that there is none.
     fn ensure_no_server_failed(&self, wanted: &Requirement) -> Result<(), Fault> {
-        if let Some(fault) = self.walk_route(wanted).blocking_error {
+        if let Some(fault) = self.walk_servers(wanted).blocking_error {
             return Err(fault);
         }
         match self.first_failure() {

@@ -17,7 +17,7 @@ use crate::rocks::server::Server;
 
 /// The result of walking along a rock's route, as far as the manifests were read.
 #[derive(Default)]
-pub(super) struct RouteWalk<'a> {
+pub(super) struct ServerWalk<'a> {
     /// The servers that may supply the rock.
     pub manifests: Vec<(Server, &'a Manifest)>,
     /// The servers that have failed so far.
@@ -30,7 +30,7 @@ pub(super) struct RouteWalk<'a> {
 
 impl Servers {
     /// The servers to ask for a rock, each with the rock's *namespace*: the `USER` of `USER/NAME`.
-    pub(super) fn route(&self, wanted: &Requirement) -> Vec<Server> {
+    pub(super) fn list_servers_for(&self, wanted: &Requirement) -> Vec<Server> {
         let origin = self.find_origin(wanted);
         let namespace = match origin {
             Some(origin) => origin.namespace.as_deref(),
@@ -56,16 +56,16 @@ impl Servers {
 
     /// Goes along a rock's route without any I/O. Stops at its end, at a server that was not read
     /// yet, or after a failed server that must not be skipped.
-    pub(super) fn walk_route(&self, wanted: &Requirement) -> RouteWalk<'_> {
-        let mut walk = RouteWalk::default();
-        for server in self.route(wanted) {
+    pub(super) fn walk_servers(&self, wanted: &Requirement) -> ServerWalk<'_> {
+        let mut walk = ServerWalk::default();
+        for server in self.list_servers_for(wanted) {
             // Whether a failed server may be skipped depends on the server that would replace it.
             walk.blocking_error = self.find_blocking_error(&walk.failures, Some(&server));
             if walk.blocking_error.is_some() {
                 return walk;
             }
             let Some(index) = self.indexes.get(&server.address()) else {
-                return RouteWalk {
+                return ServerWalk {
                     next_unread: Some(server),
                     ..walk
                 };
@@ -95,7 +95,7 @@ impl Servers {
 
     /// Whether the rock's route gets as far as `server`, and that server's manifest was read.
     pub(super) fn can_reach(&self, server: &Server, wanted: &Requirement) -> bool {
-        self.walk_route(wanted)
+        self.walk_servers(wanted)
             .manifests
             .iter()
             .any(|(reached_server, _)| reached_server == server)
@@ -109,12 +109,12 @@ impl Servers {
         {
             return Err(fault.clone());
         }
-        while let Some(server) = self.walk_route(wanted).next_unread {
+        while let Some(server) = self.walk_servers(wanted).next_unread {
             let index = Index::read(&server, &self.http).await;
             self.indexes.insert(server.address(), index);
         }
 
-        let walk = self.walk_route(wanted);
+        let walk = self.walk_servers(wanted);
         if !walk.manifests.is_empty() {
             return Ok(());
         }
@@ -128,7 +128,7 @@ impl Servers {
     }
 
     pub(super) fn warn_of_failure(&mut self, wanted: &Requirement) {
-        for server in self.route(wanted) {
+        for server in self.list_servers_for(wanted) {
             if let Some(index) = self.indexes.get_mut(&server.address()) {
                 index.warn_of_failure(self.host);
             }

@@ -18,7 +18,7 @@ use super::matching::has_version;
 use super::sources::{build_reference, find_rock};
 
 /// Where the release for an entry comes from.
-pub(super) enum Supply {
+pub(super) enum ReleaseLocation {
     /// The installed release stays.
     Installed,
     /// The cluster has that version from an earlier upload.
@@ -37,7 +37,7 @@ pub(super) async fn locate_release(
     entry: &PluginRequirement,
     current: Option<&PluginView>,
     rocks: &RocksArgs,
-) -> Outcome<Supply> {
+) -> Outcome<ReleaseLocation> {
     let up_to_date_plugin =
         current.filter(|plugin| has_version(entry, &plugin.version, plugin.origin.as_ref()));
     let up_to_date_rock = up_to_date_plugin.and_then(|plugin| plugin.origin.as_ref());
@@ -50,11 +50,11 @@ pub(super) async fn locate_release(
     let is_from_rock = current.is_some_and(|plugin| plugin.origin.is_some());
     let must_fetch_for_lock = is_from_rock && rocks.lock.is_some();
     if up_to_date_plugin.is_some() && !must_fetch_for_lock {
-        return Ok(Supply::Installed);
+        return Ok(ReleaseLocation::Installed);
     }
     // A plugin that came from a rocks server keeps coming from there.
     if !is_from_rock && let Some(candidate) = download_stored(ctx, entry).await? {
-        return Ok(Supply::Stored(Box::new(candidate)));
+        return Ok(ReleaseLocation::Stored(Box::new(candidate)));
     }
     let found_rock = find_rock(entry, current, &rocks.servers.rocks_servers).await?;
     choose_source_or_installed(entry, Some(found_rock), up_to_date_rock, rocks)
@@ -67,14 +67,14 @@ fn choose_source_or_installed(
     found_rock: Option<RockOrigin>,
     up_to_date_rock: Option<&RockOrigin>,
     rocks: &RocksArgs,
-) -> Outcome<Supply> {
+) -> Outcome<ReleaseLocation> {
     let mut reference = build_reference(entry, found_rock.as_ref())?;
     if let Reference::Rock(wanted) = &mut reference
         && let Some(installed) = up_to_date_rock
         && is_satisfied_by(wanted, installed)
     {
         let Some(lock_file) = &rocks.lock else {
-            return Ok(Supply::Installed);
+            return Ok(ReleaseLocation::Installed);
         };
         // A new lock file must record the installed version, not the newest.
         if !lock_file.exists()
@@ -83,7 +83,7 @@ fn choose_source_or_installed(
             *wanted = Requirement::exactly(&wanted.full_name(), version);
         }
     }
-    Ok(Supply::Source {
+    Ok(ReleaseLocation::Source {
         reference,
         found_rock,
     })

@@ -1,4 +1,4 @@
-//! Repeats the requests of the *baseline*: the behaviour file that `--against` names.
+//! Repeats the requests of the *saved_file*: the behaviour file that `--against` names.
 
 use std::path::{Path, PathBuf};
 
@@ -16,7 +16,7 @@ use super::comparison::SavedComparison;
 use super::{Session, arguments, storage};
 use crate::args::TryArgs;
 
-pub struct Baseline {
+pub struct SavedFile {
     path: PathBuf,
     behaviour: Behaviour,
 }
@@ -28,7 +28,7 @@ pub struct Replay {
     pub comparison: SavedComparison,
 }
 
-impl Baseline {
+impl SavedFile {
     /// Returns `None` if `against` names a release.
     pub fn find(against: &Path) -> Outcome<Option<Self>> {
         if !storage::is_meant(against) {

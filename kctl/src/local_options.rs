@@ -1,8 +1,7 @@
 //! Checks that a command line is valid with `--local`, and finds what it needs of the member and
 //! the agent that kctl then runs inside its own process.
 //!
-//! The rules cover many commands, so they use clap's untyped matches. In `kctl plugin install`, the
-//! *noun* is `plugin` and the *verb* is `install`.
+//! The rules cover many commands, so they use clap's untyped matches.
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
@@ -60,8 +59,9 @@ pub fn read_request(cli: &mut Cli, matches: &ArgMatches) -> Outcome<Option<Reque
 }
 
 struct CommandLine<'a> {
+    /// `plugin` in `kctl plugin install`.
     noun: &'a str,
-    /// Empty for a command such as `kctl status`.
+    /// `install` there; empty for a command such as `kctl status`.
     verb: &'a str,
     args: &'a ArgMatches,
 }

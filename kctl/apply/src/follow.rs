@@ -3,8 +3,8 @@
 //! Each change makes a numbered revision of a group's configurations. Once Kong has it, the leader
 //! watches the traffic, and undoes the revision if it harms clients.
 //!
-//! That check of the traffic is the revision's *watch*. In this file, `own_revision` is the one
-//! that this command made. `newest` differs from it if an undo or another change has followed.
+//! In this file, `own_revision` is the one that this command made. `newest` differs from it if an
+//! undo or another change has followed.
 
 pub mod result;
 

@@ -1,8 +1,8 @@
 //! Changes plugin configurations, alone or together with releases.
 //!
-//! [`files`] reads decK files, and [`plugins`] finds the releases that they ask for. [`plan`] compares
-//! both with the group, and [`report`] shows the differences. [`apply`] makes them come true. Each
-//! write of configurations goes through [`change`].
+//! [`files`] reads decK files, and [`plugins`] finds the releases that they ask for. [`plan`]
+//! compares both with the group, and [`report`] shows the differences. [`apply`] makes them come
+//! true. Each write of configurations goes through [`change`].
 //!
 //! May use: `kctl-client`, `kctl-install`, `kctl-kong-config`, `kctl-konnect`, `kctl-lint`,
 //! `kctl-net`, `kctl-package`, `kctl-protocol`, `kctl-rocks`, `kctl-source`, `kctl-state`.

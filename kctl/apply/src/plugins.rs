@@ -7,9 +7,9 @@
 //!   - {name: oidc, version: 2.1.0, source: kong-oidc}
 //! ```
 //!
-//! For each of these *entries*, [`supply`] decides where its release comes from. Sources are then
-//! fetched and packed in requests. A *batch* is one request for several sources, so that they can
-//! share libraries. Each package that differs from the installed one is an install.
+//! For each entry, [`location`] decides where its release comes from. [`sources`] then puts as many
+//! as it can into one request, so that they share libraries. Each package that differs from the
+//! installed one is an install.
 
 mod location;
 mod matching;
@@ -232,7 +232,7 @@ impl PluginChanges {
         }
     }
 
-    /// Packs the plugins of a sources, and returns those that differ from the installed ones.
+    /// Packs the plugins of a request, and returns those that differ from the installed ones.
     async fn pack_changed(
         &mut self,
         ctx: &CommandContext,

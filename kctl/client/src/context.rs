@@ -49,7 +49,7 @@ impl Context {
 
     /// Whether this context is for the cluster at `url` that issued `token`. The URL alone does not
     /// tell, because a forwarded port may lead to another cluster each time. So the tokens must
-    /// also name the same certificate authority, by its fingerprint (the *pin*).
+    /// also name the same certificate authority, by its fingerprint.
     pub fn is_cluster_of(&self, url: &str, token: &Token) -> bool {
         let has_url = self.endpoints.iter().any(|endpoint| endpoint == url);
         if !has_url {
@@ -57,13 +57,13 @@ impl Context {
         }
         match self.parse_token() {
             Some(stored) => stored.pin() == token.pin(),
-            // There is no pin to compare, so the URL decides.
+            // There is no fingerprint to compare, so the URL decides.
             None => true,
         }
     }
 
     /// The TLS settings for connections to the members. A token has the fingerprint of its
-    /// cluster's authority (the *pin*), so `ca` may be missing.
+    /// cluster's authority, so `ca` may be missing.
     ///
     /// # Errors
     /// `CERTIFICATE_INVALID`.

@@ -1,5 +1,5 @@
-//! What all commands of kctl share: the [`Client`] that calls the leader, the options that changes have
-//! in common, the output, the progress of operations, and how a command fails.
+//! What all commands of kctl share: the [`Client`] that calls the leader, the options that changes
+//! have in common, the output, the progress of operations, and how a command fails.
 //!
 //! May use: `kctl-conf-editor`, `kctl-kong`, `kctl-lint`, `kctl-net`, `kctl-package`,
 //! `kctl-protocol`, `kctl-source`, `kctl-state`.
@@ -24,6 +24,7 @@ pub mod request;
 
 pub use client::Client;
 pub use fail::{CliError, Outcome};
+
 use output::Printer;
 
 /// What every command gets.

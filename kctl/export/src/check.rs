@@ -1,8 +1,5 @@
-//! Checks that Kong can load an export: with the linter, and with the Kong of this machine if there
-//! is one. The latter is the agent's *preflight*, which starts a second, *scratch* Kong with the
-//! plugins in a temporary directory.
-//!
-//! An *export* is the directory of plugins that `kctl plugin export` writes for a container image.
+//! Checks that Kong can load the exported plugins: with the linter, and with the agent's preflight
+//! if this machine has a Kong.
 
 use std::collections::BTreeSet;
 use std::path::Path;

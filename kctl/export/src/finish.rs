@@ -2,7 +2,7 @@
 //! plugins in Kong, writes them, and prints the result. All checks come before the first write.
 //!
 //! A [`Tree`] has the new files in memory. The [`Target`] is the directory that gets them, and may
-//! hold an earlier export. The *lock* is the file of `--lock`, which records the chosen rocks.
+//! hold an earlier export.
 //!
 //! `target.image` has the Kong settings of the image that the export is added to. `target.lua_dir`
 //! is the path at which that Kong will see the directory.

@@ -1,9 +1,7 @@
 //! `kctl plugin export`: writes plugins as a plain Lua tree, which Kong loads without kctl.
 //!
-//! The command usually runs while a container *image* is built. This file gets the releases, from
+//! The command usually runs while a container image is built. This file gets the releases, from
 //! sources or from the cluster, and lints them. [`finish`] tests them in Kong and writes them.
-//!
-//! The *lock* is the file that records which rocks were chosen, so that a later run gets the same.
 //!
 //! May use: `kctl-client`, `kctl-conf-editor`, `kctl-host`, `kctl-install`, `kctl-kong`,
 //! `kctl-kong-adapter`, `kctl-lint`, `kctl-net`, `kctl-node-agent`, `kctl-package`,

@@ -1,5 +1,5 @@
-//! Runs this machine's Kong executable from a temporary *work directory*, for `plugin export` and
-//! `plugin try`. So neither touches a Kong that runs here.
+//! Runs this machine's Kong executable from a temporary directory, for `plugin export` and `plugin
+//! try`. So neither touches a Kong that runs here.
 //!
 //! Both reuse the agent's code. There, an [`Identity`] holds the user and the environment variables
 //! with which Kong's commands run.

@@ -100,7 +100,7 @@ pub fn build_settings(
 /// Records the priority that a plugin in Go takes from a variable of the image.
 ///
 /// Kong normally learns the priority by running the executable with `-dump`, which sees the image's
-/// variables. An export answers from a stored *dump*, which was made without them.
+/// variables. An export answers from the stored output, which was made without them.
 pub fn keep_priority(package: Package) -> Result<Package, Fault> {
     let mut options = ServerOptions::of(&package);
     let is_set_by_user = options.priority.is_some();

@@ -1,9 +1,5 @@
 //! The second step of an install: finds what Kong or the control plane would reject, before
 //! anything is uploaded.
-//!
-//! An *instance* is a copy of a plugin that is installed under another name. A package's *extras*
-//! are its modules outside the plugin's own directory. A *loader* is the Lua file that kctl writes
-//! for a C module.
 
 use kctl_client::options::LintPolicyArgs;
 use kctl_client::output::{detail, prefix_lines, print_to_stderr};

@@ -1,8 +1,7 @@
 //! Keeps the options of a Go plugin when a new release of it is installed.
 //!
-//! A Go plugin runs in a process of its own, its *server*. The *options* are the plugin's priority
-//! and the server's arguments. They come from the installed release, or from a server that the user
-//! has set up by hand.
+//! Its priority and the arguments of its plugin server come from the installed release, or from a
+//! server that the user has set up by hand.
 //!
 //! They become part of the release, so nodes that join later, an undo and an export have them too.
 

@@ -1,5 +1,5 @@
-//! Changes the plugins of a group: [`source`] packs them, [`install`] checks and uploads them and asks
-//! the leader, [`operation`] follows it, and [`summary`] words the result.
+//! Changes the plugins of a group: [`source`] packs them, [`install`] checks and uploads them and
+//! asks the leader, [`operation`] follows it, and [`summary`] words the result.
 //!
 //! May use: `kctl-client`, `kctl-konnect`, `kctl-lint`, `kctl-net`, `kctl-package`,
 //! `kctl-protocol`, `kctl-rocks`, `kctl-source`.

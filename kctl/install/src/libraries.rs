@@ -31,7 +31,8 @@ pub(crate) async fn ensure_libraries_fit(
     Ok(())
 }
 
-/// Leaves kctl's loaders out if the nodes have their own files, or run this release without them.
+/// Leaves out the Lua files that kctl writes to load C modules, if the nodes have their own files,
+/// or run this release without them.
 pub async fn drop_unwanted_loaders(
     ctx: &CommandContext,
     package: Package,

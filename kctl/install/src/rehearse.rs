@@ -1,6 +1,6 @@
-//! `--dry-run --rehearse`: lets one node rehearse the upgrades, and prints what it found. In a
-//! *rehearsal*, the node sends the same requests through the former and the new release, each in a
-//! temporary Kong, and compares the answers.
+//! `--dry-run --rehearse`: lets one node rehearse the upgrades, and prints what it found. The node
+//! sends the same requests through the former and the new release, each in a temporary Kong, and
+//! compares the answers.
 //!
 //! An ordinary dry run comes first. It shows which plugins have a former release to compare with,
 //! and only those are uploaded.

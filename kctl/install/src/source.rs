@@ -2,8 +2,6 @@
 //!
 //! The crate `kctl-source` fetches and packs them, but knows neither clap nor the terminal nor the
 //! cluster. This module supplies those: the request, [`Terminal`] and [`Destination`].
-//!
-//! A *rock* is a LuaRocks package. The *lock* is a file that pins the versions of the chosen rocks.
 
 pub mod args;
 mod destination;

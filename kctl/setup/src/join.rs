@@ -1,7 +1,6 @@
 //! Checks the token of `kctl cluster init` or `kctl node init` without using it up.
 //!
-//! A join token lists the cluster's members, and has the fingerprint (*pin*) of its certificate
-//! authority.
+//! A join token lists the cluster's members, and has the fingerprint of its certificate authority.
 
 use kctl_client::Client;
 use kctl_client::client::ClusterApi;

@@ -7,6 +7,8 @@
 //! off. The first step uses the join token: a token that the cluster rejects leaves the machine as
 //! it was.
 //!
+//! [`local`] is for `--local`, which sets up a member and an agent for the length of one command.
+//!
 //! May use: `kctl-client`, `kctl-conf-editor`, `kctl-control-plane`, `kctl-doctor`, `kctl-host`,
 //! `kctl-kong`, `kctl-kong-adapter`, `kctl-net`, `kctl-node-agent`, `kctl-protocol`, `kctl-raft`,
 //! `kctl-reconcile`.

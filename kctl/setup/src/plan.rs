@@ -1,8 +1,7 @@
 //! Decides which steps of `kctl cluster init` or `kctl node init` a machine still needs, from facts
 //! and without I/O. [`super::execute`] runs the steps.
 //!
-//! The *boot gate* is a unit that corrects a node's plugins before Kong starts. It works from the
-//! node's *spec*, its desired state. A member's *store* is its Raft data.
+//! The boot gate's unit corrects a node's plugins before Kong starts, from the stored spec.
 #![deny(clippy::disallowed_methods)]
 
 mod step;

@@ -1,18 +1,11 @@
 //! Resolves the dependencies of a command's plugins for the Kongs that will run them, and adds them
 //! to the sources.
 //!
-//! 1. Collect what each plugin requires. A plugin is a *root* for the solver.
-//! 2. Collect what is *provided* and need not be packed: the rocks of Kong, of installed plugins
-//!    and of the command, and those of `--provided`.
+//! 1. Collect what each plugin requires.
+//! 2. Collect the rocks that need not be packed: those of Kong, of installed plugins, of the
+//!    command, and of `--provided`.
 //! 3. Run the solver of `kctl-rocks`. It does no I/O, so it is called again after each download.
 //! 4. Add the chosen rocks to the plugins that need them.
-//!
-//! A *rock* is a LuaRocks package. A *library* is a rock without a plugin; its modules are packed
-//! into the release of each plugin that needs it. Commands call
-//! [`FetchedSources::add_dependencies`] between fetching and packing.
-//!
-//! A *lock* records which rocks were chosen. `catalog.lock` is an existing one that the command
-//! follows, and `new_lock` records the choices of this command.
 
 mod input;
 mod solver;
@@ -249,8 +242,8 @@ impl FetchedSources {
     }
 
     /// Fails if the lock has a rock that the command did not pack: the release would differ from
-    /// the locked one. The lock inside a bundle (an archive of rocks) may have spare rocks, because
-    /// a bundle is meant for any Kong.
+    /// the locked one. The lock inside a bundle may have spare rocks, because a bundle is meant for
+    /// any Kong.
     fn ensure_all_locked_rocks_are_used(&self) -> Result<(), Fault> {
         let Some(file) = self.catalog.lock.as_ref().filter(|file| !file.is_bundled) else {
             return Ok(());

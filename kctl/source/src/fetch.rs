@@ -1,20 +1,19 @@
 //! Turns the URLs, names, bundles and rockspecs of a command into files on disk.
 //!
-//! [`FetchedSources::new`] is the first step of packing; dependencies are resolved later. A *rock*
-//! is a LuaRocks package, and a *rockspec* is the file that describes one. Each argument of
-//! the command is a [`Reference`], and what it yields on disk is a [`Source`].
+//! [`FetchedSources::new`] is the first step of packing; dependencies are resolved later. Each
+//! argument of the command is a [`Reference`], and what it yields on disk is a [`Source`].
 //!
 //! - A path stays where it is, and a URL is downloaded. If that file is a rockspec without its
 //!   sources, they are fetched too.
-//! - A *bundle* is an archive of rocks with their lock. It becomes the only rocks server.
-//! - A named rock that has a plugin is downloaded. Any other rock is a *library*. That is only
-//!   noted, because the dependency solver chooses its version later.
+//! - A bundle becomes the only rocks server.
+//! - A named rock that has a plugin is downloaded. A library is only noted, because the dependency
+//!   solver chooses its version later.
 //!
 //! The first source is the command's main one: `--sha256` applies to it, and it must be a plugin.
 //! If the user has named libraries first, a plugin is moved to the front at the end.
 //!
-//! A *lock* lists exact rocks with their digests. Every download must match an existing lock
-//! (`catalog.lock`), and is recorded in a new one (`new_lock`).
+//! Every download must match an existing lock file (`catalog.lock`), and is recorded in a new one
+//! (`new_lock`).
 
 mod files;
 mod locks;

@@ -7,6 +7,10 @@
 //!    (`dependencies`).
 //! 4. [`Source::pack`] makes the package.
 //!
+//! Rocks, rockspecs, manifests and namespaces (`USER/NAME`) are those of LuaRocks. A *library* is a
+//! rock without a plugin. A *bundle* is what `kctl plugin bundle` writes: an archive of rocks with
+//! their lock file. The *origin* of an installed rock is the server that it came from.
+//!
 //! The crate knows neither the command line nor the terminal, and runs no Lua: its caller is the
 //! [`Host`]. Each source is read once, however many steps look at it.
 //!

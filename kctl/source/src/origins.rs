@@ -1,7 +1,7 @@
 //! Keeps the rocks of an installed plugin on the servers that they came from, whichever command
 //! replaces the plugin.
 //!
-//! That server is the rock's *origin*. Another server may have an unrelated rock of the same name.
+//! Another server may have an unrelated rock of the same name.
 
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::{PluginView, RockOrigin};
@@ -51,7 +51,7 @@ enum Relevance {
 impl Origins {
     /// Sets the plugin to replace. [`Self::bind_rock`] prefers the origin of that plugin.
     pub fn set_target(&mut self, choice: &PluginChoice) {
-        // An *instance* is a copy that `--as` installs under another name, so that name counts.
+        // With `--as`, the plugin is installed under that name.
         self.target = choice.instance.clone().or(choice.name.clone());
     }
 

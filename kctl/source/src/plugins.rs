@@ -1,11 +1,11 @@
 //! Sorts the sources of a command into plugins, each with its libraries.
 //!
-//! A command line does not say which of its sources are plugins, so kctl tries to pack each one.
-//! A source without a plugin is a *library*, and is packed with the plugin before it:
-//! `plugin-a lib-1 plugin-b lib-2` gives two releases.
+//! A command line does not say which of its sources are plugins, so kctl tries to pack each one. A
+//! source without a plugin is packed with the plugin before it: `plugin-a lib-1 plugin-b lib-2`
+//! gives two releases.
 //!
-//! One source may contain several plugins. A *choice* names one of them; a source has choices if
-//! the caller already knows which plugins it wants from it.
+//! One source may contain several plugins. Its `choices` name those that the caller wants, if it
+//! knows them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

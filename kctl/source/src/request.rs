@@ -1,7 +1,4 @@
 //! The sources that a command such as `kctl plugin install` asks for, and its options.
-//!
-//! A *source* is a directory, archive or rock that has one or more plugins. A rock's *origin* is
-//! the server from which it was installed.
 
 use std::path::PathBuf;
 

@@ -1,7 +1,7 @@
 //! `kctl auth …`: logs people and scripts in and out, and manages their tokens.
 //!
-//! A *context* is a named entry in kctl's configuration file: the URLs of a cluster's members, its
-//! certificate authorities, and the user's token.
+//! A login stores a [`Context`]: the URLs of a cluster's members, its certificate authorities, and
+//! the user's token.
 
 pub mod token;
 

@@ -4,10 +4,9 @@
 //! arguments then decide between the commands that match. kctl runs a guess only if it is the only
 //! one and changes nothing. Misspelt words are left to clap.
 //!
-//! A command's *path* is its noun and verb, such as `plugin list`. A *candidate* is the line with a
-//! path in place of its leading words: `get plugins -o json` gives `plugin list -o json`. It is
-//! *fitting* if that command takes the line's arguments, perhaps after a [`repair`]. [`Fit`] says
-//! how well, and sorts the best first. A [`Line`] has its leading `words`, and the `rest`.
+//! A *candidate* is the line with a real command, such as `plugin list`, in place of its leading
+//! words: `get plugins -o json` gives `plugin list -o json`. [`Fit`] says how well that command
+//! takes the arguments, perhaps after a [`repair`], and sorts the best first.
 
 use clap::Command;
 use clap::error::ErrorKind;

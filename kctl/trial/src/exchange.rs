@@ -1,5 +1,5 @@
-//! The report on one *exchange* of `kctl plugin try`: a request, Kong's answer, what the upstream
-//! got, and what the plugins logged. Pure.
+//! The report on one request of `kctl plugin try`: Kong's answer, what the upstream got, and what
+//! the plugins logged. Pure.
 
 use std::collections::BTreeMap;
 

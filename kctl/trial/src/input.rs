@@ -1,5 +1,4 @@
-//! Checks the command line of `kctl plugin try`, and packs the sources that it names. A *reference*
-//! is such a source: a path, a URL or the name of a rock.
+//! Checks the command line of `kctl plugin try`, and packs the sources that it names.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

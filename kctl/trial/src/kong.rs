@@ -1,5 +1,4 @@
-//! Finds the Kong for `kctl plugin try`: this machine's, or else the *stand-in*, kctl's own
-//! imitation of Kong.
+//! Finds the Kong for `kctl plugin try`: this machine's, or else the stand-in.
 
 use kctl_client::{Outcome, plain_note};
 use kctl_conf_editor::dialect::Dialect;

@@ -1,8 +1,8 @@
 //! Picks the plugin's own lines from Kong's error log, for the output of `kctl plugin try`. Pure.
 //!
-//! An *entry* of that log begins with a header, which has its time and level, and may have several
-//! lines. nginx ends it with a *context*, such as `, client: …`.
-//! This one is from `kong.log.warn("slow")` in the plugin `gate`:
+//! An entry begins with its time and level, and may have several lines. nginx ends it with details
+//! of the request, such as `, client: …`. This one is from `kong.log.warn("slow")` in the plugin
+//! `gate`:
 //!
 //! ```text
 //! 2026/01/02 10:00:00 [warn] 7#0: *1 [kong] handler.lua:12 [gate] slow, client: 127.0.0.1, …

@@ -1,5 +1,5 @@
-//! Plans the requests of `kctl plugin try`: the user's *probes* from `--probe`, and *generated*
-//! ones. Each plugin gets its own copy of a request, which the explorer varies for it. Pure.
+//! Plans the requests of `kctl plugin try`: those of `--probe`, and generated ones. Each plugin
+//! gets its own copy of a request, which the explorer varies for it. Pure.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;

@@ -1,5 +1,5 @@
-//! Reads the *probes* of `kctl plugin try`: the requests of `--probe`. Each is written like an HTTP
-//! request, with the expected status in place of the version. Only the path is required:
+//! Reads the requests of `kctl plugin try --probe`. Each is written like an HTTP request, with the
+//! expected status in place of the version. Only the path is required:
 //!
 //! ```text
 //! POST /orders 201

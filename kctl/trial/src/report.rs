@@ -1,8 +1,7 @@
-//! The result of a *trial*, one run of `kctl plugin try`, as `-o json` prints it.
+//! The result of one run of `kctl plugin try`, as `-o json` prints it.
 //!
-//! The *stand-in* is kctl's imitation of Kong, for a machine without one. `intended` has the
-//! effects that the user allows with `--accept`. [`requests`] says which requests are *shown*, and
-//! which are *invented*.
+//! `intended` has the effects that the user allows with `--accept`. [`requests`] says which
+//! requests the report shows, and which it only counts as invented.
 
 use std::collections::BTreeSet;
 
@@ -43,7 +42,7 @@ pub struct Report {
     pub stand_in: bool,
     /// What the plugin logged before the first request.
     pub start_log: Vec<LogLine>,
-    /// The shown requests.
+    /// The user's probes, or without any, the generated requests.
     pub requests: Vec<RequestReport>,
     pub invented_requests: usize,
     /// One for each cause.

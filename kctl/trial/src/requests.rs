@@ -1,7 +1,7 @@
 //! Sorts the requests of `kctl plugin try` into two kinds. Pure.
 //!
-//! The *shown* requests are the user's probes, or without any, the generated ones. The report shows
-//! each, and their errors fail the trial. All others are *invented*, and their errors only warn.
+//! The report shows the user's probes, or without any, the generated requests. Their errors fail
+//! the trial. All others are *invented*, and their errors only warn.
 
 use kctl_protocol::rehearsal::Difference;
 use kctl_rehearsal::compare::find_errors;

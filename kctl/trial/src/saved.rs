@@ -1,5 +1,5 @@
-//! `--save FILE` and `--against FILE`: runs the Kongs for a *behaviour file*, which has requests and
-//! their results. `kctl_rehearsal::behaviour` decides what it holds and what differs.
+//! `--save FILE` and `--against FILE`: runs the Kongs for a file of requests and their results.
+//! `kctl_rehearsal::behaviour` decides what it holds and what differs.
 
 mod arguments;
 mod comparison;

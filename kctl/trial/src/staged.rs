@@ -1,5 +1,5 @@
-//! *Stages* the releases of `kctl plugin try`: writes them to a temporary directory from which Kong
-//! can load them. It also translates the paths in Kong's messages back to the author's files.
+//! Writes the releases of `kctl plugin try` to a temporary directory from which Kong can load them.
+//! It also translates the paths in Kong's messages back to the author's files.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

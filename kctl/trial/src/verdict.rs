@@ -1,7 +1,6 @@
 //! Decides what makes `kctl plugin try` fail, and what the author can do next. Pure.
 //!
-//! A request is a *probe* if the author gave it with `--probe`; otherwise kctl has generated it. A
-//! *need* is something that the plugin asked for and that the temporary Kong lacks, such as the
+//! A [`Need`] is something that the plugin asked for and that the temporary Kong lacks, such as the
 //! network. `intended` has the effects that the author allows with `--accept`.
 
 use kctl_protocol::codes::Code;

@@ -3,7 +3,6 @@
 //!
 //! A path or a URL is packed every time, because its content may have changed. A version of a rock
 //! never changes, so an installed one is fetched again only for `--lock`, which has to record it.
-//! A release's *origin* is the rock that it was packed from, if any.
 
 use kctl_client::{CommandContext, Outcome, release};
 use kctl_install::catalogue;

@@ -1,5 +1,5 @@
 //! Checks a release against the installed one, and against the version in its entry of
-//! `_kctl.plugins`. A release's *origin* is the rock that it was packed from, if any.
+//! `_kctl.plugins`.
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,8 @@
-//! Sorts the plugins that decK files list in `_kctl.plugins` into requests. Each batch is one
-//! request to fetch sources, as `kctl plugin install` makes it. Plugins may share libraries, so as
-//! many entries as possible go into the same batch.
+//! Sorts the plugins that decK files list in `_kctl.plugins` into requests for their sources, like
+//! that of `kctl plugin install`. Plugins may share libraries, so as many entries as possible go
+//! into the same request.
 //!
-//! A source is a path, a URL or a *rock* (a LuaRocks package). A file or URL may turn out to be a
-//! *bundle*, an archive of rocks. That must be the first source of its request, so it cannot share.
+//! A file or URL may turn out to be a bundle, which must be the first source of its request.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -61,19 +60,20 @@ impl<'a> SourceRequest<'a> {
     }
 }
 
-/// Sorts entries into one shared batch, and a separate batch for each entry that cannot join it.
+/// Sorts entries into one shared request, and a separate request for each entry that cannot join
+/// it.
 #[derive(Default)]
 pub struct SourceRequests<'a> {
     /// In the order of their first entries.
     pub all: Vec<SourceRequest<'a>>,
-    /// The position of the shared batch in `all`, once it exists.
+    /// The position of the shared request in `all`, once it exists.
     shared_index: Option<usize>,
-    /// The rocks in the shared batch, by name.
+    /// The rocks in the shared request, by name.
     shared_rocks: BTreeMap<String, Requirement>,
 }
 
 impl<'a> SourceRequests<'a> {
-    /// Assigns a source to a batch, and returns that batch.
+    /// Assigns a source to a request, and returns that request.
     pub fn assign(
         &mut self,
         reference: &Reference,
@@ -81,7 +81,7 @@ impl<'a> SourceRequests<'a> {
         mut options: Options,
     ) -> Outcome<&mut SourceRequest<'a>> {
         // Keep the `--allow-shadow` and `--allow-native` that the installed release needed. Such an
-        // entry gets its own batch, so that they do not spread to other plugins.
+        // entry gets its own request, so that they do not spread to other plugins.
         options.load.allow_shadow = installed.is_some_and(release::has_shadows);
         options.load.allow_native = installed.is_some_and(Package::has_native_library);
         let has_permissions = options.load.allow_shadow || options.load.allow_native;
@@ -103,13 +103,13 @@ impl<'a> SourceRequests<'a> {
         Ok(&mut self.all[index])
     }
 
-    /// Appends an empty batch, and returns its position.
+    /// Appends an empty request, and returns its position.
     fn push_empty(&mut self, options: Options) -> usize {
         self.all.push(SourceRequest::new(options));
         self.all.len() - 1
     }
 
-    /// Whether a source can join the shared batch. A source that may be a bundle cannot.
+    /// Whether a source can join the shared request. A source that may be a bundle cannot.
     fn can_share(&self, reference: &Reference, servers: &[String]) -> Outcome<bool> {
         match reference {
             // A request can have only one version of a rock.
@@ -118,7 +118,7 @@ impl<'a> SourceRequests<'a> {
                 Ok(shared_rock.is_none_or(|shared| shared == rock))
             }
             Reference::Path(path) if may_be_bundle(path) => Ok(false),
-            // Once the batch has a rock from a server, kctl downloads the dependencies of all its
+            // Once the request has a rock from a server, kctl downloads the dependencies of all its
             // plugins. For a local plugin, that is allowed only from servers that the user chose.
             Reference::Path(_) => Ok(Servers::open(servers, &Terminal)?.is_chosen_by_user()),
             Reference::Url(_) => Ok(false),

@@ -1,6 +1,6 @@
 //! The rehearsals in a report.
 //!
-//! That of the *whole change* shows its outcome. `kctl diff --rehearse` also has those of the
+//! One shows the outcome of all steps together. `kctl diff --rehearse` also has those of the
 //! upgrades. They show the state between the steps of an `apply`: new code with today's values.
 
 use kctl_protocol::codes::Code;

@@ -1,8 +1,8 @@
 //! Decides whether an ended operation fails the command, and then explains on standard error what
 //! went wrong and in which state the nodes are.
 //!
-//! An operation is *partial* if it went on without some nodes (they were *excused*), or could not
-//! restore a configuration (`refused` lists those). That fails the command too.
+//! The command also fails if the operation went on without some nodes, or could not restore a
+//! configuration (`refused` lists those).
 
 use std::collections::{BTreeMap, BTreeSet};
 

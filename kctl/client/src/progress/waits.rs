@@ -1,9 +1,8 @@
 //! Decides when a command prints why it waits, so that a log gets no repeated lines.
 //!
-//! An *ordinary* wait is part of every healthy change. A terminal has it in its status line, and a
-//! log gets it only after a long silence. Any other wait is an *obstacle*, such as a held node, and
-//! is printed at once. Each is printed once per `stage`, a text by which the caller names how far
-//! its work is.
+//! A wait that every healthy change has goes to the status line of a terminal, and to a log only
+//! after a long silence. Any other, such as for a held node, is printed at once. Each is printed
+//! once per `stage`, a text by which the caller names how far its work is.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -16,7 +15,7 @@ use crate::note;
 use crate::options::ProgressStyle;
 use crate::output::{detail, terminal};
 
-/// How long a log stays silent before it says which ordinary work is in progress.
+/// How long a log stays silent before it says which routine work is in progress.
 const MAX_SILENCE: Duration = Duration::from_secs(20);
 
 /// Whether steps that went well get lines of their own.
@@ -29,7 +28,7 @@ pub struct WaitThrottle {
     style: ProgressStyle,
     max_silence: Duration,
     last_line_at: Instant,
-    /// Stage, reason, and the node of an obstacle or the message of an ordinary wait.
+    /// Stage, reason, and the message of a routine wait or the node of any other.
     printed: BTreeSet<(String, Code, String)>,
 }
 
@@ -48,7 +47,7 @@ impl WaitThrottle {
         self.last_line_at = Instant::now();
     }
 
-    /// Shows that ordinary work is in progress.
+    /// Shows that routine work is in progress.
     pub fn show_work(&mut self, message: &str) {
         let wait = WaitingOn {
             reason: Code::IN_PROGRESS.into(),

@@ -1,6 +1,5 @@
 //! Prints how a command's dependencies were resolved, before anything is uploaded: a table of the
-//! downloaded rocks, then notes. A rock is *provided* if the nodes have it, so that it is not
-//! packed.
+//! downloaded rocks, then notes.
 
 use std::collections::BTreeSet;
 

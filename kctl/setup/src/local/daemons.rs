@@ -1,7 +1,7 @@
 //! Runs the embedded member and agent of `--local`, connected by a network inside this process.
 //!
 //! With `--local`, kctl manages the Kong of this machine without a cluster. For the length of one
-//! command, it is itself the control plane (one *member*) and the node's *agent*.
+//! command, it is itself the control plane and the node's agent.
 //!
 //! Each has a thread of its own, because the command blocks while it lints or asks a question. The
 //! agent's thread also handles signals, so that it can end its child processes before kctl exits.

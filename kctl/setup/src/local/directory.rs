@@ -1,5 +1,5 @@
 //! Creates, checks and locks the directory in which `--local` keeps its data (`KCTL_LOCAL_DIR`).
-//! With `--local`, kctl needs no cluster: it runs a control-plane *member* and an agent itself.
+//! With `--local`, kctl needs no cluster: it runs a member and an agent itself.
 //!
 //! ```text
 //! local.toml                where Kong is; the keys of an agent's configuration
@@ -85,9 +85,9 @@ fn directory_error(path: &Path, why: impl std::fmt::Display) -> Fault {
     .hint(HINT)
 }
 
-/// Fails if kctl runs as root and another user can change the directory (an *exposure*). That user
-/// could make root run any executable, because local.toml has the path of `kong`. It only warns if
-/// the directory is in use already, and just a parent of it is exposed.
+/// Fails if kctl runs as root and another user can change the directory. That user could make root
+/// run any executable, because local.toml has the path of `kong`. It only warns if the directory is
+/// in use already, and just a parent of it is exposed.
 fn check_exposure(root: &Path) -> Result<(), Fault> {
     let Some(exposure) = find_exposure(root) else {
         return Ok(());

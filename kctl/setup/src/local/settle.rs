@@ -2,13 +2,7 @@
 //!
 //! Both end with the command, so no process would continue their work. Before a command, kctl
 //! finishes the work of an earlier command that was killed. Afterwards it waits for the command's
-//! own work.
-//!
-//! - An *obstacle* is a reason to wait that may not end without the user. kctl leaves the blocked
-//!   work to a later command.
-//! - *Old workers* are Kong's nginx workers from before a reload. They run until their connections
-//!   close.
-//! - A *plugin server* is the process that runs a plugin in Go.
+//! own work. Work that may not go on without the user is left to a later command.
 
 use std::time::Duration;
 
@@ -36,11 +30,11 @@ use tokio::time::Instant;
 use super::Request;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
-/// How long an obstacle must last until kctl leaves the work to a later command. Some pass, such as
-/// a Kong that is unready after a reload.
-const OBSTACLE_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a wait for old workers lasts until it counts as an obstacle. A websocket can keep them
-/// alive for days.
+/// How long work must be blocked until kctl leaves it to a later command. A Kong may just be
+/// unready after a reload.
+const BLOCKED_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long kctl waits for nginx's workers from before a reload. A websocket can keep them alive
+/// for days.
 const OLD_WORKERS_SECONDS: i64 = 60;
 /// How long a command waits while the agent compares Kong's plugin configurations with the declared
 /// ones. This may never end if another tool keeps undoing the agent's repairs.
@@ -162,8 +156,8 @@ pub(crate) async fn wait_until_idle(client: &Client, effect: Effect) -> Result<(
         if is_working(&view) || is_comparing {
             last_activity = Instant::now();
         } else {
-            // Work that is left but does not advance has met an obstacle, which may still pass.
-            let may_resume = has_work_left && last_activity.elapsed() <= OBSTACLE_TIMEOUT;
+            // Work that is left but does not advance is blocked, but may still go on.
+            let may_resume = has_work_left && last_activity.elapsed() <= BLOCKED_TIMEOUT;
             if !may_resume {
                 return Ok(());
             }

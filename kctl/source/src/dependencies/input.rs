@@ -1,8 +1,8 @@
-//! Collects the input of the dependency solver from a command's sources: the rocks (LuaRocks
-//! packages) that each plugin requires, and those that the command brings itself.
+//! Collects the input of the dependency solver from a command's sources: the rocks that each plugin
+//! requires, and those that the command brings itself.
 //!
-//! Each plugin is a *root* for the solver. A source's `dependencies` are the paths of the libraries
-//! that follow it on the command line; what they require counts for the plugin too.
+//! A source's `dependencies` are the paths of the libraries that follow it on the command line;
+//! what they require counts for the plugin too.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,8 +12,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_rocks::{Provider, Requirement, RockVersion, Root};
 
-use crate::rocks;
-use crate::{FetchedSources, Source};
+use crate::{FetchedSources, Source, rocks};
 
 /// What the sources of a command need, and what they bring themselves.
 #[derive(Default)]

@@ -1,11 +1,7 @@
 //! Adds the sources that a command names by a path or a URL.
 //!
-//! Most files are used as they are. For a rockspec without its sources, kctl fetches them. A
-//! *bundle* is an archive of rocks with their lock, which lists exact versions and digests; it is
-//! unpacked, and becomes the command's only rocks server.
-//!
-//! The `catalog` finds and downloads rocks. *Packing* is the later step that turns each source into
-//! a release.
+//! Most files are used as they are. For a rockspec without its sources, kctl fetches them. A bundle
+//! is unpacked, and becomes the command's only rocks server.
 
 use std::fs::File;
 use std::io::BufReader;

@@ -1,7 +1,7 @@
 //! Reads the lock of a command before its downloads, and builds the new one after them.
 //!
-//! A *lock* lists exact rocks with their digests and servers. Its `requested` rocks are those that
-//! the command named; the others are their dependencies.
+//! The lock file lists exact rocks with their digests and servers. Its `requested` rocks are those
+//! that the command named; the others are their dependencies.
 
 use std::path::Path;
 
@@ -15,8 +15,8 @@ use crate::rocks::{self, LockFile, Server};
 use crate::{PluginChoice, Reference};
 
 impl FetchedSources {
-    /// Reads the file of `--lock`, if it exists. An upgrade *renews* that lock: it chooses new
-    /// versions from the same servers. Any other command *follows* it, and takes its versions.
+    /// Reads the file of `--lock`, if it exists. An upgrade chooses new versions from its servers.
+    /// Any other command takes its versions.
     pub(super) fn use_existing_lock(
         &mut self,
         references: &[(Reference, Vec<PluginChoice>)],
@@ -33,8 +33,7 @@ impl FetchedSources {
         Ok(())
     }
 
-    /// Copies the lock's *provided* rocks to the new lock. These are the rocks that the nodes have
-    /// already.
+    /// Keeps what an earlier command has named with `--provided`.
     pub(super) fn note_provided_rocks(&mut self, lock: &Lock) {
         self.new_lock.provided.extend(lock.provided.iter().cloned());
     }

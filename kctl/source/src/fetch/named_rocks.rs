@@ -1,10 +1,7 @@
-//! Adds the rocks (LuaRocks packages) that a command names, such as `kong-plugin-x@1.2`.
+//! Adds the rocks that a command names, such as `kong-plugin-x@1.2`.
 //!
-//! A rock with a plugin is downloaded, and becomes a source. Any other rock is a *library*. That is
-//! only noted, because the dependency solver chooses its version later.
-//!
-//! A *lock* records which rocks were chosen. `catalog.lock` is an existing one that the command
-//! follows, and `new_lock` records the choices of this command.
+//! A rock with a plugin is downloaded, and becomes a source. A library is only noted, because the
+//! dependency solver chooses its version later.
 
 use std::path::Path;
 
@@ -87,7 +84,7 @@ impl FetchedSources {
             .fetch_with_sources(&wanted.full_name(), &version, WantedBy::Command)
             .await?;
 
-        // For a bundle (an archive of rocks), `--sha256` was already checked against the archive.
+        // For a bundle, `--sha256` was already checked against the archive.
         if !rock.server.is_bundle()
             && let Some(sha256) = required_digest
         {

@@ -3,9 +3,6 @@
 //! A server may have only the rockspec of a version. That is enough for the solver
 //! ([`Catalog::fetch`]); the sources are fetched once it is chosen
 //! ([`Catalog::fetch_with_sources`]).
-//!
-//! A *rock* is a LuaRocks package, and its *rockspec* describes it. A *lock* lists exact versions
-//! with their digests. A *bundle* is an archive of rocks with their lock, and acts as a server.
 
 mod locked;
 mod rock;
@@ -13,6 +10,7 @@ mod rock;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use self::locked::{ensure_source_matches_lock, find_locked_digest, find_locked_version};
 use kctl_package::{Evaluator, RockContents, RockspecInfo, is_rockspec};
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
@@ -20,7 +18,6 @@ use kctl_protocol::fault::Fault;
 use kctl_rocks::{LockedRock, Requirement, RockFile, RockVersion};
 use tempfile::TempDir;
 
-use self::locked::{ensure_source_matches_lock, find_locked_digest, find_locked_version};
 pub use self::rock::{PublishedRock, Rock, describe, origin, parse_requirements};
 use super::lock_file::LockFile;
 use super::rockspec::Rockspec;

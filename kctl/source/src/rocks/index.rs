@@ -1,7 +1,7 @@
 //! Remembers, for the length of one command, which rocks a server has. [`super::servers`] keeps one
 //! [`Index`] for each server, or for each user's namespace on it.
 //!
-//! A *manifest* is a file in which a server lists its rocks. kctl looks for a rock in three places:
+//! kctl looks for a rock in three places:
 //!
 //! 1. The manifest for Lua 5.1, the version that Kong runs.
 //! 2. The manifest for all versions of Lua. Some rocks exclude 5.1 by mistake.

@@ -4,8 +4,7 @@
 //! From the least to the most serious, these are `Missing`, `Unclear` (a 403 or a web page, which
 //! may mean a missing file or a missing login), `Down` and `Refused`.
 //!
-//! A *manifest* is the file in which a server lists its rocks. A *bundle* is an archive of rocks;
-//! once unpacked, it is read like a directory. [`super::servers`] chooses which server to ask.
+//! An unpacked bundle is read like a directory. [`super::servers`] chooses which server to ask.
 
 use std::path::{Path, PathBuf};
 

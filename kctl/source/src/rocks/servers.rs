@@ -4,9 +4,8 @@
 //! rock by publishing its name with a higher version. Here a rock comes from the first server that
 //! has a matching version, and an installed rock from the server that it came from.
 //!
-//! This file keeps the list of servers, and each installed rock's *origin*: the server from which
-//! it was installed. A *namespace* is the part of a server with the rocks of one user, as in
-//! `USER/NAME`. [`route`] reads the servers in order, and [`offers`] finds a rock's files on them.
+//! This file keeps the list of servers, and where each installed rock came from. [`walk`] reads the
+//! servers in order, and [`offers`] finds a rock's files on them.
 
 mod not_found;
 mod offers;
@@ -47,7 +46,7 @@ pub struct Servers {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ListSource {
     Default,
-    /// The configuration, a lock file, a bundle (an archive of rocks) or an installed release.
+    /// The configuration, a lock file, a bundle or an installed release.
     Recorded,
     CommandLine,
 }

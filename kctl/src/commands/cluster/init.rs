@@ -5,8 +5,7 @@
 //! 2. Gather facts about the machine, and let [`kctl_setup`] plan and run the missing steps.
 //! 3. On the first member, print the commands with which other machines join.
 //!
-//! The command may be repeated after a failure, so any part may exist already. A member's
-//! *store* is its Raft data, which it has once it has run.
+//! The command may be repeated after a failure, so any part may exist already.
 
 mod login;
 mod settings;
@@ -138,8 +137,8 @@ fn start_over_hint(config: &Config) -> String {
     )
 }
 
-/// The account that owns an existing store. The member keeps running as that account, even if it is
-/// not kctl's system user.
+/// The account that owns existing Raft data. The member keeps running as that account, even if it
+/// is not kctl's system user.
 fn find_data_owner(data_dir: &Path, system_uid: Option<u32>) -> Account {
     match data_dir.metadata() {
         Ok(metadata) if Some(metadata.uid()) != system_uid => Account::Owner {

@@ -1,7 +1,7 @@
 //! `kctl config list | get | export`: prints plugin configurations, as a table or as a decK file.
 //!
-//! A configuration's *scope* is the service, route, consumer and consumer group that it applies to.
-//! Of a plugin's configurations that apply to a request, the most specific is the *effective* one.
+//! A configuration's scope is the service, route, consumer and consumer group that it applies to.
+//! Of a plugin's configurations that apply to a request, Kong uses the most specific.
 
 use std::collections::BTreeSet;
 

@@ -4,8 +4,9 @@
 //! 2. Gather facts about the machine, and let [`kctl_setup`] plan and run the missing steps.
 //! 3. Let the cluster adopt the plugins that were installed with `--local` ([`takeover`]).
 //!
-//! The command may be repeated after a failure, so any part may exist already. An *ephemeral* node
-//! joins and leaves the cluster without approval, and keeps the join token in its agent.toml.
+//! The command may be repeated after a failure, so any part may exist already. With `--ephemeral`,
+//! a node joins and leaves the cluster without approval, and keeps the join token in its
+//! agent.toml.
 
 mod settings;
 mod steps;
@@ -192,7 +193,7 @@ impl Node {
     ) -> Outcome<NodeFacts> {
         let config = &self.config;
         let certificates = self.certificates()?;
-        // A running agent holds the lock of its state file, the ledger.
+        // A running agent holds the lock of its state file.
         let is_agent_running = Ledger::is_locked(&config.state_dir);
         if is_agent_running && self.lacked_agent_toml {
             let message = format!(

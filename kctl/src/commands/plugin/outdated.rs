@@ -1,7 +1,4 @@
 //! `kctl plugin outdated`: compares installed plugins with the servers that they came from.
-//!
-//! These are LuaRocks servers. A *rock* is a package there, and a plugin's *origin* is the rock and
-//! the server that it was installed from.
 
 use std::cmp::Ordering;
 

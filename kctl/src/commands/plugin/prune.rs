@@ -1,7 +1,7 @@
 //! `kctl plugin prune`: deletes releases from the control plane.
 //!
-//! A dry run comes first, and the user confirms its result, the *preview*. A response lists the
-//! releases to delete as `pruned`, and those that the cluster has to keep as `needed`.
+//! A dry run comes first, and the user confirms its result. A response lists the releases to delete
+//! as `pruned`, and those that the cluster has to keep as `needed`.
 
 use std::collections::BTreeSet;
 
@@ -48,15 +48,15 @@ pub(crate) async fn run(ctx: &CommandContext, args: PruneArgs) -> Outcome {
         only_digests: Vec::new(),
         request_id,
     };
-    let preview = ctx.client.unary(PluginApi::prune, request.clone()).await?;
+    let plan = ctx.client.unary(PluginApi::prune, request.clone()).await?;
     let dry_run = args.change.dry_run;
-    let response = if dry_run || preview.pruned.is_empty() {
-        preview
+    let response = if dry_run || plan.pruned.is_empty() {
+        plan
     } else {
         if !args.yes {
-            confirm(&ctx.printer, &preview)?;
+            confirm(&ctx.printer, &plan)?;
         }
-        delete(&ctx.client, request, preview).await?
+        delete(&ctx.client, request, plan).await?
     };
     let names: Vec<String> = response.pruned.iter().map(name_of).collect();
     ctx.printer.print_value(&response, &names.join("\n"), || {
@@ -64,21 +64,21 @@ pub(crate) async fn run(ctx: &CommandContext, args: PruneArgs) -> Outcome {
     })
 }
 
-fn confirm(printer: &Printer, preview: &PruneResponse) -> Outcome {
+fn confirm(printer: &Printer, plan: &PruneResponse) -> Outcome {
     confirmation::ensure_terminal("deleting releases")?;
     let dry_run = true;
-    print_to_stderr(&render(printer, preview, dry_run));
+    print_to_stderr(&render(printer, plan, dry_run));
     confirmation::require_typed_word("yes")
 }
 
-/// Deletes no other releases than those of `preview`.
+/// Deletes no other releases than those of `plan`.
 async fn delete(
     client: &Client,
     mut request: PruneRequest,
-    preview: PruneResponse,
+    plan: PruneResponse,
 ) -> Outcome<PruneResponse> {
     request.dry_run = false;
-    request.only_digests = preview
+    request.only_digests = plan
         .pruned
         .iter()
         .map(|release| release.digest.clone())
@@ -89,12 +89,12 @@ async fn delete(
         Err(fault) if fault.code == Code::ARTIFACT_NOT_FOUND => PruneResponse::default(),
         outcome => outcome?,
     };
-    // The response covers only `only_digests`, so add the releases that the preview has kept.
-    response.needed.extend(preview.needed);
+    // The response covers only `only_digests`, so add the releases that the plan has kept.
+    response.needed.extend(plan.needed);
 
     // After such a retry, the response is empty. So look up what the first attempt has deleted.
     if response.pruned.is_empty() {
-        response.pruned = select_gone(client, preview.pruned).await?;
+        response.pruned = select_gone(client, plan.pruned).await?;
         if !response.pruned.is_empty() {
             // The first answer is lost, so any member may still have the files.
             let members = client.cluster().await?.members;

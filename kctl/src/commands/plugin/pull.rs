@@ -87,7 +87,6 @@ fn find_options_for_rock(package: &Package, rock: &[u8]) -> Outcome<Vec<String>>
     let mut file = tempfile::Builder::new().suffix(".all.rock").tempfile()?;
     file.write_all(rock)?;
 
-    // A packed module *shadows* one of Kong's own if it has the same name.
     let allow_shadow = release::has_shadows(package);
     let mut load_options = LoadOptions {
         allow_shadow,

@@ -3,8 +3,8 @@
 //! For each named plugin, it finds the rock that the plugin came from, picks the newest or the
 //! requested version, and keeps the plugin's name, priority, nodes and permissions.
 //!
-//! A *rock* is a LuaRocks package. Its version ends with a *revision*, the `-1` of `1.0-1`, which
-//! the version of a kctl release normally leaves out.
+//! The version of a rock ends with a revision, the `-1` of `1.0-1`, which the version of a kctl
+//! release normally leaves out.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Repeats the requests of the *saved_file*: the behaviour file that `--against` names.
+//! Repeats the requests of the file of `--save` that `--against` names.
 
 use std::path::{Path, PathBuf};
 

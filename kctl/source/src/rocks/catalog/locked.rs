@@ -1,7 +1,4 @@
-//! Fetches the rocks that a *lock* lists with their exact versions, digests and servers.
-//!
-//! A rock's name is `NAME`, or `USER/NAME` with a *namespace*. A *bundle* is an archive of rocks
-//! that acts as a server for one command.
+//! Fetches the rocks that a lock file lists with their exact versions, digests and servers.
 
 use kctl_package::limits::MAX_COMPRESSED;
 use kctl_protocol::codes::Code;

@@ -1,8 +1,6 @@
-//! Finds and downloads the files of a rock. An *offer* is one such file on one server.
+//! Finds and downloads the files of a rock on the servers that may supply it.
 //!
-//! A server lists its rocks in a *manifest*, but may have *unlisted* files too. Its *index* has
-//! both, as far as kctl has looked. A rock's *route* is the list of servers to ask for it, in
-//! order. If a failed server must not be skipped, the route ends there with a `blocking_error`.
+//! A server may have files that its manifest leaves out, so kctl also looks beyond it.
 
 use std::collections::BTreeSet;
 
@@ -53,7 +51,7 @@ impl Servers {
         self.collect_offers(wanted)
     }
 
-    /// Loads the manifests of a rock's route, and adds the rock's files that they leave out.
+    /// Loads the manifests of a rock's servers, and adds the rock's files that they leave out.
     async fn fill_indexes(
         &mut self,
         wanted: &Requirement,
@@ -62,7 +60,7 @@ impl Servers {
         self.load_manifests(wanted).await?;
         for server in self.list_servers_for(wanted) {
             // Check this anew for each server: the search on the previous one may have failed,
-            // and so ended the route.
+            // which can exclude all later ones.
             if !self.can_reach(&server, wanted) {
                 continue;
             }
@@ -86,8 +84,8 @@ impl Servers {
         Ok(())
     }
 
-    /// Returns the offers. If a failed server has ended the route early, that is an error only if
-    /// the servers before it have no matching version.
+    /// Returns the offers. If a failed server excludes the later ones, that is an error only if the
+    /// servers before it have no matching version.
     fn collect_offers(&mut self, wanted: &Requirement) -> Result<Vec<Offer>, Fault> {
         let offers = self.offers(wanted);
         let has_match = offers

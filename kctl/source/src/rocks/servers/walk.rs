@@ -1,11 +1,10 @@
 //! Reads a command's rocks servers in order, as far as kctl may go for one rock.
 //!
-//! A rock's *route* is the list of servers to ask for it. For an installed rock that is only its
-//! *origin*, the server that it came from; for any other it is all servers. A failed server ends
-//! the route, unless it looks like a dead mirror.
+//! kctl asks only the origin for an installed rock, and all servers for any other. A failed server
+//! excludes the later ones, unless it looks like a dead mirror.
 //!
-//! A *manifest* is the file in which a server lists its rocks. An [`Index`] holds a server's
-//! manifest, or the failure to read it, or both if a later request to that server has failed.
+//! An [`Index`] holds a server's manifest, or the failure to read it, or both if a later request to
+//! that server has failed.
 
 use kctl_protocol::fault::Fault;
 use kctl_rocks::{Manifest, Requirement};
@@ -15,7 +14,7 @@ use crate::download::Failure;
 use crate::rocks::index::Index;
 use crate::rocks::server::Server;
 
-/// The result of walking along a rock's route, as far as the manifests were read.
+/// The result of going through a rock's servers, as far as the manifests were read.
 #[derive(Default)]
 pub(super) struct ServerWalk<'a> {
     /// The servers that may supply the rock.
@@ -29,7 +28,7 @@ pub(super) struct ServerWalk<'a> {
 }
 
 impl Servers {
-    /// The servers to ask for a rock, each with the rock's *namespace*: the `USER` of `USER/NAME`.
+    /// The servers to ask for a rock, each with the rock's namespace.
     pub(super) fn list_servers_for(&self, wanted: &Requirement) -> Vec<Server> {
         let origin = self.find_origin(wanted);
         let namespace = match origin {
@@ -54,8 +53,8 @@ impl Servers {
         if names_other_user { None } else { Some(origin) }
     }
 
-    /// Goes along a rock's route without any I/O. Stops at its end, at a server that was not read
-    /// yet, or after a failed server that must not be skipped.
+    /// Goes through a rock's servers without any I/O. Stops after the last, at a server that was
+    /// not read yet, or after a failed server that must not be skipped.
     pub(super) fn walk_servers(&self, wanted: &Requirement) -> ServerWalk<'_> {
         let mut walk = ServerWalk::default();
         for server in self.list_servers_for(wanted) {
@@ -81,8 +80,8 @@ impl Servers {
         walk
     }
 
-    /// Returns the error of the first failed server that kctl must not skip in favour of `next`. At
-    /// the end of the route, `next` is `None`.
+    /// Returns the error of the first failed server that kctl must not skip in favour of `next`.
+    /// After the last server, `next` is `None`.
     fn find_blocking_error(
         &self,
         failures: &[(Server, &Failure)],
@@ -93,7 +92,7 @@ impl Servers {
             .find_map(|(failed, failure)| failure.forbid_fallback(&self.http, failed, next))
     }
 
-    /// Whether the rock's route gets as far as `server`, and that server's manifest was read.
+    /// Whether kctl may ask `server` for the rock, and that server's manifest was read.
     pub(super) fn can_reach(&self, server: &Server, wanted: &Requirement) -> bool {
         self.walk_servers(wanted)
             .manifests

@@ -1,7 +1,5 @@
 //! Decides the member's configuration for `kctl cluster init`: generates member.toml, or checks
 //! that the existing file agrees with the command line.
-//!
-//! A member's *store* is its Raft data, which it has once it has run.
 
 use std::path::Path;
 

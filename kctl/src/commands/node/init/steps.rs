@@ -1,8 +1,8 @@
 //! The steps of `kctl node init` that are specific to a node. [`kctl_setup`] calls those that the
 //! machine still needs, through [`Role`].
 //!
-//! The *ledger* is the agent's state file. It holds the *spec*, the node's desired state, which the
-//! node gets when it joins. The *boot gate* makes Kong's plugins match the spec before Kong starts.
+//! When the node joins, it stores its spec in the agent's state file. The boot gate makes Kong's
+//! plugins match that before Kong starts.
 
 use std::fs;
 use std::time::Duration;
@@ -115,8 +115,8 @@ impl Role for Node {
 }
 
 impl Node {
-    /// Whether an earlier `init` has left a ledger with another node name, but got no spec from the
-    /// cluster and wrote no agent.toml.
+    /// Whether an earlier `init` has left a state file with another node name, but got no spec from
+    /// the cluster and wrote no agent.toml.
     fn has_failed_attempt_under_other_name(&self) -> bool {
         if !self.lacked_agent_toml {
             return false;

@@ -1,8 +1,8 @@
 //! The part of `kctl node init` for a Kong that has plugins from `--local`, the mode in which kctl
 //! works without a cluster. It takes two steps:
 //!
-//! 1. [`LocalPlugins::hand_over`] gives the new agent the same Lua directory, and the *ledger* (the
-//!    state file) of `--local`. So neither kong.conf nor the running Kong changes.
+//! 1. [`LocalPlugins::hand_over`] gives the new agent the same Lua directory, and the state file of
+//!    `--local`. So neither kong.conf nor the running Kong changes.
 //! 2. [`LocalPlugins::adopt`] makes the cluster manage the plugins. A node may not bring plugins
 //!    into its group, so this needs the credentials of the user.
 
@@ -135,7 +135,7 @@ async fn adopt_and_wait(client: &Client, node: &NodeId, plugin: &str) -> Outcome
     verdict::ensure_succeeded(client, &final_view)
 }
 
-/// Names a plugin whose change has not ended. The ledger's `spec` has the wanted plugins.
+/// Names a plugin whose change has not ended. The state file's `spec` has the wanted plugins.
 fn find_unfinished_change(state: &LedgerState) -> Option<&PluginName> {
     let plugins = &state.spec.as_ref()?.plugins;
     // A pending rollback concerns the whole node, so any plugin serves for the message.
@@ -148,11 +148,11 @@ fn find_unfinished_change(state: &LedgerState) -> Option<&PluginName> {
         .map(|(name, _)| name)
 }
 
-/// Fails unless every LuaRocks tree in the ledger belongs to the ledger's owner. Otherwise that
-/// user could make the agent install rocks into a tree of root.
+/// Fails unless every LuaRocks tree in the state file belongs to the state file's owner. Otherwise
+/// that user could make the agent install rocks into a tree of root.
 fn check_tree_owners(local_dir: &Path, state: &LedgerState) -> Result<(), Fault> {
     let Some(ledger_owner) = find_other_owner(local_dir) else {
-        // The ledger belongs to root.
+        // The state file belongs to root.
         return Ok(());
     };
     for (plugin, release) in &state.proven.listed {

@@ -19,7 +19,7 @@ use kctl_protocol::spec::{Architecture, Failure, PreflightCheck};
 use kctl_reconcile::gateway::{Changes as _, Preflight, Runtime as _};
 use kctl_reconcile::wanted::WantedPlugins;
 
-use crate::Release;
+use crate::TreeRelease;
 use crate::args::ExportPreflight;
 use crate::image::BaseImage;
 use crate::machine_kong::TemporaryKong;
@@ -31,7 +31,7 @@ use crate::tree::Tree;
 /// `image_has_libraries` says that the user has named libraries of the image with `--provided`.
 /// kctl does not know their modules, so it then reports no module as missing.
 pub fn check_releases(
-    releases: &[Release],
+    releases: &[TreeRelease],
     args: &LintPolicyArgs,
     kongs: &[KnownKong],
     image: &BaseImage,
@@ -55,7 +55,7 @@ pub fn check_releases(
 /// Fails if the release requires a module that neither Kong, the export nor the image has. The
 /// linter only warns of that, because a node may have the module. But an export must be complete.
 fn ensure_modules_exist(
-    release: &Release,
+    release: &TreeRelease,
     reports: &[LintReport],
     args: &LintPolicyArgs,
     exported_modules: &BTreeSet<String>,
@@ -90,7 +90,7 @@ fn ensure_modules_exist(
 
 /// Fails if the Kong of this machine cannot load a compiled library. The preflight would miss
 /// a library that a plugin loads only for a request.
-pub fn ensure_libraries_fit(releases: &[Release]) -> Result<(), Fault> {
+pub fn ensure_libraries_fit(releases: &[TreeRelease]) -> Result<(), Fault> {
     let architecture = Architecture::native_name();
     match releases
         .iter()
@@ -102,7 +102,7 @@ pub fn ensure_libraries_fit(releases: &[Release]) -> Result<(), Fault> {
 }
 
 /// Fails if two releases are of the same plugin, or have different modules of the same name.
-pub fn check_no_conflicts(releases: &[Release]) -> Outcome {
+pub fn check_no_conflicts(releases: &[TreeRelease]) -> Outcome {
     let packages: Vec<&Package> = releases
         .iter()
         .map(|release| &release.loaded.package)

@@ -25,7 +25,7 @@ use crate::check::{self, LocalKong};
 use crate::machine_kong::unless_interrupted;
 use crate::target::Target;
 use crate::tree::Tree;
-use crate::{Release, env_file};
+use crate::{TreeRelease, env_file};
 
 #[derive(Serialize)]
 struct ExportOutput<'a> {
@@ -49,7 +49,7 @@ pub(crate) async fn test_and_write(
     printer: &Printer,
     args: &ExportArgs,
     target: &Target,
-    releases: &[Release],
+    releases: &[TreeRelease],
     kong: Option<&LocalKong>,
     lock: Option<&NewLock>,
 ) -> Outcome {
@@ -106,7 +106,7 @@ fn ensure_no_needed_plugin_is_dropped(target: &Target, tree: &Tree<'_>) -> Resul
 }
 
 /// Says which plugins and Lua modules the export deletes or replaces.
-fn announce_lost_files(target: &Target, tree: &Tree<'_>, releases: &[Release]) {
+fn announce_lost_files(target: &Target, tree: &Tree<'_>, releases: &[TreeRelease]) {
     let Target { image, lua_dir, .. } = target;
     for plugin in target.list_dropped(tree) {
         plain_note!("▲ deletes    {plugin} of the earlier export");
@@ -163,7 +163,7 @@ fn warn_of_untested_plugins(tree: &Tree<'_>, tested_with: Option<&str>) {
 fn print_result(
     printer: &Printer,
     args: &ExportArgs,
-    releases: &[Release],
+    releases: &[TreeRelease],
     environment: &BTreeMap<String, String>,
     tested_with: Option<String>,
 ) -> Outcome {

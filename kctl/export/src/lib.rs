@@ -42,9 +42,9 @@ pub use check::check_no_conflicts;
 use finish::test_and_write;
 use target::Target;
 
-/// A release to export.
+/// A release to write into a Lua tree.
 #[derive(Debug)]
-pub struct Release {
+pub struct TreeRelease {
     pub loaded: LoadedPackage,
     pub signatures: BTreeSet<String>,
     /// Whether to write the release's nginx settings. This is for an agent that starts Kong from
@@ -140,7 +140,7 @@ async fn pack_sources(
 }
 
 /// Completes a packed plugin with its priority and its signature, and prints its summary.
-fn prepare_release(plugin: ResolvedPlugin, local_kong: Option<&LocalKong>) -> Outcome<Release> {
+fn prepare_release(plugin: ResolvedPlugin, local_kong: Option<&LocalKong>) -> Outcome<TreeRelease> {
     let mut loaded = plugin.loaded;
     // A plugin in Go may take its priority from an environment variable. If this machine has a
     // Kong, the command probably runs in the image's build, and so sees the right value.
@@ -155,7 +155,7 @@ fn prepare_release(plugin: ResolvedPlugin, local_kong: Option<&LocalKong>) -> Ou
     if !signature.is_empty() {
         signatures.insert(signature);
     }
-    Ok(Release {
+    Ok(TreeRelease {
         set_nginx: !loaded.package.nginx_settings()?.is_empty(),
         loaded,
         signatures,
@@ -249,7 +249,7 @@ pub async fn export_installed(ctx: &CommandContext, args: &ExportArgs) -> Outcom
     .await
 }
 
-async fn download_release(ctx: &CommandContext, plugin: &PluginView) -> Outcome<Release> {
+async fn download_release(ctx: &CommandContext, plugin: &PluginView) -> Outcome<TreeRelease> {
     // Fail while an operation is changing the plugin.
     let required_version = None;
     release::ensure_settled(plugin, required_version)?;
@@ -268,7 +268,7 @@ async fn download_release(ctx: &CommandContext, plugin: &PluginView) -> Outcome<
         .into_iter()
         .flat_map(|release| release.signatures)
         .collect();
-    Ok(Release {
+    Ok(TreeRelease {
         loaded: package.into(),
         signatures,
         set_nginx: plugin.set_nginx,

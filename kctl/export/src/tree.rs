@@ -22,7 +22,7 @@ use kctl_protocol::spec::{Failure, ReleaseRef};
 
 use crate::image::BaseImage;
 use crate::machine_kong::render_settings;
-use crate::{Release, servers};
+use crate::{TreeRelease, servers};
 
 const FILE_MODE: u32 = 0o644;
 const EXECUTABLE_MODE: u32 = 0o755;
@@ -43,7 +43,7 @@ struct File<'a> {
 }
 
 impl<'a> Tree<'a> {
-    pub fn of(releases: &'a [Release], socket_dir: Option<&Path>) -> Result<Self, Fault> {
+    pub fn of(releases: &'a [TreeRelease], socket_dir: Option<&Path>) -> Result<Self, Fault> {
         let mut tree = Self {
             manifest: Manifest::default(),
             files: BTreeMap::new(),
@@ -57,7 +57,7 @@ impl<'a> Tree<'a> {
         Ok(tree)
     }
 
-    fn add_release(&mut self, release: &'a Release) -> Result<(), Fault> {
+    fn add_release(&mut self, release: &'a TreeRelease) -> Result<(), Fault> {
         let package = &release.loaded.package;
         let reference = ReleaseRef {
             nginx: package.nginx_settings()?.into_iter().collect(),

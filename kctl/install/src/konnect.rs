@@ -5,9 +5,9 @@ use kctl_client::options::FlowArgs;
 use kctl_client::progress::{has_stopped, verdict};
 use kctl_client::request::new_request_id;
 use kctl_client::{CommandContext, Outcome};
-use kctl_konnect::execute::Work;
-use kctl_konnect::plan::{Checks, Goal, Goals, KonnectPlan};
-use kctl_konnect::session::Session;
+use kctl_konnect::execute::CommandWork;
+use kctl_konnect::plan::{KonnectGoal, KonnectGoals, KonnectPlan, ReleaseChecks};
+use kctl_konnect::session::KonnectSession;
 use kctl_konnect::settings::applies_to;
 use kctl_protocol::operation::OperationKind;
 use kctl_protocol::proto::v1::{OperationAccepted, OperationView, RemoveRequest};
@@ -21,9 +21,10 @@ pub async fn around_install(
     ctx: &CommandContext,
     plugins: &[CheckedPlugin],
     options: &InstallOptions,
-    work: Work<'_>,
+    work: CommandWork<'_>,
 ) -> Outcome {
-    let Some(session) = Session::open(ctx, &options.request.group, &options.flow).await? else {
+    let Some(session) = KonnectSession::open(ctx, &options.request.group, &options.flow).await?
+    else {
         return work.await;
     };
     let goals = list_releases(plugins);
@@ -45,7 +46,7 @@ async fn join_installs(
     ctx: &CommandContext,
     running: Vec<OperationAccepted>,
     flow: &FlowArgs,
-    work: Work<'_>,
+    work: CommandWork<'_>,
 ) -> Outcome {
     if flow.detach || flow.dry_run {
         return install::follow_started(ctx, running, flow).await;
@@ -61,12 +62,13 @@ pub async fn around_installed(
     group: &str,
     plugins: impl IntoIterator<Item = &String>,
     flow: &FlowArgs,
-    work: Work<'_>,
+    work: CommandWork<'_>,
 ) -> Outcome {
-    let Some(session) = Session::open(ctx, group, flow).await? else {
+    let Some(session) = KonnectSession::open(ctx, group, flow).await? else {
         return work.await;
     };
-    let plan = KonnectPlan::make(session, list_installed(plugins), Checks::default()).await?;
+    let plan =
+        KonnectPlan::make(session, list_installed(plugins), ReleaseChecks::default()).await?;
     plan.run_around(work).await
 }
 
@@ -77,15 +79,15 @@ pub async fn plan_removals<'a>(
     requests: &[RemoveRequest],
     flow: &'a FlowArgs,
 ) -> Outcome<(KonnectPlan<'a>, Vec<OperationAccepted>)> {
-    let Some(session) = Session::open(ctx, group, flow).await? else {
+    let Some(session) = KonnectSession::open(ctx, group, flow).await? else {
         return Ok(Default::default());
     };
     let goals = requests
         .iter()
-        .map(|request| (request.plugin.clone(), Goal::Absent))
+        .map(|request| (request.plugin.clone(), KonnectGoal::Absent))
         .collect();
     let running = find_started(&session, &goals).await?;
-    let plan = KonnectPlan::make(session, goals, Checks::default()).await?;
+    let plan = KonnectPlan::make(session, goals, ReleaseChecks::default()).await?;
     if running.is_empty() && plan.begins_in_konnect() {
         for request in requests {
             let dry_run = RemoveRequest {
@@ -108,12 +110,16 @@ pub async fn plan_apply<'a>(
     options: &InstallOptions,
     flow: &'a FlowArgs,
 ) -> Outcome<KonnectPlan<'a>> {
-    let Some(session) = Session::open(ctx, &options.request.group, flow).await? else {
+    let Some(session) = KonnectSession::open(ctx, &options.request.group, flow).await? else {
         return Ok(KonnectPlan::default());
     };
     let mut goals = list_installed(listed);
     goals.extend(list_releases(installs));
-    goals.extend(removals.iter().map(|plugin| (plugin.clone(), Goal::Absent)));
+    goals.extend(
+        removals
+            .iter()
+            .map(|plugin| (plugin.clone(), KonnectGoal::Absent)),
+    );
     KonnectPlan::make(session, goals, read_checks(options)).await
 }
 
@@ -135,36 +141,39 @@ pub fn adapt_answer(answer: &mut OperationAccepted) {
     }
 }
 
-fn read_checks(options: &InstallOptions) -> Checks<'_> {
-    Checks {
+fn read_checks(options: &InstallOptions) -> ReleaseChecks<'_> {
+    ReleaseChecks {
         force_config: options.request.force_config,
         lint: Some(&options.lint),
     }
 }
 
-fn list_releases(plugins: &[CheckedPlugin]) -> Goals {
+fn list_releases(plugins: &[CheckedPlugin]) -> KonnectGoals {
     let packages = plugins
         .iter()
         .map(|plugin| Box::new(plugin.package.clone()));
     packages
-        .map(|package| (package.plugin.to_string(), Goal::Release(package)))
+        .map(|package| (package.plugin.to_string(), KonnectGoal::Release(package)))
         .collect()
 }
 
-pub fn list_installed<'a>(plugins: impl IntoIterator<Item = &'a String>) -> Goals {
+pub fn list_installed<'a>(plugins: impl IntoIterator<Item = &'a String>) -> KonnectGoals {
     plugins
         .into_iter()
-        .map(|plugin| (plugin.clone(), Goal::Installed))
+        .map(|plugin| (plugin.clone(), KonnectGoal::Installed))
         .collect()
 }
 
 /// The running operations that lead to the goals. Empty if any goal needs a new operation.
-async fn find_started(session: &Session<'_>, goals: &Goals) -> Outcome<Vec<OperationAccepted>> {
+async fn find_started(
+    session: &KonnectSession<'_>,
+    goals: &KonnectGoals,
+) -> Outcome<Vec<OperationAccepted>> {
     let mut running = Vec::new();
     for (plugin, goal) in goals {
         let wanted_digest = match goal {
-            Goal::Release(package) => Some(package.digest().to_string()),
-            Goal::Installed | Goal::Absent => None,
+            KonnectGoal::Release(package) => Some(package.digest().to_string()),
+            KonnectGoal::Installed | KonnectGoal::Absent => None,
         };
         let coming_digest = match session.find_operation(plugin).await? {
             Some(view) if has_stopped(&view) => return Ok(Vec::new()),

@@ -10,15 +10,15 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::PluginView;
 
 use crate::order::{SchemaState, Step};
-use crate::plan::{Goal, KonnectPlan, PluginSteps, describe_misfits};
+use crate::plan::{KonnectGoal, KonnectPlan, PluginSteps, describe_misfits};
 use crate::release::{find_misfits, schema_text};
-use crate::session::Session;
+use crate::session::KonnectSession;
 
 /// What a command does without Konnect. It is boxed, because such futures are large.
-pub type Work<'a> = Pin<Box<dyn Future<Output = Outcome> + 'a>>;
+pub type CommandWork<'a> = Pin<Box<dyn Future<Output = Outcome> + 'a>>;
 
 impl KonnectPlan<'_> {
-    pub async fn run_around(&self, work: Work<'_>) -> Outcome {
+    pub async fn run_around(&self, work: CommandWork<'_>) -> Outcome {
         let session = match &self.session {
             Some(session) if !session.flow.dry_run => session,
             _ => return work.await,
@@ -61,7 +61,7 @@ impl KonnectPlan<'_> {
     }
 }
 
-fn name_way_back(session: &Session<'_>, plugins: &[&str]) {
+fn name_way_back(session: &KonnectSession<'_>, plugins: &[&str]) {
     for plugin in plugins {
         session.warn(format!(
             "Konnect's schema of {plugin} may have changed already; to give up and restore it: {}",
@@ -71,13 +71,13 @@ fn name_way_back(session: &Session<'_>, plugins: &[&str]) {
 }
 
 /// Runs the steps before [`Step::ChangeNodes`].
-async fn prepare(session: &Session<'_>, planned: &PluginSteps) -> Outcome {
+async fn prepare(session: &KonnectSession<'_>, planned: &PluginSteps) -> Outcome {
     let plugin = &planned.plugin;
     for step in &planned.steps {
         match (step, &planned.goal) {
-            (Step::PutSchema, Goal::Release(package)) => upload(session, package).await?,
+            (Step::PutSchema, KonnectGoal::Release(package)) => upload(session, package).await?,
             (Step::DeleteSchema, _) => delete_schema(session, plugin).await?,
-            (Step::CheckConfigurations, Goal::Release(package)) => {
+            (Step::CheckConfigurations, KonnectGoal::Release(package)) => {
                 ensure_fit(session, package).await?
             }
             (Step::CheckConfigurations, _) => session.ensure_unconfigured(plugin).await?,
@@ -92,18 +92,24 @@ async fn prepare(session: &Session<'_>, planned: &PluginSteps) -> Outcome {
 }
 
 /// Gives Konnect the schema of the release that the nodes have ended up with.
-async fn complete(session: &Session<'_>, planned: &PluginSteps, outcome: &Outcome) -> Outcome {
+async fn complete(
+    session: &KonnectSession<'_>,
+    planned: &PluginSteps,
+    outcome: &Outcome,
+) -> Outcome {
     let view = session.find_plugin(&planned.plugin).await?;
     let settled = view.as_ref().filter(|view| view.operation.is_empty());
     let is_upload_planned = planned.steps.last() == Some(&Step::PutSchema);
     match (&planned.goal, settled) {
-        (Goal::Release(package), Some(view)) if view.digest == package.digest().to_string() => {
+        (KonnectGoal::Release(package), Some(view))
+            if view.digest == package.digest().to_string() =>
+        {
             if is_upload_planned {
                 upload_if_everywhere(session, view, package).await?;
             }
         }
         // A rejected command changes nothing.
-        (Goal::Installed, Some(view))
+        (KonnectGoal::Installed, Some(view))
             if matches!(outcome, Ok(()) | Err(CliError::OperationFailed)) =>
         {
             follow_release(session, view).await?;
@@ -114,7 +120,7 @@ async fn complete(session: &Session<'_>, planned: &PluginSteps, outcome: &Outcom
         }
         (goal, _) => {
             let may_need_upload =
-                is_upload_planned || (matches!(goal, Goal::Installed) && view.is_some());
+                is_upload_planned || (matches!(goal, KonnectGoal::Installed) && view.is_some());
             if outcome.is_ok() && may_need_upload {
                 warn_of_pending_upload(session, &planned.plugin);
             }
@@ -123,7 +129,7 @@ async fn complete(session: &Session<'_>, planned: &PluginSteps, outcome: &Outcom
     Ok(())
 }
 
-async fn follow_release(session: &Session<'_>, view: &PluginView) -> Outcome {
+async fn follow_release(session: &KonnectSession<'_>, view: &PluginView) -> Outcome {
     let package = session.download(view).await?;
     if session.compare_schema(&package).await? == SchemaState::Same {
         return Ok(());
@@ -133,7 +139,7 @@ async fn follow_release(session: &Session<'_>, view: &PluginView) -> Outcome {
 }
 
 async fn upload_if_everywhere(
-    session: &Session<'_>,
+    session: &KonnectSession<'_>,
     view: &PluginView,
     package: &Package,
 ) -> Outcome {
@@ -152,7 +158,7 @@ async fn upload_if_everywhere(
     upload(session, package).await
 }
 
-fn warn_of_pending_upload(session: &Session<'_>, plugin: &str) {
+fn warn_of_pending_upload(session: &KonnectSession<'_>, plugin: &str) {
     session.warn(format!(
         "the schema of {plugin} is not uploaded to Konnect, because not all nodes run the release \
          yet. Later, run: {}",
@@ -160,7 +166,7 @@ fn warn_of_pending_upload(session: &Session<'_>, plugin: &str) {
     ));
 }
 
-async fn upload(session: &Session<'_>, package: &Package) -> Outcome {
+async fn upload(session: &KonnectSession<'_>, package: &Package) -> Outcome {
     let Package {
         plugin, version, ..
     } = package;
@@ -173,7 +179,7 @@ async fn upload(session: &Session<'_>, package: &Package) -> Outcome {
     Ok(())
 }
 
-async fn delete_schema(session: &Session<'_>, plugin: &str) -> Outcome {
+async fn delete_schema(session: &KonnectSession<'_>, plugin: &str) -> Outcome {
     if let Err(fault) = session.konnect().await?.delete_schema(plugin).await {
         // Konnect's refusal does not name a configuration that was created after the scan.
         session.ensure_unconfigured(plugin).await?;
@@ -184,7 +190,7 @@ async fn delete_schema(session: &Session<'_>, plugin: &str) -> Outcome {
 }
 
 /// Konnect applies a new schema to a configuration only when that is written.
-async fn ensure_fit(session: &Session<'_>, package: &Package) -> Outcome {
+async fn ensure_fit(session: &KonnectSession<'_>, package: &Package) -> Outcome {
     let plugin = package.plugin.as_str();
     let configurations = session.konnect().await?.list_configurations(plugin).await?;
     let misfits = find_misfits(&configurations, None, package)?;

@@ -12,22 +12,22 @@ use serde_json::json;
 
 use crate::order::{self, FieldChange, Fit, SchemaState, Step};
 use crate::release::{Misfit, compare_fields, find_misfits, schema_text};
-use crate::session::Session;
+use crate::session::KonnectSession;
 
 /// What a command wants for a plugin.
 #[derive(Debug)]
-pub enum Goal {
+pub enum KonnectGoal {
     Release(Box<Package>),
     /// The release that the group runs after the command's work.
     Installed,
     Absent,
 }
 
-pub type Goals = BTreeMap<String, Goal>;
+pub type KonnectGoals = BTreeMap<String, KonnectGoal>;
 
 /// The options of a command that decide which releases pass.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Checks<'a> {
+pub struct ReleaseChecks<'a> {
     pub force_config: bool,
     pub lint: Option<&'a LintPolicyArgs>,
 }
@@ -35,40 +35,47 @@ pub struct Checks<'a> {
 #[derive(Debug)]
 pub(crate) struct PluginSteps {
     pub plugin: String,
-    pub goal: Goal,
+    pub goal: KonnectGoal,
     pub steps: Vec<Step>,
 }
 
 impl PluginSteps {
     pub fn begins_in_konnect(&self) -> bool {
-        !matches!(self.goal, Goal::Installed) && self.steps.first() != Some(&Step::ChangeNodes)
+        !matches!(self.goal, KonnectGoal::Installed)
+            && self.steps.first() != Some(&Step::ChangeNodes)
     }
 }
 
 /// The default is the plan for a group without Konnect.
 #[derive(Debug, Default)]
 pub struct KonnectPlan<'a> {
-    pub(crate) session: Option<Session<'a>>,
+    pub(crate) session: Option<KonnectSession<'a>>,
     pub(crate) plugins: Vec<PluginSteps>,
 }
 
 impl<'a> KonnectPlan<'a> {
     /// In a dry run, this also shows the plan.
-    pub async fn make(mut session: Session<'a>, goals: Goals, checks: Checks<'_>) -> Outcome<Self> {
+    pub async fn make(
+        mut session: KonnectSession<'a>,
+        goals: KonnectGoals,
+        checks: ReleaseChecks<'_>,
+    ) -> Outcome<Self> {
         for (plugin, goal) in &goals {
-            if matches!(goal, Goal::Release(_)) && session.find_plugin(plugin).await?.is_none() {
+            if matches!(goal, KonnectGoal::Release(_))
+                && session.find_plugin(plugin).await?.is_none()
+            {
                 session.new_plugins.push(plugin.clone());
             }
         }
         let mut plugins = Vec::new();
         for (plugin, goal) in goals {
             let steps = match &goal {
-                Goal::Release(package) => plan_release(&session, package, checks).await?,
-                Goal::Installed if session.flow.dry_run => {
+                KonnectGoal::Release(package) => plan_release(&session, package, checks).await?,
+                KonnectGoal::Installed if session.flow.dry_run => {
                     preview_upload(&session, &plugin).await?
                 }
-                Goal::Installed => Vec::new(),
-                Goal::Absent => plan_removal(&session, &plugin).await?,
+                KonnectGoal::Installed => Vec::new(),
+                KonnectGoal::Absent => plan_removal(&session, &plugin).await?,
             };
             plugins.push(PluginSteps {
                 plugin,
@@ -91,7 +98,7 @@ impl<'a> KonnectPlan<'a> {
         })
     }
 
-    /// For `Goal::Installed`, only a dry run plans the upload ahead.
+    /// For `KonnectGoal::Installed`, only a dry run plans the upload ahead.
     pub fn uploads_schema(&self) -> bool {
         self.plugins
             .iter()
@@ -105,9 +112,9 @@ impl<'a> KonnectPlan<'a> {
 }
 
 async fn plan_release(
-    session: &Session<'_>,
+    session: &KonnectSession<'_>,
     wanted: &Package,
-    checks: Checks<'_>,
+    checks: ReleaseChecks<'_>,
 ) -> Outcome<Vec<Step>> {
     session.lint(wanted, checks.lint)?;
     if !wanted.runtime().is_lua() {
@@ -153,7 +160,10 @@ async fn plan_release(
     }
 }
 
-pub async fn download_running(session: &Session<'_>, plugin: &str) -> Outcome<Option<Package>> {
+pub async fn download_running(
+    session: &KonnectSession<'_>,
+    plugin: &str,
+) -> Outcome<Option<Package>> {
     let Some(view) = session.find_plugin(plugin).await? else {
         return Ok(None);
     };
@@ -165,7 +175,7 @@ pub async fn download_running(session: &Session<'_>, plugin: &str) -> Outcome<Op
 }
 
 pub(crate) fn describe_misfits(
-    session: &Session<'_>,
+    session: &KonnectSession<'_>,
     release: &Package,
     misfits: Vec<Misfit>,
 ) -> String {
@@ -177,7 +187,7 @@ pub(crate) fn describe_misfits(
     )
 }
 
-async fn plan_removal(session: &Session<'_>, plugin: &str) -> Outcome<Vec<Step>> {
+async fn plan_removal(session: &KonnectSession<'_>, plugin: &str) -> Outcome<Vec<Step>> {
     // The schema of a plugin that kctl does not manage is not ours to delete.
     if session.find_plugin(plugin).await?.is_none() {
         return Ok(vec![Step::ChangeNodes]);
@@ -190,7 +200,7 @@ async fn plan_removal(session: &Session<'_>, plugin: &str) -> Outcome<Vec<Step>>
     Ok(order::plan_removal(schema))
 }
 
-async fn preview_upload(session: &Session<'_>, plugin: &str) -> Outcome<Vec<Step>> {
+async fn preview_upload(session: &KonnectSession<'_>, plugin: &str) -> Outcome<Vec<Step>> {
     if let Some(running) = download_running(session, plugin).await?
         && session.compare_schema(&running).await? != SchemaState::Same
     {
@@ -199,7 +209,7 @@ async fn preview_upload(session: &Session<'_>, plugin: &str) -> Outcome<Vec<Step
     Ok(Vec::new())
 }
 
-fn show(session: &Session<'_>, plugins: &[PluginSteps]) -> Outcome {
+fn show(session: &KonnectSession<'_>, plugins: &[PluginSteps]) -> Outcome {
     let mut text = String::new();
     let mut entries = Vec::new();
     for PluginSteps { plugin, steps, .. } in plugins {

@@ -32,7 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const DEFAULT_WAIT: Duration = Duration::from_secs(180);
 
 #[derive(Debug)]
-pub struct Session<'a> {
+pub struct KonnectSession<'a> {
     pub ctx: &'a CommandContext,
     pub flow: &'a FlowArgs,
     pub group: String,
@@ -41,7 +41,7 @@ pub struct Session<'a> {
     connection: OnceCell<ControlPlane>,
 }
 
-impl<'a> Session<'a> {
+impl<'a> KonnectSession<'a> {
     /// `None` unless the settings name this group.
     pub async fn open(
         ctx: &'a CommandContext,

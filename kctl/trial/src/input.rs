@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use kctl_apply::problem::reject_path;
 use kctl_client::options::AcceptArg;
 use kctl_client::{CliError, Outcome, plain_note};
-use kctl_export::{Release, check_no_conflicts};
+use kctl_export::{TreeRelease, check_no_conflicts};
 use kctl_install::resolve::resolve;
 use kctl_install::source::{Destination, NewLock};
 use kctl_kong::scratch::rehearsal::Confinement;
@@ -49,7 +49,7 @@ pub struct Input {
 /// The plugins for one Kong, in the order of the command line.
 #[derive(Default)]
 pub struct Plugins {
-    pub releases: Vec<Release>,
+    pub releases: Vec<TreeRelease>,
     /// The directory or file of each release.
     pub sources: Vec<PathBuf>,
 }
@@ -179,7 +179,7 @@ impl Input {
             kong.ensure_not_bundled(&plugin.loaded.package.plugin)?;
 
             plugins.sources.push(plugin.source.path);
-            plugins.releases.push(Release {
+            plugins.releases.push(TreeRelease {
                 loaded: plugin.loaded,
                 signatures: BTreeSet::new(),
                 // The trial's Kong always gets the nginx settings that the plugin declares.
@@ -212,7 +212,7 @@ fn warn_of_stray_word(references: &[Reference]) {
     }
 }
 
-fn ensure_same_plugin(former: &Release, new: &Release) -> Outcome {
+fn ensure_same_plugin(former: &TreeRelease, new: &TreeRelease) -> Outcome {
     let former = &former.loaded.package.plugin;
     let new = &new.loaded.package.plugin;
     if former == new {

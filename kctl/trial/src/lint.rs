@@ -4,7 +4,7 @@ use std::{panic, thread};
 
 use kctl_client::options::LintPolicyArgs;
 use kctl_client::{CliError, Outcome};
-use kctl_export::Release;
+use kctl_export::TreeRelease;
 use kctl_install::source::lint_silently;
 use kctl_lint::{KongTarget, Severity, format_location};
 use kctl_protocol::codes::Code;
@@ -14,7 +14,7 @@ use crate::args::TryArgs;
 /// Lints `releases` while `work` runs, because both wait for a process that loads the plugins.
 /// Returns the result of `work` and the linter's warnings. The linter's error comes first.
 pub fn run_beside<T>(
-    releases: &[Release],
+    releases: &[TreeRelease],
     args: &TryArgs,
     kong: KongTarget,
     work: impl FnOnce() -> Outcome<T>,
@@ -35,7 +35,7 @@ pub fn run_beside<T>(
 }
 
 fn list_warnings(
-    releases: &[Release],
+    releases: &[TreeRelease],
     policy: &LintPolicyArgs,
     kong: KongTarget,
 ) -> Outcome<Vec<String>> {

@@ -11,10 +11,10 @@ use kctl_client::query::fetch_operation;
 use kctl_client::release::download;
 use kctl_client::{CommandContext, Outcome};
 use kctl_install::konnect::list_installed;
-use kctl_konnect::execute::Work;
-use kctl_konnect::plan::{Checks, Goal, KonnectPlan, download_running};
+use kctl_konnect::execute::CommandWork;
+use kctl_konnect::plan::{KonnectGoal, KonnectPlan, ReleaseChecks, download_running};
 use kctl_konnect::release::schema_text;
-use kctl_konnect::session::Session;
+use kctl_konnect::session::KonnectSession;
 use kctl_protocol::change::{ChangeKind, ChangeOutcome, ChangeStepKind};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -41,9 +41,9 @@ pub(crate) async fn around_plugin_undo(
     group: &str,
     args: &UndoArgs,
     dry_run: impl Future<Output = Result<Vec<OperationAccepted>, Fault>>,
-    work: Work<'_>,
+    work: CommandWork<'_>,
 ) -> Outcome {
-    let Some(session) = Session::open(ctx, group, &args.flow).await? else {
+    let Some(session) = KonnectSession::open(ctx, group, &args.flow).await? else {
         return work.await;
     };
     let names = args.names();
@@ -76,7 +76,7 @@ pub(crate) async fn plan_change_undo<'a>(
     request: &mut UndoChangeRequest,
     flow: &'a FlowArgs,
 ) -> Outcome<UndoPlan<'a>> {
-    let Some(session) = Session::open(ctx, &request.group, flow).await? else {
+    let Some(session) = KonnectSession::open(ctx, &request.group, flow).await? else {
         return Ok(UndoPlan::Start(Box::default()));
     };
     let changes = list_changes(&session).await?;
@@ -123,7 +123,7 @@ pub(crate) async fn plan_change_undo<'a>(
         goals.extend(
             step.plugins
                 .iter()
-                .map(|plugin| (plugin.clone(), Goal::Absent)),
+                .map(|plugin| (plugin.clone(), KonnectGoal::Absent)),
         );
     }
     let plan = plan_operations(session, goals, operations, request.force_config).await?;
@@ -143,7 +143,7 @@ pub fn list_planned(details: ChangeDetails) -> Vec<OperationAccepted> {
 }
 
 async fn wait_until_installs_are_removable(
-    session: &Session<'_>,
+    session: &KonnectSession<'_>,
     undone: &ChangeView,
     request: &UndoChangeRequest,
 ) -> Outcome {
@@ -157,8 +157,8 @@ async fn wait_until_installs_are_removable(
 }
 
 async fn plan_operations<'a>(
-    session: Session<'a>,
-    mut goals: BTreeMap<String, Goal>,
+    session: KonnectSession<'a>,
+    mut goals: BTreeMap<String, KonnectGoal>,
     operations: Vec<OperationAccepted>,
     force_config: bool,
 ) -> Outcome<KonnectPlan<'a>> {
@@ -166,7 +166,7 @@ async fn plan_operations<'a>(
     for view in operations.into_iter().filter_map(|answer| answer.operation) {
         let plugin = view.plugins.join(" ");
         if view.kind == OperationKind::Remove {
-            goals.insert(plugin, Goal::Absent);
+            goals.insert(plugin, KonnectGoal::Absent);
             continue;
         }
         let wanted = download(&session.ctx.client, &view.digest, &view.version).await?;
@@ -174,13 +174,13 @@ async fn plan_operations<'a>(
         if running.as_ref().map(schema_text) == Some(schema_text(&wanted)) {
             goals.remove(&plugin);
         } else {
-            goals.insert(plugin, Goal::Release(Box::new(wanted)));
+            goals.insert(plugin, KonnectGoal::Release(Box::new(wanted)));
         }
     }
     KonnectPlan::make(
         session,
         goals,
-        Checks {
+        ReleaseChecks {
             force_config,
             lint: None,
         },
@@ -189,7 +189,7 @@ async fn plan_operations<'a>(
 }
 
 /// Newest first.
-async fn list_changes(session: &Session<'_>) -> Outcome<Vec<ChangeView>> {
+async fn list_changes(session: &KonnectSession<'_>) -> Outcome<Vec<ChangeView>> {
     let client = &session.ctx.client;
     // Older members record no changes.
     if client.level().await? < Level::SIX {
@@ -220,7 +220,7 @@ async fn returns_to(ctx: &CommandContext, undo: &ChangeView, to: Option<u32>) ->
     })
 }
 
-async fn is_unfinished_undo(session: &Session<'_>, change: &ChangeView) -> Outcome<bool> {
+async fn is_unfinished_undo(session: &KonnectSession<'_>, change: &ChangeView) -> Outcome<bool> {
     if change.kind != ChangeKind::Undo {
         return Ok(false);
     }
@@ -262,7 +262,7 @@ async fn is_unfinished_undo(session: &Session<'_>, change: &ChangeView) -> Outco
     Ok(false)
 }
 
-async fn finish(session: Session<'_>, undo: &ChangeView) -> Outcome {
+async fn finish(session: KonnectSession<'_>, undo: &ChangeView) -> Outcome {
     session.warn(format!(
         "change {} is an unfinished undo; this command only finishes it. To take it back: {}",
         undo.id,
@@ -276,6 +276,6 @@ async fn finish(session: Session<'_>, undo: &ChangeView) -> Outcome {
     };
     let work = Box::pin(show_and_finish(session.ctx, details, session.flow));
     let goals = list_installed(&list_plugins(undo));
-    let plan = KonnectPlan::make(session, goals, Checks::default()).await?;
+    let plan = KonnectPlan::make(session, goals, ReleaseChecks::default()).await?;
     plan.run_around(work).await
 }

@@ -1,5 +1,6 @@
-//! The command line as clap types, one file per noun. It holds no behaviour.
-//! The doc comments on commands and arguments are their help texts.
+//! The command line as clap types, one file per noun. It holds no behaviour. The doc comments on
+//! commands and arguments are their help texts. The options that another crate reads are in its
+//! module `args`, or in [`kctl_client::options`].
 //!
 //! Shared arguments come last in a command, each set under its own heading, in the order of use:
 //! source, target, rollout, operation.

@@ -1,7 +1,8 @@
 //! Parses the command line and dispatches to the command's module.
 //!
-//! The modules follow the command line: `kctl node list` is in `commands/node/list.rs`. The
-//! arguments and help texts are in [`crate::cli`].
+//! The modules follow the command line: `kctl node list` is in `commands/node/list.rs`. Installs,
+//! `apply`, `plugin try` and `plugin export` are crates of their own. The arguments and help texts
+//! are in [`crate::cli`].
 
 mod audit;
 mod auth;

@@ -257,21 +257,38 @@ async fn execute(
         // An interrupted run may have left only the upload of a schema.
         return konnect.run_around(Box::pin(async { Ok(()) })).await;
     }
-    show_and_confirm(&plan.report, flow)?;
+    confirm(&plan.report, flow)?;
+    // With --yes, `confirm` prints nothing. People should still see the plan.
+    show_plan(flow.progress, plan.report.list_briefly());
     results.report = Some(plan.report);
 
-    // A saved plan may have only configurations left, which are one request.
-    let intent_of_steps = if changes.is_empty() { None } else { intent };
-    let Some(intent) = intent_of_steps else {
-        let runner = by_client::Runner {
-            changes,
-            intent,
-            args,
-        };
-        return konnect
-            .run_around(Box::pin(runner.run(results, &steps)))
-            .await;
-    };
+    match intent {
+        // A saved plan may have only configurations left, which are one request.
+        Some(intent) if !changes.is_empty() => {
+            run_by_leader(results, wanted, &steps, konnect, intent, flow).await
+        }
+        _ => {
+            let runner = by_client::Runner {
+                changes,
+                intent,
+                args,
+            };
+            konnect
+                .run_around(Box::pin(runner.run(results, &steps)))
+                .await
+        }
+    }
+}
+
+async fn run_by_leader(
+    results: &mut Results<'_>,
+    wanted: &Wanted,
+    steps: &[steps::Step<'_>],
+    konnect: &KonnectPlan<'_>,
+    intent: &str,
+    flow: &FlowArgs,
+) -> Outcome {
+    let Wanted { files, changes, .. } = wanted;
     let ctx = results.ctx;
     let requests = steps
         .iter()
@@ -316,7 +333,8 @@ async fn rehearse(
 
 /// Runs the checks of the later steps now, so that they cannot fail the command after its installs.
 fn ensure_can_finish(changes: &PluginChanges, plan: &Plan, flow: &FlowArgs) -> Outcome {
-    validate_request_id(flow)?;
+    // The id may not be used until the installs are done.
+    choose_request_id(&flow.request_id)?;
     // `after_installs` counts the configurations that can be compared only after the installs.
     let has_uncompared_configs = plan.report.after_installs > 0;
     let writes_configs = !plan.report.changes.is_empty() || has_uncompared_configs;
@@ -332,18 +350,6 @@ fn ensure_can_finish(changes: &PluginChanges, plan: &Plan, flow: &FlowArgs) -> O
             .hint(hint)
             .into());
     }
-    Ok(())
-}
-
-/// Rejects a malformed `--request-id`. The id may not be used until the installs are done.
-fn validate_request_id(flow: &FlowArgs) -> Outcome {
-    choose_request_id(&flow.request_id).map(drop)
-}
-
-fn show_and_confirm(report: &DiffOutput, flow: &FlowArgs) -> Outcome {
-    confirm(report, flow)?;
-    // With --yes, `confirm` prints nothing. People should still see the plan.
-    show_plan(flow.progress, report.list_briefly());
     Ok(())
 }
 

@@ -23,14 +23,15 @@ use kctl_client::request::{build_policy, group_name, new_request_id};
 use kctl_client::{CliError, CommandContext, Outcome, release};
 use kctl_install::check::{Candidate, CheckedPlugin, check_for_group, prepare};
 use kctl_install::go_server::inherit_options;
-use kctl_install::konnect::plan_apply;
+use kctl_install::konnect;
 use kctl_install::libraries::drop_unwanted_loaders;
 use kctl_install::options::InstallOptions;
 use kctl_install::resolve::{ResolvedPlugin, resolve};
 use kctl_install::source::args::RocksArgs;
 use kctl_install::source::{Destination, NewLock};
 use kctl_kong_config::deck::PluginRequirement;
-use kctl_konnect::plan::KonnectPlan;
+use kctl_konnect::plan::{KonnectGoal, KonnectPlan};
+use kctl_konnect::session::KonnectSession;
 use kctl_package::Package;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -165,15 +166,16 @@ impl PluginChanges {
         listed: impl IntoIterator<Item = &String>,
         flow: &'a FlowArgs,
     ) -> Outcome<KonnectPlan<'a>> {
-        plan_apply(
-            ctx,
-            listed,
-            &self.installs,
-            &self.removals,
-            &self.options,
-            flow,
-        )
-        .await
+        let Some(session) = KonnectSession::open(ctx, &self.options.request.group, flow).await?
+        else {
+            return Ok(KonnectPlan::default());
+        };
+        let mut goals = konnect::list_installed(listed);
+        goals.extend(konnect::list_releases(&self.installs));
+        for plugin in &self.removals {
+            goals.insert(plugin.clone(), KonnectGoal::Absent);
+        }
+        KonnectPlan::make(session, goals, konnect::read_checks(&self.options)).await
     }
 
     /// Returns the releases of `entries` that the group does not run yet. Also fills in `listed`.

@@ -1,4 +1,5 @@
-//! Arguments that changes share: target nodes, rollout, and how kctl follows the operation.
+//! Options that changes share: target nodes, rollout, linter, and how kctl follows the operation.
+//! Their doc comments are help texts.
 
 use std::time::Duration;
 

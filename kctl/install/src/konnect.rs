@@ -1,4 +1,4 @@
-//! Turns installs, removals and `apply` into goals for Konnect.
+//! Turns installs and removals into goals for Konnect.
 
 use kctl_client::client::PluginApi;
 use kctl_client::options::FlowArgs;
@@ -101,28 +101,6 @@ pub async fn plan_removals<'a>(
     Ok((plan, running))
 }
 
-/// `listed` names all plugins of the files.
-pub async fn plan_apply<'a>(
-    ctx: &'a CommandContext,
-    listed: impl IntoIterator<Item = &String>,
-    installs: &[CheckedPlugin],
-    removals: &[String],
-    options: &InstallOptions,
-    flow: &'a FlowArgs,
-) -> Outcome<KonnectPlan<'a>> {
-    let Some(session) = KonnectSession::open(ctx, &options.request.group, flow).await? else {
-        return Ok(KonnectPlan::default());
-    };
-    let mut goals = list_installed(listed);
-    goals.extend(list_releases(installs));
-    goals.extend(
-        removals
-            .iter()
-            .map(|plugin| (plugin.clone(), KonnectGoal::Absent)),
-    );
-    KonnectPlan::make(session, goals, read_checks(options)).await
-}
-
 /// Corrects what the leader says about the control plane, because it does not know the settings.
 pub fn adapt_answer(answer: &mut OperationAccepted) {
     let Some(view) = &answer.operation else {
@@ -141,14 +119,14 @@ pub fn adapt_answer(answer: &mut OperationAccepted) {
     }
 }
 
-fn read_checks(options: &InstallOptions) -> ReleaseChecks<'_> {
+pub fn read_checks(options: &InstallOptions) -> ReleaseChecks<'_> {
     ReleaseChecks {
         force_config: options.request.force_config,
         lint: Some(&options.lint),
     }
 }
 
-fn list_releases(plugins: &[CheckedPlugin]) -> KonnectGoals {
+pub fn list_releases(plugins: &[CheckedPlugin]) -> KonnectGoals {
     let packages = plugins
         .iter()
         .map(|plugin| Box::new(plugin.package.clone()));

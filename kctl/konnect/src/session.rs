@@ -307,7 +307,7 @@ impl<'a> KonnectSession<'a> {
         show_warnings(self.flow.progress, [&warning]);
     }
 
-    pub fn report(&self, result: &str) {
+    pub(crate) fn report(&self, result: &str) {
         show_plan(
             self.flow.progress,
             Report::of_result(Mark::Success, format!("Konnect    {result}")),

@@ -179,8 +179,8 @@ impl FetchedSources {
         }
     }
 
-    /// Whether rocks are missing, and may come from the public server. Those that may not count as
-    /// if `--provided` named them.
+    /// Whether rocks are missing, and the user lets them come from the public server. If the user
+    /// declines, they count as if `--provided` named them.
     fn ask_to_fetch_missing(
         &mut self,
         input: &SolverInput,

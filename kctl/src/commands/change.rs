@@ -4,9 +4,9 @@
 pub mod history;
 pub mod undo;
 
-// Their parts, some of which other commands share.
+// Their parts.
 mod details;
-pub mod follow;
+mod follow;
 mod plan;
 mod releases;
 pub mod text;

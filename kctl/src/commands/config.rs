@@ -3,9 +3,9 @@
 //! `kctl diff` and `kctl apply` are short for `kctl config diff` and `kctl config apply`.
 
 mod caveats;
-pub mod denials;
+mod denials;
 pub mod diff;
-pub mod edit;
+mod edit;
 pub mod history;
 mod show;
 mod undo;

@@ -17,7 +17,7 @@ mod promote;
 mod prune;
 mod pull;
 mod push;
-pub mod remove;
+mod remove;
 mod search;
 mod sign;
 mod undo;

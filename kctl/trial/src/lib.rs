@@ -64,12 +64,10 @@ use staged::Staged;
 use watch::Watcher;
 
 pub async fn run(printer: &Printer, args: &TryArgs) -> Outcome {
-    let saved_file = args
-        .against
-        .as_deref()
-        .map(SavedFile::find)
-        .transpose()?
-        .flatten();
+    let saved_file = match &args.against {
+        Some(against) => SavedFile::find(against)?,
+        None => None,
+    };
     let args = match &saved_file {
         Some(saved_file) => saved_file.complete(args)?,
         None => args.clone(),

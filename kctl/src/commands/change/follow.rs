@@ -1,7 +1,8 @@
 //! Follows a change that the leader runs, step by step.
 //!
-//! [`steps`] waits until a step has started. Its operations or its revision then show their own
-//! progress, and [`outcome`] says what is missing. Every call finds the current leader anew.
+//! [`wait_for_step`] returns once a step has started. Its operations or its revision then show
+//! their own progress, and [`outcome`] says what is missing. Every call finds the current leader
+//! anew.
 
 use kctl_apply::environment::EnvValues;
 use kctl_apply::follow::result::RevisionResult;

@@ -1,6 +1,4 @@
 //! `kctl plugin push`: adds rocks to the directory of a static server.
-//!
-//! A *rock* is a LuaRocks package, and a *manifest* is the index of a server's rocks.
 
 use std::fs::{self, File};
 use std::path::Path;

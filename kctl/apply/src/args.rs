@@ -1,4 +1,5 @@
-//! The options of `kctl apply`, most of which `kctl diff` has too. Their doc comments are help texts.
+//! The options of `kctl apply`, most of which `kctl diff` has too. Their doc comments are help
+//! texts.
 
 use std::path::PathBuf;
 

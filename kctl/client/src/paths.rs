@@ -1,5 +1,5 @@
-//! Where kctl's files are on this machine: those that `kctl cluster init` and `kctl node init` write
-//! for the daemons, and the Lua directories of a Kong.
+//! Where kctl's files are on this machine: those that `kctl cluster init` and `kctl node init`
+//! write for the daemons, and the Lua directories of a Kong.
 
 use std::path::{Path, PathBuf};
 

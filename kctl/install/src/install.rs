@@ -84,7 +84,8 @@ impl CheckedInstall {
             plugins, options, ..
         } = self;
         if options.request.rehearse {
-            // `--rehearse` is a dry run in which one node tests the releases, and writes no lock file.
+            // `--rehearse` is a dry run in which one node tests the releases, and writes no lock
+            // file.
             return rehearse::run(ctx, plugins.clone(), options).await;
         }
         around_install(ctx, plugins, options, Box::pin(self.change_nodes(ctx))).await

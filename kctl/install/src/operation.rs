@@ -178,7 +178,8 @@ fn list_nodes_of_steps<'a>(
         .collect()
 }
 
-/// Shows the warnings and the progress of one step's operations, and returns them once they are done.
+/// Shows the warnings and the progress of one step's operations, and returns them once they are
+/// done.
 pub async fn follow_operations(
     ctx: &CommandContext,
     answers: &[OperationAccepted],

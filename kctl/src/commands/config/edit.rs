@@ -79,8 +79,8 @@ pub(crate) async fn set(ctx: &CommandContext, mut args: ConfigSetArgs) -> Outcom
     apply_request(ctx, request, &args.flow, &args.watch).await
 }
 
-/// Adds the patches to the request and applies it. Returns `false`, and changes nothing, if a member
-/// or an agent is below feature level 7, and takes only whole configurations.
+/// Adds the patches to the request and applies it. Returns `false`, and changes nothing, if a
+/// member or an agent is below feature level 7, and takes only whole configurations.
 async fn try_patches(
     ctx: &CommandContext,
     request: &ConfigsRequest,

@@ -1,8 +1,8 @@
 //! `kctl plugin promote`: an install whose source is the release that another group runs.
 //!
 //! It downloads each release from the source group, warns if it does not run well there, and then
-//! takes the steps of [`kctl_install::install`] for the target group. In all functions, `source` is the
-//! plugin as the source group has it.
+//! takes the steps of [`kctl_install::install`] for the target group. In all functions, `source` is
+//! the plugin as the source group has it.
 
 use kctl_client::options::value_name;
 use kctl_client::output::warn;

@@ -1,19 +1,18 @@
-//! The command line as clap types, one file per noun. It holds no behaviour.
-//! The doc comments on commands and arguments are their help texts.
+//! The command line as clap types, one file per noun. It holds no behaviour. The doc comments on
+//! commands and arguments are their help texts. The options that another crate reads are in its
+//! module `args`, or in [`kctl_client::options`].
 //!
 //! Shared arguments come last in a command, each set under its own heading, in the order of use:
 //! source, target, rollout, operation.
 
 mod audit;
 mod auth;
-mod change;
 mod cluster;
 mod conf;
 mod config;
 mod dashboard;
 mod dev;
 mod doctor;
-mod export;
 mod group;
 mod history;
 mod init;
@@ -23,33 +22,29 @@ mod operation;
 mod plugin;
 mod release;
 mod rocks;
-mod trial;
 mod undo;
 
 use std::path::PathBuf;
 
-use clap::{Parser, Subcommand};
-
-use crate::global_flags::Global;
 pub use audit::*;
 pub use auth::*;
-pub use change::*;
+use clap::{Parser, Subcommand};
 pub use cluster::*;
 pub use conf::*;
 pub use config::*;
 pub use dashboard::*;
 pub use dev::*;
 pub use doctor::*;
-pub use export::*;
 pub use group::*;
 pub use history::*;
 pub use init::*;
+use kctl_apply::args::ApplyArgs;
+use kctl_client::global_flags::Global;
 pub use node::*;
 pub use operation::*;
 pub use plugin::*;
 pub use release::*;
 pub use rocks::*;
-pub use trial::*;
 pub use undo::*;
 
 #[derive(Debug, Parser)]

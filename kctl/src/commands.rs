@@ -1,7 +1,8 @@
 //! Parses the command line and dispatches to the command's module.
 //!
-//! The modules follow the command line: `kctl node list` is in `commands/node/list.rs`. The
-//! arguments and help texts are in [`crate::cli`].
+//! The modules follow the command line: `kctl node list` is in `commands/node/list.rs`. Installs,
+//! `apply`, `plugin try` and `plugin export` are crates of their own. The arguments and help texts
+//! are in [`crate::cli`].
 
 mod audit;
 mod auth;
@@ -9,7 +10,7 @@ pub mod change;
 mod cluster;
 mod completion;
 mod conf;
-mod config;
+pub(crate) mod config;
 mod context;
 mod dashboard;
 mod dev;
@@ -20,7 +21,7 @@ pub mod konnect;
 mod manual;
 mod node;
 mod operation;
-mod plugin;
+pub(crate) mod plugin;
 mod status;
 mod version;
 
@@ -28,26 +29,23 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::{ArgMatches, CommandFactory as _};
+use kctl_apply::apply;
+use kctl_client::context_choice::choose_context;
+use kctl_client::global_flags::Format;
+use kctl_client::output::{self, Printer, report_error};
+use kctl_client::{CliError, Client, CommandContext, Outcome, names, progress};
 use kctl_protocol::codes::Code;
+use kctl_setup::local;
 
 use crate::cli::{Cli, Command, ConfigCommand, PluginCommand};
-use crate::client::Client;
-use crate::command_context::CommandContext;
-use crate::context_choice::choose_context;
-use crate::fail::{CliError, Outcome};
-use crate::global_flags::Format;
-use crate::local;
-use crate::names;
-use crate::output::{self, Printer, report_error};
-use crate::progress;
-use crate::usage;
+use crate::{local_options, usage};
 
 pub fn run(args: Vec<OsString>) -> ExitCode {
     if let Some(exit_code) = completion::answer(&args) {
         return exit_code;
     }
 
-    let (cli, matches) = match usage::parse(&args) {
+    let (mut cli, matches) = match usage::parse(&args) {
         Ok(parsed) => parsed,
         Err(exit_code) => return exit_code,
     };
@@ -61,8 +59,11 @@ pub fn run(args: Vec<OsString>) -> ExitCode {
         Err(error) => return report_error(CliError::from(error)),
     };
 
-    let outcome = match local::Request::of(&cli, &matches) {
-        Ok(Some(request)) => runtime.block_on(local::run(request, cli, async |cli, client| {
+    let outcome = match local_options::read_request(&mut cli, &matches) {
+        Ok(Some(request)) => runtime.block_on(local::run(request, async |client, request_id| {
+            if let Some(id) = request_id {
+                local_options::set_request_id(&mut cli.command, id);
+            }
             dispatch(cli, &matches, Some(client)).await
         })),
         Ok(None) => runtime.block_on(dispatch(cli, &matches, None)),
@@ -116,7 +117,7 @@ async fn dispatch(cli: Cli, matches: &ArgMatches, local_client: Option<Client>) 
         Command::Conf(command) => conf::run(&printer, &command),
         Command::Config(command) => config::run(&ctx()?, command).await,
         Command::Diff(args) => config::diff::run(&ctx()?, args).await,
-        Command::Apply(args) => config::apply::run(&ctx()?, args).await,
+        Command::Apply(args) => apply::run(&ctx()?, args).await,
         Command::History(args) => change::history::run(&ctx()?, args).await,
         Command::Undo(args) => change::undo::run(&ctx()?, args).await,
         Command::Dashboard(args) => dashboard::run(&ctx()?, args).await,

@@ -1,20 +1,19 @@
 //! Turns the URLs, names, bundles and rockspecs of a command into files on disk.
 //!
-//! [`FetchedSources::new`] is the first step of packing; dependencies are resolved later. A *rock*
-//! is a LuaRocks package, and a *rockspec* is the file that describes one. Each argument of
-//! the command is a [`Reference`], and what it yields on disk is a [`Source`].
+//! [`FetchedSources::new`] is the first step of packing; dependencies are resolved later. Each
+//! argument of the command is a [`Reference`], and what it yields on disk is a [`Source`].
 //!
 //! - A path stays where it is, and a URL is downloaded. If that file is a rockspec without its
 //!   sources, they are fetched too.
-//! - A *bundle* is an archive of rocks with their lock. It becomes the only rocks server.
-//! - A named rock that has a plugin is downloaded. Any other rock is a *library*. That is only
-//!   noted, because the dependency solver chooses its version later.
+//! - A bundle becomes the only rocks server.
+//! - A named rock that has a plugin is downloaded. A library is only noted, because the dependency
+//!   solver chooses its version later.
 //!
 //! The first source is the command's main one: `--sha256` applies to it, and it must be a plugin.
 //! If the user has named libraries first, a plugin is moved to the front at the end.
 //!
-//! A *lock* lists exact rocks with their digests. Every download must match an existing lock
-//! (`catalog.lock`), and is recorded in a new one (`new_lock`).
+//! Every download must match an existing lock file (`catalog.lock`), and is recorded in a new one
+//! (`new_lock`).
 
 mod files;
 mod locks;
@@ -28,7 +27,6 @@ use kctl_rocks::{Lock, Requirement};
 
 use crate::host::Host;
 use crate::origins::Origins;
-use crate::plugins::FirstSource;
 use crate::rocks::{Catalog, PublishedRock, Rock, Servers};
 use crate::{Options, PluginChoice, Reference, Request, Source, bundled};
 
@@ -186,8 +184,8 @@ impl FetchedSources {
             .libraries
             .first()
             .is_some_and(|library| library.owner.is_none());
-        let first_source = self.put_plugins_first();
-        if first_source == FirstSource::NoPlugin && begins_with_named_library {
+        let has_plugin = self.put_plugins_first();
+        if !has_plugin && begins_with_named_library {
             self.treat_first_library_as_plugin().await?;
         }
 

@@ -1,9 +1,8 @@
-//! The arguments and help texts of `kctl plugin lint --installed`, and what `export --installed`
-//! shares with it.
+//! The arguments and help texts of `kctl plugin lint --installed`.
 
-use clap::{Arg, Args};
-
-use crate::names::{NameKind, TakesName as _};
+use clap::Args;
+use kctl_client::names::{NameKind, TakesName as _};
+use kctl_install::source::args::SOURCE_ONLY;
 
 #[derive(Clone, Debug, Args)]
 pub struct InstalledArgs {
@@ -21,33 +20,4 @@ pub struct InstalledArgs {
     /// With --installed: check only this group. Default: all groups.
     #[arg(long, conflicts_with = "reference", takes_name = NameKind::Group)]
     pub group: Option<String>,
-}
-
-/// Arguments that make sense only with a source.
-pub(super) const SOURCE_ONLY: [&str; 14] = [
-    "reference",
-    "sha256",
-    "as_version",
-    "instance",
-    "priority",
-    "server_args",
-    "rocks_servers",
-    "lock",
-    "provided",
-    "allow_shadow",
-    "ignore_rockspec",
-    "allow_native",
-    "allow_build",
-    "nginx",
-];
-
-/// Makes the source argument optional with `--installed`. Its field is no `Option`, so it gets the
-/// default ".", which nothing reads.
-pub(super) fn source_unless_installed(arg: Arg) -> Arg {
-    if arg.get_id() != "reference" {
-        return arg;
-    }
-    arg.required(false)
-        .required_unless_present("installed")
-        .default_value_if("installed", "true", ".")
 }

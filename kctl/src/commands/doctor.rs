@@ -4,13 +4,9 @@ pub mod cluster;
 pub mod local;
 mod show;
 
-use std::io::{self, IsTerminal as _};
-
+use kctl_client::{CliError, Outcome, confirmation};
 use kctl_doctor::{Finding, Severity};
 use kctl_protocol::codes::Code;
-
-use crate::confirmation;
-use crate::fail::{CliError, Outcome};
 
 /// Fails with the worst severity that was found. `Severity` sorts errors first.
 fn fail_on_findings(findings: &[Finding]) -> Outcome {
@@ -42,7 +38,7 @@ fn confirm_repairs(findings: Vec<Finding>, yes: bool) -> Outcome<Vec<Finding>> {
         return Ok(findings);
     }
 
-    if !io::stdin().is_terminal() {
+    if !confirmation::has_terminal() {
         let codes = need_confirmation
             .iter()
             .map(|f| f.code.as_str())

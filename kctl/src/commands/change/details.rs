@@ -1,21 +1,20 @@
 //! Shows one change: its steps with their files and values, what is missing, and the way back.
 
-use kctl_protocol::proto::v1::AttentionView;
-use kctl_protocol::proto::v1::{ChangeDetails, ChangeStepView, ChangeView, ConfigChange};
+use kctl_apply::environment::EnvValues;
+use kctl_apply::inline_json::inline_json;
+use kctl_client::output::{adapt_for_people, adapt_suggestions, join_lines, remember_changes};
+use kctl_client::progress::description::describe;
+use kctl_client::query::fetch_config_history;
+use kctl_client::{CommandContext, Outcome};
+use kctl_protocol::proto::v1::{
+    AttentionView, ChangeDetails, ChangeStepView, ChangeView, ConfigChange,
+};
 use kctl_protocol::report::change::mark_step;
 use kctl_protocol::report::plan::describe_config;
 use serde::Serialize;
 
 use super::releases::ReleaseDifferences;
 use super::text::{describe_origin, describe_outcome, indent};
-use crate::command_context::CommandContext;
-use crate::commands::config::environment::EnvValues;
-use crate::commands::config::history::fetch_history;
-use crate::commands::config::inline_json::inline_json;
-use crate::commands::operation;
-use crate::fail::Outcome;
-use crate::output::adapt_suggestions;
-use crate::output::{adapt_for_people, join_lines, remember_changes};
 
 #[derive(Serialize)]
 struct Step<'a> {
@@ -49,7 +48,7 @@ pub(super) async fn print(
         for operation in step.operations.iter().flat_map(|answer| &answer.operation) {
             if plugin.is_none_or(|name| operation.plugins.iter().any(|own| own == name)) {
                 remember_changes([operation]);
-                let text = adapt_for_people(&operation::describe(&ctx.printer, operation));
+                let text = adapt_for_people(&describe(&ctx.printer, operation));
                 course.extend(text.lines().map(str::to_owned));
             }
         }
@@ -76,7 +75,9 @@ async fn describe_watch(ctx: &CommandContext, group: &str, revision: u32) -> Vec
     if revision == 0 || !ctx.printer.is_table() {
         return Vec::new();
     }
-    let history = fetch_history(ctx, group).await.unwrap_or_default();
+    let history = fetch_config_history(&ctx.client, group)
+        .await
+        .unwrap_or_default();
     let own = history
         .revisions
         .iter()

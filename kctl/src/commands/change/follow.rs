@@ -1,24 +1,20 @@
 //! Follows a change that the leader runs, step by step.
 //!
-//! [`steps`] waits until a step has started. Its operations or its revision then show their own
-//! progress, and [`outcome`] says what is missing. Every call finds the current leader anew.
+//! [`wait_for_step`] returns once a step has started. Its operations or its revision then show
+//! their own progress, and [`outcome`] says what is missing. Every call finds the current leader
+//! anew.
 
-pub mod interrupt;
-pub mod outcome;
-pub mod steps;
-
-use kctl_protocol::proto::v1::{ChangeView, OperationAccepted, OperationView};
+use kctl_apply::environment::EnvValues;
+use kctl_apply::follow::result::RevisionResult;
+use kctl_client::options::FlowArgs;
+use kctl_client::progress::interrupt::until_ctrl_c;
+use kctl_client::progress::steps::{wait_for_end, wait_for_step};
+use kctl_client::progress::{outcome, verdict};
+use kctl_client::{CommandContext, Outcome};
+use kctl_install::operation::follow_operations;
+use kctl_install::summary::add_operations;
+use kctl_protocol::proto::v1::{ChangeView, OperationView};
 use kctl_protocol::report::change::Achievement;
-
-use crate::cli::FlowArgs;
-use crate::command_context::CommandContext;
-use crate::commands::config::RevisionResult;
-use crate::commands::plugin::change::warn_of_node_conditions;
-use crate::commands::plugin::summary::add_operations;
-use crate::fail::Outcome;
-use crate::progress::{self, verdict};
-use interrupt::until_ctrl_c;
-use steps::{wait_for_end, wait_for_step};
 
 /// A change, and the results of its steps.
 #[derive(Default)]
@@ -55,7 +51,9 @@ async fn follow_steps(ctx: &CommandContext, followed: &mut Followed, flow: &Flow
             break;
         };
         if let Some(revision) = step.revision {
-            let result = RevisionResult::wait(ctx, &followed.change.group, revision, flow).await?;
+            let group = &followed.change.group;
+            let masked = EnvValues::without_files();
+            let result = RevisionResult::wait(ctx, group, revision, masked, flow).await?;
             result.add_to(&mut followed.done);
             followed.revisions.push(result);
         }
@@ -64,29 +62,6 @@ async fn follow_steps(ctx: &CommandContext, followed: &mut Followed, flow: &Flow
         followed.operations.extend(operations);
     }
     wait_for_end(ctx, &mut followed.change, flow).await
-}
-
-/// Shows the warnings and the progress of one step's operations, and returns them once they are done.
-pub(crate) async fn follow_operations(
-    ctx: &CommandContext,
-    answers: &[OperationAccepted],
-    flow: &FlowArgs,
-) -> Outcome<Vec<OperationView>> {
-    progress::show_remarks(flow.progress, answers);
-    let started: Vec<_> = answers
-        .iter()
-        .filter_map(|answer| answer.operation.clone())
-        .collect();
-    let operations = progress::follow_all(
-        &ctx.client,
-        &started,
-        flow.progress,
-        flow.timeout,
-        progress::is_done,
-    )
-    .await?;
-    warn_of_node_conditions(ctx, &operations).await;
-    Ok(operations)
 }
 
 /// Fails unless the whole change is in effect, after explaining that on standard error.

@@ -2,11 +2,10 @@
 //! of a running one.
 //!
 //! 1. Read member.toml and check it against the command line, or generate one ([`settings`]).
-//! 2. Gather facts about the machine, and let [`crate::setup`] plan and run the missing steps.
+//! 2. Gather facts about the machine, and let [`kctl_setup`] plan and run the missing steps.
 //! 3. On the first member, print the commands with which other machines join.
 //!
-//! The command may be repeated after a failure, so any part may exist already. A member's
-//! *store* is its Raft data, which it has once it has run.
+//! The command may be repeated after a failure, so any part may exist already.
 
 mod login;
 mod settings;
@@ -16,6 +15,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
+use kctl_client::client::ClusterApi;
+use kctl_client::global_flags::Global;
+use kctl_client::output::Printer;
+use kctl_client::paths::MEMBER_CONFIG;
+use kctl_client::{Client, Outcome, context, plain_note};
 use kctl_control_plane::access::{CertificateNames, identity};
 use kctl_control_plane::config::Config;
 use kctl_net::endpoint::host_of;
@@ -26,24 +30,16 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::member_state::MemberRole;
 use kctl_protocol::proto::v1::{ClusterView, IdentifyRequest, MemberView};
+use kctl_setup::address::Host;
+use kctl_setup::execute::{self, Role, create_directory};
+use kctl_setup::files::Service;
+use kctl_setup::join::JoinToken;
+use kctl_setup::machine::{self, write_error};
+use kctl_setup::plan::{self, Account, MemberFacts};
+use kctl_setup::service::POLL_INTERVAL;
 use serde::Serialize;
 
 use crate::cli::MemberInitArgs;
-use crate::client::{Client, ClusterApi};
-use crate::context;
-use crate::fail::Outcome;
-use crate::global_flags::Global;
-use crate::output::Printer;
-use crate::output::plain_note;
-use crate::paths::MEMBER_CONFIG;
-use crate::setup;
-use crate::setup::address::Host;
-use crate::setup::execute::{self, Role, create_directory};
-use crate::setup::files::Service;
-use crate::setup::join::JoinToken;
-use crate::setup::machine::{self, write_error};
-use crate::setup::plan::{self, Account, MemberFacts};
-use crate::setup::service::POLL_INTERVAL;
 use login::Invitations;
 use settings::{generate_config, load_existing_config};
 
@@ -108,7 +104,7 @@ pub(crate) async fn run(global: &Global, printer: &Printer, args: MemberInitArgs
         invitations: None,
     };
     if args.run.dry_run {
-        return setup::print_report(printer, &plan, report, &name, None);
+        return kctl_setup::print_report(printer, &plan, report, &name, None);
     }
 
     execute::run(&plan, &member, args.run.timeout).await?;
@@ -121,7 +117,7 @@ pub(crate) async fn run(global: &Global, printer: &Printer, args: MemberInitArgs
         result_text += &invitations.render();
         report.invitations = Some(invitations);
     }
-    setup::print_report(printer, &plan, report, &name, Some(result_text))
+    kctl_setup::print_report(printer, &plan, report, &name, Some(result_text))
 }
 
 fn conflict_error(message: String, hint: &str) -> Fault {
@@ -141,9 +137,9 @@ fn start_over_hint(config: &Config) -> String {
     )
 }
 
-/// The account that owns an existing store. The member keeps running as that account, even if it is
-/// not kctl's system user.
-fn find_store_owner(data_dir: &Path, system_uid: Option<u32>) -> Account {
+/// The account that owns existing Raft data. The member keeps running as that account, even if it
+/// is not kctl's system user.
+fn find_data_owner(data_dir: &Path, system_uid: Option<u32>) -> Account {
     match data_dir.metadata() {
         Ok(metadata) if Some(metadata.uid()) != system_uid => Account::Owner {
             uid: metadata.uid(),
@@ -175,10 +171,10 @@ impl Member<'_> {
     async fn gather_facts(&self, new_config: Option<String>) -> Outcome<MemberFacts> {
         let config = &self.config;
         let certificates = self.certificates()?;
-        let has_store = identity::has_store(config);
+        let has_raft_data = identity::has_store(config);
         let is_certified = if certificates.chain.is_empty() {
             false
-        } else if has_store {
+        } else if has_raft_data {
             true
         } else {
             // An earlier attempt may have got its certificate for other addresses.
@@ -194,8 +190,8 @@ impl Member<'_> {
         }
 
         let user = machine::find_system_user();
-        let account = if has_store {
-            find_store_owner(&config.data_dir, user.map(|(uid, _gid)| uid))
+        let account = if has_raft_data {
+            find_data_owner(&config.data_dir, user.map(|(uid, _gid)| uid))
         } else {
             Account::SystemUser
         };
@@ -205,7 +201,7 @@ impl Member<'_> {
             is_running: self.is_running(is_configured).await?,
             new_config,
             data_dir: config.data_dir.clone(),
-            has_store,
+            has_raft_data,
             account,
             user_exists: user.is_some(),
             needs_certificate: self.token.is_some() && !is_certified,

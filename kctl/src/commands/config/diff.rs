@@ -1,20 +1,19 @@
 //! `kctl diff`: shows what `kctl apply` would change, and can save that as a plan.
 
+use kctl_apply::files::Files;
+use kctl_apply::plan::releases::Timing;
+use kctl_apply::plan::{self, Plan};
+use kctl_apply::plugins::PluginChanges;
+use kctl_apply::report::{print_error_for_scripts, read_files_or_report};
+use kctl_apply::saved_plan;
+use kctl_client::options::FlowArgs;
+use kctl_client::output::warn;
+use kctl_client::{CliError, CommandContext, Outcome};
+use kctl_install::rehearse::Rehearsals;
 use kctl_protocol::codes::Code;
 use kctl_state::state::batch::MAX_BATCH;
 
-use super::files::Files;
-use super::plan::releases::Timing;
-use super::plan::{self, Plan};
-use super::plugins::PluginChanges;
-use super::report::{print_error_for_scripts, read_files_or_report};
-use super::saved_plan;
-use crate::cli::{DiffArgs, FlowArgs};
-use crate::command_context::CommandContext;
-use crate::commands::konnect;
-use crate::commands::plugin::install::rehearse::Rehearsals;
-use crate::fail::{CliError, Outcome};
-use crate::output::warn;
+use crate::cli::DiffArgs;
 
 pub(crate) async fn run(ctx: &CommandContext, args: DiffArgs) -> Outcome {
     print_error_for_scripts(ctx, show_differences(ctx, args).await)
@@ -40,9 +39,9 @@ async fn show_differences(ctx: &CommandContext, args: DiffArgs) -> Outcome {
         dry_run: true,
         ..FlowArgs::default()
     };
-    let konnect = konnect::hooks::plan_apply(ctx, &changes.listed, &changes, &dry_run).await?;
-    let time_of_apply = Timing::Later;
-    let mut plan = plan::make(ctx, &files, &mut changes, time_of_apply).await?;
+    let konnect = changes.plan_konnect(ctx, &changes.listed, &dry_run).await?;
+    let mut plan = plan::make(ctx, &files, &changes, Timing::Later).await?;
+    changes.options.drop_values = plan.list_plugins_that_drop_values();
     if ctx.printer.is_table() {
         warn(&plan.report.warnings);
     }

@@ -1,10 +1,18 @@
 //! `kctl config list | get | export`: prints plugin configurations, as a table or as a decK file.
 //!
-//! A configuration's *scope* is the service, route, consumer and consumer group that it applies to.
-//! Of a plugin's configurations that apply to a request, the most specific is the *effective* one.
+//! A configuration's scope is the service, route, consumer and consumer group that it applies to.
+//! Of a plugin's configurations that apply to a request, Kong uses the most specific.
 
 use std::collections::BTreeSet;
 
+use kctl_apply::change::compare;
+use kctl_apply::inline_json::inline_json;
+use kctl_client::client::ConfigApi;
+use kctl_client::names::{NameKind, explain_empty_list};
+use kctl_client::output::{Table, build_table, warn, with_symbol};
+use kctl_client::query::group_plugins;
+use kctl_client::request::group_name;
+use kctl_client::{CliError, CommandContext, Outcome};
 use kctl_kong_config::deck;
 use kctl_kong_config::message::parse_entry;
 use kctl_protocol::codes::Code;
@@ -18,46 +26,29 @@ use kctl_protocol::spelling::did_you_mean;
 use serde_json::Value;
 
 use super::caveats::{warn_of_ordering, warn_of_unknown_fields};
-use super::change::compare;
-use super::inline_json::inline_json;
 use crate::cli::{ConfigExportArgs, ConfigGetArgs, ConfigListArgs, ScopeArgs};
-use crate::client::ConfigApi;
-use crate::command_context::CommandContext;
-use crate::commands::plugin::change::group_name;
-use crate::fail::{CliError, Outcome};
-use crate::names::{NameKind, explain_empty_list};
-use crate::output::{Table, build_table, warn, with_symbol};
-use crate::query::group_plugins;
 
-/// Whether the leader sends the values of secret fields.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Secrets {
-    Masked,
-    Shown,
-}
-
-impl Secrets {
-    fn from_flag(with_secrets: bool) -> Self {
-        if with_secrets {
-            Self::Shown
-        } else {
-            Self::Masked
-        }
-    }
-}
-
-/// Fetches all configurations of a group. With a `scope`, each view's `effective` says what happens
-/// to a request in that scope: Kong uses the configuration (`Some(true)`), a more specific one wins
-/// (`Some(false)`), or it does not apply (`None`).
+/// Fetches all configurations of a group, with their secrets masked.
 pub(crate) async fn fetch_configs(
     ctx: &CommandContext,
     group: &str,
-    secrets: Secrets,
+) -> Result<Vec<ConfigView>, Fault> {
+    let with_secrets = false;
+    request_configs(ctx, group, with_secrets, None).await
+}
+
+/// With a `scope`, each view's `effective` says what happens to a request in that scope: Kong uses
+/// the configuration (`Some(true)`), a more specific one wins (`Some(false)`), or it does not apply
+/// (`None`).
+async fn request_configs(
+    ctx: &CommandContext,
+    group: &str,
+    with_secrets: bool,
     scope: Option<ConfigScope>,
 ) -> Result<Vec<ConfigView>, Fault> {
     let request = ListConfigsRequest {
         group: group.to_owned(),
-        with_secrets: secrets == Secrets::Shown,
+        with_secrets,
         request: scope,
         exact_scope: false,
     };
@@ -65,7 +56,7 @@ pub(crate) async fn fetch_configs(
 }
 
 pub(crate) async fn list(ctx: &CommandContext, args: ConfigListArgs) -> Outcome {
-    let mut views = fetch_configs(ctx, &args.group.group, Secrets::Masked, None).await?;
+    let mut views = fetch_configs(ctx, &args.group.group).await?;
     warn_of_ordering(ctx, &args.group.group, &views).await;
     if args.managed {
         views.retain(|view| view.managed);
@@ -221,8 +212,7 @@ pub(crate) async fn get(ctx: &CommandContext, args: ConfigGetArgs) -> Outcome {
         ));
     }
 
-    let secrets = Secrets::from_flag(args.with_secrets);
-    let all = fetch_configs(ctx, &args.group.group, secrets, request_scope).await?;
+    let all = request_configs(ctx, &args.group.group, args.with_secrets, request_scope).await?;
     warn_of_ordering(ctx, &args.group.group, &all).await;
     let (views, others): (Vec<_>, Vec<_>) =
         all.into_iter().partition(|view| is_selected(view, &args));
@@ -298,8 +288,7 @@ fn effective_table(views: &[ConfigView]) -> Table {
 }
 
 pub(crate) async fn export(ctx: &CommandContext, args: ConfigExportArgs) -> Outcome {
-    let secrets = Secrets::from_flag(args.with_secrets);
-    let mut views = fetch_configs(ctx, &args.group.group, secrets, None).await?;
+    let mut views = request_configs(ctx, &args.group.group, args.with_secrets, None).await?;
     let unmanaged = views.iter().filter(|view| !view.managed).count();
     if unmanaged > 0 {
         warn([describe_unmanaged(unmanaged, &args)]);

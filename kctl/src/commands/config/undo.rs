@@ -1,16 +1,15 @@
 //! `kctl config undo`: restores an earlier revision of a group's plugin configurations.
 
+use kctl_apply::follow::{NO_NEW_REVISION, wait_and_print};
+use kctl_apply::report::DiffOutput;
+use kctl_client::client::ConfigApi;
+use kctl_client::progress::show_plan;
+use kctl_client::request::{choose_request_id, read_max_watch};
+use kctl_client::{CommandContext, Outcome};
 use kctl_protocol::level::Level;
 use kctl_protocol::proto::v1::UndoConfigsRequest;
 
-use super::follow::{NO_NEW_REVISION, wait_and_print};
-use super::report::DiffOutput;
 use crate::cli::ConfigUndoArgs;
-use crate::client::ConfigApi;
-use crate::command_context::CommandContext;
-use crate::commands::plugin::change::{choose_request_id, read_max_watch};
-use crate::fail::Outcome;
-use crate::progress::{show_log_note, show_plan, show_warnings};
 
 pub(crate) async fn run(ctx: &CommandContext, args: ConfigUndoArgs) -> Outcome {
     if args.overwrite {
@@ -29,8 +28,7 @@ pub(crate) async fn run(ctx: &CommandContext, args: ConfigUndoArgs) -> Outcome {
     };
     let accepted = ctx.client.unary(ConfigApi::undo, request).await?;
     let report = DiffOutput::new(accepted.comparison.unwrap_or_default(), None);
-    show_warnings(args.flow.progress, &report.warnings);
-    show_log_note(args.flow.progress, &report.log_note);
+    report.show_warnings(args.flow.progress);
     if accepted.revision != NO_NEW_REVISION {
         show_plan(args.flow.progress, report.list_briefly());
     }

@@ -3,23 +3,20 @@
 //! By default, the agent first removes kctl's plugins, and the command waits for that.
 //! `--keep-plugins` leaves them, `--attest` forgets the node at once, and `--cancel` keeps it.
 
+use kctl_client::client::NodeApi;
+use kctl_client::options::ProgressStyle;
+use kctl_client::progress::WaitThrottle;
+use kctl_client::query::get_node;
+use kctl_client::{CliError, CommandContext, Outcome, confirmation, plain_note};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::level::Level;
 use kctl_protocol::node_state::NodeState;
-use kctl_protocol::proto::v1::{DecommissionRequest, NodeView};
+use kctl_protocol::proto::v1::DecommissionRequest;
 use kctl_protocol::runtime::{Poller, TimedOut};
 
 use super::{POLL_INTERVAL, print_result};
 use crate::cli::DecommissionArgs;
-use crate::cli::ProgressStyle;
-use crate::client::NodeApi;
-use crate::command_context::CommandContext;
-use crate::confirmation;
-use crate::fail::{CliError, Outcome};
-use crate::output::plain_note;
-use crate::progress::WaitThrottle;
-use crate::query::get_node;
 
 const RESULT_WITH_PLUGINS_KEPT: &str = "is decommissioned and keeps its plugins; \
     stop its agent, but keep its lua_dir, from which Kong loads them\n  \
@@ -103,16 +100,20 @@ async fn wait_until_gone(ctx: &CommandContext, args: &DecommissionArgs) -> Outco
     let poller = Poller::every(POLL_INTERVAL).for_at_most(args.timeout);
     let mut throttle = WaitThrottle::new(ProgressStyle::Auto, args.timeout);
     loop {
-        let view = match get_node(ctx, &args.node).await {
+        let view = match get_node(&ctx.client, &args.node).await {
             Ok(view) => view,
             Err(fault) if fault.code == Code::NODE_NOT_FOUND => return Ok(()),
             Err(fault) => return Err(fault.into()),
         };
 
-        match read_progress(&view) {
-            Progress::Leaving => {}
-            Progress::Gone => return Ok(()),
-            Progress::Cancelled => {
+        if view.leaving.is_none() {
+            // A decommissioned node is still listed if its agent registered again and was rejected.
+            let mut conditions = view.conditions.iter();
+            if conditions.any(|condition| condition.code == Code::NODE_DECOMMISSIONED) {
+                return Ok(());
+            }
+            // A node that the cluster has just forgotten may still look live, but has no group.
+            if view.state == NodeState::Live && !view.group.is_empty() {
                 let message = format!("the decommission of node {} was cancelled", args.node);
                 return Err(Fault::new(Code::SUPERSEDED, message)
                     .hint("kctl audit")
@@ -133,33 +134,5 @@ async fn wait_until_gone(ctx: &CommandContext, args: &DecommissionArgs) -> Outco
             );
             return Err(CliError::Unfinished);
         }
-    }
-}
-
-/// The state of a decommission, according to the cluster's view of the node.
-enum Progress {
-    Leaving,
-    Gone,
-    Cancelled,
-}
-
-fn read_progress(view: &NodeView) -> Progress {
-    if view.leaving.is_some() {
-        return Progress::Leaving;
-    }
-    // A decommissioned node is still listed if its agent registered again and was rejected.
-    let is_rejected = view
-        .conditions
-        .iter()
-        .any(|c| c.code == Code::NODE_DECOMMISSIONED);
-    if is_rejected {
-        return Progress::Gone;
-    }
-    // A node that the cluster has just forgotten may still look live, but has no group.
-    let is_registered = !view.group.is_empty();
-    if view.state == NodeState::Live && is_registered {
-        Progress::Cancelled
-    } else {
-        Progress::Leaving
     }
 }

@@ -1,14 +1,13 @@
 //! Finds and prints the operations that an id stands for: one operation, or all of a
 //! batch. A batch is the set of operations of one command with several plugins.
 
+use kctl_client::output::remember_changes;
+use kctl_client::progress::description::describe;
+use kctl_client::query::{fetch_operation, fetch_operations};
+use kctl_client::{CliError, CommandContext, Outcome};
 use kctl_protocol::codes::Code;
 use kctl_protocol::proto::v1::{ListOperationsRequest, OperationView};
 use serde_json::json;
-
-use super::{describe, fetch_operation, fetch_operations};
-use crate::command_context::CommandContext;
-use crate::fail::{CliError, Outcome};
-use crate::output::remember_changes;
 
 /// More than the operations of any batch.
 const LIMIT: u32 = 100;
@@ -33,16 +32,13 @@ pub(crate) async fn find(ctx: &CommandContext, id: &str) -> Outcome<Vec<Operatio
 
 /// The operations of a batch; empty if the batch does not exist.
 pub(crate) async fn fetch_batch(ctx: &CommandContext, batch: &str) -> Outcome<Vec<OperationView>> {
-    fetch_operations(
-        ctx,
-        ListOperationsRequest {
-            limit: LIMIT,
-            // Include the operations that have ended.
-            running: false,
-            batch: batch.to_owned(),
-        },
-    )
-    .await
+    let request = ListOperationsRequest {
+        limit: LIMIT,
+        // Include the operations that have ended.
+        running: false,
+        batch: batch.to_owned(),
+    };
+    Ok(fetch_operations(ctx, request).await?)
 }
 
 /// Prints the operations, for people or as JSON.

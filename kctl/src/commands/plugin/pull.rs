@@ -3,6 +3,9 @@
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
+use kctl_client::{CommandContext, Outcome, file, plain_note, release};
+use kctl_install::catalogue;
+use kctl_install::signature::{read_signature, with_suffix};
 use kctl_lint::SandboxEvaluator;
 use kctl_package::go::Dump;
 use kctl_package::{LoadOptions, Package, load};
@@ -11,12 +14,8 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::signature::check_subject;
 use serde::Serialize;
 
-use super::{catalogue, pack, release, sign};
-use crate::cli::{PackFormat, PullArgs};
-use crate::command_context::CommandContext;
-use crate::fail::Outcome;
-use crate::file;
-use crate::output::plain_note;
+use super::pack;
+use crate::cli::{ClusterReleaseArgs, PackFormat, PullArgs};
 
 #[derive(Serialize)]
 struct PullOutput {
@@ -31,7 +30,8 @@ struct PullOutput {
 }
 
 pub(crate) async fn run(ctx: &CommandContext, args: PullArgs) -> Outcome {
-    let release = catalogue::find(ctx, &args.installed).await?;
+    let ClusterReleaseArgs { release, group } = &args.installed;
+    let release = catalogue::find(ctx, release, group.as_deref()).await?;
     let package = release::download(&ctx.client, &release.digest, &release.version).await?;
     let format_if_lua = PackFormat::Rock;
     let (bytes, name) = pack::to_file(&package, format_if_lua)?;
@@ -87,7 +87,6 @@ fn find_options_for_rock(package: &Package, rock: &[u8]) -> Outcome<Vec<String>>
     let mut file = tempfile::Builder::new().suffix(".all.rock").tempfile()?;
     file.write_all(rock)?;
 
-    // A packed module *shadows* one of Kong's own if it has the same name.
     let allow_shadow = release::has_shadows(package);
     let mut load_options = LoadOptions {
         allow_shadow,
@@ -134,7 +133,7 @@ fn write_signatures(
     if !rock.is_file() {
         return Ok(Vec::new());
     }
-    let first_path = sign::with_suffix(rock, ".minisig");
+    let first_path = with_suffix(rock, ".minisig");
     let matching_signatures = signatures
         .iter()
         .filter(|text| check_subject(text, &package.plugin, &package.digest()).is_ok());
@@ -143,7 +142,7 @@ fn write_signatures(
         let path = if number == 1 {
             first_path.clone()
         } else {
-            sign::with_suffix(rock, &format!(".{number}.minisig"))
+            with_suffix(rock, &format!(".{number}.minisig"))
         };
         let option_named_in_errors = "--file";
         file::replace(&path, text.as_bytes(), option_named_in_errors)?;
@@ -158,7 +157,7 @@ fn write_signatures(
 
 /// Warns if `path` still has the signature of another release, which an install would pick up.
 fn warn_of_stale_signature(path: &Path, package: &Package) {
-    if path.exists() && sign::read_signature(path, package).is_err() {
+    if path.exists() && read_signature(path, package).is_err() {
         plain_note!(
             "▲ {} is no signature of this release; delete it before you install the rock",
             path.display()

@@ -3,11 +3,19 @@
 //! For each named plugin, it finds the rock that the plugin came from, picks the newest or the
 //! requested version, and keeps the plugin's name, priority, nodes and permissions.
 //!
-//! A *rock* is a LuaRocks package. Its version ends with a *revision*, the `-1` of `1.0-1`, which
-//! the version of a kctl release normally leaves out.
+//! The version of a rock ends with a revision, the `-1` of `1.0-1`, which the version of a kctl
+//! release normally leaves out.
 
 use std::path::Path;
 
+use kctl_apply::apply;
+use kctl_client::query::{get_plugin, group_plugins};
+use kctl_client::request::group_name;
+use kctl_client::{CliError, CommandContext, Outcome, release};
+use kctl_install::args::{InstallArgs, KeptPermissions};
+use kctl_install::konnect::around_installed;
+use kctl_install::source::Terminal;
+use kctl_install::source::args::SourceArgs;
 use kctl_lint::instance::Changes;
 use kctl_package::Package;
 use kctl_protocol::codes::Code;
@@ -17,16 +25,7 @@ use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_rocks::{Requirement, RockVersion};
 use kctl_source::{Offer, Options, PluginChoice, Reference, Request, Servers, find_installed};
 
-use super::change::group_name;
 use super::outdated::{compare_with_installed, find_origin, release_version};
-use super::release;
-use super::source::Terminal;
-use crate::cli::{InstallArgs, KeptPermissions, SourceArgs};
-use crate::command_context::CommandContext;
-use crate::commands::config::apply;
-use crate::commands::konnect::hooks::around_installed;
-use crate::fail::{CliError, Outcome};
-use crate::query::{get_plugin, group_plugins};
 
 pub(crate) async fn run(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
     if args.source.instance.is_some() || args.source.name.is_some() {

@@ -1,15 +1,13 @@
-//! Finds and downloads the files of a rock. An *offer* is one such file on one server.
+//! Finds and downloads the files of a rock on the servers that may supply it.
 //!
-//! A server lists its rocks in a *manifest*, but may have *unlisted* files too. Its *index* has
-//! both, as far as kctl has looked. A rock's *route* is the list of servers to ask for it, in
-//! order. If a failed server must not be skipped, the route ends there with a `blocking_error`.
+//! A server may have files that its manifest leaves out, so kctl also looks beyond it.
 
 use std::collections::BTreeSet;
 
 use kctl_package::limits::MAX_COMPRESSED;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::RockOrigin;
-use kctl_rocks::{Requirement, RockVersion, full_name};
+use kctl_rocks::{Requirement, full_name};
 
 use super::{Offer, Servers};
 use crate::download::{Failure, FailureKind};
@@ -20,26 +18,6 @@ use crate::rocks::server::Server;
 enum UnlistedSearch {
     UntilFound,
     AllServers,
-}
-
-/// The preferred kind comes first.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum VersionKind {
-    Release,
-    PreRelease,
-    Development,
-    DevelopmentPreRelease,
-}
-
-impl VersionKind {
-    fn of(version: &RockVersion) -> Self {
-        match (version.is_development(), version.is_pre_release()) {
-            (false, false) => Self::Release,
-            (false, true) => Self::PreRelease,
-            (true, false) => Self::Development,
-            (true, true) => Self::DevelopmentPreRelease,
-        }
-    }
 }
 
 impl Servers {
@@ -73,16 +51,16 @@ impl Servers {
         self.collect_offers(wanted)
     }
 
-    /// Loads the manifests of a rock's route, and adds the rock's files that they leave out.
+    /// Loads the manifests of a rock's servers, and adds the rock's files that they leave out.
     async fn fill_indexes(
         &mut self,
         wanted: &Requirement,
         search: UnlistedSearch,
     ) -> Result<(), Fault> {
         self.load_manifests(wanted).await?;
-        for server in self.route(wanted) {
+        for server in self.list_servers_for(wanted) {
             // Check this anew for each server: the search on the previous one may have failed,
-            // and so ended the route.
+            // which can exclude all later ones.
             if !self.can_reach(&server, wanted) {
                 continue;
             }
@@ -106,14 +84,14 @@ impl Servers {
         Ok(())
     }
 
-    /// Returns the offers. If a failed server has ended the route early, that is an error only if
-    /// the servers before it have no matching version.
+    /// Returns the offers. If a failed server excludes the later ones, that is an error only if the
+    /// servers before it have no matching version.
     fn collect_offers(&mut self, wanted: &Requirement) -> Result<Vec<Offer>, Fault> {
         let offers = self.offers(wanted);
         let has_match = offers
             .iter()
             .any(|offer| wanted.can_select(&offer.file.version));
-        if !has_match && self.walk_route(wanted).blocking_error.is_some() {
+        if !has_match && self.walk_servers(wanted).blocking_error.is_some() {
             return Err(self.not_found(wanted));
         }
         self.warn_of_failure(wanted);
@@ -121,13 +99,14 @@ impl Servers {
     }
 
     /// The files of a rock in the loaded manifests, the preferred one first: by server, releases
-    /// before pre-releases, then the newest.
+    /// before pre-releases before development versions, then the newest.
     pub fn offers(&self, wanted: &Requirement) -> Vec<Offer> {
         let mut offers = Vec::new();
-        for (server, manifest) in self.walk_route(wanted).manifests {
+        for (server, manifest) in self.walk_servers(wanted).manifests {
             let mut files = manifest.files(&wanted.name);
-            // The sort is stable, so the newest version stays first within each kind.
-            files.sort_by_key(|file| VersionKind::of(&file.version));
+            // The sort is stable, so the newest version stays first among those of one kind.
+            files
+                .sort_by_key(|file| (file.version.is_development(), file.version.is_pre_release()));
             offers.extend(files.into_iter().map(|file| Offer {
                 server: server.clone(),
                 file,
@@ -138,7 +117,7 @@ impl Servers {
 
     /// The names of all rocks in the namespace of `wanted`.
     pub fn names(&self, wanted: &Requirement) -> BTreeSet<&str> {
-        self.walk_route(wanted)
+        self.walk_servers(wanted)
             .manifests
             .into_iter()
             .flat_map(|(_, manifest)| manifest.names())
@@ -156,7 +135,7 @@ impl Servers {
             .map(|name| Requirement::any(&full_name(pattern.namespace.as_deref(), name)))
             .collect();
         if matches.is_empty()
-            && let Some(fault) = self.walk_route(pattern).blocking_error
+            && let Some(fault) = self.walk_servers(pattern).blocking_error
         {
             return Err(fault);
         }
@@ -210,7 +189,7 @@ impl Servers {
 
     /// A server that has failed may have the rock, so kctl must not report that there is none.
     fn ensure_no_server_failed(&self, wanted: &Requirement) -> Result<(), Fault> {
-        if let Some(fault) = self.walk_route(wanted).blocking_error {
+        if let Some(fault) = self.walk_servers(wanted).blocking_error {
             return Err(fault);
         }
         match self.first_failure() {

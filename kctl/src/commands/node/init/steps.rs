@@ -1,25 +1,25 @@
-//! The steps of `kctl node init` that are specific to a node. [`crate::setup`] calls those that the
+//! The steps of `kctl node init` that are specific to a node. [`kctl_setup`] calls those that the
 //! machine still needs, through [`Role`].
 //!
-//! The *ledger* is the agent's state file. It holds the *spec*, the node's desired state, which the
-//! node gets when it joins. The *boot gate* makes Kong's plugins match the spec before Kong starts.
+//! When the node joins, it stores its spec in the agent's state file. The boot gate makes Kong's
+//! plugins match that before Kong starts.
 
 use std::fs;
 use std::time::Duration;
 
+use kctl_client::query::get_node;
+use kctl_client::{Client, plain_note};
 use kctl_node_agent::boot_gate::{self, BootGateOptions, BootOutcome, NextStep, Obstacle};
 use kctl_node_agent::ledger::Ledger;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::node_state::NodeState;
-use kctl_protocol::proto::v1::{GetNodeRequest, NodeView};
+use kctl_protocol::proto::v1::NodeView;
+use kctl_setup::execute::Role;
+use kctl_setup::machine;
+use kctl_setup::service::POLL_INTERVAL;
 
 use super::Node;
-use crate::client::{Client, NodeApi};
-use crate::output::plain_note;
-use crate::setup::execute::Role;
-use crate::setup::machine;
-use crate::setup::service::POLL_INTERVAL;
 
 /// How long the boot gate waits for a member before it uses the spec that `join` has just stored.
 const GATE_WAIT: Duration = Duration::from_secs(5);
@@ -115,8 +115,8 @@ impl Role for Node {
 }
 
 impl Node {
-    /// Whether an earlier `init` has left a ledger with another node name, but got no spec from the
-    /// cluster and wrote no agent.toml.
+    /// Whether an earlier `init` has left a state file with another node name, but got no spec from
+    /// the cluster and wrote no agent.toml.
     fn has_failed_attempt_under_other_name(&self) -> bool {
         if !self.lacked_agent_toml {
             return false;
@@ -145,13 +145,8 @@ impl Node {
             .map(|url| url.replacen("http://", "https://", 1))
             .collect();
 
-        let request = GetNodeRequest {
-            id: self.config.node.to_string(),
-            with_modules: false,
-        };
-        Client::with_machine_certificate(members, certificates)?
-            .unary(NodeApi::get, request)
-            .await
+        let client = Client::with_machine_certificate(members, certificates)?;
+        get_node(&client, self.config.node.as_str()).await
     }
 
     /// Gives an error of joining a hint that fits this command's options.

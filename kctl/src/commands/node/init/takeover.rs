@@ -1,8 +1,8 @@
 //! The part of `kctl node init` for a Kong that has plugins from `--local`, the mode in which kctl
 //! works without a cluster. It takes two steps:
 //!
-//! 1. [`LocalPlugins::hand_over`] gives the new agent the same Lua directory, and the *ledger* (the
-//!    state file) of `--local`. So neither kong.conf nor the running Kong changes.
+//! 1. [`LocalPlugins::hand_over`] gives the new agent the same Lua directory, and the state file of
+//!    `--local`. So neither kong.conf nor the running Kong changes.
 //! 2. [`LocalPlugins::adopt`] makes the cluster manage the plugins. A node may not bring plugins
 //!    into its group, so this needs the credentials of the user.
 
@@ -12,6 +12,11 @@
 use std::path::Path;
 use std::time::Duration;
 
+use kctl_client::options::{FlowArgs, ProgressStyle};
+use kctl_client::paths::find_lua_dirs;
+use kctl_client::progress::{self, verdict};
+use kctl_client::query::get_node;
+use kctl_client::{Client, Outcome};
 use kctl_host::durable;
 use kctl_host::guarded::{Place, find_other_owner};
 use kctl_kong_adapter::adapter_state::AdapterStateFile;
@@ -20,16 +25,11 @@ use kctl_node_agent::ledger::Ledger;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::{NodeId, PluginName};
-use kctl_protocol::proto::v1::GetNodeRequest;
 use kctl_reconcile::ledger_state::LedgerState;
+use kctl_setup::local::directory::{self, Directory};
+use kctl_setup::machine::write_error;
 
-use crate::cli::{FlowArgs, ProgressStyle};
-use crate::client::{Client, NodeApi};
 use crate::commands::node::adopt;
-use crate::fail::Outcome;
-use crate::local::directory::{self, Directory};
-use crate::progress::{self, verdict};
-use crate::setup::machine::write_error;
 
 /// Time limit for the first answer. The user's context may be that of another cluster, which is
 /// gone.
@@ -45,7 +45,7 @@ impl LocalPlugins {
     /// The directory of `--local` from which the Kong of `conf` loads plugins, whichever user made
     /// it.
     pub fn find(conf: &Path) -> Result<Option<Self>, Fault> {
-        let lua_dirs = directory::find_lua_dirs(conf);
+        let lua_dirs = find_lua_dirs(conf);
         let Some(root) = lua_dirs.iter().find_map(|dir| directory::find_root_of(dir)) else {
             return Ok(None);
         };
@@ -95,13 +95,8 @@ impl LocalPlugins {
 
     /// Lets the cluster manage those of the plugins that its group does not have.
     pub async fn adopt(&self, client: &Client, node: &NodeId) -> Outcome {
-        let request = GetNodeRequest {
-            id: node.to_string(),
-            with_modules: false,
-        };
-        let response =
-            tokio::time::timeout(FIRST_RESPONSE_TIMEOUT, client.unary(NodeApi::get, request)).await;
-        let Ok(response) = response else {
+        let call = get_node(client, node.as_str());
+        let Ok(response) = tokio::time::timeout(FIRST_RESPONSE_TIMEOUT, call).await else {
             return Err(Fault::new(Code::UNREACHABLE, "no member of your context answers").into());
         };
         let view = response?;
@@ -140,7 +135,7 @@ async fn adopt_and_wait(client: &Client, node: &NodeId, plugin: &str) -> Outcome
     verdict::ensure_succeeded(client, &final_view)
 }
 
-/// Names a plugin whose change has not ended. The ledger's `spec` has the wanted plugins.
+/// Names a plugin whose change has not ended. The state file's `spec` has the wanted plugins.
 fn find_unfinished_change(state: &LedgerState) -> Option<&PluginName> {
     let plugins = &state.spec.as_ref()?.plugins;
     // A pending rollback concerns the whole node, so any plugin serves for the message.
@@ -153,11 +148,11 @@ fn find_unfinished_change(state: &LedgerState) -> Option<&PluginName> {
         .map(|(name, _)| name)
 }
 
-/// Fails unless every LuaRocks tree in the ledger belongs to the ledger's owner. Otherwise that
-/// user could make the agent install rocks into a tree of root.
+/// Fails unless every LuaRocks tree in the state file belongs to the state file's owner. Otherwise
+/// that user could make the agent install rocks into a tree of root.
 fn check_tree_owners(local_dir: &Path, state: &LedgerState) -> Result<(), Fault> {
     let Some(ledger_owner) = find_other_owner(local_dir) else {
-        // The ledger belongs to root.
+        // The state file belongs to root.
         return Ok(());
     };
     for (plugin, release) in &state.proven.listed {

@@ -5,6 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_client::global_flags::Format;
+use kctl_client::query::{all_nodes, all_plugins};
+use kctl_client::{CliError, CommandContext, Outcome, plain_note, release};
 use kctl_lint::{KongTarget, LintReport, UpgradeCheck, Verdict};
 use kctl_package::Package;
 use kctl_protocol::attention::join_names;
@@ -17,12 +20,6 @@ use kctl_protocol::spec::{KongState, Stage};
 use serde::Serialize;
 
 use crate::cli::LintArgs;
-use crate::command_context::CommandContext;
-use crate::commands::plugin::release;
-use crate::fail::{CliError, Outcome};
-use crate::global_flags::Format;
-use crate::output::plain_note;
-use crate::query::{all_nodes, all_plugins};
 
 #[derive(Serialize)]
 struct InstalledReport<'a> {
@@ -37,21 +34,6 @@ struct InstalledReport<'a> {
 struct Release<'a> {
     package: Package,
     nodes: Vec<&'a NodeView>,
-}
-
-/// A [`Release`] before its download.
-struct ReleaseUse<'a> {
-    version: &'a str,
-    nodes: Vec<&'a NodeView>,
-}
-
-impl<'a> ReleaseUse<'a> {
-    fn new(version: &'a str) -> Self {
-        Self {
-            version,
-            nodes: Vec::new(),
-        }
-    }
 }
 
 pub(crate) async fn run(ctx: &CommandContext, args: &LintArgs) -> Outcome {
@@ -213,27 +195,27 @@ async fn download_releases<'a>(
     plugins: impl Iterator<Item = &'a PluginView>,
     nodes: &[&'a NodeView],
 ) -> Result<Vec<Release<'a>>, Fault> {
-    // The key is the plugin's name and the release's digest.
-    let mut in_use: BTreeMap<(&str, &str), ReleaseUse<'a>> = BTreeMap::new();
+    // The version and the nodes, by the plugin's name and the release's digest.
+    let mut in_use: BTreeMap<(&str, &str), (&str, Vec<&NodeView>)> = BTreeMap::new();
     for plugin in plugins {
         in_use.insert(
             (&plugin.name, &plugin.digest),
-            ReleaseUse::new(&plugin.version),
+            (&plugin.version, Vec::new()),
         );
     }
     for &node in nodes {
         for plugin in &node.plugins {
             if plugin.stage == Stage::Enabled {
-                let release = in_use
+                let (_, nodes) = in_use
                     .entry((&plugin.name, &plugin.digest))
-                    .or_insert_with(|| ReleaseUse::new(&plugin.version));
-                release.nodes.push(node);
+                    .or_insert((&plugin.version, Vec::new()));
+                nodes.push(node);
             }
         }
     }
 
     let mut releases = Vec::new();
-    for ((_, digest), ReleaseUse { version, nodes }) in in_use {
+    for ((_, digest), (version, nodes)) in in_use {
         // Without a digest, the plugin has no release to download.
         if digest.is_empty() {
             continue;

@@ -8,30 +8,18 @@
 //! first confirms that this member leads, and then proposes commands or tries them in a dry run.
 
 mod agent;
+mod artifact;
 mod auth;
-mod batch;
-mod ca_rotation;
 mod changes;
 mod cluster;
 mod comparisons;
 mod configs;
-mod entities;
-mod ephemeral;
-mod import;
+mod group;
 mod intervention;
-mod maintenance;
-mod membership;
-mod migrations;
 mod node;
 mod operation;
 mod plugin;
-mod prune;
 mod reads;
-mod references;
-mod related_groups;
-mod tables;
-mod undo;
-mod upload;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,10 +49,10 @@ use crate::membership::levels::Levels;
 use crate::status_publisher::StatusPublisher;
 
 pub use agent::AgentApi;
+pub use artifact::import::MAX_IMPORT_MESSAGE;
 pub use changes::StepObstacles;
 pub use comparisons::Comparisons;
 pub use configs::RecentRehearsals;
-pub use import::MAX_IMPORT_MESSAGE;
 
 /// The parts of a member that the services use.
 #[derive(Clone, Debug)]

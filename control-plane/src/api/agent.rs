@@ -12,6 +12,9 @@
 //! - A future is as large as its largest step, so the task boxes messages and the work on them.
 //!   While it waits, it holds only its own state.
 
+mod configs;
+mod entities;
+mod ephemeral;
 mod handshake;
 mod reports;
 mod updates;
@@ -35,8 +38,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::Api;
-use super::entities::Chunks;
 use crate::access::{Caller, FORWARDED, caller};
+use entities::Chunks;
 use handshake::ConnectedAgent;
 use reports::heartbeat_ms;
 use updates::LastSent;

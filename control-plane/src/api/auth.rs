@@ -8,6 +8,7 @@
 //! certificate is bound to its node and to its *nonce*, which identifies its installation.
 
 mod encryption;
+mod rotation;
 mod tokens;
 
 use kctl_net::tls::{Authority, CERTIFICATE_LIFETIME, Token};

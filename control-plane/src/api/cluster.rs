@@ -4,6 +4,8 @@
 //! also on a follower. `confirm_leadership` and `accept_as_leader` fail on a follower, and
 //! otherwise wait until the state has every acknowledged write.
 
+mod membership;
+
 use std::pin::Pin;
 
 use bytes::Bytes;

@@ -15,8 +15,6 @@
 //! For callers with the role viewer, the comparison is *blind*: it ignores secret values, because
 //! even a verdict or a hash would confirm a guess.
 
-mod agent_calls;
-
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -99,7 +97,7 @@ impl Comparisons {
         id
     }
 
-    fn question(&self, id: u64, node: &str) -> Option<Bytes> {
+    pub(super) fn question(&self, id: u64, node: &str) -> Option<Bytes> {
         self.0
             .lock()
             .questions
@@ -119,7 +117,11 @@ impl Comparisons {
     }
 
     /// Closes a question, if it was put to `node`, and returns the channel for its answer.
-    fn take(&self, id: u64, node: &str) -> Option<oneshot::Sender<Result<Answer, Fault>>> {
+    pub(super) fn take(
+        &self,
+        id: u64,
+        node: &str,
+    ) -> Option<oneshot::Sender<Result<Answer, Fault>>> {
         let mut open = self.0.lock();
         if open.questions.get(&id)?.node.as_str() != node {
             return None;

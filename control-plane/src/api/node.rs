@@ -18,7 +18,7 @@ use kctl_rollout::fleet::{RejectReason, RejectedAgent};
 use kctl_state::state::maintenance::{NodeChange, unknown_node};
 use tonic::{Request, Response, Status};
 
-use super::maintenance::unknown_hold;
+use super::group::unknown_hold;
 use super::{Api, request};
 use crate::access::{caller, ensure_own_node};
 

@@ -3,6 +3,14 @@
 //! For a change, [`kctl_admission`] decides and this service starts the operation. The response
 //! does not wait for the rollout.
 
+mod batch;
+mod migrations;
+mod prune;
+pub(super) mod references;
+mod related_groups;
+mod tables;
+mod undo;
+
 use kctl_admission::change::advise_revert_of_commit;
 use kctl_admission::{Decision, declared, hybrid};
 use kctl_protocol::codes::Code;

@@ -27,10 +27,10 @@ use kctl_state::state::{Command, plan_registration};
 use tokio::sync::mpsc;
 
 use super::AgentStream;
+use super::ephemeral;
 use crate::access::ensure_own_node;
-use crate::api::ephemeral;
-use crate::api::maintenance::approval_required;
-use crate::api::references::ReferenceQueries;
+use crate::api::group::approval_required;
+use crate::api::plugin::references::ReferenceQueries;
 
 pub(super) struct ConnectedAgent {
     pub identity: Identity,

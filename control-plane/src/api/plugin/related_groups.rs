@@ -15,11 +15,11 @@ use kctl_state::state::model::{ClusterState, Node};
 use kctl_state::state::operation::{Operation, OperationKind};
 use kctl_views::ViewSources;
 
-use super::Api;
+use crate::api::Api;
 
 impl Api {
     /// What the user still has to do before the plugin can be used; empty if nothing.
-    pub(super) fn remaining_steps_note(&self, operation: &Operation) -> String {
+    pub(in crate::api) fn remaining_steps_note(&self, operation: &Operation) -> String {
         if operation.kind == OperationKind::Remove {
             return String::new();
         }

@@ -20,7 +20,7 @@ use kctl_state::state::operation::Operation;
 use kctl_views::ViewSources;
 use tokio::sync::oneshot;
 
-use super::Api;
+use crate::api::Api;
 
 /// An agent answers within four seconds, with an error if its Kong has not responded by then.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,7 +33,7 @@ const MAX_LISTED_ENTITIES: usize = 1_000;
 
 /// Open questions to one agent.
 #[derive(Debug, Default)]
-pub(super) struct ReferenceQueries {
+pub(in crate::api) struct ReferenceQueries {
     last_id: u64,
     open: BTreeMap<u64, oneshot::Sender<pb::References>>,
 }
@@ -42,7 +42,7 @@ impl ReferenceQueries {
     /// Builds the message for a request to the agent. All kinds of request share one queue, so all
     /// pass through here. Only `References` is remembered: the agent answers the others with gRPC
     /// calls of its own.
-    pub(super) fn register(&mut self, request: AgentRequest) -> ToAgent {
+    pub(in crate::api) fn register(&mut self, request: AgentRequest) -> ToAgent {
         match request {
             AgentRequest::Collect { plugin, digest } => ToAgent::Collect(pb::Collect {
                 plugin: plugin.to_string(),
@@ -64,7 +64,7 @@ impl ReferenceQueries {
         }
     }
 
-    pub(super) fn deliver_answer(&mut self, references: pb::References) {
+    pub(in crate::api) fn deliver_answer(&mut self, references: pb::References) {
         if let Some(answer) = self.open.remove(&references.id) {
             let _caller_may_be_gone = answer.send(references);
         }
@@ -116,7 +116,7 @@ fn choose_nodes(sources: ViewSources<'_>, operation: &Operation, now: Timestamp)
 
 impl Api {
     /// Describes what a removal would delete: files, and Kong's configurations of the plugin.
-    pub(super) async fn preview_removal(&self, operation: &Operation) -> v1::RemovePreview {
+    pub(in crate::api) async fn preview_removal(&self, operation: &Operation) -> v1::RemovePreview {
         let files = match operation.method {
             // kctl did not put these files on the nodes, and does not delete them.
             Method::Path { .. } => 0,

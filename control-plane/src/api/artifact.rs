@@ -7,6 +7,8 @@
 //! leader packs it. An *origin* names the rock and the rocks server that the plugin, or a library
 //! packed with it, came from.
 
+pub(super) mod import;
+
 use std::pin::Pin;
 
 use futures_util::{Stream, StreamExt as _};
@@ -29,10 +31,10 @@ use kctl_state::state::model::{Release, RockOrigin};
 use kctl_storage::artifacts::outline;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::import::{PackedRelease, pack};
 use super::{Api, request};
 use crate::access::caller;
 use crate::http::state::MemberReads as _;
+use import::{PackedRelease, pack};
 
 /// Bytes of each text of an origin.
 const MAX_ORIGIN_BYTES: usize = 512;

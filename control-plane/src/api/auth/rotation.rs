@@ -20,9 +20,9 @@ use kctl_protocol::runtime::{Poller, TimedOut};
 use kctl_protocol::time::Timestamp;
 use kctl_raft::PEER_TIMEOUTS;
 
-use super::Api;
 use crate::access::CertificateNames;
 use crate::access::identity::RENEWAL_CHECK_INTERVAL;
+use crate::api::Api;
 
 /// How long members and connected agents need to follow a new authority.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -30,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Api {
     /// Returns the authority that follows `current`: a new one, or that of the request.
-    pub(super) async fn next_authority(
+    pub(in crate::api) async fn next_authority(
         &self,
         current: &Authority,
         request: &RotateAuthorityRequest,
@@ -72,7 +72,7 @@ impl Api {
 
     /// Rejects encryption while agents run a build without TLS, because it cannot be turned off
     /// again.
-    pub(super) fn ensure_agents_support_tls(&self) -> Result<(), Fault> {
+    pub(in crate::api) fn ensure_agents_support_tls(&self) -> Result<(), Fault> {
         let old_agents: Vec<String> = self.publisher.view(|sources| {
             let nodes = sources
                 .state
@@ -95,7 +95,7 @@ impl Api {
     ///
     /// `force` leaves out disconnected nodes, which can rejoin with a token. Members are always
     /// listed, because a member that is locked out cannot rejoin that way.
-    pub(super) async fn machines_without_newest_certificate(
+    pub(in crate::api) async fn machines_without_newest_certificate(
         &self,
         force: bool,
     ) -> Result<Vec<String>, Fault> {
@@ -149,7 +149,7 @@ impl Api {
     }
 
     /// Waits until retiring the former authorities locks no machine out.
-    pub(super) async fn wait_for_renewals(&self, force: bool) -> Result<(), Fault> {
+    pub(in crate::api) async fn wait_for_renewals(&self, force: bool) -> Result<(), Fault> {
         // A member logs a warning if it is probed before it has renewed its certificate. So first
         // wait until the authority is old enough for every member to have noticed it.
         let authority_age_ms = self.consensus.with_state(|state| {

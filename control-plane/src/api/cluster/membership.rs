@@ -20,7 +20,7 @@ use kctl_state::state::members::MemberAddress;
 use kctl_state::state::{ClusterState, Command};
 use kctl_storage::holdings;
 
-use super::{Api, request};
+use crate::api::{Api, request};
 use crate::membership::controller::with_members;
 use crate::membership::{MembershipView, ensure_quorum_without, successor};
 
@@ -84,7 +84,10 @@ impl Api {
     }
 
     /// Checks that the member at the request's address can join, and records its admission.
-    pub(super) async fn admit_member(&self, request: JoinRequest) -> Result<MemberChange, Fault> {
+    pub(in crate::api) async fn admit_member(
+        &self,
+        request: JoinRequest,
+    ) -> Result<MemberChange, Fault> {
         let reason = request::parse_reason(&request.reason)?;
         let identity = self.identify(&request.address).await?;
         let member = identity.member.unwrap_or_default();
@@ -151,7 +154,7 @@ impl Api {
     }
 
     /// Records that a member should leave, unless that would cost the quorum.
-    pub(super) async fn dismiss_member(
+    pub(in crate::api) async fn dismiss_member(
         &self,
         request: RemoveMemberRequest,
     ) -> Result<MemberChange, Fault> {
@@ -180,7 +183,7 @@ impl Api {
     }
 
     /// Transfers leadership to member `to`, or to the best successor, and waits until it leads.
-    pub(super) async fn transfer_leadership(
+    pub(in crate::api) async fn transfer_leadership(
         &self,
         to: Option<u64>,
     ) -> Result<TransferLeaderResponse, Fault> {

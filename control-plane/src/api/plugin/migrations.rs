@@ -11,11 +11,11 @@ use kctl_protocol::spec::migration::Migration;
 use kctl_rollout::migrations::has_migrations;
 use kctl_storage::artifacts::outline;
 
-use super::Api;
+use crate::api::Api;
 
 impl Api {
     /// As [`Self::plan_migrations`], for a request to install.
-    pub(super) async fn plan_install_migrations(
+    pub(in crate::api) async fn plan_install_migrations(
         &self,
         decision: &mut Decision,
         request: &v1::InstallRequest,
@@ -26,7 +26,7 @@ impl Api {
     }
 
     /// Checks the migrations of a new operation, and notes them in it. Returns the warnings.
-    pub(super) async fn plan_migrations(
+    pub(in crate::api) async fn plan_migrations(
         &self,
         decision: &mut Decision,
         is_forced: bool,
@@ -45,7 +45,7 @@ impl Api {
     }
 
     /// Checks an undo that has no operation yet, so that a rejected one aborts nothing.
-    pub(super) async fn ensure_migrations_allow(
+    pub(in crate::api) async fn ensure_migrations_allow(
         &self,
         undo: &v1::UndoRequest,
     ) -> Result<(), Fault> {

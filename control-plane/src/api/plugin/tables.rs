@@ -5,11 +5,11 @@ use kctl_protocol::digest::Digest;
 use kctl_state::state::operation::{Operation, OperationKind};
 use kctl_storage::artifacts::outline;
 
-use super::Api;
+use crate::api::Api;
 
 impl Api {
     /// A sentence about the tables that a removal leaves in the database; empty if there are none.
-    pub(super) async fn leftover_tables_note(&self, operation: &Operation) -> String {
+    pub(in crate::api) async fn leftover_tables_note(&self, operation: &Operation) -> String {
         if operation.kind != OperationKind::Remove {
             return String::new();
         }

@@ -8,13 +8,13 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::level::Level;
 use kctl_protocol::proto::v1;
 
-use super::Api;
+use crate::api::Api;
 
 const RETENTION_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Api {
     /// Returns once the reachable members have deleted the files.
-    pub(super) async fn prune_releases(
+    pub(in crate::api) async fn prune_releases(
         &self,
         request: &v1::PruneRequest,
     ) -> Result<v1::PruneResponse, Fault> {

@@ -20,10 +20,10 @@ use kctl_protocol::spec::Grant;
 use kctl_state::state::ClusterState;
 use tonic::{Response, Status, Streaming};
 
-use super::sealing_context;
+use super::entities::{Chunks, bad_message, stream_chunks};
 use crate::access::{caller, ensure_own_node};
 use crate::api::Api;
-use crate::api::entities::{Chunks, bad_message, stream_chunks};
+use crate::api::comparisons::sealing_context;
 
 impl Api {
     /// Serves `FetchConfigs`: the set to apply if the agent names a grant, otherwise its question.

@@ -15,9 +15,9 @@ use kctl_protocol::proto::v1;
 use kctl_state::state::Command;
 use kctl_state::state::operation::{Intervention, RequestKey};
 
-use super::Api;
 use super::batch::add_warnings;
-use super::intervention::InterventionRequest;
+use crate::api::Api;
+use crate::api::intervention::InterventionRequest;
 
 /// How long an undo waits for the end of another operation. After that, the plugin is busy.
 const OPERATION_END_TIMEOUT: Duration = Duration::from_secs(20);
@@ -27,7 +27,7 @@ impl Api {
     /// Starts the undos of several plugins. Changes of releases form the `batch`, because they may
     /// share a module. The undo of a removal cannot roll back once it restores configurations, so
     /// it runs beside the batch.
-    pub(super) async fn begin_undos(
+    pub(in crate::api) async fn begin_undos(
         &self,
         batch: String,
         undos: Vec<v1::UndoRequest>,
@@ -64,7 +64,7 @@ impl Api {
     }
 
     /// Returns the decision, and the warnings about migrations.
-    pub(super) async fn decide_undo(
+    pub(in crate::api) async fn decide_undo(
         &self,
         request: &v1::UndoRequest,
     ) -> Result<(Decision, Vec<String>), Fault> {
@@ -115,7 +115,7 @@ impl Api {
     }
 
     /// Aborts the operation. It is no error if it is rolling back already.
-    pub(super) async fn abort_for_undo(
+    pub(in crate::api) async fn abort_for_undo(
         &self,
         operation: &OperationId,
         key: RequestKey,

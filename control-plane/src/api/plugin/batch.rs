@@ -15,8 +15,8 @@ use kctl_state::state::Command;
 use kctl_state::state::batch::{MAX_BATCH, batch_id_reused, combine_rejections};
 use kctl_state::state::operation::Operation;
 
-use super::plugin::{planned_response, started_response};
-use super::{Api, request};
+use super::{planned_response, started_response};
+use crate::api::{Api, request};
 
 /// The result of one part, from which its response is built.
 enum AdmittedPart {
@@ -80,14 +80,17 @@ fn build_start(batch: &str, decisions: &[Decision]) -> Option<Command> {
 }
 
 /// Adds to the response of each part its own warnings.
-pub(super) fn add_warnings(responses: &mut [v1::OperationAccepted], warnings: Vec<Vec<String>>) {
+pub(in crate::api) fn add_warnings(
+    responses: &mut [v1::OperationAccepted],
+    warnings: Vec<Vec<String>>,
+) {
     for (response, own) in responses.iter_mut().zip(warnings) {
         response.warnings.extend(own);
     }
 }
 
 impl Api {
-    pub(super) async fn begin_installs(
+    pub(in crate::api) async fn begin_installs(
         &self,
         request: v1::InstallBatchRequest,
     ) -> Result<v1::BatchAccepted, Fault> {
@@ -128,7 +131,7 @@ impl Api {
         Ok(accepted)
     }
 
-    pub(super) async fn begin_removals(
+    pub(in crate::api) async fn begin_removals(
         &self,
         request: v1::RemoveBatchRequest,
     ) -> Result<v1::BatchAccepted, Fault> {
@@ -162,7 +165,7 @@ impl Api {
     }
 
     /// Starts the new operations with one command, and returns a response for each decision.
-    pub(super) async fn start_batch(
+    pub(in crate::api) async fn start_batch(
         &self,
         batch: String,
         decisions: Vec<Decision>,

@@ -25,9 +25,9 @@ use kctl_state::state::churn::Departure;
 use kctl_state::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange, boot_spec};
 use kctl_state::state::{ClusterState, Command};
 
-use super::Api;
 use super::entities::Chunks;
 use crate::access::{Privilege, caller, ensure_own_node, wait_for_token};
+use crate::api::Api;
 
 const MAX_REPORTED_CHARS: usize = 1100;
 /// An agent counts its own starts, but a `BootRequest` does not carry that number.
@@ -50,7 +50,7 @@ fn sanitize(reported: &str) -> String {
 }
 
 /// Reads what the agent of an ephemeral node says about itself.
-pub(super) fn parse_agent(
+pub(in crate::api) fn parse_agent(
     group: GroupName,
     start: AgentStart,
     settings: &pb::Ephemeral,
@@ -115,7 +115,7 @@ fn check_join_token(
 }
 
 impl Api {
-    pub(super) async fn goodbye(
+    pub(in crate::api) async fn goodbye(
         &self,
         request: pb::GoodbyeRequest,
     ) -> Result<pb::GoodbyeResponse, Fault> {
@@ -144,7 +144,7 @@ impl Api {
         Ok(pb::GoodbyeResponse {})
     }
 
-    pub(super) async fn boot_spec(
+    pub(in crate::api) async fn boot_spec(
         &self,
         request: &pb::BootRequest,
     ) -> Result<pb::BootSpecResponse, Fault> {
@@ -155,7 +155,10 @@ impl Api {
         })
     }
 
-    pub(super) async fn boot_artifact(&self, request: &pb::BootRequest) -> Result<Chunks, Fault> {
+    pub(in crate::api) async fn boot_artifact(
+        &self,
+        request: &pb::BootRequest,
+    ) -> Result<Chunks, Fault> {
         let spec = self.authorize_and_build_spec(request).await?.spec;
         let mut releases = spec
             .plugins
@@ -177,7 +180,7 @@ impl Api {
             .boxed())
     }
 
-    pub(super) async fn report_failed_start(
+    pub(in crate::api) async fn report_failed_start(
         &self,
         request: pb::FailedStartRequest,
     ) -> Result<pb::FailedStartResponse, Fault> {

@@ -21,12 +21,13 @@ use kctl_protocol::spec::Grant;
 use kctl_state::state::operation::{EntityWork, Operation};
 use tonic::{Response, Status, Streaming};
 
-use super::Api;
 use crate::access::{caller, ensure_own_node};
+use crate::api::Api;
 
-pub(super) type Chunks = Pin<Box<dyn Stream<Item = Result<pb::EntityChunk, Status>> + Send>>;
+pub(in crate::api) type Chunks =
+    Pin<Box<dyn Stream<Item = Result<pb::EntityChunk, Status>> + Send>>;
 
-pub(super) fn stream_chunks(
+pub(in crate::api) fn stream_chunks(
     pieces: impl IntoIterator<Item = Bytes, IntoIter: Send + 'static>,
 ) -> Chunks {
     tokio_stream::iter(pieces)
@@ -38,7 +39,7 @@ pub(super) fn stream_chunks(
         .boxed()
 }
 
-pub(super) fn bad_message(message: &str) -> Status {
+pub(in crate::api) fn bad_message(message: &str) -> Status {
     Fault::new(Code::BAD_MESSAGE, message).into()
 }
 
@@ -81,7 +82,7 @@ impl Api {
     }
 
     /// Serves `SaveEntities`: a header, then chunks of exactly the size that it announces.
-    pub(super) async fn receive_entities(
+    pub(in crate::api) async fn receive_entities(
         &self,
         mut stream: Streaming<pb::SaveEntitiesMessage>,
     ) -> Result<Response<pb::SaveEntitiesResponse>, Status> {
@@ -124,7 +125,10 @@ impl Api {
     }
 
     /// Serves `FetchEntities`.
-    pub(super) async fn stream_entities(&self, work: pb::EntityWork) -> Result<Chunks, Fault> {
+    pub(in crate::api) async fn stream_entities(
+        &self,
+        work: pb::EntityWork,
+    ) -> Result<Chunks, Fault> {
         self.confirm_leadership().await?;
         let operation = self.authorize_entity_work(Some(work), EntityWork::Attach)?;
         let bytes = self.load_saved_entities(&operation).await?;

@@ -10,8 +10,8 @@ use kctl_protocol::runtime::spawn_blocking;
 use kctl_state::state::model::Release;
 use tokio::sync::Semaphore;
 
-use super::request;
-use super::upload::validate;
+use super::validate;
+use crate::api::request;
 
 /// Limits how many archives are unpacked at the same time. Each takes a core and up to 64 MiB.
 static UNPACK_PERMITS: Semaphore = Semaphore::const_new(2);
@@ -19,7 +19,7 @@ static UNPACK_PERMITS: Semaphore = Semaphore::const_new(2);
 const NOT_LINTED: &str =
     "not linted, because members run no Lua; `kctl plugin lint` checks the archive";
 
-pub(super) struct PackedRelease {
+pub(in crate::api) struct PackedRelease {
     pub release: Release,
     pub artifact: Bytes,
     pub warnings: Vec<String>,
@@ -28,7 +28,7 @@ pub(super) struct PackedRelease {
 /// Largest `ImportRequest`: the archive, and room for the other fields.
 pub const MAX_IMPORT_MESSAGE: usize = MAX_COMPRESSED as usize + (64 << 10);
 
-pub(super) async fn pack(request: ImportRequest) -> Result<PackedRelease, Fault> {
+pub(in crate::api) async fn pack(request: ImportRequest) -> Result<PackedRelease, Fault> {
     // The thread keeps the permit, because it goes on when the client disconnects.
     let permit = UNPACK_PERMITS.acquire().await;
     let packed = spawn_blocking(move || {

@@ -6,6 +6,7 @@
 mod consent;
 mod rescue;
 mod retry;
+pub mod steps;
 mod undo;
 
 use std::collections::BTreeSet;

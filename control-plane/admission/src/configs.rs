@@ -1,21 +1,31 @@
-//! Checks whether kctl may change a group's plugin configurations now.
+//! Decides on changes of a group's plugin configurations. This file checks whether kctl may change
+//! them now. It ignores nodes that are leaving the cluster, or are ephemeral and have gone silent.
 //!
-//! A *group* is the set of nodes that share one Kong configuration. The API runs these checks
-//! before it compares or stores a change. They look only at *staying* nodes, and ignore those that
-//! are leaving the cluster, or that are ephemeral and have gone silent.
+//! The leader puts an [`update`] as a [`question`] to an agent, without the [`suspended`]
+//! configurations. The answer is a [`compared`] request, which becomes a revision. [`step`] and
+//! [`undo`] make the updates of a change's steps and of undos.
+
+pub mod compared;
+pub mod question;
+pub mod step;
+pub mod suspended;
+pub mod undo;
+pub mod update;
 
 use std::collections::BTreeSet;
 
+use kctl_kong_config::exchange;
+use kctl_kong_config::message::{parse_entry, parse_patch};
 use kctl_protocol::attention::join_names;
-use kctl_protocol::change::ChangeStepKind;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::{GroupName, NodeId, PluginName};
+use kctl_protocol::proto::v1;
 use kctl_protocol::rehearsal::IntendedEffects;
 use kctl_protocol::spec::{KongState, Stage};
 use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_state::state::configs::is_suspended;
-use kctl_state::state::model::{Group, Node, Plugin};
+use kctl_state::state::model::{Node, Plugin};
 use kctl_state::state::operation::Accepted;
 use kctl_state::state::rejections::unknown_group;
 use kctl_views::ViewSources;
@@ -40,31 +50,6 @@ pub fn accepts_harm(accept: &[String]) -> bool {
 pub fn refuse_harm(text: String) -> Fault {
     Fault::new(Code::RETURNS_TO_HARM, text)
         .hint("revert its commit; if it was not the cause, add --accept harm")
-}
-
-/// Warns of the running changes that have yet to write configurations of these plugins.
-pub fn warn_of_coming_writes(group: &Group, plugins: &BTreeSet<&str>) -> Vec<String> {
-    let mut warnings = Vec::new();
-    for change in group
-        .changes
-        .iter()
-        .filter(|change| change.next_step().is_some())
-    {
-        let coming = change.steps[change.started..].iter();
-        let shared: Vec<_> = coming
-            .filter(|step| step.kind == ChangeStepKind::Configure && !step.has_parts())
-            .flat_map(|step| &step.plugins)
-            .filter(|plugin| plugins.contains(plugin.as_str()))
-            .collect();
-        if !shared.is_empty() {
-            warnings.push(format!(
-                "change {} is about to write configurations of {}; it stops halfway if this changes one of them",
-                change.number,
-                join_names(&shared)
-            ));
-        }
-    }
-    warnings
 }
 
 /// Checks that every node of the group loads those of `plugins` that kctl has installed. Kong
@@ -208,8 +193,7 @@ pub fn ensure_writable(sources: ViewSources<'_>, group: &GroupName) -> Result<()
     let has_nodes = nodes.peek().is_some();
     // `datastore` identifies the node's database, and is empty without one.
     let without_database = has_nodes && nodes.all(|(_, node)| node.facts.datastore.is_empty());
-    let is_read_only = without_database && !may_write_files;
-    if !is_read_only {
+    if !without_database || may_write_files {
         return Ok(());
     }
     let message = format!(
@@ -218,6 +202,10 @@ pub fn ensure_writable(sources: ViewSources<'_>, group: &GroupName) -> Result<()
     Err(Fault::new(Code::CONFIG_UNSUPPORTED, message).hint(format!(
         "to let kctl write its configurations into them: kctl group set {group} --own-config"
     )))
+}
+
+pub fn is_read_only(sources: ViewSources<'_>, group: &GroupName) -> bool {
+    ensure_writable(sources, group).is_err()
 }
 
 /// Rejects changes of configurations whose plugin is being changed. The new release was checked
@@ -242,4 +230,25 @@ pub fn ensure_not_busy<'a>(
         }
     }
     Ok(())
+}
+
+pub fn parse_change(request: &v1::ConfigsRequest) -> Result<exchange::Request, Fault> {
+    Ok(exchange::Request {
+        entries: request
+            .configs
+            .iter()
+            .map(parse_entry)
+            .collect::<Result<_, _>>()?,
+        delete: request.delete.iter().cloned().collect(),
+        prune: request
+            .prune
+            .then(|| request.prune_tags.iter().cloned().collect()),
+        adopt: request.adopt,
+        patches: request
+            .patches
+            .iter()
+            .map(parse_patch)
+            .collect::<Result<_, _>>()?,
+        ..exchange::Request::default()
+    })
 }

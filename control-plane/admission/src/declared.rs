@@ -1,13 +1,16 @@
-//! Reads the release that a dry run *declares* instead of uploading it, so that it meets the same
+//! Reads the release that a dry run describes instead of uploading it, so that it meets the same
 //! checks as in the install.
 
+use kctl_kong_config::message::non_empty;
 use kctl_protocol::digest::FileEntry;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1;
+use kctl_protocol::spec::Runtime;
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::model::Release;
+use kctl_views::ViewSources;
 
-use crate::request;
+use crate::{Decision, request};
 
 /// The record that the upload would make, as far as checks read it. `None` if the request needs a
 /// real upload, or declares no files.
@@ -21,14 +24,14 @@ pub fn read_release(request: &v1::InstallRequest) -> Result<Option<Release>, Fau
     let Some(contents) = &request.contents else {
         return Ok(None);
     };
-    let signature = (!request.signature.is_empty()).then(|| request.signature.clone());
+
     Ok(Some(Release {
         plugin: request::parse_plugin(&request.plugin)?,
         version: request.version.clone(),
         digest: request::parse_digest(&request.digest)?,
         files: parse_files(&contents.files)?,
         extras: parse_files(&contents.modules)?,
-        signatures: signature.into_iter().collect(),
+        signatures: non_empty(&request.signature).into_iter().collect(),
         registered_at: Timestamp(0),
         retained: false,
         provisional: false,
@@ -49,4 +52,28 @@ fn parse_files(files: &[v1::FileView]) -> Result<Vec<FileEntry>, Fault> {
             })
         })
         .collect()
+}
+
+/// The warnings that a response derives from the stored release. A dry run may not have
+/// uploaded one, so this reads the request instead.
+pub fn list_warnings(
+    sources: ViewSources<'_>,
+    request: &v1::InstallRequest,
+    decision: &Decision,
+) -> Vec<String> {
+    let Decision::Start(plan) = decision else {
+        return Vec::new();
+    };
+    let mut warnings = Vec::new();
+    if sources.state.releases.contains_key(&plan.release) {
+        return warnings;
+    }
+    // Only a plugin in Go is built for CPU architectures.
+    if !request.architectures.is_empty() {
+        warnings.extend(sources.warn_of_skipped_plugin(plan, Runtime::Go));
+    }
+    if let Ok(Some(release)) = read_release(request) {
+        warnings.extend(sources.warn_of_stale_controller(plan, &release));
+    }
+    warnings
 }

@@ -14,16 +14,22 @@
 #![deny(clippy::disallowed_methods)]
 
 pub mod access_table;
+pub mod adopt;
 pub mod assumptions;
+pub mod batch;
 pub mod change;
 pub mod change_rehearsal;
 pub mod configs;
 pub mod declared;
 mod executables;
+pub mod follow_up;
+pub mod group;
 pub mod hybrid;
 mod install;
+pub mod intervention;
 pub mod max_watch;
 pub mod migrations;
+pub mod node;
 mod order;
 mod ownership;
 mod pin;
@@ -31,9 +37,12 @@ mod policy;
 pub mod prune;
 mod purpose;
 mod rehearsal;
+pub mod release;
+pub mod removal_preview;
 mod remove;
 pub mod request;
 pub mod revision;
+pub mod token;
 mod undo;
 
 use kctl_protocol::codes::Code;

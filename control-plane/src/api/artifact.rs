@@ -1,11 +1,7 @@
-//! The gRPC service for artifacts: upload, import and download.
+//! The gRPC service for artifacts, the tar files of releases: upload, import and download.
 //!
 //! The leader checks an upload against its header, and stores it on a majority of members. Only
 //! then does it commit the release, so that the loss of a minority cannot lose a release's files.
-//!
-//! An *artifact* is the tar of a release. An upload brings it ready-made, while for an *import* the
-//! leader packs it. An *origin* names the rock and the rocks server that the plugin, or a library
-//! packed with it, came from.
 
 pub(super) mod import;
 
@@ -13,21 +9,17 @@ use std::pin::Pin;
 
 use futures_util::{Stream, StreamExt as _};
 use kctl_admission::declared;
+use kctl_admission::release::{fit_to_level, validate};
 use kctl_net::blob::Blob;
 use kctl_package::limits::MAX_ARTIFACT;
-use kctl_package::{MAX_VERSION, Package, is_version};
 use kctl_protocol::codes::Code;
-use kctl_protocol::digest::{Digest, FileEntry};
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
-use kctl_protocol::name::PluginName;
 use kctl_protocol::proto::v1;
 use kctl_protocol::proto::v1::artifact_service_server::ArtifactService;
 use kctl_protocol::proto::v1::upload_message::Part;
-use kctl_protocol::signature;
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::command::Command;
-use kctl_state::state::model::{Release, RockOrigin};
+use kctl_state::state::model::Release;
 use kctl_storage::artifacts::outline;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -35,11 +27,6 @@ use super::{Api, request};
 use crate::access::caller;
 use crate::http::state::MemberReads as _;
 use import::{PackedRelease, pack};
-
-/// Bytes of each text of an origin.
-const MAX_ORIGIN_BYTES: usize = 512;
-/// Libraries of a release. Real plugins have fewer than twenty.
-const MAX_LIBRARIES: usize = 256;
 
 fn bad_upload(message: &str) -> Status {
     Fault::new(Code::BAD_UPLOAD, message)
@@ -144,137 +131,6 @@ impl Api {
     }
 }
 
-/// Fits the release to the feature level, which says what all members can store. Drops the facts
-/// that an install can do without, and rejects a release that needs more.
-fn fit_to_level(release: &mut Release, level: Level) -> Result<(), Fault> {
-    let reject = |what: &str, needed: Level| {
-        let message = format!("{what} needs feature level {needed} on all members");
-        Err(Fault::new(Code::FEATURE_LEVEL, message).hint("finish the upgrade: kctl status"))
-    };
-    if level < Level::FIVE {
-        if let Some(file) = release.find_server_options_or_compiled_library() {
-            return reject(&format!("a release with {file}"), Level::FIVE);
-        }
-        // Older members cannot record that only a dry run has uploaded the release.
-        release.provisional = false;
-    }
-    if level < Level::FOUR {
-        if !release.runtime().is_lua() {
-            return reject("a plugin in Go", Level::FOUR);
-        }
-        // This drops only the libraries' origins. Their files stay in the artifact.
-        release.libraries.clear();
-    }
-    if level < Level::THREE {
-        release.origin = None;
-    }
-    Ok(())
-}
-
-/// Checks that the header describes the package, and builds the release's record.
-pub(super) fn validate(package: &Package, header: &v1::UploadHeader) -> Result<Release, Fault> {
-    let plugin = request::parse_plugin(&header.plugin)?;
-    let digest = request::parse_digest(&header.digest)?;
-    check_header(package, header, &plugin, digest)?;
-
-    let signature = (!header.signature.is_empty()).then(|| header.signature.clone());
-    let files: Vec<FileEntry> = package
-        .files
-        .iter()
-        .map(|file| file.entry.clone())
-        .collect();
-    Ok(Release {
-        plugin,
-        version: header.version.clone(),
-        digest,
-        files,
-        registered_at: Timestamp::now(),
-        // The first operation that succeeds with the release sets this.
-        retained: false,
-        provisional: header.provisional,
-        extras: package
-            .extras
-            .iter()
-            .map(|file| file.entry.clone())
-            .collect(),
-        nginx: package.nginx_settings()?,
-        signatures: signature.into_iter().collect(),
-        origin: header
-            .origin
-            .clone()
-            .map(parse_origin)
-            .transpose()?
-            .map(Box::new),
-        libraries: header
-            .libraries
-            .iter()
-            .cloned()
-            .map(parse_origin)
-            .collect::<Result<_, _>>()?,
-    })
-}
-
-/// `plugin` and `digest` are the parsed fields of `header`.
-fn check_header(
-    package: &Package,
-    header: &v1::UploadHeader,
-    plugin: &PluginName,
-    digest: Digest,
-) -> Result<(), Fault> {
-    if !is_version(&header.version) {
-        return Err(Fault::new(
-            Code::VERSION_INVALID,
-            format!("{:?} is not a version", header.version),
-        )
-        .hint(format!(
-            "1 to {MAX_VERSION} letters, digits, `.`, `_`, `+`, `-`"
-        )));
-    }
-
-    if package.digest() != digest || package.plugin != *plugin {
-        return Err(Fault::new(
-            Code::DIGEST_MISMATCH,
-            format!(
-                "the header does not match the uploaded bytes, which have the digest {} and the \
-                 plugin {}",
-                package.digest(),
-                package.plugin
-            ),
-        )
-        .hint("send it again"));
-    }
-    if !header.signature.is_empty() {
-        signature::check_format(&header.signature)?;
-    }
-    if header.libraries.len() > MAX_LIBRARIES {
-        let message = format!("the header names more than {MAX_LIBRARIES} libraries");
-        return Err(Fault::new(Code::BAD_UPLOAD, message).hint("upload it without their origins"));
-    }
-
-    Ok(())
-}
-
-fn parse_origin(origin: v1::RockOrigin) -> Result<RockOrigin, Fault> {
-    let v1::RockOrigin {
-        rock,
-        version,
-        server,
-    } = origin;
-    let is_plain =
-        |text: &&String| text.len() <= MAX_ORIGIN_BYTES && !text.contains(char::is_control);
-    if ![&rock, &version, &server].iter().all(is_plain) {
-        let message = format!(
-            "a text of the origin has control characters or more than {MAX_ORIGIN_BYTES} bytes"
-        );
-        return Err(Fault::new(Code::BAD_UPLOAD, message).hint("upload it without an origin"));
-    }
-    Ok(RockOrigin {
-        rock,
-        version,
-        server,
-    })
-}
-
 impl ArtifactService for Api {
     async fn upload(
         &self,
@@ -283,7 +139,7 @@ impl ArtifactService for Api {
         self.confirm_leadership().await?;
         let (blob, header) = self.receive_upload(request.into_inner()).await?;
         // `outline` parses and checks the tar.
-        let release = validate(&outline(blob.clone()).await?, &header)?;
+        let release = validate(&outline(blob.clone()).await?, &header, Timestamp::now())?;
         Ok(Response::new(self.register_release(release, blob).await?))
     }
 

@@ -9,7 +9,6 @@
 
 mod encryption;
 mod rotation;
-mod tokens;
 
 use kctl_net::tls::{Authority, CERTIFICATE_LIFETIME, Token};
 use kctl_protocol::certificate::{DAY_MS, Holder, Subject};
@@ -25,7 +24,8 @@ use tonic::{Request, Response, Status};
 
 use super::{Api, request};
 use crate::access::{Caller, Privilege, caller};
-use tokens::{build_redemption, parse_purpose, parse_token_name, parse_ttl_ms, token_view};
+use kctl_admission::token::{build_redemption, parse_purpose, parse_token_name, parse_ttl_ms};
+use kctl_views::tokens::token_view;
 
 /// The lifetime of the token that a login yields. Nodes may by default be off for as long, so the
 /// administrator still has access when they return.
@@ -306,7 +306,7 @@ impl AuthService for Api {
         // Issue the certificate first, so that an invalid request does not use up the token.
         let signing_request = &request.request;
         let certificate = self.issue_certificate(&holder, signing_request, &request.hosts)?;
-        let change = build_redemption(&token, holder, request)?;
+        let change = build_redemption(id, hash, holder, request)?;
         self.change_access(change, NO_REASON).await?;
         Ok(Response::new(certificate))
     }

@@ -7,8 +7,8 @@
 mod driver;
 mod steps;
 
+use kctl_admission::change::steps::ensure_undo_has_work;
 use kctl_admission::change::{self, ChangePlan};
-use kctl_protocol::change::ChangeStepKind;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::level::Level;
@@ -16,18 +16,17 @@ use kctl_protocol::name::GroupName;
 use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::proto::v1;
 use kctl_protocol::proto::v1::change_service_server::ChangeService;
-use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_state::state::access::Role;
 use kctl_state::state::changes;
 use kctl_state::state::command::{Command, Event};
 use kctl_state::state::rejections::unknown_group;
 use kctl_views::ViewSources;
+use kctl_views::accepted::started_response;
 use tonic::{Request, Response, Status};
 
 pub use self::driver::StepObstacles;
 use super::Api;
 use super::configs::parse_allowed_group;
-use super::plugin::started_response;
 use crate::access::{can_read_secrets, ensure_role};
 
 /// How often an undo is planned if the change that it takes back keeps moving on.
@@ -160,7 +159,7 @@ impl Api {
         self.mask_steps(&group, &mut steps);
         ensure_undo_has_work(&plan, &steps)?;
         if plan.spares_foreign_configs && !dry_run {
-            let newest = self.copy_configs(&group).newest().cloned();
+            let newest = self.copy_newest(&group);
             let set = self.load_current_set(&group, newest.as_ref()).await?;
             self.publisher.view(|sources| {
                 change::ensure_spares_foreign_configs(sources, &plan, &steps, &set)
@@ -254,23 +253,5 @@ impl Api {
             steps,
             ..Default::default()
         })
-    }
-}
-
-/// Rejects an undo of configurations that a later change has restored already.
-fn ensure_undo_has_work(plan: &ChangePlan, steps: &[v1::ChangeStepDetails]) -> Result<(), Fault> {
-    let only_reverts = plan
-        .change
-        .steps
-        .iter()
-        .all(|step| step.kind == ChangeStepKind::Revert);
-    match plan.change.undoes {
-        Some(undone) if only_reverts && steps.iter().all(|step| step.configs.is_empty()) => {
-            let message =
-                format!("no configuration in Kong has values of change {undone} to take back");
-            Err(Fault::new(Code::NOTHING_TO_UNDO, message)
-                .hint(SuggestedCommand::new("history").group(&plan.group)))
-        }
-        _ => Ok(()),
     }
 }

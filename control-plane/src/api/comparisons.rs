@@ -20,18 +20,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
+use kctl_admission::configs::question::list_nodes_to_ask;
 use kctl_inventory::AgentRequest;
 use kctl_kong_config::exchange::{Answer, ConfigSet, Json as _, Question};
 use kctl_protocol::codes::Code;
 use kctl_protocol::configs::is_declarative_file_error;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::runtime::Poller;
 use kctl_protocol::time::Timestamp;
 use kctl_rollout::fleet::Liveness;
-use kctl_rollout::rehearsal::sort_for_configs;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -140,61 +139,7 @@ pub(super) fn sealing_context(group: &GroupName) -> String {
     format!("{group}/configurations")
 }
 
-/// The feature level that an agent needs for the question, and for which part of it. An older agent
-/// would ignore that part.
-fn find_required_level(question: &Question) -> Option<(Level, &'static str)> {
-    // Assumptions are schemas and routes that Kong will have only by the time of the change.
-    if !question.request.patches.is_empty() || question.request.revert.is_some() {
-        Some((Level::SEVEN, "changing single fields"))
-    } else if !question.assumptions.is_empty() {
-        Some((Level::FIVE, "comparing with coming releases and routes"))
-    } else if question.blind {
-        Some((Level::THREE, "comparing with the role viewer"))
-    } else {
-        None
-    }
-}
-
 impl Api {
-    /// Lists the nodes that can answer the question. Fails if only outdated agents could.
-    fn find_nodes_to_ask(
-        &self,
-        group: &GroupName,
-        question: &Question,
-    ) -> Result<Vec<NodeId>, Fault> {
-        let now = Timestamp::now();
-        let mut candidates: Vec<NodeId> = self.publisher.view(|sources| {
-            let nodes = sources.state.staying_nodes_of(group).map(|(node, _)| node);
-            nodes
-                .filter(|node| sources.fleet.can_write_configs(node, now))
-                .cloned()
-                .collect()
-        });
-        if question.rehearsal.is_some() {
-            self.publisher.view(|sources| {
-                sort_for_configs(sources.state, sources.fleet, group, &mut candidates);
-            });
-        }
-
-        let Some((level, purpose)) = find_required_level(question) else {
-            return Ok(candidates);
-        };
-        let Some(example_node) = candidates.first().cloned() else {
-            // The caller reports that no node can be reached.
-            return Ok(Vec::new());
-        };
-        self.inventory
-            .with_fleet(|fleet| candidates.retain(|node| fleet.level(node) >= Some(level)));
-        if candidates.is_empty() {
-            let message = format!(
-                "{purpose} needs feature level {level}, but the agent of {example_node} is older"
-            );
-            return Err(Fault::new(Code::FEATURE_LEVEL, message)
-                .hint(format!("upgrade an agent of group {group}")));
-        }
-        Ok(candidates)
-    }
-
     /// Has an agent of the group answer the question. Returns its node too.
     ///
     /// # Errors
@@ -205,7 +150,9 @@ impl Api {
         group: &GroupName,
         question: &Question,
     ) -> Result<(NodeId, Answer), Fault> {
-        let candidates = self.find_nodes_to_ask(group, question)?;
+        let candidates = self
+            .publisher
+            .view(|sources| list_nodes_to_ask(sources, group, question))?;
         let encoded = EncodedQuestion::new(question)?;
         let message = format!("no node of group {group} with a running Admin API can be reached");
         let mut last_error =

@@ -1,95 +1,25 @@
 //! Handles a person's interventions in an operation: pause, resume, promote, retry, excuse, abort.
 //!
-//! The leader *expands* a request by adding the operation's cursor (its current step) and any new
-//! steps, and proposes the result. If the operation has moved in between, the state machine rejects
-//! it as `SUPERSEDED`, and the leader expands again.
+//! The command names the operation's current step. If the operation has moved on before the command
+//! is applied, the state machine rejects it as `SUPERSEDED`, and the leader builds it again.
 
+use kctl_admission::intervention::InterventionRequest;
 use kctl_protocol::codes::{Class, Code};
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
 use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::proto::v1;
-use kctl_rollout::runbook;
-use kctl_state::state::operation::{Intervention, Operation, Phase, RequestKey};
-use kctl_state::state::{ClusterState, Command, batch};
+use kctl_state::state::operation::RequestKey;
+use kctl_state::state::{Command, batch};
 use kctl_views::ViewSources;
 use tonic::{Response, Status};
 
 use super::{Api, request};
 
-/// Attempts when the operation moves between the expansion of a request and its proposal.
+/// How often a command is built if its operation keeps moving on.
 const MAX_ATTEMPTS: usize = 5;
 
-/// A request before its expansion.
-pub(super) enum InterventionRequest {
-    Pause,
-    Resume,
-    /// Stops waiting at the current wave of nodes.
-    Promote,
-    Retry {
-        failed_only: bool,
-    },
-    /// Lets the operation go on without this node.
-    Excuse {
-        node: String,
-    },
-    Abort,
-    /// Like `Abort`, but also allowed while the operation is already rolling back.
-    Undo,
-}
-
-impl InterventionRequest {
-    fn expand(
-        &self,
-        state: &ClusterState,
-        operation: &Operation,
-        reason: &str,
-    ) -> Result<Intervention, Fault> {
-        let from = operation.cursor;
-        Ok(match self {
-            Self::Pause => Intervention::Pause,
-            Self::Resume => Intervention::Resume,
-            Self::Promote => Intervention::Promote { step: from },
-            Self::Retry { failed_only } => Intervention::Retry {
-                from,
-                steps: runbook::retry(operation, *failed_only),
-            },
-            Self::Excuse { .. } if reason.trim().is_empty() => {
-                let message = "excusing a node needs a reason";
-                return Err(Fault::new(Code::INVALID_REASON, message).hint("add -m REASON"));
-            }
-            Self::Excuse { node } => Intervention::Excuse {
-                node: request::parse_node(node)?,
-            },
-            // Members below feature level 5 do not know `Intervention::Undo`.
-            Self::Undo if operation.phase == Phase::RollingBack && state.level() >= Level::FIVE => {
-                Intervention::Undo
-            }
-            Self::Abort | Self::Undo => Intervention::Abort {
-                from,
-                steps: runbook::abort(state, operation),
-            },
-        })
-    }
-
-    /// Identifies the request and its verb, so that a retry is told apart from another request with
-    /// the same id.
-    fn body_hash(&self, request: &v1::StepInRequest) -> String {
-        let verb = match self {
-            Self::Pause => "pause".to_owned(),
-            Self::Resume => "resume".to_owned(),
-            Self::Promote => "promote".to_owned(),
-            Self::Retry { failed_only } => format!("retry {failed_only}"),
-            Self::Excuse { node } => format!("excuse {node}"),
-            Self::Abort => "abort".to_owned(),
-            Self::Undo => "undo".to_owned(),
-        };
-        format!("{verb} {}", request::body_hash(request))
-    }
-}
-
 impl Api {
-    /// Intervenes in one operation, or in all operations of a batch if the id names one. A *batch*
+    /// Intervenes in one operation, or in all operations of a batch if the id names one. A batch
     /// has one operation for each plugin of a command.
     pub(super) async fn intervene(
         &self,
@@ -167,7 +97,7 @@ impl Api {
         .await
     }
 
-    /// Expands and commits an intervention, and returns the operation as it is afterwards. A dry
+    /// Commits an intervention, and returns the operation as it is afterwards. A dry
     /// run applies it only to a copy of the state.
     pub(super) async fn propose_intervention(
         &self,
@@ -187,7 +117,7 @@ impl Api {
         for attempts_left in (0..MAX_ATTEMPTS).rev() {
             let command = self.consensus.with_state(|state| {
                 let operation = state.operation(target)?;
-                let what = intervention.expand(state, operation, reason)?;
+                let what = intervention.resolve(state, operation, reason)?;
                 Ok::<_, Fault>(Command::Intervene {
                     operation: target.clone(),
                     request: key.clone(),

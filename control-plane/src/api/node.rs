@@ -8,83 +8,45 @@
 
 mod collect;
 
-use kctl_protocol::codes::Code;
+use kctl_admission::node::{
+    parse_decommission, parse_hold, parse_registered_nodes, select_rejected_agents,
+};
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::NodeId;
-use kctl_protocol::node_state::HoldChange;
 use kctl_protocol::proto::v1;
 use kctl_protocol::proto::v1::node_service_server::NodeService;
-use kctl_rollout::fleet::{RejectReason, RejectedAgent};
+use kctl_state::state::Command;
 use kctl_state::state::maintenance::{NodeChange, unknown_node};
 use tonic::{Request, Response, Status};
 
-use super::group::unknown_hold;
 use super::{Api, request};
 use crate::access::{caller, ensure_own_node};
 
 impl Api {
-    /// The rejected nodes that the request selects, and why each was rejected.
-    fn select_rejected_agents(
+    fn parse_nodes(&self, names: &[String]) -> Result<Vec<NodeId>, Fault> {
+        self.consensus
+            .with_state(|state| parse_registered_nodes(state, names))
+    }
+
+    async fn change_nodes(
         &self,
-        request: &v1::ApproveRequest,
-    ) -> Result<Vec<(NodeId, RejectedAgent)>, Fault> {
-        let named: Vec<NodeId> = request
-            .nodes
-            .iter()
-            .map(|node| request::parse_node(node))
-            .collect::<Result<_, _>>()?;
-        let has_both = request.all_nodes && !named.is_empty();
-        let has_neither = !request.all_nodes && named.is_empty();
-        if has_both || has_neither {
-            return Err(Fault::new(
-                Code::TARGET_REQUIRED,
-                "name nodes or use --all-nodes, not both",
-            )
-            .hint("kctl node approve NODE, or --all-nodes"));
-        }
-
-        let refused = self.inventory.with_fleet(|fleet| fleet.refused.clone());
-        if request.all_nodes {
-            // `--all-nodes` covers only agents that were rejected because the cluster was restored
-            // from a backup. All others must be approved by name.
-            return Ok(refused
-                .into_iter()
-                .filter(|(_, agent)| agent.why == RejectReason::Epoch)
-                .collect());
-        }
-        named
+        nodes: Vec<NodeId>,
+        change: NodeChange,
+        reason: &str,
+        dry_run: bool,
+    ) -> Result<v1::NodesResponse, Fault> {
+        let reason = request::parse_reason(reason)?;
+        let names = nodes.iter().map(ToString::to_string).collect();
+        let commands = nodes
             .into_iter()
-            .map(|node| match refused.get(&node) {
-                Some(agent) => Ok((node, agent.clone())),
-                None => Err(Fault::new(
-                    Code::NOTHING_TO_APPROVE,
-                    format!("node {node} is not waiting for approval"),
-                )
-                .hint(
-                    "kctl node list shows rejected nodes; their agents try again every few seconds",
-                )),
+            .map(|node| Command::ChangeNode {
+                node,
+                change: change.clone(),
+                reason: reason.clone(),
             })
-            .collect()
-    }
-}
-
-fn parse_decommission(request: &v1::DecommissionRequest) -> Result<NodeChange, Fault> {
-    let flags = [request.attested, request.keep_plugins, request.cancel];
-    if flags.into_iter().filter(|is_set| *is_set).count() > 1 {
-        let message = "attested, keep_plugins and cancel exclude each other";
-        return Err(
-            Fault::new(Code::INVALID_REQUEST, message).hint("kctl node decommission --help")
-        );
-    }
-
-    if request.cancel {
-        Ok(NodeChange::Stay)
-    } else if request.keep_plugins {
-        Ok(NodeChange::LeaveWithPlugins)
-    } else {
-        Ok(NodeChange::Decommission {
-            attested: request.attested,
-        })
+            .collect();
+        self.propose_or_dry_run(commands, dry_run, |_| ()).await?;
+        Ok(v1::NodesResponse { nodes: names })
     }
 }
 
@@ -134,7 +96,9 @@ impl NodeService for Api {
     ) -> Result<Response<v1::ApproveResponse>, Status> {
         let request = self.accept_as_leader(request).await?;
         let reason = request::parse_reason(&request.reason)?;
-        let rejected_agents = self.select_rejected_agents(&request)?;
+        let rejected_agents = self
+            .inventory
+            .with_fleet(|fleet| select_rejected_agents(fleet, &request))?;
         let nodes = rejected_agents
             .iter()
             .map(|(node, _)| node.to_string())
@@ -158,13 +122,8 @@ impl NodeService for Api {
         request: Request<v1::HoldNodesRequest>,
     ) -> Result<Response<v1::NodesResponse>, Status> {
         let request = self.accept_as_leader(request).await?;
-        let change = match HoldChange::parse(&request.what) {
-            Some(HoldChange::Hold) => NodeChange::Hold { drain: false },
-            Some(HoldChange::Drain) => NodeChange::Hold { drain: true },
-            Some(HoldChange::Unhold) => NodeChange::Unhold,
-            None => return Err(unknown_hold(&request.what).into()),
-        };
-        let nodes = self.parse_registered_nodes(&request.nodes)?;
+        let change = parse_hold(&request.what)?;
+        let nodes = self.parse_nodes(&request.nodes)?;
         Ok(Response::new(
             self.change_nodes(nodes, change, &request.reason, request.dry_run)
                 .await?,
@@ -176,7 +135,7 @@ impl NodeService for Api {
         request: Request<v1::ReconcileRequest>,
     ) -> Result<Response<v1::NodesResponse>, Status> {
         let request = self.accept_as_leader(request).await?;
-        let nodes = self.parse_registered_nodes(&request.nodes)?;
+        let nodes = self.parse_nodes(&request.nodes)?;
         Ok(Response::new(
             self.change_nodes(
                 nodes,
@@ -193,23 +152,10 @@ impl NodeService for Api {
         request: Request<v1::DecommissionRequest>,
     ) -> Result<Response<v1::NodesResponse>, Status> {
         let request = self.accept_as_leader(request).await?;
-        let nodes = self.parse_registered_nodes(std::slice::from_ref(&request.node))?;
+        let nodes = self.parse_nodes(std::slice::from_ref(&request.node))?;
 
-        // With `--attest`, a person states that the machine no longer exists.
-        if request.attested && nodes.iter().any(|node| self.inventory.is_connected(node)) {
-            let message = format!(
-                "the agent of node {} is connected, so the node still exists",
-                request.node
-            );
-            return Err(Fault::new(Code::NODE_IS_LIVE, message)
-                .hint(format!(
-                    "leave out --attest: kctl node decommission {}",
-                    request.node
-                ))
-                .into());
-        }
-
-        let change = parse_decommission(&request)?;
+        let is_connected = nodes.iter().any(|node| self.inventory.is_connected(node));
+        let change = parse_decommission(&request, is_connected)?;
         Ok(Response::new(
             self.change_nodes(nodes, change, &request.reason, request.dry_run)
                 .await?,

@@ -10,7 +10,7 @@ use kctl_protocol::proto::v1::{self, operation_service_server::OperationService}
 use tonic::{Request, Response, Status};
 
 use super::Api;
-use super::intervention::InterventionRequest;
+use kctl_admission::intervention::InterventionRequest;
 
 /// Changes closer together than this are sent as one.
 const DEBOUNCE: Duration = Duration::from_millis(50);

@@ -7,23 +7,22 @@ mod batch;
 mod migrations;
 mod prune;
 pub(super) mod references;
-mod related_groups;
 mod tables;
 mod undo;
 
 use kctl_admission::change::advise_revert_of_commit;
+use kctl_admission::follow_up::remaining_steps_note;
+use kctl_admission::release::is_uploaded;
 use kctl_admission::{Decision, declared, hybrid};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::proto::v1;
 use kctl_protocol::proto::v1::plugin_service_server::PluginService;
-use kctl_protocol::spec::Runtime;
 use kctl_state::state::command::{Command, Event};
-use kctl_state::state::ensure_signed;
 use kctl_state::state::operation::Operation;
 use kctl_state::state::rejections::not_installed;
 use kctl_views::ViewSources;
+use kctl_views::accepted::{planned_response, started_response};
 use tonic::{Request, Response, Status};
 
 use super::{Api, request};
@@ -37,7 +36,10 @@ impl Api {
             .publisher
             .view(|sources| kctl_admission::install(sources, request))?;
         let mut warnings = self.plan_install_migrations(&mut decision, request).await?;
-        warnings.extend(self.warn_of_declared_release(request, &decision));
+        warnings.extend(
+            self.publisher
+                .view(|sources| declared::list_warnings(sources, request, &decision)),
+        );
 
         // A rehearsal sends test requests through the release on a node. That needs a real
         // operation even in a dry run, though it installs nothing.
@@ -73,32 +75,14 @@ impl Api {
         }
     }
 
-    /// Whether the cluster has the operation's release, with a signature if the group needs one.
-    /// If not, a dry run must skip the state machine, which would reject the operation for that.
-    pub(super) fn is_uploaded(&self, operation: &Operation) -> bool {
-        let Operation {
-            group,
-            plugin,
-            release,
-            ..
-        } = operation;
-        let no_new_signature = "";
-        self.publisher
-            .view(|sources| match sources.state.releases.get(release) {
-                None => false,
-                // A release that only dry runs have uploaded or used does not count.
-                Some(record) if record.provisional => false,
-                Some(_) => {
-                    ensure_signed(sources.state, group, plugin, release, no_new_signature).is_ok()
-                }
-            })
-    }
-
     async fn dry_run_operation(
         &self,
         operation: Box<Operation>,
     ) -> Result<v1::OperationAccepted, Fault> {
-        if self.is_uploaded(&operation) {
+        if self
+            .consensus
+            .with_state(|state| is_uploaded(state, &operation))
+        {
             let command = Command::StartOperation {
                 operation: operation.clone(),
             };
@@ -148,38 +132,15 @@ impl Api {
         })
     }
 
-    /// The warnings that a response derives from the stored release. A dry run may not have
-    /// uploaded one, so this reads the request instead.
-    pub(super) fn warn_of_declared_release(
-        &self,
-        request: &v1::InstallRequest,
-        decision: &Decision,
-    ) -> Vec<String> {
-        let Decision::Start(plan) = decision else {
-            return Vec::new();
-        };
-        self.publisher.view(|sources| {
-            let mut warnings = Vec::new();
-            if sources.state.releases.contains_key(&plan.release) {
-                return warnings;
-            }
-            // Only a plugin in Go is built for CPU architectures.
-            if !request.architectures.is_empty() {
-                warnings.extend(sources.warn_of_skipped_plugin(plan, Runtime::Go));
-            }
-            if let Ok(Some(release)) = declared::read_release(request) {
-                warnings.extend(sources.warn_of_stale_controller(plan, &release));
-            }
-            warnings
-        })
-    }
-
     /// What the user has to do after the operation has succeeded.
     pub(super) async fn follow_up_note(&self, operation: &Operation) -> String {
         if operation.policy.rehearsal_only {
             return String::new();
         }
-        self.remaining_steps_note(operation) + &self.leftover_tables_note(operation).await
+        let steps = self
+            .publisher
+            .view(|sources| remaining_steps_note(sources, operation));
+        steps + &self.leftover_tables_note(operation).await
     }
 }
 
@@ -335,40 +296,6 @@ impl PluginService for Api {
         Ok(Response::new(self.publisher.view(|sources| {
             plugin_view(sources, &request.group, &request.name)
         })?))
-    }
-}
-
-pub(super) fn started_response(
-    sources: ViewSources<'_>,
-    id: &OperationId,
-    note: String,
-) -> Result<v1::OperationAccepted, Fault> {
-    let operation = sources.state.operation(id)?;
-    Ok(v1::OperationAccepted {
-        operation: Some(sources.operation(operation)),
-        started: true,
-        preview: None,
-        note,
-        warnings: sources.warnings(operation),
-        log_note: sources.describe_log_gap(operation),
-    })
-}
-
-/// The response to a dry run. The operation is only a plan, so it has no id.
-pub(super) fn planned_response(
-    sources: ViewSources<'_>,
-    operation: &Operation,
-    note: String,
-) -> v1::OperationAccepted {
-    let mut view = sources.operation(operation);
-    view.id.clear();
-    v1::OperationAccepted {
-        operation: Some(view),
-        started: false,
-        preview: None,
-        note,
-        warnings: sources.warnings(operation),
-        log_note: sources.describe_log_gap(operation),
     }
 }
 

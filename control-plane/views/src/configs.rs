@@ -7,12 +7,15 @@ use kctl_kong_config::exchange::{ListedConfig, State};
 use kctl_kong_config::message::to_message;
 use kctl_kong_config::problem::EntryProblem;
 use kctl_protocol::configs::ConfigState;
+use kctl_protocol::fault::Fault;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
+use kctl_rollout::configs::{applier_report, explain_wait};
 use kctl_rollout::traffic::summary::OLDER_MEMBER;
 use kctl_state::state::CONTROL_PLANE;
 use kctl_state::state::configs::ConfigRevision;
 use kctl_state::state::model::Group;
+use kctl_state::state::rejections::unknown_group;
 
 use crate::{ViewSources, error};
 
@@ -84,7 +87,7 @@ pub fn problem_view(problem: &EntryProblem) -> v1::ConfigProblem {
     }
 }
 
-pub fn revision_view(group: &Group, revision: &ConfigRevision) -> v1::ConfigRevisionView {
+fn revision_view(group: &Group, revision: &ConfigRevision) -> v1::ConfigRevisionView {
     // Once a revision is applied, `applied` holds the configurations that Kong rejected.
     let refused = revision
         .applied
@@ -174,7 +177,7 @@ pub fn summarize(comparison: &Comparison) -> String {
 /// Lists the configuration values that were lost because a plugin's new release has no field for
 /// them. The nodes of a group share their configurations, so for each plugin and operation this
 /// takes the report with the most values.
-pub fn dropped_values(sources: ViewSources<'_>, group: &GroupName) -> Vec<v1::DroppedValuesView> {
+fn dropped_values(sources: ViewSources<'_>, group: &GroupName) -> Vec<v1::DroppedValuesView> {
     let statuses = sources
         .state
         .nodes_of(group)
@@ -197,4 +200,59 @@ pub fn dropped_values(sources: ViewSources<'_>, group: &GroupName) -> Vec<v1::Dr
             count: report.count,
         })
         .collect()
+}
+
+pub fn history_view(
+    sources: ViewSources<'_>,
+    group: &GroupName,
+) -> Result<v1::ConfigHistoryResponse, Fault> {
+    let ViewSources {
+        state, fleet, now, ..
+    } = sources;
+    let record = state
+        .groups
+        .get(group)
+        .ok_or_else(|| unknown_group(group))?;
+    let configs = &record.configs;
+
+    let mut revisions: Vec<_> = configs
+        .revisions
+        .iter()
+        .map(|revision| revision_view(record, revision))
+        .collect();
+    let denials = sources.denials(group);
+    for view in &mut revisions {
+        sources.mask_stored(view.harm.iter_mut().map(|harm| &mut harm.message));
+        view.denials = denials
+            .iter()
+            .find(|open| open.revision == view.number)
+            .cloned();
+        view.watching = configs
+            .open_watches()
+            .any(|open| open.number == view.number);
+    }
+    if let Some(newest) = revisions.last_mut() {
+        let reason = explain_wait(state, fleet, now, group, configs);
+        newest.waiting = reason.as_ref().map(crate::waiting_on);
+        newest.watching = configs.newest().is_some_and(ConfigRevision::is_watched);
+    }
+
+    let mut history = v1::ConfigHistoryResponse {
+        revisions,
+        dropped: dropped_values(sources, group),
+        ..v1::ConfigHistoryResponse::default()
+    };
+
+    // Drift is a change that was made in Kong without kctl. The applier, the node that writes the
+    // configurations, reports it. Until the newest revision is applied, differences are expected.
+    let is_applied = configs
+        .newest()
+        .is_some_and(|revision| revision.applied.is_some());
+    if is_applied && let Some(report) = applier_report(state, fleet, configs) {
+        // `drift` lists the first few differences, and `drifted` counts all.
+        history.drift.clone_from(&report.first);
+        // Configurations that Kong rejected differ too, but they are not drift.
+        history.drifted = report.differing.saturating_sub(report.refused.len() as u32);
+    }
+    Ok(history)
 }

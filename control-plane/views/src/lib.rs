@@ -7,6 +7,7 @@
 //! May use: `kctl-protocol`, `kctl-kong-config`, `kctl-state`, `kctl-rollout`.
 #![deny(clippy::disallowed_methods)]
 
+pub mod accepted;
 mod audit;
 mod blind_spots;
 mod changes;
@@ -28,6 +29,7 @@ mod rehearsal;
 pub mod rehearsal_result;
 mod releases;
 pub mod secret_fields;
+pub mod tokens;
 mod traffic;
 mod warnings;
 

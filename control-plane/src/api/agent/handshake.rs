@@ -20,16 +20,14 @@ use kctl_protocol::proto::agent as pb;
 use kctl_protocol::spec::NodeStatus;
 use kctl_protocol::time::Timestamp;
 use kctl_rollout::ephemeral::{Arrival, Newcomer, decide_arrival};
-use kctl_rollout::fleet::{AgentBuild, RejectReason, RejectedAgent};
+use kctl_rollout::fleet::{AgentBuild, RejectReason, RejectedAgent, find_reject_reason};
 use kctl_state::state::access::check_agent;
 use kctl_state::state::ephemeral::AgentStart;
 use kctl_state::state::{Command, plan_registration};
 use tokio::sync::mpsc;
 
-use super::AgentStream;
-use super::ephemeral;
+use super::{AgentStream, ephemeral};
 use crate::access::ensure_own_node;
-use crate::api::group::approval_required;
 use crate::api::plugin::references::ReferenceQueries;
 
 pub(super) struct ConnectedAgent {
@@ -180,6 +178,25 @@ impl AgentStream {
         Ok(())
     }
 
+    /// Returns why a connecting agent needs a user's approval; `None` if it may speak for the node.
+    fn reject_reason(&self, node: &NodeId, hello: &pb::Hello) -> Option<RejectReason> {
+        let connected = self.api.inventory.is_connected(node);
+        let last_reported_generation = self.api.inventory.observed_generation(node);
+        let nonce = &hello.install_nonce;
+        let boot = hello.boot_counter;
+        self.api.consensus.with_state(|state| {
+            find_reject_reason(
+                state,
+                node,
+                nonce,
+                boot,
+                hello.generation,
+                last_reported_generation,
+                connected,
+            )
+        })
+    }
+
     /// Rejects an agent that is not the registered one of its node, and records the rejection for
     /// `kctl node approve`.
     fn check_installation(
@@ -189,7 +206,7 @@ impl AgentStream {
         hello: &pb::Hello,
         status: &NodeStatus,
     ) -> Result<Installation, Fault> {
-        let reject_reason = self.api.reject_reason(node, hello);
+        let reject_reason = self.reject_reason(node, hello);
         if let Some(arrival) = self.classify_arrival(node, group, hello, status, reject_reason)? {
             match arrival {
                 Arrival::New(command) => return Ok(Installation::NewEphemeral(command)),
@@ -280,4 +297,20 @@ fn rejected_agent(why: RejectReason, hello: &pb::Hello, group: GroupName) -> Rej
         group,
         last_attempt_at: Timestamp::now(),
     }
+}
+
+/// The answer to an agent that needs a person's approval.
+fn approval_required(node: &NodeId, reason: RejectReason) -> Fault {
+    let message = match reason {
+        RejectReason::Decommissioned => format!("node {node} was decommissioned"),
+        RejectReason::RolledBack => format!(
+            "the agent of node {node} has an older state than the control plane has seen: its \
+             disk was rolled back"
+        ),
+        RejectReason::Installation | RejectReason::Epoch => {
+            format!("node {node} is registered with another installation of its agent")
+        }
+    };
+    let hint = format!("to accept this agent: kctl node approve {node}");
+    Fault::new(reason.code(), format!("{message}; {hint}")).hint(hint)
 }

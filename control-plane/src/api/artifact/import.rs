@@ -1,16 +1,18 @@
 //! Packs a plugin's archive into a release, for API clients that cannot pack it as `kctl` does.
 
 use bytes::Bytes;
+use kctl_admission::release::validate;
+use kctl_kong_config::message::non_empty;
 use kctl_package::limits::MAX_COMPRESSED;
 use kctl_package::{ImportedPackage, LoadOptions};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::{ImportRequest, UploadHeader};
 use kctl_protocol::runtime::spawn_blocking;
+use kctl_protocol::time::Timestamp;
 use kctl_state::state::model::Release;
 use tokio::sync::Semaphore;
 
-use super::validate;
 use crate::api::request;
 
 /// Limits how many archives are unpacked at the same time. Each takes a core and up to 64 MiB.
@@ -41,13 +43,12 @@ pub(in crate::api) async fn pack(request: ImportRequest) -> Result<PackedRelease
 }
 
 fn pack_blocking(request: ImportRequest) -> Result<PackedRelease, Fault> {
-    let non_empty = |text: String| Some(text).filter(|text| !text.is_empty());
     let options = LoadOptions {
-        name: non_empty(request.plugin)
+        name: non_empty(&request.plugin)
             .as_deref()
             .map(request::parse_plugin)
             .transpose()?,
-        version: non_empty(request.version),
+        version: non_empty(&request.version),
         ..LoadOptions::default()
     };
     let file_name = request.filename.rsplit('/').next().unwrap_or_default();
@@ -69,7 +70,7 @@ fn pack_blocking(request: ImportRequest) -> Result<PackedRelease, Fault> {
         provisional: false,
     };
     Ok(PackedRelease {
-        release: validate(&package, &header)?,
+        release: validate(&package, &header, Timestamp::now())?,
         artifact,
         warnings,
     })

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use kctl_protocol::codes::{Class, Code};
+use kctl_admission::change::steps::may_pass;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::runtime::Poller;
@@ -159,17 +159,4 @@ fn find_due(state: &ClusterState, (group, number): &ChangeKey) -> Option<(Change
     let group = state.groups.get(group)?;
     let change = group.change(*number)?;
     Some((change.clone(), progress::find_due(state, group, change)?))
-}
-
-/// Whether the error may end without a person: a race, a busy plugin, or a process that restarts.
-fn may_pass(code: &Code) -> bool {
-    matches!(code.class(), Class::Unavailable | Class::Temporary)
-        || matches!(
-            *code,
-            Code::SUPERSEDED
-                | Code::CONFIG_CHANGED
-                | Code::PLUGIN_BUSY
-                | Code::CONFIG_PLUGIN_NOT_EVERYWHERE
-                | Code::NO_NODES
-        )
 }

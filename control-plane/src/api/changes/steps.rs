@@ -1,8 +1,8 @@
 //! Tries and starts the steps of a change, with the code that serves a client's single requests.
 
-use std::collections::BTreeSet;
-
+use kctl_admission::change::steps::{has_plugin, list_freed_plugins};
 use kctl_admission::change::{ChangePlan, step_id};
+use kctl_admission::configs::step::validate_config_step;
 use kctl_admission::request::derive_request_id;
 use kctl_protocol::change::ChangeStepKind;
 use kctl_protocol::codes::Code;
@@ -10,13 +10,11 @@ use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
-use kctl_state::state::ClusterState;
 use kctl_state::state::changes::{Change, ChangeStep, progress};
 use kctl_state::state::operation::RequestKey;
 use prost::Message as _;
 
 use crate::api::Api;
-use crate::api::configs::validate_config_step;
 
 fn sealing_context(group: &GroupName) -> String {
     format!("{group}/steps")
@@ -217,29 +215,4 @@ impl Api {
         }
         Ok(())
     }
-}
-
-/// The plugins that are busy now, but only with a rehearsal or with an operation that the change
-/// aborts. A dry run would fail on their locks.
-fn list_freed_plugins(state: &ClusterState, plan: &ChangePlan) -> BTreeSet<String> {
-    let rehearsed = state
-        .live_operations()
-        .filter(|operation| operation.group == plan.group && operation.policy.rehearsal_only)
-        .map(|operation| operation.plugin.to_string());
-    let aborts = plan
-        .change
-        .steps
-        .iter()
-        .filter(|step| step.kind == ChangeStepKind::Abort);
-    aborts
-        .flat_map(|step| step.plugins.clone())
-        .chain(rehearsed)
-        .collect()
-}
-
-fn has_plugin(state: &ClusterState, group: &GroupName, plugin: &str) -> bool {
-    state
-        .groups
-        .get(group)
-        .is_some_and(|group| group.plugins.keys().any(|name| name.as_str() == plugin))
 }

@@ -5,27 +5,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_admission::revision::{NAMED_EDITS, record_edits};
-use kctl_kong_config::Scope;
+use kctl_admission::configs::compared::ComparedRequest;
+use kctl_admission::configs::update::ConfigUpdate;
 use kctl_kong_config::compare::Action;
-use kctl_kong_config::edit::{ConfigEdit, Conflict};
+use kctl_kong_config::edit::ConfigEdit;
 use kctl_kong_config::exchange::ConfigSet;
 use kctl_kong_config::secret::mask_field_by_signs;
-use kctl_kong_config::{revert, variables};
+use kctl_kong_config::{Scope, revert};
 use kctl_protocol::codes::Code;
 use kctl_protocol::configs::SecretFields;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::level::Level;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
-use kctl_state::state::configs::{Configs, Edits, is_outdated};
+use kctl_state::state::configs::{ConfigRevision, Configs, Edits, is_outdated};
 use kctl_state::state::operation::{Operation, OperationKind, decode_place};
 use kctl_views::configs::{change_view, field_view};
 use kctl_views::secret_fields::mask_fields;
 use prost::Message as _;
 
-use super::ConfigUpdate;
-use super::compare::ComparedRequest;
 use crate::api::Api;
 
 /// As many as the preview of a removal lists.
@@ -44,20 +42,12 @@ impl Api {
         compared: &ComparedRequest,
         completes: BTreeSet<u32>,
     ) -> Result<Option<Edits>, Fault> {
-        let answer = &compared.answer;
-        let changes = &answer.comparison.changes[..];
         if level < Level::SIX {
             return Ok(None);
         }
         let group = &update.group;
-        // A later edit shows a variable's value as its old one, so the recorded fields stay.
-        let mut variable_fields = self.copy_variable_fields(group);
-        variables::record_fields(
-            &mut variable_fields,
-            &update.variable_values,
-            &update.request.entries,
-            changes,
-        );
+        let variable_fields = self.copy_variable_fields(group);
+        let changes = &compared.answer.comparison.changes;
         let values = v1::ConfigComparison {
             changes: changes.iter().map(change_view).collect(),
             ..Default::default()
@@ -66,21 +56,7 @@ impl Api {
             .vault
             .seal_and_store(&sealing_context(group), &values.encode_to_vec())
             .await?;
-        let mut edits = Edits {
-            variable_fields,
-            ..record_edits(changes, values)
-        };
-        if level >= Level::SEVEN {
-            edits.is_repair = update.request.only_restores();
-            edits.completes = completes;
-            edits.meets_drift.clone_from(&answer.meets_drift);
-            edits.has_former_edits = !compared.stored.changed.is_empty();
-            edits.lists_deleted = !answer.set.deleted.is_empty();
-            if update.command.is_none() {
-                let conflicts = answer.conflicts.iter().take(NAMED_EDITS);
-                edits.kept = conflicts.map(Conflict::subject).collect();
-            }
-        }
+        let edits = update.record_edits(level, compared, values, variable_fields, completes);
         Ok(Some(edits))
     }
 
@@ -261,6 +237,11 @@ impl Api {
                 ..Default::default()
             });
         Ok(edits.collect())
+    }
+
+    pub(in crate::api) fn copy_newest(&self, group: &GroupName) -> Option<ConfigRevision> {
+        self.consensus
+            .with_state(|state| state.groups.get(group)?.configs.newest().cloned())
     }
 
     pub(in crate::api) fn copy_configs(&self, group: &GroupName) -> Configs {

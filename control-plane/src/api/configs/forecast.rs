@@ -9,13 +9,14 @@
 //! apply to it.
 
 use kctl_admission::assumptions::parse_assumptions;
+use kctl_admission::configs::{is_read_only, parse_change};
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
 use kctl_state::state::operation::TrafficCheck;
 use kctl_views::forecast::list_inherited;
 
-use super::{parse_allowed_group, parse_change};
+use super::parse_allowed_group;
 use crate::api::Api;
 
 impl Api {
@@ -26,17 +27,8 @@ impl Api {
         let change = request.configs.unwrap_or_default();
         let group = parse_allowed_group(&change.group)?;
         let assumptions = parse_assumptions(request.schemas, request.objects)?;
-        // The agent only compares, and need not list all configurations in Kong.
-        let no_listing = None;
-        let no_rehearsal = None;
         let compared = self
-            .compare_assuming(
-                group,
-                parse_change(&change)?,
-                no_listing,
-                assumptions,
-                no_rehearsal,
-            )
+            .compare_with_kong(group, parse_change(&change)?, assumptions, None)
             .await?;
 
         Ok(v1::ConfigForecast {
@@ -44,9 +36,9 @@ impl Api {
             with_secret_fields: list_plugins_with_secret_fields(self, &compared.group),
             awaited: compared.answer.forecast.awaited.clone(),
             inherited: list_inherited(&compared.answer, change.configs.len()),
-            read_only: self.publisher.view(|sources| {
-                kctl_admission::configs::ensure_writable(sources, &compared.group).is_err()
-            }),
+            read_only: self
+                .publisher
+                .view(|sources| is_read_only(sources, &compared.group)),
         })
     }
 }

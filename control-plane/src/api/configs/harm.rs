@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use kctl_kong_config::edit::{ConfigEdit, Conflict};
+use kctl_kong_config::exchange::{Answer, ConfigSet};
 use kctl_kong_config::revert::{derive_edits, list_repeated};
 use kctl_protocol::attention::join_names;
 use kctl_protocol::fault::Fault;
@@ -10,16 +11,16 @@ use kctl_protocol::name::GroupName;
 use kctl_state::state::changes::harm::{self, TakenBack};
 use kctl_views::configs::change_view;
 
-use super::compare::ComparedRequest;
 use crate::api::Api;
 
 impl Api {
     /// Returns one sentence for each revision and plugin whose harm the plan would repeat.
     pub(super) async fn find_former_harm(
         &self,
-        compared: &ComparedRequest,
+        group: &GroupName,
+        stored: &ConfigSet,
+        answer: &Answer,
     ) -> Result<Vec<(String, TakenBack)>, Fault> {
-        let ComparedRequest { group, answer, .. } = compared;
         let changes = &answer.comparison.changes;
         if changes.is_empty() {
             return Ok(Vec::new());
@@ -34,7 +35,7 @@ impl Api {
         for (number, plugin, how) in &harmful {
             let mut planned = answer.set.edits.clone().unwrap_or_else(|| {
                 let written: Vec<_> = changes.iter().map(change_view).collect();
-                derive_edits(&compared.stored, &answer.set, &written)
+                derive_edits(stored, &answer.set, &written)
             });
             planned.retain(|edit| edit.entry.name == *plugin);
             let mut repeated = self.list_repeated_edits(group, *number, &planned).await?;

@@ -8,6 +8,9 @@ mod recent;
 
 use kctl_admission::assumptions::parse_assumptions;
 use kctl_admission::change_rehearsal::admit_rehearsal;
+use kctl_admission::configs::compared::ComparedRequest;
+use kctl_admission::configs::parse_change;
+use kctl_admission::configs::update::ConfigUpdate;
 use kctl_kong_config::exchange::{Assumptions, RehearsalRequest};
 use kctl_protocol::fault::Fault;
 use kctl_protocol::level::Level;
@@ -18,8 +21,7 @@ use kctl_state::state::operation::TrafficCheck;
 
 pub use self::recent::RecentRehearsals;
 use self::recent::{Conditions, Occasion};
-use super::compare::ComparedRequest;
-use super::{ConfigUpdate, parse_allowed_group, parse_change};
+use super::parse_allowed_group;
 use crate::api::Api;
 
 impl Api {
@@ -38,15 +40,9 @@ impl Api {
 
         let conditions = self.read_conditions(&group, rehearsal.intended);
         let changes_code = rehearsal.changes_code();
-        let no_listing = None;
+
         let compared = self
-            .compare_assuming(
-                group,
-                parse_change(&configs)?,
-                no_listing,
-                assumptions,
-                Some(rehearsal),
-            )
+            .compare_with_kong(group, parse_change(&configs)?, assumptions, Some(rehearsal))
             .await?;
         // Otherwise an `Apply` with the same fingerprint would lead to another gateway.
         if !changes_code && compared.answer.forecast.awaited.is_empty() {
@@ -105,7 +101,8 @@ impl Api {
         let compared = self.compare_update(update, None).await?;
         let comparison = self.comparison_view(&compared, update.check);
         if comparison.problems.is_empty() {
-            self.ensure_plugins_not_busy(update, &comparison)?;
+            self.publisher
+                .view(|sources| update.ensure_plugins_not_busy(sources, &comparison))?;
         }
         Ok(())
     }
@@ -115,11 +112,9 @@ impl Api {
         update: &ConfigUpdate,
         rehearsal: Option<RehearsalRequest>,
     ) -> Result<ComparedRequest, Fault> {
-        let no_listing = None;
-        self.compare_assuming(
+        self.compare_with_kong(
             update.group.clone(),
             update.request.clone(),
-            no_listing,
             Assumptions::default(),
             rehearsal,
         )

@@ -3,6 +3,9 @@
 use std::collections::BTreeSet;
 
 use kctl_admission::change::{conflict, repeat_undo};
+use kctl_admission::configs::step::{build_update, ensure_no_problem};
+use kctl_admission::configs::undo::{choose_revert_check, suggest_repeat};
+use kctl_admission::configs::update::ConfigUpdate;
 use kctl_admission::revision::list_lasting_revisions;
 use kctl_kong_config::edit::Conflict;
 use kctl_kong_config::exchange;
@@ -14,12 +17,8 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
 use kctl_protocol::suggestion::SuggestedCommand;
-use kctl_state::state::ClusterState;
 use kctl_state::state::changes::Change;
-use kctl_state::state::operation::TrafficCheck;
 
-use super::ConfigUpdate;
-use super::step::{build_update, ensure_no_problem};
 use crate::api::Api;
 
 impl Api {
@@ -113,10 +112,7 @@ impl Api {
     ) -> Result<ConfigUpdate, Fault> {
         let step = &undo.steps[index];
         let number = step.reverts.unwrap_or_default();
-        let base = self
-            .copy_configs(group)
-            .newest()
-            .map(|newest| newest.number);
+        let base = self.copy_newest(group).map(|newest| newest.number);
         let request = self
             .request_revert(group, number, &step.plugins, options.overwrite)
             .await?;
@@ -124,7 +120,7 @@ impl Api {
             reverts: Some(number),
             is_rescue: undo.is_rescue,
             base,
-            check: choose_check(undo, index),
+            check: choose_revert_check(undo, index),
             max_watch_ms: options.max_watch_ms,
             command: Some(
                 self.consensus
@@ -167,10 +163,7 @@ impl Api {
             .view(|sources| list_lasting_revisions(sources, name, number, &plugins));
         let mut cause = self.find_edit(name, lasting, explains).await?;
         if cause.is_none() && conflicts.iter().any(|conflict| conflict.is_from_kctl) {
-            let newest = self
-                .copy_configs(name)
-                .newest()
-                .map_or(0, |newest| newest.number);
+            let newest = self.copy_newest(name).map_or(0, |newest| newest.number);
             cause = self
                 .find_edit(name, (number + 1..=newest).collect(), explains)
                 .await?;
@@ -200,30 +193,5 @@ impl Api {
                 command.clone(),
             ))
         })
-    }
-}
-
-fn suggest_repeat(state: &ClusterState, name: &GroupName, undo: &Change) -> SuggestedCommand {
-    let number = undo.undoes.unwrap_or_default();
-    let undone = state
-        .groups
-        .get(name)
-        .and_then(|group| group.change(number));
-    let plugins = undo.list_plugins();
-    if undone.is_none_or(|undone| undone.list_plugins().is_subset(&plugins)) {
-        repeat_undo(number, &[])
-    } else {
-        repeat_undo(number, &Vec::from_iter(plugins))
-    }
-}
-
-/// Never `Enforce`: a rollback would bring back what the user wants to get rid of.
-fn choose_check(undo: &Change, index: usize) -> TrafficCheck {
-    let is_last_step = index + 1 == undo.steps.len();
-    if undo.is_rescue && !is_last_step {
-        // The watch would blame this revision for the harm that a later step ends.
-        TrafficCheck::Off
-    } else {
-        TrafficCheck::Report
     }
 }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use kctl_admission::configs::update::ConfigUpdate;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::GroupName;
@@ -19,7 +20,7 @@ use kctl_state::state::operation::TrafficCheck;
 use kctl_state::state::{CONTROL_PLANE, ClusterState};
 use tokio::time::Instant;
 
-use super::apply::{ConfigUpdate, NO_REVISION};
+use super::apply::NO_REVISION;
 use crate::access::{Caller, Privilege};
 use crate::api::Api;
 

@@ -6,16 +6,17 @@
 //! A dry run usually only plans. With `rehearse`, a node also tries the releases with test
 //! requests. That takes real operations, although they install nothing.
 
-use kctl_admission::Decision;
-use kctl_protocol::codes::Code;
+use kctl_admission::batch::{build_start, decide_parts, validate_batch};
+use kctl_admission::release::is_uploaded;
+use kctl_admission::{Decision, declared};
 use kctl_protocol::fault::Fault;
 use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::proto::v1;
-use kctl_state::state::Command;
-use kctl_state::state::batch::{MAX_BATCH, batch_id_reused, combine_rejections};
+use kctl_state::state::batch::batch_id_reused;
 use kctl_state::state::operation::Operation;
+use kctl_state::state::{ClusterState, Command};
+use kctl_views::accepted::{planned_response, started_response};
 
-use super::{planned_response, started_response};
 use crate::api::{Api, request};
 
 /// The result of one part, from which its response is built.
@@ -27,56 +28,6 @@ enum AdmittedPart {
         /// What the user has to do after the operation; may be empty.
         note: String,
     },
-}
-
-/// Checks the number of parts, and returns the batch's request id.
-fn validate_batch(id: &str, parts: usize) -> Result<String, Fault> {
-    if !(1..=MAX_BATCH).contains(&parts) {
-        let message = format!("a command takes 1 to {MAX_BATCH} plugins, not {parts}");
-        return Err(Fault::new(Code::INVALID_OPERATION, message).hint("split the command"));
-    }
-    request::parse_request_id(id)
-}
-
-/// The decision for each part, or one error that names all rejected parts.
-fn decide_parts<R>(
-    parts: &[R],
-    plugin: impl Fn(&R) -> &str,
-    decide: impl Fn(&R) -> Result<Decision, Fault>,
-) -> Result<Vec<Decision>, Fault> {
-    let mut decisions = Vec::new();
-    let mut rejections = Vec::new();
-    let mut earlier_names = Vec::new();
-    for part in parts {
-        let name = request::parse_plugin(plugin(part))?;
-        if earlier_names.contains(&name) {
-            return Err(
-                Fault::new(Code::PLUGIN_TWICE, format!("{name} is named twice"))
-                    .hint("name it once"),
-            );
-        }
-        match decide(part) {
-            Ok(decision) => decisions.push(decision),
-            Err(fault) => rejections.push((name.clone(), fault)),
-        }
-        earlier_names.push(name);
-    }
-    combine_rejections(&rejections)?;
-    Ok(decisions)
-}
-
-/// The command that would start the new operations, if there are any.
-fn build_start(batch: &str, decisions: &[Decision]) -> Option<Command> {
-    let mut operations = Vec::new();
-    for decision in decisions {
-        if let Decision::Start(operation) = decision {
-            operations.push(Operation {
-                batch: Some(batch.to_owned()),
-                ..Operation::clone(operation)
-            });
-        }
-    }
-    (!operations.is_empty()).then_some(Command::StartBatch { operations })
 }
 
 /// Adds to the response of each part its own warnings.
@@ -116,7 +67,10 @@ impl Api {
         let mut warnings = Vec::new();
         for (decision, part) in decisions.iter_mut().zip(&parts) {
             let mut of_part = self.plan_install_migrations(decision, part).await?;
-            of_part.extend(self.warn_of_declared_release(part, decision));
+            of_part.extend(
+                self.publisher
+                    .view(|sources| declared::list_warnings(sources, part, decision)),
+            );
             warnings.push(of_part);
         }
         // Releases may fail only in combination, so a dry run rehearses all parts on one node.
@@ -233,7 +187,9 @@ impl Api {
         only_plans: bool,
     ) -> Result<(), Fault> {
         // A dry run uploads no release. Skip the state machine, which would reject an unknown one.
-        if only_plans && !operations.iter().all(|plan| self.is_uploaded(plan)) {
+        let are_uploaded =
+            |state: &ClusterState| operations.iter().all(|plan| is_uploaded(state, plan));
+        if only_plans && !self.consensus.with_state(are_uploaded) {
             return Ok(());
         }
         self.propose_or_dry_run(vec![Command::StartBatch { operations }], only_plans, |_| ())

@@ -17,7 +17,7 @@ use kctl_state::state::operation::{Intervention, RequestKey};
 
 use super::batch::add_warnings;
 use crate::api::Api;
-use crate::api::intervention::InterventionRequest;
+use kctl_admission::intervention::InterventionRequest;
 
 /// How long an undo waits for the end of another operation. After that, the plugin is busy.
 const OPERATION_END_TIMEOUT: Duration = Duration::from_secs(20);

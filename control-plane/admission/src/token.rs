@@ -1,32 +1,24 @@
-//! Translates between the API's messages about tokens and the replicated state.
-//!
-//! A token for [`TokenPurpose::Requests`] authenticates a person or a script. The other two kinds
-//! are *join tokens*, which a new machine *redeems* for its first certificate.
+//! Validates the requests that create a token, or that use a join token.
 
-use kctl_net::tls::Token;
 use kctl_protocol::certificate::{DAY_MS, Holder, JoinRole, Subject, UNLIMITED_USES};
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::name::GroupName;
 use kctl_protocol::nonce;
 use kctl_protocol::proto::v1;
-use kctl_protocol::time::Timestamp;
-use kctl_state::state::access::{AccessChange, TokenPurpose, TokenRecord};
+use kctl_state::state::access::{AccessChange, TokenPurpose};
 
-use crate::api::request;
+use crate::request;
 
 const DEFAULT_TTL_MS: u64 = 3_600_000;
 const MAX_TTL_MS: u64 = 5 * 365 * DAY_MS;
 /// Most machines that may join with one token.
 const MAX_USES: u32 = 10_000;
-/// The `uses` in the view of a token that is not for joining.
-const USES_NOT_COUNTED: u32 = 0;
 /// Characters of a token's name.
 const MAX_NAME_CHARS: usize = 100;
 
 /// A request that leaves the lifetime out has 0 there, and gets the default.
-pub(super) fn parse_ttl_ms(ttl_ms: u64) -> Result<u64, Fault> {
+pub fn parse_ttl_ms(ttl_ms: u64) -> Result<u64, Fault> {
     if ttl_ms == 0 {
         return Ok(DEFAULT_TTL_MS);
     }
@@ -38,7 +30,7 @@ pub(super) fn parse_ttl_ms(ttl_ms: u64) -> Result<u64, Fault> {
     Ok(ttl_ms)
 }
 
-pub(super) fn parse_token_name(text: &str) -> Result<String, Fault> {
+pub fn parse_token_name(text: &str) -> Result<String, Fault> {
     if text.chars().count() > MAX_NAME_CHARS || text.chars().any(char::is_control) {
         let message =
             format!("the name of a token is one line of at most {MAX_NAME_CHARS} characters");
@@ -47,7 +39,7 @@ pub(super) fn parse_token_name(text: &str) -> Result<String, Fault> {
     Ok(text.to_owned())
 }
 
-pub(super) fn parse_purpose(request: &v1::CreateTokenRequest) -> Result<TokenPurpose, Fault> {
+pub fn parse_purpose(request: &v1::CreateTokenRequest) -> Result<TokenPurpose, Fault> {
     // A request that leaves `uses` out has 0 there, and gets one use.
     let uses = request.uses.max(1);
     let is_unlimited_for_nodes = request.role == JoinRole::Node && uses == UNLIMITED_USES;
@@ -75,37 +67,6 @@ pub(super) fn parse_purpose(request: &v1::CreateTokenRequest) -> Result<TokenPur
     })
 }
 
-pub(super) fn token_view(id: &str, token: &TokenRecord, now: Timestamp) -> v1::TokenView {
-    let used = token.used();
-    let (role, group, uses) = match &token.purpose {
-        TokenPurpose::Requests { role, group, .. } => {
-            (role.as_str(), group.as_ref(), USES_NOT_COUNTED)
-        }
-        TokenPurpose::Nodes { group, uses } => (JoinRole::Node.as_str(), Some(group), *uses),
-        TokenPurpose::Members { uses } => (JoinRole::Member.as_str(), None, *uses),
-    };
-    let state = if token.revoked {
-        "revoked"
-    } else if token.expires_at <= now {
-        "expired"
-    } else if uses != USES_NOT_COUNTED && used >= uses {
-        "used"
-    } else {
-        "valid"
-    };
-    v1::TokenView {
-        id: id.to_owned(),
-        name: token.name.clone(),
-        role: role.to_owned(),
-        group: group.map(GroupName::to_string).unwrap_or_default(),
-        created_at: Some(token.created_at.to_proto()),
-        expires_at: Some(token.expires_at.to_proto()),
-        state: state.to_owned(),
-        used,
-        uses,
-    }
-}
-
 /// Identifies one use of a join token, so that a retry of the same request costs no second use.
 fn redemption_key(request: &v1::CertifyRequest) -> Digest {
     let signing_request = Digest::of(&request.request);
@@ -114,13 +75,12 @@ fn redemption_key(request: &v1::CertifyRequest) -> Digest {
 }
 
 /// Builds the change that counts one use of a join token by `holder`.
-pub(super) fn build_redemption(
-    token: &Token,
+pub fn build_redemption(
+    id: String,
+    hash: Digest,
     holder: Holder,
     request: v1::CertifyRequest,
 ) -> Result<AccessChange, Fault> {
-    let id = token.id();
-    let hash = token.hash();
     let key = redemption_key(&request);
 
     // The nonce identifies an agent's installation. It names a group only if the node is

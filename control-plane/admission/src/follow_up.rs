@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 
-use kctl_admission::hybrid::{ConfigOwner, peer_groups_with_role};
 use kctl_protocol::attention::join_names;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::plural;
@@ -15,24 +14,20 @@ use kctl_state::state::model::{ClusterState, Node};
 use kctl_state::state::operation::{Operation, OperationKind};
 use kctl_views::ViewSources;
 
-use crate::api::Api;
+use crate::hybrid::{ConfigOwner, peer_groups_with_role};
 
-impl Api {
-    /// What the user still has to do before the plugin can be used; empty if nothing.
-    pub(in crate::api) fn remaining_steps_note(&self, operation: &Operation) -> String {
-        if operation.kind == OperationKind::Remove {
-            return String::new();
-        }
-        self.publisher.view(|sources| {
-            if ConfigOwner::of(&sources, &operation.group) == ConfigOwner::Unmanaged {
-                return unmanaged_control_plane_note(operation);
-            }
-            data_plane_note(&sources, operation)
-                .or_else(|| shared_database_note(sources.state, operation))
-                .or_else(|| declarative_config_note(sources.state, operation))
-                .unwrap_or_default()
-        })
+/// What the user still has to do before the plugin can be used; empty if nothing.
+pub fn remaining_steps_note(sources: ViewSources<'_>, operation: &Operation) -> String {
+    if operation.kind == OperationKind::Remove {
+        return String::new();
     }
+    if ConfigOwner::of(&sources, &operation.group) == ConfigOwner::Unmanaged {
+        return unmanaged_control_plane_note(operation);
+    }
+    data_plane_note(&sources, operation)
+        .or_else(|| shared_database_note(sources.state, operation))
+        .or_else(|| declarative_config_note(sources.state, operation))
+        .unwrap_or_default()
 }
 
 /// What is left to do on a control plane that has no agent.

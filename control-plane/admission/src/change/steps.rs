@@ -1,0 +1,72 @@
+//! Decides what the steps of a change skip, and whether a failed step is tried again.
+
+use std::collections::BTreeSet;
+
+use kctl_protocol::change::ChangeStepKind;
+use kctl_protocol::codes::{Class, Code};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::GroupName;
+use kctl_protocol::proto::v1;
+use kctl_protocol::suggestion::SuggestedCommand;
+use kctl_state::state::ClusterState;
+
+use super::ChangePlan;
+
+/// Rejects an undo of configurations that a later change has restored already.
+pub fn ensure_undo_has_work(
+    plan: &ChangePlan,
+    steps: &[v1::ChangeStepDetails],
+) -> Result<(), Fault> {
+    let only_reverts = plan
+        .change
+        .steps
+        .iter()
+        .all(|step| step.kind == ChangeStepKind::Revert);
+    match plan.change.undoes {
+        Some(undone) if only_reverts && steps.iter().all(|step| step.configs.is_empty()) => {
+            let message =
+                format!("no configuration in Kong has values of change {undone} to take back");
+            Err(Fault::new(Code::NOTHING_TO_UNDO, message)
+                .hint(SuggestedCommand::new("history").group(&plan.group)))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The plugins that are busy now, but only with a rehearsal or with an operation that the change
+/// aborts. A dry run would fail on their locks.
+pub fn list_freed_plugins(state: &ClusterState, plan: &ChangePlan) -> BTreeSet<String> {
+    let rehearsed = state
+        .live_operations()
+        .filter(|operation| operation.group == plan.group && operation.policy.rehearsal_only)
+        .map(|operation| operation.plugin.to_string());
+    let aborts = plan
+        .change
+        .steps
+        .iter()
+        .filter(|step| step.kind == ChangeStepKind::Abort);
+    aborts
+        .flat_map(|step| step.plugins.clone())
+        .chain(rehearsed)
+        .collect()
+}
+
+pub fn has_plugin(state: &ClusterState, group: &GroupName, plugin: &str) -> bool {
+    state
+        .groups
+        .get(group)
+        .is_some_and(|group| group.plugins.keys().any(|name| name.as_str() == plugin))
+}
+
+/// Whether the error may end without a person: a race, a busy plugin, or a process that restarts.
+pub fn may_pass(code: &Code) -> bool {
+    matches!(code.class(), Class::Unavailable | Class::Temporary)
+        || matches!(
+            *code,
+            Code::SUPERSEDED
+                | Code::CONFIG_CHANGED
+                | Code::PLUGIN_BUSY
+                | Code::CONFIG_PLUGIN_NOT_EVERYWHERE
+                | Code::NO_NODES
+        )
+}

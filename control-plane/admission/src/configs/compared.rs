@@ -1,0 +1,188 @@
+//! The result of comparing a requested change with Kong, and its view.
+//!
+//! A fingerprint is a hash of the comparison, by which a later apply detects an outdated plan.
+
+use std::collections::BTreeSet;
+
+use kctl_kong_config::compare::Comparison;
+use kctl_kong_config::exchange::{Answer, ConfigSet};
+use kctl_protocol::attention::join_names;
+use kctl_protocol::change::ChangeStepKind;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::GroupName;
+use kctl_protocol::proto::v1;
+use kctl_state::state::changes::harm::TakenBack;
+use kctl_state::state::model::Group;
+use kctl_state::state::operation::TrafficCheck;
+use kctl_views::ViewSources;
+use kctl_views::configs::{change_view, problem_view};
+use kctl_views::rehearsal_result::RehearsalResult;
+use sha2::{Digest as _, Sha256};
+
+use super::{ensure_not_data_planes, is_read_only};
+
+/// The result of comparing a request with Kong.
+#[derive(Debug)]
+pub struct ComparedRequest {
+    pub group: GroupName,
+    /// The number of the newest revision; 0 if there is none.
+    pub base: u32,
+    /// The set of that revision.
+    pub stored: ConfigSet,
+    /// The differences, and the set that the request leads to.
+    pub answer: Answer,
+    /// No fingerprint covers it.
+    pub rehearsal: Option<RehearsalResult>,
+    /// A sentence about each value that was taken back for its harm before.
+    pub former_harm: Vec<(String, TakenBack)>,
+}
+
+impl ComparedRequest {
+    /// A hash of the whole comparison. It covers secret values, so a caller with the read-only role
+    /// `viewer` must not get it: it would let them check guesses.
+    pub fn fingerprint(&self) -> String {
+        let Answer {
+            comparison, digest, ..
+        } = &self.answer;
+        self.hash(&(comparison, digest))
+    }
+
+    /// A hash of the changes with their secrets masked, which is safe to give to a viewer.
+    fn masked_fingerprint(&self) -> String {
+        let changes = &self.answer.comparison.changes;
+        let mut masked_changes = serde_json::json!(Vec::from_iter(changes.iter().map(change_view)));
+        // Saved plans of older releases have fingerprints without this field.
+        for change in masked_changes.as_array_mut().into_iter().flatten() {
+            change
+                .as_object_mut()
+                .map(|fields| fields.shift_remove("overwrites"));
+        }
+        self.hash(&masked_changes)
+    }
+
+    /// Checks that the comparison still has the result that the user approved.
+    pub fn ensure_plan_is_current(
+        &self,
+        approved: &str,
+        comparison: &v1::ConfigComparison,
+    ) -> Result<(), Fault> {
+        // If a user with the role viewer made the plan, its fingerprint leaves out secret values.
+        if approved == comparison.fingerprint || approved == self.masked_fingerprint() {
+            return Ok(());
+        }
+        let message = "Kong or its configurations changed since the plan was made";
+        Err(Fault::new(Code::CONFIG_PLAN_OUTDATED, message)
+            .hint("make a new plan: kctl config diff"))
+    }
+
+    /// Whether the request changes the stored set or Kong.
+    pub fn needs_revision(&self) -> bool {
+        let answer = &self.answer;
+        let changes_set = !answer.set.has_entries_of(&self.stored);
+        let changes_kong = !answer.comparison.changes.is_empty();
+        changes_set || changes_kong
+    }
+
+    /// Prefixes each problem with the configuration that it is about. An undo needs this, because the
+    /// user has no file in which the entry's position would mean anything.
+    pub fn name_entries_in_problems(&self, problems: &mut [v1::ConfigProblem]) {
+        for problem in problems {
+            let subjects = &self.answer.subjects;
+            if let Some(subject) = problem.index.and_then(|index| subjects.get(index as usize)) {
+                problem.message = format!("{subject}: {}", problem.message);
+            }
+        }
+    }
+
+    fn hash(&self, content: &impl serde::Serialize) -> String {
+        let body = serde_json::to_vec(&(self.group.as_str(), self.base, content));
+        hex::encode(Sha256::digest(body.unwrap_or_default()))
+    }
+
+    pub fn view(&self, can_read_secrets: bool) -> v1::ConfigComparison {
+        let Comparison {
+            changes,
+            problems,
+            unchanged,
+            ..
+        } = &self.answer.comparison;
+        let rehearsal = self.rehearsal.as_ref();
+        let failure = rehearsal.and_then(RehearsalResult::find_problem);
+        v1::ConfigComparison {
+            changes: changes.iter().map(change_view).collect(),
+            problems: problems.iter().map(problem_view).chain(failure).collect(),
+            unchanged: u32::try_from(*unchanged).unwrap_or(u32::MAX),
+            fingerprint: if can_read_secrets {
+                self.fingerprint()
+            } else {
+                self.masked_fingerprint()
+            },
+            traffic_warnings: Vec::new(),
+            log_note: String::new(),
+            declarative: false,
+            rehearsal: rehearsal.map(RehearsalResult::view),
+            warnings: self
+                .former_harm
+                .iter()
+                .map(|(text, _)| text.clone())
+                .collect(),
+            harm: self
+                .former_harm
+                .iter()
+                .find(|(_, how)| how.is_rescue())
+                .map(|(text, _)| v1::ErrorView {
+                    code: Code::RETURNS_TO_HARM.into(),
+                    message: text.clone(),
+                }),
+        }
+    }
+}
+
+/// Adds the warnings that depend on the group. `check` will watch its traffic after the change.
+pub fn add_warnings(
+    sources: ViewSources<'_>,
+    group: &GroupName,
+    check: TrafficCheck,
+    view: &mut v1::ConfigComparison,
+) {
+    let would_change_kong = !view.changes.is_empty() && view.problems.is_empty();
+    if would_change_kong && check != TrafficCheck::Off {
+        let texts = sources.describe_blind_group(group);
+        view.traffic_warnings = texts.warnings;
+        view.log_note = texts.note;
+    }
+    let Some(record) = sources.state.groups.get(group) else {
+        return;
+    };
+    let plugins = view.changes.iter().map(|change| change.plugin.as_str());
+    let coming_writes = warn_of_coming_writes(record, &plugins.collect());
+    view.warnings.extend(coming_writes);
+    view.declarative = ensure_not_data_planes(sources, group).is_ok()
+        && (is_read_only(sources, group) || sources.state.has_configs_in_files(group));
+}
+
+/// Warns of the running changes that have yet to write configurations of these plugins.
+fn warn_of_coming_writes(group: &Group, plugins: &BTreeSet<&str>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for change in group
+        .changes
+        .iter()
+        .filter(|change| change.next_step().is_some())
+    {
+        let coming = change.steps[change.started..].iter();
+        let shared: Vec<_> = coming
+            .filter(|step| step.kind == ChangeStepKind::Configure && !step.has_parts())
+            .flat_map(|step| &step.plugins)
+            .filter(|plugin| plugins.contains(plugin.as_str()))
+            .collect();
+        if !shared.is_empty() {
+            warnings.push(format!(
+                "change {} is about to write configurations of {}; it stops halfway if this changes one of them",
+                change.number,
+                join_names(&shared)
+            ));
+        }
+    }
+    warnings
+}

@@ -1,0 +1,109 @@
+//! Checks the step of an `apply` that writes configurations, and builds its update.
+
+use std::collections::BTreeSet;
+
+use kctl_kong_config::{Entry, exchange};
+use kctl_protocol::change::ChangeStepKind;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::GroupName;
+use kctl_protocol::proto::v1;
+use kctl_state::state::ClusterState;
+use kctl_state::state::changes::Change;
+use kctl_state::state::changes::effects::{self, Part};
+use kctl_state::state::operation::RequestKey;
+
+use super::update::ConfigUpdate;
+use super::{parse_change, parse_intended};
+use crate::change::step_id;
+use crate::max_watch;
+
+/// Checks what needs no Kong: the plugins may not be installed yet.
+pub fn validate_config_step(step: &v1::ConfigStepRequest) -> Result<(), Fault> {
+    parse_intended(&step.accept)?;
+    max_watch::validate(step.max_watch_ms)?;
+    parse_step(step).map(drop)
+}
+
+pub fn parse_step(step: &v1::ConfigStepRequest) -> Result<exchange::Request, Fault> {
+    let configs = step.configs.as_ref().ok_or_else(|| {
+        Fault::new(
+            Code::INVALID_REQUEST,
+            "a step of configurations has no `configs`",
+        )
+        .hint("leave the step out")
+    })?;
+    parse_change(configs)
+}
+
+/// The update that makes the revision of step `index`.
+pub fn build_update(
+    group: &GroupName,
+    change: &Change,
+    index: usize,
+    request: exchange::Request,
+) -> ConfigUpdate {
+    // The id alone identifies the step.
+    let key = RequestKey {
+        id: step_id(group, change, index),
+        body: String::new(),
+    };
+    ConfigUpdate {
+        reason: change.reason.clone(),
+        ..ConfigUpdate::new(group.clone(), request, key)
+    }
+}
+
+/// The revisions that other commands have made since the change began, and that are in effect.
+pub fn list_later_revisions(
+    state: &ClusterState,
+    group: &GroupName,
+    change: &Change,
+) -> BTreeSet<u32> {
+    let Some(group) = state.groups.get(group) else {
+        return BTreeSet::new();
+    };
+    effects::list(state, group, &group.changes)
+        .into_iter()
+        .filter(|effect| effect.change.number > change.number && effect.undone_by.is_none())
+        .filter_map(|effect| match effect.part {
+            Part::Configs(revision) => Some(revision.number),
+            Part::Release(_) => None,
+        })
+        .collect()
+}
+
+pub fn list_removed_plugins(change: &Change) -> Vec<String> {
+    let removals = change
+        .steps
+        .iter()
+        .filter(|step| step.kind == ChangeStepKind::Remove);
+    removals.flat_map(|step| &step.plugins).cloned().collect()
+}
+
+pub fn outdated(subject: &str) -> Fault {
+    let message = format!("{subject} changed since the plan was made");
+    Fault::new(Code::CONFIG_PLAN_OUTDATED, message).hint("compare again: kctl diff -f FILE")
+}
+
+/// This error goes into the log. Kong's own message may quote a value, so it is left out. A
+/// rehearsal has masked the values in its finding.
+pub fn ensure_no_problem(
+    comparison: &v1::ConfigComparison,
+    entries: &[Entry],
+) -> Result<(), Fault> {
+    let Some(problem) = comparison.problems.first() else {
+        return Ok(());
+    };
+    let code = Code::parse(&problem.code);
+    if code == Code::REHEARSAL_FAILED {
+        return Err(Fault::new(code, &problem.message)
+            .hint("to see all findings: kctl diff -f FILE --rehearse"));
+    }
+    let entry = problem.index.and_then(|index| entries.get(index as usize));
+    let subject = entry.map_or("a configuration".to_owned(), |entry| {
+        entry.scope.subject(&entry.name)
+    });
+    Err(Fault::new(code, format!("{subject} cannot be written"))
+        .hint("to see why, repeat the command with --dry-run"))
+}

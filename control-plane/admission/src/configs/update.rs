@@ -1,0 +1,281 @@
+//! A request to change plugin configurations, and the revision that records it.
+
+use std::collections::BTreeSet;
+
+use kctl_kong_config::compare::Change;
+use kctl_kong_config::edit::Conflict;
+use kctl_kong_config::message::non_empty;
+use kctl_kong_config::{exchange, variables};
+use kctl_protocol::configs::SecretFields;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::level::Level;
+use kctl_protocol::name::GroupName;
+use kctl_protocol::proto::v1;
+use kctl_protocol::rehearsal::IntendedEffects;
+use kctl_protocol::suggestion::SuggestedCommand;
+use kctl_protocol::time::Timestamp;
+use kctl_rollout::route_watches::collect_scopes;
+use kctl_state::state::ClusterState;
+use kctl_state::state::changes::incomplete;
+use kctl_state::state::configs::{ConfigRevision, Edits, RevisionWatch};
+use kctl_state::state::operation::{RequestKey, TrafficCheck};
+use kctl_views::ViewSources;
+use kctl_views::configs::summarize;
+
+use super::compared::ComparedRequest;
+use super::{accepts_harm, ensure_not_busy, parse_change, parse_intended};
+use crate::change::parse_intent;
+use crate::revision::{NAMED_EDITS, record_edits, routes_of, separate_scopes};
+use crate::{max_watch, request};
+
+/// A validated request for a change.
+#[derive(Clone, Debug)]
+pub struct ConfigUpdate {
+    pub group: GroupName,
+    pub request: exchange::Request,
+    pub key: RequestKey,
+    pub reason: String,
+    /// The revision that an undo restores; 0 is the time before the first one.
+    pub undo_to: Option<u32>,
+    pub dry_run: bool,
+    /// The fingerprint of the comparison that the user has approved, if any. The
+    /// update fails if the comparison now has another result.
+    pub approved_fingerprint: Option<String>,
+    /// The revision that must still be the newest, if any. An automatic undo sets it, so that it
+    /// does not take back what a person has changed meanwhile.
+    pub base: Option<u32>,
+    /// Whether harm to clients after the change is ignored, reported or rolled back.
+    pub check: TrafficCheck,
+    /// Limits the wait for traffic, in place of the group's setting.
+    pub max_watch_ms: Option<u64>,
+    /// What the user has named with `--accept`.
+    pub intended: IntendedEffects,
+    /// This and the next two are as in [`ConfigRevision`].
+    pub reverts: Option<u32>,
+    pub is_rescue: bool,
+    pub intent: Option<String>,
+    /// The texts in `request` that come from environment variables.
+    pub variable_values: Vec<String>,
+    /// It is an `apply`, or a step of one.
+    pub is_from_files: bool,
+    pub accepts_harm: bool,
+    /// For a revert that stops at a conflict: the command that repeats it. Without one, the revert
+    /// takes back what it can.
+    pub command: Option<SuggestedCommand>,
+}
+
+impl ConfigUpdate {
+    /// An ordinary update without preconditions.
+    pub fn new(group: GroupName, request: exchange::Request, key: RequestKey) -> Self {
+        Self {
+            group,
+            request,
+            key,
+            reason: String::new(),
+            undo_to: None,
+            dry_run: false,
+            approved_fingerprint: None,
+            base: None,
+            check: TrafficCheck::Enforce,
+            max_watch_ms: None,
+            intended: IntendedEffects::default(),
+            reverts: None,
+            is_rescue: false,
+            intent: None,
+            variable_values: Vec::new(),
+            is_from_files: false,
+            accepts_harm: false,
+            command: None,
+        }
+    }
+
+    pub fn parse(request: v1::ApplyConfigsRequest) -> Result<Self, Fault> {
+        let body = request::body_hash(&request);
+        let configs = request.configs.unwrap_or_default();
+        let change = parse_change(&configs)?;
+        let key = RequestKey {
+            id: request::parse_request_id(&request.request_id)?,
+            body,
+        };
+        Ok(Self {
+            reason: request::parse_reason(&request.reason)?,
+            dry_run: request.dry_run,
+            approved_fingerprint: non_empty(&request.fingerprint),
+            // Clients lose what the drift allowed them, so the watch of a repair only reports.
+            check: match choose_check(request.no_traffic_check) {
+                check if change.only_restores() => check.min(TrafficCheck::Report),
+                check => check,
+            },
+            is_from_files: !request.intent.is_empty(),
+            accepts_harm: accepts_harm(&request.accept),
+            max_watch_ms: max_watch::validate(request.max_watch_ms)?,
+            intended: parse_intended(&request.accept)?,
+            intent: parse_intent(&request.intent)?,
+            variable_values: request.variable_values,
+            ..Self::new(request::parse_group(&configs.group)?, change, key)
+        })
+    }
+
+    pub fn is_undo(&self) -> bool {
+        self.undo_to.is_some() || self.reverts.is_some()
+    }
+
+    /// An undo is never held up, because it may be needed to stop harm to clients.
+    pub fn needs_rehearsal(&self) -> bool {
+        self.check == TrafficCheck::Enforce && !self.is_undo()
+    }
+
+    /// A running operation on a plugin blocks changes of its configurations.
+    pub fn ensure_plugins_not_busy(
+        &self,
+        sources: ViewSources<'_>,
+        comparison: &v1::ConfigComparison,
+    ) -> Result<(), Fault> {
+        // An undo or a repair is exempt, because it may be needed to stop harm to clients.
+        if self.is_undo() || self.request.only_restores() {
+            return Ok(());
+        }
+        let plugins = comparison
+            .changes
+            .iter()
+            .map(|change| change.plugin.as_str());
+        ensure_not_busy(sources, &self.group, plugins)
+    }
+
+    /// The changes that had stopped halfway, and that the update makes up for.
+    pub fn list_completed_changes(&self, state: &ClusterState) -> BTreeSet<u32> {
+        match state.groups.get(&self.group) {
+            Some(group) if self.is_from_files && state.feature_level >= Level::SEVEN => {
+                let plugins = self.request.list_configured_plugins();
+                incomplete::list_replaced(state, group, self.intent.as_ref(), &plugins)
+            }
+            _ => BTreeSet::new(),
+        }
+    }
+
+    /// The revision that an earlier try of the same request made.
+    pub fn find_own_revision(&self, state: &ClusterState) -> Option<u32> {
+        let mut revisions = state.groups.get(&self.group)?.configs.revisions.iter();
+        let revision = revisions.find(|revision| revision.request == self.key)?;
+        Some(revision.number)
+    }
+
+    /// Builds the revision, whose sealed set has the digest `sealed_set`.
+    pub fn into_revision(
+        self,
+        level: Level,
+        compared: &ComparedRequest,
+        sealed_set: Digest,
+        edits: Option<Edits>,
+        now: Timestamp,
+    ) -> ConfigRevision {
+        let set = &compared.answer.set;
+        let comparison = &compared.answer.comparison;
+        let summary = summarize(comparison);
+        let watch = build_watch(level, &self, &comparison.changes);
+        // A revert restores the former revision only if no other has come since.
+        let undo_to = match self.reverts {
+            Some(number) if number != compared.base => None,
+            _ => self.undo_to,
+        };
+        let mut revision = ConfigRevision {
+            number: compared.base + 1,
+            set: sealed_set,
+            count: u32::try_from(set.entries.len()).unwrap_or(u32::MAX),
+            plugins: set.entries.iter().map(|e| e.name.clone()).collect(),
+            summary: match (undo_to, self.reverts) {
+                (Some(0), _) => format!("undo all: {summary}"),
+                (Some(number), _) => format!("undo to {number}: {summary}"),
+                (None, Some(number)) => format!("undo of {number}: {summary}"),
+                (None, None) => summary,
+            },
+            undo_to,
+            request: self.key,
+            reason: self.reason,
+            at: now,
+            applied: None,
+            edits,
+            reverts: None,
+            is_rescue: false,
+            intent: None,
+            watch,
+        };
+        // Older members would drop these fields.
+        if level >= Level::SIX {
+            revision.reverts = self.reverts;
+            revision.is_rescue = self.is_rescue;
+            revision.intent = self.intent;
+        }
+        revision
+    }
+
+    /// Builds the record of what the revision changes. `values` is the digest of its sealed values.
+    pub fn record_edits(
+        &self,
+        level: Level,
+        compared: &ComparedRequest,
+        values: Digest,
+        mut variable_fields: SecretFields,
+        completes: BTreeSet<u32>,
+    ) -> Edits {
+        let answer = &compared.answer;
+        let changes = &answer.comparison.changes;
+        // A later edit shows a variable's value as its old one, so the recorded fields stay.
+        variables::record_fields(
+            &mut variable_fields,
+            &self.variable_values,
+            &self.request.entries,
+            changes,
+        );
+        let mut edits = Edits {
+            variable_fields,
+            ..record_edits(changes, values)
+        };
+        if level >= Level::SEVEN {
+            edits.is_repair = self.request.only_restores();
+            edits.completes = completes;
+            edits.meets_drift.clone_from(&answer.meets_drift);
+            edits.has_former_edits = !compared.stored.changed.is_empty();
+            edits.lists_deleted = !answer.set.deleted.is_empty();
+            if self.command.is_none() {
+                let conflicts = answer.conflicts.iter().take(NAMED_EDITS);
+                edits.kept = conflicts.map(Conflict::subject).collect();
+            }
+        }
+        edits
+    }
+}
+
+pub fn choose_check(no_traffic_check: bool) -> TrafficCheck {
+    if no_traffic_check {
+        TrafficCheck::Off
+    } else {
+        TrafficCheck::Enforce
+    }
+}
+
+/// Builds the watch of a revision: the check for harm to clients after the change. Members can
+/// store a watch from feature level 4, and the routes that it covers from level 5.
+fn build_watch(level: Level, update: &ConfigUpdate, changes: &[Change]) -> Option<RevisionWatch> {
+    if level < Level::FOUR {
+        return None;
+    }
+    let mut watch = RevisionWatch {
+        check: update.check,
+        // Below feature level 6, the leader rejects a revision with a limit.
+        max_watch_ms: update.max_watch_ms,
+        ..RevisionWatch::default()
+    };
+    if level >= Level::FIVE {
+        // A configuration that moves is a deletion and a creation, so both scopes are here.
+        watch.scopes = collect_scopes(changes.iter().map(routes_of));
+    }
+    if level >= Level::SIX {
+        watch.accepts_denials = update.intended.rejections;
+        if update.check == TrafficCheck::Enforce && !watch.accepts_denials {
+            watch.separate_scopes = separate_scopes(changes);
+        }
+    }
+    Some(watch)
+}

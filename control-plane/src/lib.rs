@@ -21,7 +21,7 @@
 
 mod absences;
 pub mod access;
-pub mod api;
+mod api;
 pub mod config;
 mod data_dir;
 pub mod entry;

@@ -4,6 +4,8 @@
 //! servers: gRPC for other members, gRPC for clients and agents, and HTTP. If any task ends, the
 //! member stops.
 
+mod services;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,23 +15,12 @@ use futures_util::future::LocalBoxFuture;
 use futures_util::{FutureExt as _, stream};
 use kctl_inventory::Inventory;
 use kctl_net::liveness::PING_TIMEOUT;
-use kctl_net::network::{Dialer, Listener, MAX_MESSAGE, Network, dialer};
+use kctl_net::network::{Dialer, Listener, Network, dialer};
 use kctl_net::tls::{Alpn, Keys};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::proto;
-use kctl_protocol::proto::agent::agent_service_server::AgentServiceServer;
 use kctl_protocol::proto::raft::peer_service_server::PeerServiceServer;
 use kctl_protocol::proto::v1::StatusView;
-use kctl_protocol::proto::v1::artifact_service_server::ArtifactServiceServer;
-use kctl_protocol::proto::v1::auth_service_server::AuthServiceServer;
-use kctl_protocol::proto::v1::change_service_server::ChangeServiceServer;
-use kctl_protocol::proto::v1::cluster_service_server::ClusterServiceServer;
-use kctl_protocol::proto::v1::config_service_server::ConfigServiceServer;
-use kctl_protocol::proto::v1::group_service_server::GroupServiceServer;
-use kctl_protocol::proto::v1::node_service_server::NodeServiceServer;
-use kctl_protocol::proto::v1::operation_service_server::OperationServiceServer;
-use kctl_protocol::proto::v1::plugin_service_server::PluginServiceServer;
 use kctl_protocol::time::Timestamp;
 use kctl_raft::{Consensus, ConsensusConfig, Leadership};
 use kctl_rollout::waiting::WaitingReport;
@@ -42,14 +33,14 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic_health::ServingStatus;
-use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::server::HealthReporter;
 
 use crate::access::identity::{self, MemberIdentity};
-use crate::access::{
-    Acceptor, AuthorizedService, Authorizer, CertificateNames, Forwarder, MAX_ANONYMOUS_MESSAGE,
-};
-use crate::api::{AgentApi, Api, MAX_IMPORT_MESSAGE};
+use crate::access::{Acceptor, AuthorizedService, Authorizer, CertificateNames, Forwarder};
+use crate::api::LocalMember;
+use crate::api::configs::former_values::learn_former_values;
+use crate::api::plugin::prune::enforce_retention;
+use crate::api::reads::LocalReads;
 use crate::config::Config;
 use crate::http::state::HttpState;
 use crate::membership::levels::Levels;
@@ -116,8 +107,15 @@ async fn run_member(
     };
     let (consensus, raft_service) =
         Consensus::open(consensus_config, &*ports.disks, dialer.clone()).await?;
-    let (api, senders) =
-        build_api(&config, &consensus, &keys, sealing_keys, dialer, &shutdown).await?;
+    let (parts, senders) = build_parts(
+        &config,
+        &consensus,
+        &keys,
+        sealing_keys,
+        dialer.clone(),
+        &shutdown,
+    )
+    .await?;
 
     let authorizer = Authorizer::new(consensus.clone(), &config);
     if !authorizer.requires_credentials() {
@@ -133,8 +131,8 @@ async fn run_member(
         shutdown: shutdown.clone(),
     };
     let counters = Counters::new(&consensus);
-    spawn_graceful_tasks(&mut tasks, &api, &counters, webhook);
-    spawn_cancellable_tasks(&mut tasks, &config, &api, &counters, senders);
+    spawn_graceful_tasks(&mut tasks, &parts, &counters, webhook);
+    spawn_cancellable_tasks(&mut tasks, &config, &parts, &counters, senders);
     let (health, health_service) = tonic_health::server::health_reporter();
     tasks.spawn_cancellable(report_health(health, consensus.watch_leadership()));
 
@@ -142,24 +140,25 @@ async fn run_member(
     let auth = AuthLayer {
         authorizer: Arc::new(authorizer.clone()),
         forwarder: Arc::new(Forwarder {
-            publisher: api.publisher.clone(),
+            consensus: consensus.clone(),
+            dialer,
             shutdown: shutdown.clone(),
         }),
     };
     let peer_router = server()
         .initial_stream_window_size(PEER_WINDOW_BYTES)
         .add_service(auth.wrap(raft_service))
-        .add_service(auth.wrap(PeerServiceServer::new(api.artifacts.clone())));
+        .add_service(auth.wrap(PeerServiceServer::new(parts.artifacts.clone())));
     let acceptor = new_acceptor(raft_listener, Alpn::Grpc, &keys, &authorizer);
     tasks.spawn(serve(peer_router, acceptor, shutdown.clone()));
 
-    let public_routes = public_routes(&api, &auth, health_service)?;
+    let (public_routes, reads) = services::start(&parts, &auth, health_service, &mut tasks)?;
     let public_router = server().add_routes(public_routes.clone());
     let acceptor = new_acceptor(grpc_listener, Alpn::Grpc, &keys, &authorizer);
     tasks.spawn(serve(public_router, acceptor, shutdown.clone()));
 
     let acceptor = new_acceptor(http_listener, Alpn::Http, &keys, &authorizer);
-    let http_router = http_router(&config, api, public_routes, counters, authorizer);
+    let http_router = http_router(&config, &parts, public_routes, reads, counters, authorizer);
     tasks.spawn(http::serve(http_router, acceptor, shutdown.clone()).map(Ok));
     tracing::info!(
         member = config.id,
@@ -174,7 +173,17 @@ async fn run_member(
     outcome
 }
 
-/// The sending ends of the watches that [`Api`] reads. Each goes to the task that produces its
+/// The parts of a member above Raft.
+struct Parts {
+    member: Arc<LocalMember>,
+    artifacts: Artifacts,
+    vault: Vault,
+    identity: MemberIdentity,
+    views: watch::Receiver<Arc<StatusView>>,
+    shutdown: CancellationToken,
+}
+
+/// The sending ends of the watches that the [`Parts`] read. Each goes to the task that produces its
 /// value.
 struct Senders {
     report: watch::Sender<Arc<WaitingReport>>,
@@ -182,16 +191,16 @@ struct Senders {
     holdings: watch::Sender<HoldingsByMember>,
 }
 
-/// Creates the parts above Raft. Checks that this member has a usable certificate and *sealing
-/// key*, with which the vault encrypts stored secrets.
-async fn build_api(
+/// Creates the parts above Raft. Checks that this member has a usable certificate and sealing
+/// key, with which the vault encrypts stored secrets.
+async fn build_parts(
     config: &Arc<Config>,
     consensus: &Consensus,
     keys: &Keys,
     sealing_keys: Vec<SealingKey>,
     dialer: Dialer,
     shutdown: &CancellationToken,
-) -> Result<(Api, Senders), Fault> {
+) -> Result<(Parts, Senders), Fault> {
     let member_keys = MemberKeys {
         keys: keys.clone(),
         sealing_keys: vault::ids(&sealing_keys),
@@ -233,22 +242,22 @@ async fn build_api(
         keys: keys.clone(),
         masker: Arc::default(),
     };
-    let api = Api {
+    let member = Arc::new(LocalMember {
         consensus: consensus.clone(),
         inventory,
         publisher,
+        levels,
+        configured_address: config.address()?,
+    });
+    let parts = Parts {
+        member,
         artifacts,
         vault,
-        levels,
         identity,
         views: senders.views.subscribe(),
-        comparisons: Arc::default(),
-        rehearsals: Default::default(),
-        step_obstacles: Default::default(),
-        address: config.address()?,
         shutdown: shutdown.clone(),
     };
-    Ok((api, senders))
+    Ok((parts, senders))
 }
 
 /// All tasks of a member.
@@ -305,23 +314,23 @@ fn explain_unrequested_end() -> Fault {
 /// Spawns the tasks that finish their work before they stop.
 fn spawn_graceful_tasks(
     tasks: &mut Tasks,
-    api: &Api,
+    parts: &Parts,
     counters: &Counters,
     webhook: Option<Webhook>,
 ) {
-    tasks.spawn(api.identity.clone().run(api.shutdown.clone()).map(Ok));
-    tasks.spawn(api.artifacts.clone().run(api.shutdown.clone()).map(Ok));
+    tasks.spawn(parts.identity.clone().run(parts.shutdown.clone()).map(Ok));
+    tasks.spawn(parts.artifacts.clone().run(parts.shutdown.clone()).map(Ok));
 
-    let vault = api.vault.clone();
-    let shutdown = api.shutdown.clone();
+    let vault = parts.vault.clone();
+    let shutdown = parts.shutdown.clone();
     tasks.spawn(async move { vault.snapshot_after_rotations(&shutdown).await });
 
     if let Some(webhook) = webhook {
         let task = webhook.run(
-            api.publisher.clone(),
-            api.views.clone(),
+            parts.member.publisher.clone(),
+            parts.views.clone(),
             counters.webhook.clone(),
-            api.shutdown.clone(),
+            parts.shutdown.clone(),
         );
         tasks.spawn(task.map(Ok));
     }
@@ -331,16 +340,13 @@ fn spawn_graceful_tasks(
 fn spawn_cancellable_tasks(
     tasks: &mut Tasks,
     config: &Config,
-    api: &Api,
+    parts: &Parts,
     counters: &Counters,
     senders: Senders,
 ) {
-    let Api {
-        consensus,
-        artifacts,
-        publisher,
-        ..
-    } = api;
+    let consensus = &parts.member.consensus;
+    let publisher = &parts.member.publisher;
+    let artifacts = &parts.artifacts;
     tasks.spawn_cancellable({
         let dir = config.data_dir.clone();
         let consensus = consensus.clone();
@@ -356,82 +362,41 @@ fn spawn_cancellable_tasks(
     let controller = controller::run(
         consensus.clone(),
         artifacts.clone(),
-        api.vault.clone(),
+        parts.vault.clone(),
         senders.holdings,
     );
     tasks.spawn_cancellable(controller.map(Ok));
     tasks.spawn_cancellable(departure::watch(consensus.clone(), artifacts.clone()));
     if let Some(members) = config.join.clone() {
-        let own_url = api.address.grpc.clone();
+        let own_url = parts.member.configured_address.grpc.clone();
         let dialer = publisher.dialer.clone();
         tasks.spawn_cancellable(join::run(consensus.clone(), own_url, members, dialer));
     }
 
     // Rollouts and their status.
-    let orchestrator = orchestrator::run(consensus.clone(), api.inventory.clone(), senders.report);
+    let orchestrator = orchestrator::run(
+        consensus.clone(),
+        parts.member.inventory.clone(),
+        senders.report,
+    );
     tasks.spawn_cancellable(orchestrator.map(Ok));
     tasks.spawn_cancellable(publisher.clone().run(senders.views).map(Ok));
-    tasks.spawn_cancellable(api.clone().learn_former_values().map(Ok));
+    tasks.spawn_cancellable(learn_former_values(publisher.clone(), parts.vault.clone()).map(Ok));
     tasks.spawn_cancellable(crate::absences::keep_logging(publisher.clone()).map(Ok));
-    tasks.spawn_cancellable(api.clone().undo_harmful_revisions().map(Ok));
-    tasks.spawn_cancellable(api.clone().drive_changes().map(Ok));
-    let metrics = counters.clone().run(consensus.clone(), api.views.clone());
+
+    let metrics = counters.clone().run(consensus.clone(), parts.views.clone());
     tasks.spawn_cancellable(metrics.map(Ok));
 
     if let Some(keep) = config.keep_releases {
-        tasks.spawn_cancellable(api.clone().enforce_retention(keep).map(Ok));
+        tasks.spawn_cancellable(enforce_retention(parts.member.clone(), keep).map(Ok));
     }
-}
-
-/// The gRPC services for clients and agents. REST calls the same ones.
-fn public_routes(
-    api: &Api,
-    auth: &AuthLayer,
-    health: HealthServer<impl Health>,
-) -> Result<Routes, Fault> {
-    // Anonymous callers can reach these services, so they accept only small messages.
-    let cluster =
-        ClusterServiceServer::new(api.clone()).max_decoding_message_size(MAX_ANONYMOUS_MESSAGE);
-    let credentials =
-        AuthServiceServer::new(api.clone()).max_decoding_message_size(MAX_ANONYMOUS_MESSAGE);
-    let health = health.max_decoding_message_size(MAX_ANONYMOUS_MESSAGE);
-
-    let changes = ChangeServiceServer::new(api.clone()).max_decoding_message_size(MAX_MESSAGE);
-    let configs = ConfigServiceServer::new(api.clone()).max_decoding_message_size(MAX_MESSAGE);
-    let artifacts =
-        ArtifactServiceServer::new(api.clone()).max_decoding_message_size(MAX_IMPORT_MESSAGE);
-    let agents = AgentServiceServer::new(AgentApi(api.clone().into()))
-        .max_decoding_message_size(MAX_MESSAGE);
-
-    let reflection_error = |e| Fault::new(Code::INTERNAL, format!("reflection: {e}"));
-    Ok(Routes::default()
-        .add_service(auth.wrap(PluginServiceServer::new(api.clone())))
-        .add_service(auth.wrap(OperationServiceServer::new(api.clone())))
-        .add_service(auth.wrap(NodeServiceServer::new(api.clone())))
-        .add_service(auth.wrap(GroupServiceServer::new(api.clone())))
-        .add_service(auth.wrap(cluster))
-        .add_service(auth.wrap(changes))
-        .add_service(auth.wrap(configs))
-        .add_service(auth.wrap(artifacts))
-        .add_service(auth.wrap(credentials))
-        .add_service(auth.wrap(agents))
-        .add_service(auth.wrap(health))
-        .add_service(auth.wrap(reflection().build_v1().map_err(reflection_error)?))
-        // Most tools still use this version.
-        .add_service(auth.wrap(reflection().build_v1alpha().map_err(reflection_error)?))
-        .prepare())
-}
-
-fn reflection() -> tonic_reflection::server::Builder<'static> {
-    tonic_reflection::server::Builder::configure()
-        .register_encoded_file_descriptor_set(proto::DESCRIPTORS)
-        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
 }
 
 fn http_router(
     config: &Config,
-    api: Api,
+    parts: &Parts,
     grpc: Routes,
+    reads: LocalReads,
     counters: Counters,
     authorizer: Authorizer,
 ) -> axum::Router {
@@ -439,16 +404,16 @@ fn http_router(
         .into_iter()
         .flat_map(|names| names.configured);
     http::router(HttpState {
-        views: api.views.clone(),
+        views: parts.views.clone(),
         grpc,
         member: config.id,
         version: env!("CARGO_PKG_VERSION"),
         counters,
         authorizer: Some(authorizer),
-        vault: Some(api.vault.clone()),
+        vault: Some(parts.vault.clone()),
         allowed_hosts: http::hosts_for(config.listen.http, own_names),
-        shutdown: api.shutdown.clone(),
-        reads: Arc::new(api),
+        shutdown: parts.shutdown.clone(),
+        reads: Arc::new(reads),
     })
 }
 

@@ -52,7 +52,7 @@ pub struct StatusPublisher {
 impl StatusPublisher {
     /// The status as this member knows it. Only the leader knows the state of nodes.
     pub fn status(&self) -> StatusView {
-        let is_leader = self.is_leader();
+        let is_leader = self.consensus.is_leader();
         let empty_fleet = Fleet {
             leader_since: Timestamp::now(),
             ..Fleet::default()
@@ -67,10 +67,6 @@ impl StatusPublisher {
             };
             ViewSources { fleet, ..sources }.status(cluster)
         })
-    }
-
-    pub fn is_leader(&self) -> bool {
-        self.consensus.watch_leadership().borrow().is_leader
     }
 
     /// Calls `read` with all sources of a view.
@@ -166,15 +162,6 @@ impl StatusPublisher {
         view
     }
 
-    /// gRPC URL of the leader, if one is known.
-    pub fn leader_url(&self) -> Option<String> {
-        let leader = self.consensus.watch_leadership().borrow().leader?;
-        self.consensus
-            .members()
-            .get(&leader)
-            .map(|member| member.address.grpc.clone())
-    }
-
     /// Keeps `views` up to date.
     pub async fn run(self, views: watch::Sender<Arc<StatusView>>) {
         loop {
@@ -225,7 +212,7 @@ impl StatusPublisher {
     /// knows.
     async fn relay_leader_views(&self, views: &watch::Sender<Arc<StatusView>>) {
         loop {
-            if let Some(url) = self.leader_url()
+            if let Some(url) = self.consensus.leader_url()
                 && let Ok(channel) = self.dialer.connect(&url, PEER_TIMEOUTS).await
                 && let mut leader =
                     ClusterServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE)

@@ -237,6 +237,18 @@ impl Consensus {
         self.leadership.clone()
     }
 
+    pub fn is_leader(&self) -> bool {
+        self.leadership.borrow().is_leader
+    }
+
+    /// gRPC URL of the leader, if one is known.
+    pub fn leader_url(&self) -> Option<String> {
+        let leader = self.leadership.borrow().leader?;
+        self.members()
+            .get(&leader)
+            .map(|member| member.address.grpc.clone())
+    }
+
     /// Returns once this member does not lead, or has lost its quorum. Cancel-safe.
     pub async fn wait_until_deposed(&self) {
         drop(self.watch_leadership().wait_for(|l| !l.is_leader).await);

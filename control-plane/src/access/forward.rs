@@ -7,12 +7,12 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use http::{HeaderMap, HeaderValue, Request, Response};
-use kctl_net::network::{REDIRECT_UNLESS, Timeouts};
+use kctl_net::network::{Dialer, REDIRECT_UNLESS, Timeouts};
 use kctl_net::tls::CertificateStatus;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::level::Level;
-use kctl_raft::PEER_TIMEOUTS;
+use kctl_raft::{Consensus, PEER_TIMEOUTS};
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tonic::codegen::Service as _;
@@ -20,7 +20,6 @@ use tonic::transport::Channel;
 
 use super::table::AccessRule;
 use super::{Caller, ConnectionPeer};
-use crate::status_publisher::StatusPublisher;
 
 /// The header of a forwarded request: Base64 of the JSON of `Option<CertificateStatus>`.
 pub const FORWARDED: &str = "kctl-forwarded";
@@ -32,7 +31,8 @@ const TIMEOUTS: Timeouts = Timeouts {
 
 #[derive(Clone, Debug)]
 pub struct Forwarder {
-    pub publisher: StatusPublisher,
+    pub consensus: Consensus,
+    pub dialer: Dialer,
     /// Ends forwarded streams.
     pub shutdown: CancellationToken,
 }
@@ -46,7 +46,7 @@ impl Forwarder {
         headers: &HeaderMap,
     ) -> Option<String> {
         let any_member_can_answer = rule.local;
-        if any_member_can_answer || self.publisher.is_leader() {
+        if any_member_can_answer || self.consensus.is_leader() {
             return None;
         }
         // Members can call the leader directly. Unlike an agent's, their certificate names no node.
@@ -61,14 +61,13 @@ impl Forwarder {
         // A leader below this feature level ignores the `FORWARDED` header, and would treat this
         // member as the caller.
         if self
-            .publisher
             .consensus
             .with_state(|state| state.feature_level < Level::THREE)
         {
             return None;
         }
 
-        let leader = self.publisher.leader_url()?;
+        let leader = self.consensus.leader_url()?;
         // With this header, a client asks to be redirected instead. Its value names the one
         // exception: a leader that the client cannot reach itself.
         let Some(unreachable_leader) = headers.get(REDIRECT_UNLESS) else {
@@ -80,7 +79,7 @@ impl Forwarder {
     /// Each request gets a connection of its own: thousands of agents' streams would exceed the
     /// limits of a shared one.
     pub(super) async fn connect(&self, leader: &str) -> Option<Channel> {
-        let connected = self.publisher.dialer.connect(leader, TIMEOUTS).await;
+        let connected = self.dialer.connect(leader, TIMEOUTS).await;
         connected
             .inspect_err(|fault| tracing::debug!(%fault, "cannot forward a request"))
             .ok()

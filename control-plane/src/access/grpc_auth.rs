@@ -136,7 +136,7 @@ where
         if fault.code != Code::NOT_LEADER {
             return response;
         }
-        let leader_url = self.forwarder.publisher.leader_url();
+        let leader_url = self.forwarder.consensus.leader_url();
         fault.to_status(leader_url.as_deref()).into_http()
     }
 

@@ -323,10 +323,6 @@ impl MemberIdentity {
             .with_state(|state| state.access.issuer().map(fingerprint).transpose())
     }
 
-    pub(super) fn is_leader(&self) -> bool {
-        self.consensus.watch_leadership().borrow().is_leader
-    }
-
     /// Replaces this member's certificate if it is old, or if the issuer or the names have changed.
     /// Certificates from the configuration are only read again.
     fn renew(&self) -> Result<(), Fault> {

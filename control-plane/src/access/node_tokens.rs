@@ -16,7 +16,9 @@ impl MemberIdentity {
     /// On the leader, creates the tokens of `[node_tokens]` that the cluster does not know. A
     /// revoked one stays revoked.
     pub(super) async fn adopt_node_tokens(&self) -> Result<(), Fault> {
-        if !self.is_leader() || !self.consensus.with_state(|state| state.access.is_secured()) {
+        if !self.consensus.is_leader()
+            || !self.consensus.with_state(|state| state.access.is_secured())
+        {
             return Ok(());
         }
 

@@ -23,7 +23,9 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::Stream;
+use kctl_protocol::codec::chunks;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::agent as pb;
@@ -32,14 +34,18 @@ use kctl_protocol::proto::agent::agent_service_server::AgentService;
 use kctl_protocol::proto::agent::control_message::Body as ToAgent;
 use kctl_protocol::time::Timestamp;
 use kctl_rollout::lease::LEASE_MS;
+use kctl_storage::artifacts::Artifacts;
+use kctl_storage::vault::Vault;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::Api;
+use super::LocalMember;
 use crate::access::{Caller, FORWARDED, caller};
-use entities::Chunks;
+use crate::api::comparisons::OpenQuestions;
 use handshake::ConnectedAgent;
 use reports::heartbeat_ms;
 use updates::LastSent;
@@ -49,8 +55,15 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// Messages queued for one agent. Each spec is complete, so few are ever queued.
 const QUEUE_CAPACITY: usize = 4;
 
-#[derive(Clone, Debug)]
-pub struct AgentApi(pub Arc<Api>);
+pub struct AgentApi {
+    pub member: Arc<LocalMember>,
+    pub artifacts: Artifacts,
+    pub vault: Vault,
+    pub questions: Arc<Mutex<OpenQuestions>>,
+    pub shutdown: CancellationToken,
+}
+
+type Chunks = Pin<Box<dyn Stream<Item = Result<pb::EntityChunk, Status>> + Send>>;
 
 /// Messages are boxed, because tokio allocates dozens of slots for a channel of any capacity.
 type Outgoing = mpsc::Sender<Box<pb::ControlMessage>>;
@@ -62,7 +75,7 @@ impl AgentService for AgentApi {
         &self,
         request: Request<Streaming<pb::SaveEntitiesMessage>>,
     ) -> Result<Response<pb::SaveEntitiesResponse>, Status> {
-        self.0.receive_entities(request.into_inner()).await
+        entities::receive(&self.member, &self.vault, request.into_inner()).await
     }
 
     type FetchEntitiesStream = Chunks;
@@ -71,9 +84,8 @@ impl AgentService for AgentApi {
         &self,
         request: Request<pb::EntityWork>,
     ) -> Result<Response<Self::FetchEntitiesStream>, Status> {
-        Ok(Response::new(
-            self.0.stream_entities(request.into_inner()).await?,
-        ))
+        let bytes = entities::load(&self.member, &self.vault, request.into_inner()).await?;
+        Ok(stream_chunks(&bytes))
     }
 
     type FetchConfigsStream = Chunks;
@@ -82,30 +94,33 @@ impl AgentService for AgentApi {
         &self,
         request: Request<pb::ConfigWork>,
     ) -> Result<Response<Self::FetchConfigsStream>, Status> {
-        Ok(Response::new(
-            self.0.stream_configs(request.into_inner()).await?,
-        ))
+        let work = request.into_inner();
+        let bytes = configs::load(&self.member, &self.vault, &self.questions, work).await?;
+        Ok(stream_chunks(&bytes))
     }
 
     async fn answer_configs(
         &self,
         request: Request<Streaming<pb::ConfigAnswerMessage>>,
     ) -> Result<Response<pb::ConfigAnswered>, Status> {
-        self.0.receive_config_answer(request.into_inner()).await
+        configs::receive_answer(&self.questions, request.into_inner()).await
     }
 
     async fn goodbye(
         &self,
         request: Request<pb::GoodbyeRequest>,
     ) -> Result<Response<pb::GoodbyeResponse>, Status> {
-        Ok(Response::new(self.0.goodbye(request.into_inner()).await?))
+        ephemeral::forget(&self.member, request.into_inner()).await?;
+        Ok(Response::new(pb::GoodbyeResponse {}))
     }
 
     async fn boot_spec(
         &self,
         request: Request<pb::BootRequest>,
     ) -> Result<Response<pb::BootSpecResponse>, Status> {
-        Ok(Response::new(self.0.boot_spec(request.get_ref()).await?))
+        let (spec, current) = ephemeral::build_spec(&self.member, request.get_ref()).await?;
+        let spec = Some((&spec).into());
+        Ok(Response::new(pb::BootSpecResponse { spec, current }))
     }
 
     type BootArtifactStream = Chunks;
@@ -114,18 +129,18 @@ impl AgentService for AgentApi {
         &self,
         request: Request<pb::BootRequest>,
     ) -> Result<Response<Chunks>, Status> {
-        Ok(Response::new(
-            self.0.boot_artifact(request.get_ref()).await?,
-        ))
+        let digest = ephemeral::find_release(&self.member, request.get_ref()).await?;
+        let pieces = self.artifacts.open_release(&digest).await?.pieces();
+        let chunks = pieces.map(|data| Ok(pb::EntityChunk { data: data?.into() }));
+        Ok(Response::new(Box::pin(chunks)))
     }
 
     async fn report_failed_start(
         &self,
         request: Request<pb::FailedStartRequest>,
     ) -> Result<Response<pb::FailedStartResponse>, Status> {
-        Ok(Response::new(
-            self.0.report_failed_start(request.into_inner()).await?,
-        ))
+        ephemeral::record_failed_start(&self.member, request.into_inner()).await?;
+        Ok(Response::new(pb::FailedStartResponse {}))
     }
 
     async fn session(
@@ -134,7 +149,8 @@ impl AgentService for AgentApi {
     ) -> Result<Response<Self::SessionStream>, Status> {
         let (outgoing, stream) = mpsc::channel(QUEUE_CAPACITY);
         let session = AgentStream {
-            api: self.0.clone(),
+            member: self.member.clone(),
+            shutdown: self.shutdown.clone(),
             caller: caller()?,
             outgoing,
             is_forwarded: request.metadata().contains_key(FORWARDED),
@@ -146,12 +162,26 @@ impl AgentService for AgentApi {
     }
 }
 
+fn stream_chunks(bytes: &Bytes) -> Response<Chunks> {
+    let messages = chunks(bytes).map(|data| {
+        Ok(pb::EntityChunk {
+            data: data.to_vec(),
+        })
+    });
+    Response::new(Box::pin(tokio_stream::iter(messages)))
+}
+
+fn bad_message(message: &str) -> Status {
+    Fault::new(Code::BAD_MESSAGE, message).into()
+}
+
 /// The session is over, because the agent has gone or must connect again.
 struct SessionEnded;
 
 /// The leader's end of one agent's stream.
 struct AgentStream {
-    api: Arc<Api>,
+    member: Arc<LocalMember>,
+    shutdown: CancellationToken,
     caller: Caller,
     outgoing: Outgoing,
     /// A follower forwards the stream. The agent cannot reach this member, so it must not be sent
@@ -168,18 +198,13 @@ impl AgentStream {
     /// Tells the agent to connect elsewhere. A member without a quorum may still take itself
     /// for the leader. It then names no leader, so that it does not send the agent back to itself.
     async fn redirect_to_leader(&self) {
-        let leader = if self.api.publisher.is_leader() {
+        let consensus = &self.member.consensus;
+        let leader = if consensus.is_leader() {
             String::new()
         } else {
-            self.api.publisher.leader_url().unwrap_or_default()
+            consensus.leader_url().unwrap_or_default()
         };
-        let members = self
-            .api
-            .consensus
-            .watch_agent_updates()
-            .borrow()
-            .members
-            .to_vec();
+        let members = consensus.watch_agent_updates().borrow().members.to_vec();
         let _agent_may_be_gone = self
             .send(ToAgent::NotLeader(pb::NotLeader { leader, members }))
             .await;
@@ -191,7 +216,7 @@ impl AgentStream {
         };
         tracing::info!(node = %agent.handle.node, "agent connected");
         let _ended = self.serve(&mut agent, &mut incoming).await;
-        self.api.inventory.close(&agent.handle, Timestamp::now());
+        self.member.inventory.close(&agent.handle, Timestamp::now());
         tracing::info!(node = %agent.handle.node, "agent disconnected");
     }
 
@@ -200,7 +225,7 @@ impl AgentStream {
         &self,
         incoming: &mut Streaming<pb::AgentMessage>,
     ) -> Option<ConnectedAgent> {
-        if self.api.confirm_leadership().await.is_err() {
+        if self.member.confirm_leadership().await.is_err() {
             self.redirect_to_leader().await;
             return None;
         }
@@ -232,17 +257,17 @@ impl AgentStream {
 
     /// The first message to an admitted agent.
     fn build_welcome(&self) -> pb::Welcome {
-        let consensus = &self.api.consensus;
+        let consensus = &self.member.consensus;
         pb::Welcome {
             epoch: consensus.with_state(|state| state.epoch),
             term: consensus.term(),
             member: consensus.id(),
-            heartbeat_ms: heartbeat_ms(self.api.inventory.session_count()),
+            heartbeat_ms: heartbeat_ms(self.member.inventory.session_count()),
             lease_ms: LEASE_MS as u32,
             http: if self.is_forwarded {
                 String::new()
             } else {
-                self.api.own_address().http
+                self.member.own_address().http
             },
         }
     }
@@ -253,11 +278,8 @@ impl AgentStream {
         agent: &mut ConnectedAgent,
         incoming: &mut Streaming<pb::AgentMessage>,
     ) -> Result<(), SessionEnded> {
-        let Api {
-            consensus,
-            inventory,
-            ..
-        } = &*self.api;
+        let consensus = &self.member.consensus;
+        let inventory = &self.member.inventory;
         let node = agent.handle.node.clone();
         // Kept for the whole session, because a new heartbeat interval is sent as another welcome.
         let mut welcome = self.build_welcome();
@@ -269,7 +291,7 @@ impl AgentStream {
         let mut last_sent = LastSent::default();
         let mut agent_level = None;
         // Created outside the loop: each new wait takes a lock that all sessions share.
-        let mut shutdown = pin!(self.api.shutdown.cancelled());
+        let mut shutdown = pin!(self.shutdown.cancelled());
         let mut deposed = pin!(consensus.wait_until_deposed());
 
         loop {

@@ -10,6 +10,11 @@
 mod encryption;
 mod rotation;
 
+use std::sync::Arc;
+
+use kctl_admission::request;
+use kctl_admission::token::{build_redemption, parse_purpose, parse_token_name, parse_ttl_ms};
+use kctl_net::network::Dialer;
 use kctl_net::tls::{Authority, CERTIFICATE_LIFETIME, Token};
 use kctl_protocol::certificate::{DAY_MS, Holder, Subject};
 use kctl_protocol::codes::Code;
@@ -20,12 +25,13 @@ use kctl_protocol::proto::v1::auth_service_server::AuthService;
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::Command;
 use kctl_state::state::access::{AccessChange, Role, TokenPurpose, TokenRecord, not_secured};
+use kctl_storage::artifacts::Artifacts;
+use kctl_views::tokens::token_view;
 use tonic::{Request, Response, Status};
 
-use super::{Api, request};
+use super::LocalMember;
+use crate::access::identity::MemberIdentity;
 use crate::access::{Caller, Privilege, caller};
-use kctl_admission::token::{build_redemption, parse_purpose, parse_token_name, parse_ttl_ms};
-use kctl_views::tokens::token_view;
 
 /// The lifetime of the token that a login yields. Nodes may by default be off for as long, so the
 /// administrator still has access when they return.
@@ -33,15 +39,23 @@ const LOGIN_TTL_MS: u64 = 90 * DAY_MS;
 /// The reason in the audit log for requests that have no such field.
 const NO_REASON: &str = "";
 
-impl Api {
+pub struct AuthApi {
+    pub member: Arc<LocalMember>,
+    pub identity: MemberIdentity,
+    pub artifacts: Artifacts,
+    pub dialer: Dialer,
+}
+
+impl AuthApi {
     async fn change_access(&self, change: AccessChange, reason: &str) -> Result<(), Fault> {
         let reason = request::parse_reason(reason)?;
-        self.propose(Command::ChangeAccess {
-            change: Box::new(change),
-            reason,
-        })
-        .await
-        .map(drop)
+        self.member
+            .propose(Command::ChangeAccess {
+                change: Box::new(change),
+                reason,
+            })
+            .await
+            .map(drop)
     }
 
     /// Creates a token and returns its secret. `replaces` is the id of a token that it invalidates.
@@ -86,8 +100,8 @@ impl Api {
 
     /// This member, the leader, comes first, because it answers a joining machine at once.
     fn member_urls_leader_first(&self) -> Vec<String> {
-        let mut members = self.consensus.members();
-        let leader = members.remove(&self.consensus.id());
+        let mut members = self.member.consensus.members();
+        let leader = members.remove(&self.member.consensus.id());
         leader
             .into_iter()
             .chain(members.into_values())
@@ -97,14 +111,14 @@ impl Api {
 
     /// The PEM certificates of the authorities in the replicated state.
     fn trusted_authorities(&self) -> String {
-        self.consensus
+        self.member
             .with_state(|state| state.access.trusted_authorities())
     }
 
     /// The authority that issues certificates.
     fn authority(&self) -> Result<Authority, Fault> {
         self.identity.authority()?.ok_or_else(|| {
-            if !self.consensus.with_state(|state| state.access.is_secured()) {
+            if !self.member.with_state(|state| state.access.is_secured()) {
                 return not_secured();
             }
             let message = "this cluster issues no certificates: its operator provides them";
@@ -130,10 +144,10 @@ impl Api {
     }
 }
 
-impl AuthService for Api {
+impl AuthService for AuthApi {
     /// Exchanges a one-time token for a lasting one. Any other caller gets an empty response.
     async fn login(&self, _: Request<v1::LoginRequest>) -> Result<Response<v1::NewToken>, Status> {
-        self.confirm_leadership().await?;
+        self.member.confirm_leadership().await?;
         let Privilege::Person {
             token: (id, _hash), ..
         } = caller()?.privilege
@@ -141,7 +155,7 @@ impl AuthService for Api {
             return Ok(Response::new(v1::NewToken::default()));
         };
         let purpose = self
-            .consensus
+            .member
             .with_state(|state| state.access.tokens.get(&id).map(|t| t.purpose.clone()));
         let Some(TokenPurpose::Requests {
             role,
@@ -172,7 +186,7 @@ impl AuthService for Api {
         &self,
         _: Request<v1::LogoutRequest>,
     ) -> Result<Response<v1::LogoutResponse>, Status> {
-        self.confirm_leadership().await?;
+        self.member.confirm_leadership().await?;
         if let Privilege::Person {
             token: (id, _hash), ..
         } = caller()?.privilege
@@ -207,7 +221,7 @@ impl AuthService for Api {
                 name,
                 role: role.into(),
                 group: group.map(|g| g.to_string()).unwrap_or_default(),
-                expires_at: self.consensus.with_state(|state| {
+                expires_at: self.member.with_state(|state| {
                     state
                         .access
                         .tokens
@@ -228,7 +242,7 @@ impl AuthService for Api {
         &self,
         request: Request<v1::CreateTokenRequest>,
     ) -> Result<Response<v1::NewToken>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         let purpose = parse_purpose(&request)?;
         let name = parse_token_name(&request.name)?;
         let name = if name.is_empty() {
@@ -248,9 +262,9 @@ impl AuthService for Api {
         &self,
         _: Request<v1::ListTokensRequest>,
     ) -> Result<Response<v1::ListTokensResponse>, Status> {
-        self.confirm_leadership().await?;
+        self.member.confirm_leadership().await?;
         let now = Timestamp::now();
-        let tokens = self.consensus.with_state(|state| {
+        let tokens = self.member.with_state(|state| {
             state
                 .access
                 .tokens
@@ -265,7 +279,7 @@ impl AuthService for Api {
         &self,
         request: Request<v1::RevokeTokenRequest>,
     ) -> Result<Response<v1::TokenView>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         self.change_access(
             AccessChange::RevokeToken {
                 id: request.id.clone(),
@@ -274,7 +288,7 @@ impl AuthService for Api {
         )
         .await?;
         let now = Timestamp::now();
-        let view = self.consensus.with_state(|state| {
+        let view = self.member.with_state(|state| {
             state
                 .access
                 .tokens
@@ -289,14 +303,14 @@ impl AuthService for Api {
         &self,
         request: Request<v1::CertifyRequest>,
     ) -> Result<Response<v1::Certificate>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         let token: Token = request.token.parse()?;
         let subject: Subject = request.subject.parse()?;
 
         // Callers without a token must not cause signatures or log entries.
         let id = token.id();
         let hash = token.hash();
-        self.consensus
+        self.member
             .with_state(|state| state.access.find(&id, &hash, Timestamp::now()).map(drop))?;
         let holder = match subject {
             Subject::Node(node) => Holder::agent(node, &request.nonce),
@@ -316,7 +330,7 @@ impl AuthService for Api {
         &self,
         request: Request<v1::RenewRequest>,
     ) -> Result<Response<v1::Certificate>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         let caller = caller()?;
         let node = match caller.node() {
             Some(node) => node.clone(),
@@ -330,7 +344,7 @@ impl AuthService for Api {
         };
 
         let holder = self
-            .consensus
+            .member
             .with_state(|state| Some(Holder::agent(node.clone(), &state.nodes.get(&node)?.nonce)));
         let holder = holder.ok_or_else(|| {
             Fault::new(
@@ -350,15 +364,16 @@ impl AuthService for Api {
         &self,
         request: Request<v1::RotateAuthorityRequest>,
     ) -> Result<Response<v1::AuthorityView>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         let current = self.authority()?;
         if request.retire {
             // Machines that still have a certificate of a former authority would be locked out.
-            self.wait_for_renewals(request.force).await?;
+            rotation::wait_for_renewals(&self.member, &self.dialer, request.force).await?;
             self.change_access(AccessChange::RetireAuthorities, &request.reason)
                 .await?;
         } else {
-            let new = self.next_authority(&current, &request).await?;
+            let new =
+                rotation::next_authority(&self.member, &self.artifacts, &current, &request).await?;
             // Sealing encrypts the private key before it goes into the Raft log.
             let authority = self.identity.seal(new).await?;
             self.change_access(AccessChange::AddAuthority { authority }, &request.reason)
@@ -372,7 +387,7 @@ impl AuthService for Api {
         &self,
         request: Request<v1::EncryptRequest>,
     ) -> Result<Response<v1::EncryptResponse>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         Ok(Response::new(self.advance_encryption(request).await?))
     }
 }

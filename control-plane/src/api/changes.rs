@@ -4,8 +4,10 @@
 //! A request only tries its [`steps`] and commits their plan. The leader's [`driver`] starts them,
 //! so a change outlives both its client and the leader.
 
-mod driver;
-mod steps;
+pub mod driver;
+pub mod steps;
+
+use std::sync::Arc;
 
 use kctl_admission::change::steps::ensure_undo_has_work;
 use kctl_admission::change::{self, ChangePlan};
@@ -20,31 +22,45 @@ use kctl_state::state::access::Role;
 use kctl_state::state::changes;
 use kctl_state::state::command::{Command, Event};
 use kctl_state::state::rejections::unknown_group;
+use kctl_storage::artifacts::Artifacts;
 use kctl_views::ViewSources;
 use kctl_views::accepted::started_response;
+use parking_lot::Mutex;
 use tonic::{Request, Response, Status};
 
-pub use self::driver::StepObstacles;
-use super::Api;
+use super::LocalMember;
 use super::configs::parse_allowed_group;
+use super::configs::store::RevisionStore;
+use super::plugin::follow_up::write_note;
 use crate::access::{can_read_secrets, ensure_role};
+use driver::StepObstacles;
+use steps::StepRunner;
 
 /// How often an undo is planned if the change that it takes back keeps moving on.
 const MAX_ATTEMPTS: usize = 5;
 
-impl ChangeService for Api {
+pub struct ChangeApi {
+    pub member: Arc<LocalMember>,
+    pub revisions: RevisionStore,
+    pub artifacts: Artifacts,
+    pub steps: Arc<StepRunner>,
+    /// Written by the [`driver`].
+    pub obstacles: Arc<Mutex<StepObstacles>>,
+}
+
+impl ChangeService for ChangeApi {
     async fn list(
         &self,
         request: Request<v1::ListChangesRequest>,
     ) -> Result<Response<v1::ListChangesResponse>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         let group = parse_allowed_group(&request.group)?;
         // An intent covers secret values, so a match would confirm a guess.
         if !request.intent.is_empty() {
             ensure_role(Role::Operator, "joining a change")?;
         }
         let changes = self
-            .publisher
+            .member
             .view(|sources| list_changes(sources, &group, &request))?;
         Ok(Response::new(v1::ListChangesResponse { changes }))
     }
@@ -53,7 +69,7 @@ impl ChangeService for Api {
         &self,
         request: Request<v1::GetChangeRequest>,
     ) -> Result<Response<v1::ChangeDetails>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         let group = parse_allowed_group(&request.group)?;
         if request.brief {
             let change = self.view_change(&group, request.id)?;
@@ -73,13 +89,13 @@ impl ChangeService for Api {
         &self,
         request: Request<v1::StartChangeRequest>,
     ) -> Result<Response<v1::ChangeDetails>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         parse_allowed_group(&request.group)?;
-        self.levels.require(Level::SIX).await?;
+        self.member.levels.require(Level::SIX).await?;
         let dry_run = request.dry_run;
         let plan = change::plan(request)?;
         if let Some(intent) = &plan.change.intent {
-            self.publisher.view(|sources| {
+            self.member.view(|sources| {
                 change::ensure_valid_retry(sources, &plan.group, &plan.change.request, intent)
             })?;
         }
@@ -90,19 +106,19 @@ impl ChangeService for Api {
         &self,
         request: Request<v1::UndoChangeRequest>,
     ) -> Result<Response<v1::ChangeDetails>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         parse_allowed_group(&request.group)?;
         let level = if request.overwrite {
             Level::SEVEN
         } else {
             Level::SIX
         };
-        self.levels.require(level).await?;
+        self.member.levels.require(level).await?;
 
         let mut attempts = 1;
         loop {
             let plan = self
-                .publisher
+                .member
                 .view(|sources| change::plan_undo(sources, &request))?;
             match self.begin_change(plan, request.dry_run).await {
                 Err(fault) if fault.code == Code::SUPERSEDED && attempts < MAX_ATTEMPTS => {
@@ -136,7 +152,7 @@ fn list_changes(
     Ok(views)
 }
 
-impl Api {
+impl ChangeApi {
     async fn begin_change(
         &self,
         plan: ChangePlan,
@@ -144,7 +160,7 @@ impl Api {
     ) -> Result<v1::ChangeDetails, Fault> {
         let group = plan.group.clone();
         let repeated = self
-            .consensus
+            .member
             .with_state(|state| changes::find_repeated(state, &group, &plan.change))?;
         if let Some(number) = repeated {
             let mut details = self.describe_change(&group, number).await?;
@@ -155,17 +171,20 @@ impl Api {
             return Err(Fault::new(Code::SUPERSEDED, "the same undo has just ended"));
         }
 
-        let mut steps = self.try_steps(&plan).await?;
+        let mut steps = self.steps.try_steps(&plan).await?;
         self.mask_steps(&group, &mut steps);
         ensure_undo_has_work(&plan, &steps)?;
         if plan.spares_foreign_configs && !dry_run {
-            let newest = self.copy_newest(&group);
-            let set = self.load_current_set(&group, newest.as_ref()).await?;
-            self.publisher.view(|sources| {
+            let newest = self.revisions.copy_newest(&group);
+            let set = self
+                .revisions
+                .load_current_set(&group, newest.as_ref())
+                .await?;
+            self.member.view(|sources| {
                 change::ensure_spares_foreign_configs(sources, &plan, &steps, &set)
             })?;
         }
-        let mut details = self.publisher.view(|sources| v1::ChangeDetails {
+        let mut details = self.member.view(|sources| v1::ChangeDetails {
             change: Some(sources.planned_change(&group, &plan.change)),
             steps,
             undone: plan
@@ -176,10 +195,7 @@ impl Api {
         });
         if !dry_run {
             let number = self.commit_change(plan).await?;
-            details.change = Some(
-                self.publisher
-                    .view(|sources| sources.change(&group, number))?,
-            );
+            details.change = Some(self.member.view(|sources| sources.change(&group, number))?);
         }
         Ok(details)
     }
@@ -193,13 +209,13 @@ impl Api {
             undone_parts,
             ..
         } = plan;
-        change.requests = Some(self.store_requests(&group, requests).await?);
+        change.requests = Some(self.steps.store_requests(&group, requests).await?);
         let command = Command::StartChange {
             group,
             change: Box::new(change),
             undone_parts,
         };
-        match self.propose(command).await?[..] {
+        match self.member.propose(command).await?[..] {
             [Event::ChangeStarted { change, .. }] => Ok(change),
             _ => Err(Fault::new(Code::INTERNAL, "a change began without an id")),
         }
@@ -207,17 +223,15 @@ impl Api {
 
     fn mask_steps(&self, group: &GroupName, steps: &mut [v1::ChangeStepDetails]) {
         for step in steps {
-            self.mask_unmarked(group, &mut step.configs);
+            self.revisions.mask_unmarked(group, &mut step.configs);
         }
     }
 
     fn view_change(&self, group: &GroupName, number: u32) -> Result<v1::ChangeView, Fault> {
-        let obstacle = self.step_obstacles.find(group, number);
+        let obstacle = self.obstacles.lock().get(&(group.clone(), number)).cloned();
         Ok(v1::ChangeView {
             obstacle: obstacle.map(|fault| kctl_views::error(&fault.into())),
-            ..self
-                .publisher
-                .view(|sources| sources.change(group, number))?
+            ..self.member.view(|sources| sources.change(group, number))?
         })
     }
 
@@ -230,18 +244,18 @@ impl Api {
         let mut steps = Vec::new();
         for step in &change.steps {
             let mut operations = Vec::new();
-            let mut configs = self.load_edits(group, step.revision).await?;
+            let mut configs = self.revisions.load_edits(group, step.revision).await?;
             for release in &step.releases {
                 let id = OperationId::new(&release.operation);
                 let operation = self
-                    .consensus
+                    .member
                     .with_state(|state| state.operation(&id).cloned())?;
-                let note = self.follow_up_note(&operation).await;
+                let note = write_note(&self.member, &self.artifacts, &operation).await;
                 operations.push(
-                    self.publisher
+                    self.member
                         .view(|sources| started_response(sources, &id, note))?,
                 );
-                configs.extend(self.list_edits_of_operation(&operation).await?);
+                configs.extend(self.revisions.list_edits_of_operation(&operation).await?);
             }
             steps.push(v1::ChangeStepDetails {
                 operations,

@@ -1,32 +1,44 @@
-//! API of the cluster as a whole: status, members, audit, backup.
-//!
-//! `publisher` builds views from this member's own state. `views` has the leader's latest status,
-//! also on a follower. `confirm_leadership` and `accept_as_leader` fail on a follower, and
-//! otherwise wait until the state has every acknowledged write.
+//! The gRPC service for the cluster as a whole: status, members, audit, backup.
 
 mod membership;
 
 use std::pin::Pin;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
+use kctl_net::tls::Keys;
 use kctl_protocol::codec::chunks;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::level::Level;
 use kctl_protocol::proto::v1;
 use kctl_protocol::proto::v1::cluster_service_server::ClusterService;
+use kctl_storage::artifacts::Artifacts;
 use kctl_storage::backup::write;
+use kctl_storage::vault::Vault;
+use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
+use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
-use super::Api;
+use super::LocalMember;
 
-impl ClusterService for Api {
+pub struct ClusterApi {
+    pub member: Arc<LocalMember>,
+    /// The status. On a follower, it is the last one from the leader.
+    pub views: watch::Receiver<Arc<v1::StatusView>>,
+    pub artifacts: Artifacts,
+    pub vault: Vault,
+    pub keys: Keys,
+    pub shutdown: CancellationToken,
+}
+
+impl ClusterService for ClusterApi {
     async fn cluster(
         &self,
         _: Request<v1::ClusterRequest>,
     ) -> Result<Response<v1::ClusterView>, Status> {
-        let mut view = self.publisher.cluster();
+        let mut view = self.member.publisher.cluster();
         // Only the leader asks members what they have stored. The other members take it from the
         // leader's view.
         let leader_view = if view.leader.is_some() {
@@ -36,7 +48,7 @@ impl ClusterService for Api {
             v1::ClusterView::default()
         };
         fill_in_member_reports(&mut view, &leader_view);
-        if !self.publisher.is_leader() {
+        if !self.member.consensus.is_leader() {
             view.conditions = leader_view.conditions;
             view.expiries = leader_view.expiries;
         }
@@ -47,8 +59,8 @@ impl ClusterService for Api {
         &self,
         _: Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusView>, Status> {
-        self.confirm_leadership().await?;
-        Ok(Response::new(self.publisher.status()))
+        self.member.confirm_leadership().await?;
+        Ok(Response::new(self.member.publisher.status()))
     }
 
     type WatchStatusStream = Pin<Box<dyn Stream<Item = Result<v1::StatusView, Status>> + Send>>;
@@ -57,10 +69,10 @@ impl ClusterService for Api {
         &self,
         _: Request<v1::StatusRequest>,
     ) -> Result<Response<Self::WatchStatusStream>, Status> {
-        if !self.publisher.is_leader() {
-            return Err(self.not_leader().into());
+        if !self.member.consensus.is_leader() {
+            return Err(self.member.not_leader().into());
         }
-        let consensus = self.consensus.clone();
+        let consensus = self.member.consensus.clone();
         let shutdown = self.shutdown.clone();
         // Ends with the leadership, so that followers and clients look for the new leader.
         let leadership_ended = async move {
@@ -79,8 +91,8 @@ impl ClusterService for Api {
         &self,
         _: Request<v1::IdentifyRequest>,
     ) -> Result<Response<v1::IdentifyResponse>, Status> {
-        let consensus = &self.consensus;
-        let address = self.own_address();
+        let consensus = &self.member.consensus;
+        let address = self.member.own_address();
         let member = v1::MemberView {
             id: consensus.id(),
             address: address.grpc,
@@ -105,39 +117,33 @@ impl ClusterService for Api {
         &self,
         request: Request<v1::JoinRequest>,
     ) -> Result<Response<v1::MemberChange>, Status> {
-        self.confirm_leadership().await?;
-        Ok(Response::new(
-            self.admit_member(request.into_inner()).await?,
-        ))
+        let request = self.member.accept_as_leader(request).await?;
+        Ok(Response::new(self.admit_member(request).await?))
     }
 
     async fn remove_member(
         &self,
         request: Request<v1::RemoveMemberRequest>,
     ) -> Result<Response<v1::MemberChange>, Status> {
-        self.confirm_leadership().await?;
-        Ok(Response::new(
-            self.dismiss_member(request.into_inner()).await?,
-        ))
+        let request = self.member.accept_as_leader(request).await?;
+        Ok(Response::new(self.dismiss_member(request).await?))
     }
 
     async fn transfer_leader(
         &self,
         request: Request<v1::TransferLeaderRequest>,
     ) -> Result<Response<v1::TransferLeaderResponse>, Status> {
-        self.confirm_leadership().await?;
-        Ok(Response::new(
-            self.transfer_leadership(request.into_inner().id).await?,
-        ))
+        let request = self.member.accept_as_leader(request).await?;
+        Ok(Response::new(self.transfer_leadership(request.id).await?))
     }
 
     async fn audit(
         &self,
         request: Request<v1::AuditRequest>,
     ) -> Result<Response<v1::AuditResponse>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         Ok(Response::new(
-            self.publisher.view(|sources| sources.audit(&request)),
+            self.member.view(|sources| sources.audit(&request)),
         ))
     }
 
@@ -147,8 +153,8 @@ impl ClusterService for Api {
         &self,
         _: Request<v1::BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
-        self.confirm_leadership().await?;
-        let parts = write::stream(self.consensus.capture(), self.artifacts.clone());
+        self.member.confirm_leadership().await?;
+        let parts = write::stream(self.member.consensus.capture(), self.artifacts.clone());
         let messages = parts.flat_map(|part| tokio_stream::iter(split_into_messages(part)));
         Ok(Response::new(Box::pin(messages)))
     }

@@ -1,41 +1,35 @@
-//! Asks an agent to compare plugin configurations, and receives the answer.
+//! Asks an agent to compare plugin configurations with Kong, because only an agent can resolve
+//! names and knows the schemas. One exchange has three steps:
 //!
-//! A *set* holds the configurations that kctl manages in a group. The leader sends the requested
-//! change with the stored set, because only an agent can resolve names and knows the schemas. The
-//! agent answers with the differences from Kong and the new set.
-//!
-//! One exchange has three steps:
-//!
-//! 1. The leader stores the question in [`Comparisons`], and sends its id over the agent's session.
+//! 1. The leader adds the question to the [`OpenQuestions`], and sends its id over the agent's
+//!    session.
 //! 2. The agent downloads the question with `FetchConfigs`.
 //! 3. The agent uploads the answer with `AnswerConfigs`, which wakes the waiting handler.
-//!
-//! [`agent_calls`] serves the last two steps.
-//!
-//! For callers with the role viewer, the comparison is *blind*: it ignores secret values, because
-//! even a verdict or a hash would confirm a guess.
+
+mod questions;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::StreamExt as _;
 use kctl_admission::configs::question::list_nodes_to_ask;
 use kctl_inventory::AgentRequest;
-use kctl_kong_config::exchange::{Answer, ConfigSet, Json as _, Question};
+use kctl_kong_config::exchange::{Answer, Question};
 use kctl_protocol::codes::Code;
 use kctl_protocol::configs::is_declarative_file_error;
-use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::proto::v1;
 use kctl_protocol::runtime::Poller;
 use kctl_protocol::time::Timestamp;
 use kctl_rollout::fleet::Liveness;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::Api;
-use crate::access::ensure_group_allowed;
+use super::LocalMember;
+pub use questions::OpenQuestions;
+use questions::{EncodedQuestion, OpenQuestion};
 
 /// The leader waits so much longer than the agent's own time limit for a comparison.
 const TRANSFER_TIME: Duration = Duration::from_secs(5);
@@ -45,113 +39,26 @@ const MAX_NODES_ASKED: usize = 2;
 /// Nodes that check their own declarative files at the same time.
 const CONCURRENT_FILE_CHECKS: usize = 32;
 
-/// Questions that agents are answering.
-#[derive(Debug, Default)]
-pub struct Comparisons(Mutex<OpenComparisons>);
-
-#[derive(Debug, Default)]
-struct OpenComparisons {
-    last_id: u64,
-    questions: BTreeMap<u64, PendingComparison>,
-}
-
-#[derive(Debug)]
-struct PendingComparison {
-    node: NodeId,
-    question: EncodedQuestion,
-    answer: oneshot::Sender<Result<Answer, Fault>>,
-}
-
-#[derive(Clone, Debug)]
-struct EncodedQuestion {
-    json: Bytes,
-    time_limit: Duration,
-    /// The coming releases of its rehearsal.
-    releases: Vec<Digest>,
-}
-
-impl EncodedQuestion {
-    fn new(question: &Question) -> Result<Self, Fault> {
-        let releases = question
-            .rehearsal
-            .iter()
-            .flat_map(|rehearsal| &rehearsal.releases);
-        Ok(Self {
-            json: Bytes::from(question.to_json().map_err(internal)?),
-            time_limit: question.time_limit(),
-            releases: releases.map(|coming| coming.release.digest).collect(),
-        })
-    }
+#[derive(Clone)]
+pub struct Comparisons {
+    pub member: Arc<LocalMember>,
+    /// Shared with the service that agents call.
+    pub questions: Arc<Mutex<OpenQuestions>>,
 }
 
 impl Comparisons {
-    fn register(&self, pending: PendingComparison) -> u64 {
-        let mut open = self.0.lock();
-        // Drop questions whose callers stopped waiting.
-        open.questions
-            .retain(|_, pending| !pending.answer.is_closed());
-        open.last_id += 1;
-        let id = open.last_id;
-        open.questions.insert(id, pending);
-        id
-    }
-
-    pub(super) fn question(&self, id: u64, node: &str) -> Option<Bytes> {
-        self.0
-            .lock()
-            .questions
-            .get(&id)
-            .filter(|pending| pending.node.as_str() == node)
-            .map(|pending| pending.question.json.clone())
-    }
-
-    /// Whether a caller waits for `node` to rehearse the release.
-    pub(super) fn is_rehearsing(&self, node: &NodeId, release: &Digest) -> bool {
-        self.0
-            .lock()
-            .questions
-            .values()
-            .filter(|pending| pending.node == *node && !pending.answer.is_closed())
-            .any(|pending| pending.question.releases.contains(release))
-    }
-
-    /// Closes a question, if it was put to `node`, and returns the channel for its answer.
-    pub(super) fn take(
-        &self,
-        id: u64,
-        node: &str,
-    ) -> Option<oneshot::Sender<Result<Answer, Fault>>> {
-        let mut open = self.0.lock();
-        if open.questions.get(&id)?.node.as_str() != node {
-            return None;
-        }
-        open.questions.remove(&id).map(|pending| pending.answer)
-    }
-}
-
-fn internal(error: impl std::fmt::Display) -> Fault {
-    Fault::new(Code::INTERNAL, error.to_string())
-}
-
-/// The associated data with which a group's set is encrypted (*sealed*). It keeps the set of one
-/// group from being decrypted as that of another.
-pub(super) fn sealing_context(group: &GroupName) -> String {
-    format!("{group}/configurations")
-}
-
-impl Api {
     /// Has an agent of the group answer the question. Returns its node too.
     ///
     /// # Errors
     /// `ADMIN_API_UNREACHABLE` or `FEATURE_LEVEL` when no node can answer, or the reason of the
     /// last node that was asked.
-    pub(super) async fn ask_about_configs(
+    pub(super) async fn ask(
         &self,
         group: &GroupName,
         question: &Question,
     ) -> Result<(NodeId, Answer), Fault> {
         let candidates = self
-            .publisher
+            .member
             .view(|sources| list_nodes_to_ask(sources, group, question))?;
         let encoded = EncodedQuestion::new(question)?;
         let message = format!("no node of group {group} with a running Admin API can be reached");
@@ -246,16 +153,18 @@ impl Api {
         is_dispensable: bool,
     ) -> Result<Answer, Fault> {
         let (answer, receiver) = oneshot::channel();
-        let id = self.comparisons.register(PendingComparison {
+        let id = self.questions.lock().register(OpenQuestion {
             node: node.clone(),
             question: question.clone(),
             answer,
         });
         let boot = self.find_boot(&node);
-        self.ask_agent(&node, AgentRequest::Configs { question: id })?;
+        self.member
+            .ask_agent(&node, AgentRequest::Configs { question: id })?;
 
         let is_silent = || {
-            self.inventory
+            self.member
+                .inventory
                 .with_fleet(|fleet| fleet.liveness(&node, Timestamp::now()) != Liveness::Live)
         };
         let give_up = Poller::every(LIVENESS_INTERVAL)
@@ -273,25 +182,36 @@ impl Api {
         answer.map_err(|fault| Fault::new(fault.code, format!("{node}: {}", fault.message)))
     }
 
-    fn find_boot(&self, node: &NodeId) -> Option<u64> {
-        self.consensus
-            .with_state(|state| state.nodes.get(node).map(|record| record.boot))
-    }
-
-    /// Reads and unseals the set of a revision. `None` gives the empty set.
-    pub(super) async fn load_config_set(
+    /// Checks that the fields which a user wants to mark as secret exist in their plugins' schemas.
+    /// The check passes if a plugin is not enabled yet, or if no agent answers.
+    pub(super) async fn check_secret_fields(
         &self,
         group: &GroupName,
-        set: Option<Digest>,
-    ) -> Result<ConfigSet, Fault> {
-        ensure_group_allowed(group)?;
-        let Some(set) = set else {
-            return Ok(ConfigSet::default());
+        fields: &[v1::SecretFields],
+    ) -> Result<(), Fault> {
+        let named = fields.iter().filter(|fields| !fields.paths.is_empty());
+        let secrets: BTreeMap<_, _> = named
+            .map(|f| (f.plugin.clone(), f.paths.iter().cloned().collect()))
+            .collect();
+        if secrets.is_empty() {
+            return Ok(());
+        }
+        let question = Question {
+            secrets,
+            ..Question::default()
         };
-        let bytes = self
-            .vault
-            .load_and_unseal(&sealing_context(group), &set)
-            .await?;
-        ConfigSet::from_json(&bytes).map_err(internal)
+        let Ok((_, answer)) = self.ask(group, &question).await else {
+            return Ok(());
+        };
+        match answer.unknown_secrets.first() {
+            None => Ok(()),
+            Some(first) => Err(Fault::new(Code::CONFIG_FIELD_UNKNOWN, first)
+                .hint("see the fields: kctl config get PLUGIN, or the plugin's schema.lua")),
+        }
+    }
+
+    fn find_boot(&self, node: &NodeId) -> Option<u64> {
+        self.member
+            .with_state(|state| state.nodes.get(node).map(|record| record.boot))
     }
 }

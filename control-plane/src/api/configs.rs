@@ -1,51 +1,66 @@
 //! The gRPC service for plugin configurations.
 //!
-//! The configurations that kctl manages in a group form a *set*. Each change stores a new set,
-//! encrypted, and commits a numbered *revision* that refers to it.
+//! The configurations that kctl manages in a group form a *set*. Each change puts a new set into the
+//! [`store`], and commits a numbered *revision* that refers to it. The store also has the [`edits`]
+//! of each revision, and finds those that were undone for their [`harm`].
 //!
-//! [`compare`] has an agent compare a request with Kong, and [`apply`] turns the result into a
-//! revision. [`undo`] loads what an undo of configurations needs, and [`harm`] what was undone.
-//! [`forecast`] compares with Kong as it will be after planned installs. [`edits`] keeps what each
-//! revision changed. [`step`] and [`revert`] make the revisions of a change with several steps.
-//! [`rehearse`] tries a change on test requests before it is stored.
+//! [`compare`] has an agent compare a request with Kong, [`rehearse`] tries it on test requests, and
+//! [`apply`] turns the result into a revision. [`undo`] makes the revision of `kctl config undo`;
+//! [`step`] and [`revert`] make those of a change with several steps.
 
-mod accept;
 mod apply;
 mod compare;
 mod edits;
-mod forecast;
-mod former_values;
+pub mod former_values;
 mod harm;
 mod rehearse;
 mod revert;
 mod step;
+pub mod store;
 mod undo;
-mod undo_harm;
+pub mod undo_harm;
 
+use std::sync::Arc;
+
+use kctl_admission::assumptions::parse_assumptions;
 use kctl_admission::change::advise_revert_of_commit;
-use kctl_admission::configs::parse_change;
 use kctl_admission::configs::update::ConfigUpdate;
+use kctl_admission::configs::{is_read_only, parse_change};
+use kctl_admission::request;
 use kctl_kong_config::exchange::{Assumptions, Listing};
 use kctl_kong_config::message::parse_scope;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
 use kctl_protocol::proto::v1::config_service_server::ConfigService;
+use kctl_state::state::Command;
 use kctl_state::state::access::Role;
 use kctl_state::state::operation::TrafficCheck;
+use kctl_state::state::rejections::unknown_group;
 use kctl_views::configs::history_view;
+use kctl_views::forecast::list_inherited;
+use parking_lot::Mutex;
 use tonic::{Request, Response, Status};
 
-use super::{Api, request};
+use super::LocalMember;
+use super::comparisons::Comparisons;
 use crate::access::{ensure_group_allowed, ensure_role};
-pub use rehearse::RecentRehearsals;
+use rehearse::RecentRehearsals;
+use store::RevisionStore;
 
-impl ConfigService for Api {
+pub struct ConfigApi {
+    pub member: Arc<LocalMember>,
+    pub revisions: RevisionStore,
+    pub comparisons: Comparisons,
+    pub rehearsals: Mutex<RecentRehearsals>,
+}
+
+impl ConfigService for ConfigApi {
     async fn compare(
         &self,
         request: Request<v1::ConfigsRequest>,
     ) -> Result<Response<v1::ConfigComparison>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         let change = parse_change(&request)?;
         let group = parse_allowed_group(&request.group)?;
         let compared = self
@@ -56,19 +71,37 @@ impl ConfigService for Api {
         Ok(Response::new(view))
     }
 
+    /// Compares with Kong as it will be after installs and after decK has run. The request brings
+    /// the schemas and objects that these will add.
     async fn forecast(
         &self,
         request: Request<v1::ForecastRequest>,
     ) -> Result<Response<v1::ConfigForecast>, Status> {
-        let request = self.accept_as_leader(request).await?;
-        Ok(Response::new(self.forecast_configs(request).await?))
+        let request = self.member.accept_as_leader(request).await?;
+        let configs = request.configs.unwrap_or_default();
+        let group = parse_allowed_group(&configs.group)?;
+        let assumptions = parse_assumptions(request.schemas, request.objects)?;
+        let change = parse_change(&configs)?;
+        let compared = self
+            .compare_with_kong(group, change, assumptions, None)
+            .await?;
+
+        let group = &compared.group;
+        let secret_fields = self.revisions.copy_configs(group).secrets;
+        Ok(Response::new(v1::ConfigForecast {
+            comparison: Some(self.comparison_view(&compared, TrafficCheck::Enforce)),
+            with_secret_fields: secret_fields.into_keys().collect(),
+            awaited: compared.answer.forecast.awaited.clone(),
+            inherited: list_inherited(&compared.answer, configs.configs.len()),
+            read_only: self.member.view(|sources| is_read_only(sources, group)),
+        }))
     }
 
     async fn rehearse(
         &self,
         request: Request<v1::RehearseConfigsRequest>,
     ) -> Result<Response<v1::ConfigComparison>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         Ok(Response::new(self.rehearse_change(request).await?))
     }
 
@@ -76,7 +109,7 @@ impl ConfigService for Api {
         &self,
         request: Request<v1::ApplyConfigsRequest>,
     ) -> Result<Response<v1::ConfigsAccepted>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         let update = ConfigUpdate::parse(request)?;
         ensure_group_allowed(&update.group)?;
         Ok(Response::new(self.apply_configs(update).await?))
@@ -86,7 +119,7 @@ impl ConfigService for Api {
         &self,
         request: Request<v1::ListConfigsRequest>,
     ) -> Result<Response<v1::ListConfigsResponse>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         if request.with_secrets {
             ensure_role(Role::Operator, "showing secret values")?;
         }
@@ -107,11 +140,9 @@ impl ConfigService for Api {
         &self,
         request: Request<v1::ConfigHistoryRequest>,
     ) -> Result<Response<v1::ConfigHistoryResponse>, Status> {
-        self.confirm_leadership().await?;
+        self.member.confirm_leadership().await?;
         let group = parse_allowed_group(&request.into_inner().group)?;
-        let history = self
-            .publisher
-            .view(|sources| history_view(sources, &group))?;
+        let history = self.member.view(|sources| history_view(sources, &group))?;
         Ok(Response::new(history))
     }
 
@@ -119,11 +150,11 @@ impl ConfigService for Api {
         &self,
         request: Request<v1::UndoConfigsRequest>,
     ) -> Result<Response<v1::ConfigsAccepted>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         let update = self.build_undo(&request).await?;
         let group = update.group.clone();
         let undone = update.reverts.and_then(|number| {
-            self.consensus.with_state(|state| {
+            self.member.with_state(|state| {
                 state
                     .groups
                     .get(&group)?
@@ -135,17 +166,37 @@ impl ConfigService for Api {
         if let Some(comparison) = &mut accepted.comparison {
             let advice = undone.as_ref().and_then(advise_revert_of_commit);
             comparison.warnings.extend(advice);
-            self.mask_unmarked(&group, &mut comparison.changes);
+            self.revisions
+                .mask_unmarked(&group, &mut comparison.changes);
         }
         Ok(Response::new(accepted))
     }
 
+    /// Accepts the denials that are a problem in a group. It is no error if there are none, so that
+    /// a retry succeeds.
     async fn accept(
         &self,
         request: Request<v1::AcceptConfigsRequest>,
     ) -> Result<Response<v1::AcceptConfigsResponse>, Status> {
-        let request = self.accept_as_leader(request).await?;
-        Ok(Response::new(self.accept_denials(&request).await?))
+        let request = self.member.accept_as_leader(request).await?;
+        let group = parse_allowed_group(&request.group)?;
+        let reason = request::parse_reason(&request.reason)?;
+        let accepted = self
+            .member
+            .view(|sources| sources.group(&group))
+            .ok_or_else(|| unknown_group(&group))?
+            .denials;
+        if !accepted.is_empty() {
+            let command = Command::AcceptDenials {
+                group,
+                revisions: accepted.iter().map(|denials| denials.revision).collect(),
+                reason,
+            };
+            self.member
+                .propose_or_dry_run(vec![command], request.dry_run, |_| ())
+                .await?;
+        }
+        Ok(Response::new(v1::AcceptConfigsResponse { accepted }))
     }
 }
 

@@ -8,9 +8,12 @@
 
 mod collect;
 
+use std::sync::Arc;
+
 use kctl_admission::node::{
     parse_decommission, parse_hold, parse_registered_nodes, select_rejected_agents,
 };
+use kctl_admission::request;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::proto::v1;
@@ -19,12 +22,16 @@ use kctl_state::state::Command;
 use kctl_state::state::maintenance::{NodeChange, unknown_node};
 use tonic::{Request, Response, Status};
 
-use super::{Api, request};
+use super::LocalMember;
 use crate::access::{caller, ensure_own_node};
 
-impl Api {
+pub struct NodeApi {
+    pub member: Arc<LocalMember>,
+}
+
+impl NodeApi {
     fn parse_nodes(&self, names: &[String]) -> Result<Vec<NodeId>, Fault> {
-        self.consensus
+        self.member
             .with_state(|state| parse_registered_nodes(state, names))
     }
 
@@ -34,7 +41,7 @@ impl Api {
         change: NodeChange,
         reason: &str,
         dry_run: bool,
-    ) -> Result<v1::NodesResponse, Fault> {
+    ) -> Result<Response<v1::NodesResponse>, Status> {
         let reason = request::parse_reason(reason)?;
         let names = nodes.iter().map(ToString::to_string).collect();
         let commands = nodes
@@ -45,23 +52,25 @@ impl Api {
                 reason: reason.clone(),
             })
             .collect();
-        self.propose_or_dry_run(commands, dry_run, |_| ()).await?;
-        Ok(v1::NodesResponse { nodes: names })
+        self.member
+            .propose_or_dry_run(commands, dry_run, |_| ())
+            .await?;
+        Ok(Response::new(v1::NodesResponse { nodes: names }))
     }
 }
 
-impl NodeService for Api {
+impl NodeService for NodeApi {
     async fn list(
         &self,
         request: Request<v1::ListNodesRequest>,
     ) -> Result<Response<v1::ListNodesResponse>, Status> {
-        let group = self.accept_as_leader(request).await?.group;
-        let node_ids = self.publisher.view(|sources| sources.node_ids());
+        let group = self.member.accept_as_leader(request).await?.group;
+        let node_ids = self.member.view(|sources| sources.node_ids());
         let mut fixes = kctl_views::Fixes::default();
         let nodes = node_ids
             .iter()
             .map(|id| {
-                self.publisher
+                self.member
                     .view(|sources| sources.node_in_list(id, &mut fixes))
             })
             .filter(|node| group.is_empty() || node.group == group);
@@ -74,18 +83,18 @@ impl NodeService for Api {
         &self,
         request: Request<v1::GetNodeRequest>,
     ) -> Result<Response<v1::NodeView>, Status> {
-        let v1::GetNodeRequest { id, with_modules } = self.accept_as_leader(request).await?;
+        let v1::GetNodeRequest { id, with_modules } = self.member.accept_as_leader(request).await?;
         let id = request::parse_node(&id)?;
         ensure_own_node(&caller()?, id.as_str())?;
         if !self
-            .consensus
+            .member
             .with_state(|state| state.nodes.contains_key(&id))
         {
             return Err(unknown_node(&id).into());
         }
 
         Ok(Response::new(
-            self.publisher
+            self.member
                 .view(|sources| sources.node_in_detail(&id, with_modules)),
         ))
     }
@@ -94,9 +103,10 @@ impl NodeService for Api {
         &self,
         request: Request<v1::ApproveRequest>,
     ) -> Result<Response<v1::ApproveResponse>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         let reason = request::parse_reason(&request.reason)?;
         let rejected_agents = self
+            .member
             .inventory
             .with_fleet(|fleet| select_rejected_agents(fleet, &request))?;
         let nodes = rejected_agents
@@ -104,14 +114,15 @@ impl NodeService for Api {
             .map(|(node, _)| node.to_string())
             .collect();
         for (node, agent) in rejected_agents {
-            let connected = self.inventory.is_connected(&node);
-            let command = self.consensus.with_state(|state| {
+            let connected = self.member.inventory.is_connected(&node);
+            let command = self.member.with_state(|state| {
                 agent.into_approval(state, node.clone(), connected, reason.clone())
             })?;
-            self.propose_or_dry_run(vec![command], request.dry_run, |_| ())
+            self.member
+                .propose_or_dry_run(vec![command], request.dry_run, |_| ())
                 .await?;
             if !request.dry_run {
-                self.inventory.clear_rejection(&node);
+                self.member.inventory.clear_rejection(&node);
             }
         }
         Ok(Response::new(v1::ApproveResponse { nodes }))
@@ -121,54 +132,50 @@ impl NodeService for Api {
         &self,
         request: Request<v1::HoldNodesRequest>,
     ) -> Result<Response<v1::NodesResponse>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         let change = parse_hold(&request.what)?;
         let nodes = self.parse_nodes(&request.nodes)?;
-        Ok(Response::new(
-            self.change_nodes(nodes, change, &request.reason, request.dry_run)
-                .await?,
-        ))
+        self.change_nodes(nodes, change, &request.reason, request.dry_run)
+            .await
     }
 
     async fn reconcile(
         &self,
         request: Request<v1::ReconcileRequest>,
     ) -> Result<Response<v1::NodesResponse>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         let nodes = self.parse_nodes(&request.nodes)?;
-        Ok(Response::new(
-            self.change_nodes(
-                nodes,
-                NodeChange::Reconcile,
-                &request.reason,
-                request.dry_run,
-            )
-            .await?,
-        ))
+        self.change_nodes(
+            nodes,
+            NodeChange::Reconcile,
+            &request.reason,
+            request.dry_run,
+        )
+        .await
     }
 
     async fn decommission(
         &self,
         request: Request<v1::DecommissionRequest>,
     ) -> Result<Response<v1::NodesResponse>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         let nodes = self.parse_nodes(std::slice::from_ref(&request.node))?;
 
-        let is_connected = nodes.iter().any(|node| self.inventory.is_connected(node));
+        let is_connected = nodes
+            .iter()
+            .any(|node| self.member.inventory.is_connected(node));
         let change = parse_decommission(&request, is_connected)?;
-        Ok(Response::new(
-            self.change_nodes(nodes, change, &request.reason, request.dry_run)
-                .await?,
-        ))
+        self.change_nodes(nodes, change, &request.reason, request.dry_run)
+            .await
     }
 
     async fn collect(
         &self,
         request: Request<v1::CollectRequest>,
     ) -> Result<Response<v1::CollectResponse>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         Ok(Response::new(
-            self.collect_plugin(&request.node, &request.plugin).await?,
+            collect::obtain_release(&self.member, &request).await?,
         ))
     }
 }

@@ -1,67 +1,50 @@
-//! API of operations: read, watch, pause, resume, promote, retry, excuse, abort.
+//! The gRPC service for operations: read, watch, pause, resume, promote, retry, excuse, abort.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::Stream;
-use kctl_protocol::fault::Fault;
+use kctl_admission::intervention::InterventionRequest;
 use kctl_protocol::operation_id::OperationId;
-use kctl_protocol::proto::v1::{self, operation_service_server::OperationService};
+use kctl_protocol::proto::v1;
+use kctl_protocol::proto::v1::operation_service_server::OperationService;
+use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
-use super::Api;
-use kctl_admission::intervention::InterventionRequest;
+use super::LocalMember;
+use super::intervention::{intervene, view_operation, wait_for_end};
 
 /// Changes closer together than this are sent as one.
 const DEBOUNCE: Duration = Duration::from_millis(50);
 const DEFAULT_LIMIT: u32 = 50;
 
-impl Api {
-    async fn wait_until_ended(&self, id: &str) {
-        let id = OperationId::new(id);
-        let mut applied = self.consensus.watch_applied();
-        while self
-            .consensus
-            .with_state(|state| state.live_operations().any(|operation| operation.id == id))
-        {
-            if applied.changed().await.is_err() {
-                return;
-            }
-        }
-    }
-
-    fn operation_view(&self, id: &str) -> Result<v1::OperationView, Fault> {
-        self.publisher.view(|sources| {
-            sources
-                .state
-                .operation(&OperationId::new(id))
-                .map(|operation| sources.operation(operation))
-        })
-    }
+pub struct OperationApi {
+    pub member: Arc<LocalMember>,
+    pub shutdown: CancellationToken,
 }
 
-impl OperationService for Api {
+impl OperationService for OperationApi {
     async fn get(
         &self,
         request: Request<v1::GetOperationRequest>,
     ) -> Result<Response<v1::OperationView>, Status> {
-        self.confirm_leadership().await?;
-        Ok(Response::new(
-            self.operation_view(&request.into_inner().id)?,
-        ))
+        let id = OperationId::new(self.member.accept_as_leader(request).await?.id);
+        let view = self.member.view(|sources| view_operation(sources, &id))?;
+        Ok(Response::new(view))
     }
 
     async fn list(
         &self,
         request: Request<v1::ListOperationsRequest>,
     ) -> Result<Response<v1::ListOperationsResponse>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         let limit = if request.limit == 0 {
             DEFAULT_LIMIT
         } else {
             request.limit
         };
-        let operations = self.publisher.view(|sources| {
+        let operations = self.member.view(|sources| {
             sources
                 .newest_operations()
                 .filter(|operation| !request.running || !operation.phase.has_ended())
@@ -79,24 +62,36 @@ impl OperationService for Api {
         &self,
         request: Request<v1::StepInRequest>,
     ) -> Result<Response<v1::OperationView>, Status> {
-        self.intervene(request.into_inner(), InterventionRequest::Pause)
-            .await
+        intervene(
+            &self.member,
+            request.into_inner(),
+            InterventionRequest::Pause,
+        )
+        .await
     }
 
     async fn resume(
         &self,
         request: Request<v1::StepInRequest>,
     ) -> Result<Response<v1::OperationView>, Status> {
-        self.intervene(request.into_inner(), InterventionRequest::Resume)
-            .await
+        intervene(
+            &self.member,
+            request.into_inner(),
+            InterventionRequest::Resume,
+        )
+        .await
     }
 
     async fn promote(
         &self,
         request: Request<v1::StepInRequest>,
     ) -> Result<Response<v1::OperationView>, Status> {
-        self.intervene(request.into_inner(), InterventionRequest::Promote)
-            .await
+        intervene(
+            &self.member,
+            request.into_inner(),
+            InterventionRequest::Promote,
+        )
+        .await
     }
 
     async fn retry(
@@ -107,8 +102,12 @@ impl OperationService for Api {
         let intervention = InterventionRequest::Retry {
             failed_only: request.failed_only,
         };
-        self.intervene(request.step_in.unwrap_or_default(), intervention)
-            .await
+        intervene(
+            &self.member,
+            request.step_in.unwrap_or_default(),
+            intervention,
+        )
+        .await
     }
 
     async fn excuse(
@@ -116,7 +115,8 @@ impl OperationService for Api {
         request: Request<v1::ExcuseRequest>,
     ) -> Result<Response<v1::OperationView>, Status> {
         let request = request.into_inner();
-        self.intervene(
+        intervene(
+            &self.member,
             request.step_in.unwrap_or_default(),
             InterventionRequest::Excuse { node: request.node },
         )
@@ -127,8 +127,12 @@ impl OperationService for Api {
         &self,
         request: Request<v1::StepInRequest>,
     ) -> Result<Response<v1::OperationView>, Status> {
-        self.intervene(request.into_inner(), InterventionRequest::Abort)
-            .await
+        intervene(
+            &self.member,
+            request.into_inner(),
+            InterventionRequest::Abort,
+        )
+        .await
     }
 
     type WatchStream = Pin<Box<dyn Stream<Item = Result<v1::OperationView, Status>> + Send>>;
@@ -138,42 +142,42 @@ impl OperationService for Api {
         &self,
         request: Request<v1::GetOperationRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let id = self.accept_as_leader(request).await?.id;
-        let first = self.operation_view(&id)?;
+        let id = OperationId::new(self.member.accept_as_leader(request).await?.id);
+        let first = self.member.view(|sources| view_operation(sources, &id))?;
 
-        let api = self.clone();
+        let member = self.member.clone();
+        let shutdown = self.shutdown.clone();
         let stream = async_stream::try_stream! {
             // The view depends on the replicated state, the agents' statuses, and the planner's
             // report of what operations wait for.
-            let mut applied = api.consensus.watch_applied();
-            let mut inventory = api.inventory.watch();
-            let mut report = api.publisher.report.clone();
+            let mut applied = member.consensus.watch_applied();
+            let mut inventory = member.inventory.watch();
+            let mut report = member.publisher.report.clone();
             let mut last = first.clone();
             yield first;
 
             while !last.has_ended() {
                 // Cancel-safe: every arm only waits for a change, and the view is read again.
                 let stops_leading = tokio::select! {
-                    () = api.shutdown.cancelled() => true,
-                    () = api.consensus.wait_until_deposed() => true,
+                    () = shutdown.cancelled() => true,
+                    () = member.consensus.wait_until_deposed() => true,
                     _ = applied.changed() => false,
                     _ = inventory.changed() => false,
                     _ = report.changed() => false,
                 };
                 if stops_leading {
-                    Err(api.not_leader().to_status(api.publisher.leader_url().as_deref()))?;
+                    Err(member.not_leader().to_status(member.consensus.leader_url().as_deref()))?;
                 }
 
                 // Pause, so that a burst of changes yields one view. The end of the operation cuts
                 // the pause short, because no change follows it.
-                let ended = api.wait_until_ended(&last.id);
-                let _still_runs = tokio::time::timeout(DEBOUNCE, ended).await;
+                wait_for_end(&member, &OperationId::new(&last.id), DEBOUNCE).await;
 
                 // Mark before reading, so that a change in between wakes the next round.
                 applied.mark_unchanged();
                 inventory.mark_unchanged();
                 report.mark_unchanged();
-                let view = api.operation_view(&id)?;
+                let view = member.view(|sources| view_operation(sources, &id))?;
                 if view != last {
                     last = view.clone();
                     yield view;

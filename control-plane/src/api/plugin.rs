@@ -4,152 +4,40 @@
 //! does not wait for the rollout.
 
 mod batch;
+pub(super) mod follow_up;
 mod migrations;
-mod prune;
+pub mod prune;
 pub(super) mod references;
-mod tables;
+mod start;
 mod undo;
 
+use std::sync::Arc;
+
 use kctl_admission::change::advise_revert_of_commit;
-use kctl_admission::follow_up::remaining_steps_note;
-use kctl_admission::release::is_uploaded;
-use kctl_admission::{Decision, declared, hybrid};
+use kctl_admission::{Decision, hybrid, request};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1;
 use kctl_protocol::proto::v1::plugin_service_server::PluginService;
-use kctl_state::state::command::{Command, Event};
-use kctl_state::state::operation::Operation;
 use kctl_state::state::rejections::not_installed;
+use kctl_storage::artifacts::Artifacts;
 use kctl_views::ViewSources;
-use kctl_views::accepted::{planned_response, started_response};
 use tonic::{Request, Response, Status};
 
-use super::{Api, request};
+use super::LocalMember;
 
-impl Api {
-    pub(super) async fn begin_install(
-        &self,
-        request: &v1::InstallRequest,
-    ) -> Result<v1::OperationAccepted, Fault> {
-        let mut decision = self
-            .publisher
-            .view(|sources| kctl_admission::install(sources, request))?;
-        let mut warnings = self.plan_install_migrations(&mut decision, request).await?;
-        warnings.extend(
-            self.publisher
-                .view(|sources| declared::list_warnings(sources, request, &decision)),
-        );
-
-        // A rehearsal sends test requests through the release on a node. That needs a real
-        // operation even in a dry run, though it installs nothing.
-        let only_plans = request.dry_run && !request.rehearse;
-        if only_plans && let Decision::Start(operation) = &decision {
-            let start = Command::StartOperation {
-                operation: operation.clone(),
-            };
-            self.try_after_uploads(std::slice::from_ref(request), start)
-                .await?;
-        }
-        let mut accepted = self.execute_decision(decision, only_plans).await?;
-        accepted.warnings.extend(warnings);
-        Ok(accepted)
-    }
-
-    pub(super) async fn execute_decision(
-        &self,
-        decision: Decision,
-        dry_run: bool,
-    ) -> Result<v1::OperationAccepted, Fault> {
-        match decision {
-            // The cluster is in the requested state already, so the response has no operation.
-            Decision::Satisfied => Ok(v1::OperationAccepted::default()),
-            // The client has repeated a request that started this operation.
-            Decision::Known(id) => {
-                let no_note = String::new();
-                self.publisher
-                    .view(|sources| started_response(sources, &id, no_note))
-            }
-            Decision::Start(operation) if dry_run => self.dry_run_operation(operation).await,
-            Decision::Start(operation) => self.start_operation(operation).await,
-        }
-    }
-
-    async fn dry_run_operation(
-        &self,
-        operation: Box<Operation>,
-    ) -> Result<v1::OperationAccepted, Fault> {
-        if self
-            .consensus
-            .with_state(|state| is_uploaded(state, &operation))
-        {
-            let command = Command::StartOperation {
-                operation: operation.clone(),
-            };
-            // Only a rejection matters, so nothing is read from the resulting state.
-            self.dry_run(vec![command], |_| ()).await?;
-        }
-
-        let note = self.follow_up_note(&operation).await;
-        Ok(self
-            .publisher
-            .view(|sources| planned_response(sources, &operation, note)))
-    }
-
-    async fn start_operation(
-        &self,
-        operation: Box<Operation>,
-    ) -> Result<v1::OperationAccepted, Fault> {
-        let note = self.follow_up_note(&operation).await;
-        let proposed_id = operation.id.clone();
-        let events = self.propose(Command::StartOperation { operation }).await?;
-        // If the state machine recognizes a retry, the event has the id from the first try.
-        let started_id = events.into_iter().find_map(|event| match event {
-            Event::OperationStarted { operation } => Some(operation),
-            _ => None,
-        });
-        let id = started_id.unwrap_or(proposed_id);
-        self.publisher
-            .view(|sources| started_response(sources, &id, note))
-    }
-
-    /// Rejects a removal that could not delete (*detach*) the plugin's configurations in Kong. In a
-    /// dry run, also returns the preview of what the removal would delete.
-    pub(super) async fn check_removal(
-        &self,
-        decision: &Decision,
-        dry_run: bool,
-    ) -> Result<Option<v1::RemovePreview>, Fault> {
-        let Decision::Start(operation) = decision else {
-            return Ok(None);
-        };
-        self.publisher
-            .view(|sources| hybrid::ensure_can_detach(&sources, operation))?;
-        Ok(if dry_run {
-            Some(self.preview_removal(operation).await)
-        } else {
-            None
-        })
-    }
-
-    /// What the user has to do after the operation has succeeded.
-    pub(super) async fn follow_up_note(&self, operation: &Operation) -> String {
-        if operation.policy.rehearsal_only {
-            return String::new();
-        }
-        let steps = self
-            .publisher
-            .view(|sources| remaining_steps_note(sources, operation));
-        steps + &self.leftover_tables_note(operation).await
-    }
+#[derive(Clone)]
+pub struct PluginApi {
+    pub member: Arc<LocalMember>,
+    pub artifacts: Artifacts,
 }
 
-impl PluginService for Api {
+impl PluginService for PluginApi {
     async fn install(
         &self,
         request: Request<v1::InstallRequest>,
     ) -> Result<Response<v1::OperationAccepted>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         Ok(Response::new(self.begin_install(&request).await?))
     }
 
@@ -175,10 +63,10 @@ impl PluginService for Api {
         &self,
         request: Request<v1::UndoRequest>,
     ) -> Result<Response<v1::OperationAccepted>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         let (decision, mut warnings) = self.decide_undo(&request).await?;
         if let Decision::Start(undo) = &decision {
-            warnings.extend(self.consensus.with_state(|state| {
+            warnings.extend(self.member.with_state(|state| {
                 let group = state.groups.get(&undo.group)?;
                 let undone = group.history.get(&undo.plugin)?.last()?;
                 advise_revert_of_commit(group.change_of_operation(&undone.operation)?)
@@ -193,12 +81,10 @@ impl PluginService for Api {
         &self,
         request: Request<v1::HistoryRequest>,
     ) -> Result<Response<v1::HistoryResponse>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         let plugin = request::parse_plugin(&request.name)?;
         let group = request::parse_group(&request.group)?;
-        let revisions = self
-            .publisher
-            .view(|sources| sources.history(&group, &plugin));
+        let revisions = self.member.view(|sources| sources.history(&group, &plugin));
         if revisions.is_empty() {
             let message = format!("group {group} has no history of {plugin}");
             return Err(Fault::new(Code::PLUGIN_NOT_INSTALLED, message)
@@ -212,10 +98,10 @@ impl PluginService for Api {
         &self,
         request: Request<v1::ReleasesRequest>,
     ) -> Result<Response<v1::ReleasesResponse>, Status> {
-        self.confirm_leadership().await?;
+        self.member.confirm_leadership().await?;
         let plugin = request::parse_plugin(&request.into_inner().name)?;
         Ok(Response::new(v1::ReleasesResponse {
-            releases: self.publisher.view(|sources| sources.releases(&plugin)),
+            releases: self.member.view(|sources| sources.releases(&plugin)),
         }))
     }
 
@@ -223,19 +109,21 @@ impl PluginService for Api {
         &self,
         request: Request<v1::PruneRequest>,
     ) -> Result<Response<v1::PruneResponse>, Status> {
-        let request = self.accept_as_leader(request).await?;
-        Ok(Response::new(self.prune_releases(&request).await?))
+        let request = self.member.accept_as_leader(request).await?;
+        let response = prune::prune_releases(&self.member, &self.artifacts, &request).await?;
+        Ok(Response::new(response))
     }
 
     async fn pin(
         &self,
         request: Request<v1::PinRequest>,
     ) -> Result<Response<v1::PluginView>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         let command = self
-            .publisher
+            .member
             .view(|sources| kctl_admission::pin(sources.state, &request))?;
         let view = self
+            .member
             .propose_or_dry_run(vec![command], request.dry_run, |sources| {
                 plugin_view(sources, &request.group, &request.name)
             })
@@ -247,9 +135,9 @@ impl PluginService for Api {
         &self,
         request: Request<v1::RemoveRequest>,
     ) -> Result<Response<v1::OperationAccepted>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         let decision = self
-            .publisher
+            .member
             .view(|sources| kctl_admission::remove(sources, &request))?;
         let preview = self.check_removal(&decision, request.dry_run).await?;
         Ok(Response::new(v1::OperationAccepted {
@@ -262,9 +150,9 @@ impl PluginService for Api {
         &self,
         request: Request<v1::RemoveRequest>,
     ) -> Result<Response<v1::RemovePreview>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         let operation =
-            self.publisher
+            self.member
                 .view(|sources| match kctl_admission::remove(sources, &request)? {
                     Decision::Start(operation) => Ok(*operation),
                     Decision::Known(id) => sources.state.operation(&id).cloned(),
@@ -272,17 +160,18 @@ impl PluginService for Api {
                         Err(Fault::new(Code::INTERNAL, "a removal cannot be satisfied"))
                     }
                 })?;
-        self.publisher
+        self.member
             .view(|sources| hybrid::ensure_can_detach(&sources, &operation))?;
-        Ok(Response::new(self.preview_removal(&operation).await))
+        let preview = references::preview_removal(&self.member, &operation).await;
+        Ok(Response::new(preview))
     }
 
     async fn list(
         &self,
         request: Request<v1::ListPluginsRequest>,
     ) -> Result<Response<v1::ListPluginsResponse>, Status> {
-        let group = self.accept_as_leader(request).await?.group;
-        let mut plugins = self.publisher.view(|sources| sources.plugins());
+        let group = self.member.accept_as_leader(request).await?.group;
+        let mut plugins = self.member.view(|sources| sources.plugins());
         let wants_all_groups = group.is_empty();
         plugins.retain(|p| wants_all_groups || p.group == group);
         Ok(Response::new(v1::ListPluginsResponse { plugins }))
@@ -292,8 +181,8 @@ impl PluginService for Api {
         &self,
         request: Request<v1::GetPluginRequest>,
     ) -> Result<Response<v1::PluginView>, Status> {
-        let request = self.accept_as_leader(request).await?;
-        Ok(Response::new(self.publisher.view(|sources| {
+        let request = self.member.accept_as_leader(request).await?;
+        Ok(Response::new(self.member.view(|sources| {
             plugin_view(sources, &request.group, &request.name)
         })?))
     }

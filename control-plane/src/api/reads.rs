@@ -1,5 +1,7 @@
 //! Implements [`MemberReads`], through which the HTTP server reads this member's local state.
 
+use std::sync::Arc;
+
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
@@ -10,22 +12,29 @@ use kctl_protocol::proto::v1::{
 use kctl_state::state::configs::is_suspended;
 use kctl_storage::artifacts::CachedArtifact;
 
-use super::Api;
-use crate::access::{Caller, ensure_artifact_allowed, no_caller};
+use super::LocalMember;
+use super::artifact::ArtifactApi;
+use crate::access::{Caller, no_caller};
 use crate::http::state::{ConfiguredPlugin, Gauges, MemberReads, Readiness};
 
+pub struct LocalReads {
+    pub member: Arc<LocalMember>,
+    pub artifacts: ArtifactApi,
+    /// The configuration names the token of the first administrator.
+    pub has_configured_token: bool,
+}
+
 #[tonic::async_trait]
-impl MemberReads for Api {
+impl MemberReads for LocalReads {
     fn readiness(&self) -> Readiness {
-        if self.publisher.leader_url().is_none() {
+        if self.member.consensus.leader_url().is_none() {
             return Err(
                 Fault::new(Code::NO_QUORUM, "no leader is known").hint("kctl cluster status")
             );
         }
 
         // A client that has the configured token would be rejected until the cluster stores it.
-        let has_configured_token = self.identity.config.tls.admin_token_file.is_some();
-        if has_configured_token && !self.consensus.with_state(|state| state.access.is_secured()) {
+        if self.has_configured_token && !self.member.with_state(|state| state.access.is_secured()) {
             let message = "the new cluster does not have its first administrator's token yet";
             return Err(Fault::new(Code::NO_QUORUM, message).hint("try again in a few seconds"));
         }
@@ -33,16 +42,16 @@ impl MemberReads for Api {
     }
 
     fn gauges(&self) -> Gauges {
-        let consensus = &self.consensus;
+        let consensus = &self.member.consensus;
         Gauges {
             term: consensus.term(),
-            is_leader: self.publisher.is_leader(),
+            is_leader: self.member.consensus.is_leader(),
             applied_index: consensus.applied_index(),
         }
     }
 
     fn ended_operations(&self, limit: usize, group: Option<&str>) -> Vec<OperationView> {
-        self.publisher.view(|sources| {
+        self.member.view(|sources| {
             let newest = sources
                 .state
                 .ended
@@ -61,7 +70,7 @@ impl MemberReads for Api {
     fn operation_outlines(&self, limit: usize, node: Option<&str>) -> Vec<OperationView> {
         // Without a valid node id, the list covers all nodes.
         let node = node.and_then(|id| NodeId::parse(id).ok());
-        self.publisher.view(|sources| {
+        self.member.view(|sources| {
             let wanted = sources.newest_operations().filter(|operation| {
                 node.as_ref()
                     .is_none_or(|node| operation.is_in_any_step(node))
@@ -74,7 +83,7 @@ impl MemberReads for Api {
     }
 
     fn operation(&self, id: &str) -> Option<OperationView> {
-        self.publisher.view(|sources| {
+        self.member.view(|sources| {
             sources
                 .state
                 .operations
@@ -88,7 +97,7 @@ impl MemberReads for Api {
         let Ok(plugin) = PluginName::parse(plugin) else {
             return Vec::new();
         };
-        self.publisher.view(|sources| {
+        self.member.view(|sources| {
             let groups = sources
                 .state
                 .groups
@@ -104,12 +113,12 @@ impl MemberReads for Api {
         let Ok(group) = GroupName::parse(group) else {
             return Vec::new();
         };
-        self.publisher
+        self.member
             .view(|sources| sources.changes(&group, |_| true))
     }
 
     fn configured_plugins(&self) -> Vec<ConfiguredPlugin> {
-        self.consensus.with_state(|state| {
+        self.member.with_state(|state| {
             let mut plugins = Vec::new();
             for (group, record) in &state.groups {
                 if let Some(newest) = record.configs.revisions.last() {
@@ -129,13 +138,13 @@ impl MemberReads for Api {
 
     fn has_release(&self, digest: &str) -> bool {
         digest.parse::<Digest>().is_ok_and(|digest| {
-            self.consensus
+            self.member
                 .with_state(|state| state.releases.contains_key(&digest))
         })
     }
 
     fn audit(&self, request: &AuditRequest) -> AuditResponse {
-        self.publisher.view(|sources| sources.audit(request))
+        self.member.view(|sources| sources.audit(request))
     }
 
     async fn artifact(
@@ -144,13 +153,6 @@ impl MemberReads for Api {
         caller: Option<Caller>,
     ) -> Result<CachedArtifact, Fault> {
         let caller = caller.ok_or_else(no_caller)?;
-        let is_for_rehearsal = caller
-            .node()
-            .is_some_and(|node| self.comparisons.is_rehearsing(node, &digest));
-        if !is_for_rehearsal {
-            self.consensus
-                .with_state(|state| ensure_artifact_allowed(&caller, state, &digest))?;
-        }
-        self.artifacts.open_release(&digest).await
+        self.artifacts.open(&digest, &caller).await
     }
 }

@@ -79,7 +79,7 @@ impl MemberIdentity {
             self.delete_used_admin_token();
             // A login to the dashboard needs the cluster's encryption key (in `vault`) for its
             // session cookie. Only the leader can create that key.
-            if self.is_leader() {
+            if self.consensus.is_leader() {
                 self.vault.ensure_key().await?;
             }
         }
@@ -92,7 +92,7 @@ impl MemberIdentity {
         let is_secured = self.consensus.with_state(|state| state.access.is_secured());
         let is_token_requested = is_secured && self.is_token_file_empty();
         let needs_token = is_token_requested || (self.needs_tls() && !has_admin);
-        if needs_token && self.is_leader() {
+        if needs_token && self.consensus.is_leader() {
             // Members below this feature level cannot decode commands about tokens.
             self.levels.require(Level::TWO).await?;
             if is_secured {

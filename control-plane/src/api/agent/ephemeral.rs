@@ -8,7 +8,6 @@
 //! The *nonce* is the random id of an agent's installation. On an ephemeral node, it also names the
 //! group.
 
-use futures_util::StreamExt as _;
 use kctl_net::tls::Token;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
@@ -19,26 +18,19 @@ use kctl_protocol::proto::agent as pb;
 use kctl_protocol::spec::{Failure, NodeSpec};
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::version::kong_numbers;
+use kctl_raft::Consensus;
 use kctl_rollout::failed_starts::FailedStart;
 use kctl_state::state::access::{check_agent, suggest_node_token};
 use kctl_state::state::churn::Departure;
 use kctl_state::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange, boot_spec};
 use kctl_state::state::{ClusterState, Command};
 
-use super::entities::Chunks;
 use crate::access::{Privilege, caller, ensure_own_node, wait_for_token};
-use crate::api::Api;
+use crate::api::LocalMember;
 
 const MAX_REPORTED_CHARS: usize = 1100;
 /// An agent counts its own starts, but a `BootRequest` does not carry that number.
 const UNKNOWN_BOOT_COUNTER: u64 = 0;
-
-/// The desired state (*spec*) with which an ephemeral node starts its Kong.
-struct SpecForBoot {
-    spec: NodeSpec,
-    /// False if this member's state may be out of date; see [`Api::is_current`].
-    is_current: bool,
-}
 
 /// Reduces a text from an agent to one line, of a length that a status can show.
 fn sanitize(reported: &str) -> String {
@@ -50,7 +42,7 @@ fn sanitize(reported: &str) -> String {
 }
 
 /// Reads what the agent of an ephemeral node says about itself.
-pub(in crate::api) fn parse_agent(
+pub(super) fn parse_agent(
     group: GroupName,
     start: AgentStart,
     settings: &pb::Ephemeral,
@@ -114,154 +106,138 @@ fn check_join_token(
         .ensure_admits_to(group)
 }
 
-impl Api {
-    pub(in crate::api) async fn goodbye(
-        &self,
-        request: pb::GoodbyeRequest,
-    ) -> Result<pb::GoodbyeResponse, Fault> {
-        self.confirm_leadership().await?;
-        ensure_own_node(&caller()?, &request.node)?;
-        let node = NodeId::parse(&request.node)?;
+pub(super) async fn forget(member: &LocalMember, request: pb::GoodbyeRequest) -> Result<(), Fault> {
+    member.confirm_leadership().await?;
+    ensure_own_node(&caller()?, &request.node)?;
+    let node = NodeId::parse(&request.node)?;
 
-        let start = AgentStart {
-            nonce: request.install_nonce,
-            boot: request.boot_counter,
-        };
-        let cause = if request.crashed {
-            Departure::Crashed
-        } else {
-            Departure::Stopped
-        };
-        let change = EphemeralChange::Forget { start, cause };
-        self.propose(Command::ChangeEphemeral {
+    let start = AgentStart {
+        nonce: request.install_nonce,
+        boot: request.boot_counter,
+    };
+    let cause = if request.crashed {
+        Departure::Crashed
+    } else {
+        Departure::Stopped
+    };
+    let change = EphemeralChange::Forget { start, cause };
+    member
+        .propose(Command::ChangeEphemeral {
             node: node.clone(),
             change,
         })
         .await?;
 
-        tracing::info!(%node, ?cause, "an ephemeral node said goodbye");
-        self.inventory.end_lease(&node);
-        Ok(pb::GoodbyeResponse {})
-    }
+    tracing::info!(%node, ?cause, "an ephemeral node said goodbye");
+    member.inventory.end_lease(&node);
+    Ok(())
+}
 
-    pub(in crate::api) async fn boot_spec(
-        &self,
-        request: &pb::BootRequest,
-    ) -> Result<pb::BootSpecResponse, Fault> {
-        let SpecForBoot { spec, is_current } = self.authorize_and_build_spec(request).await?;
-        Ok(pb::BootSpecResponse {
-            spec: Some((&spec).into()),
-            current: is_current,
+/// The release that the request names, if the node needs it.
+pub(super) async fn find_release(
+    member: &LocalMember,
+    request: &pb::BootRequest,
+) -> Result<Digest, Fault> {
+    let (spec, _) = build_spec(member, request).await?;
+    let mut releases = spec
+        .plugins
+        .values()
+        .flat_map(|plugin| &plugin.staged)
+        .map(|release| release.digest);
+    releases
+        .find(|digest| digest.to_string() == request.digest)
+        .ok_or_else(|| {
+            Fault::new(
+                Code::ARTIFACT_NOT_FOUND,
+                format!("node {} does not need this release", spec.node),
+            )
         })
+}
+
+pub(super) async fn record_failed_start(
+    member: &LocalMember,
+    request: pb::FailedStartRequest,
+) -> Result<(), Fault> {
+    member.confirm_leadership().await?;
+    let boot_request = request.boot.unwrap_or_default();
+    // A caller may report a failed start if it may fetch the group's plugins.
+    let (spec, _) = build_spec(member, &boot_request).await?;
+
+    let pb::Failure { code, message, .. } = request.failure.unwrap_or_default();
+    let failed_start = FailedStart {
+        group: GroupName::parse(&boot_request.group)?,
+        kong_version: sanitize(kong_numbers(&request.kong_version)),
+        plugin: sanitize(&request.plugin),
+        release: request.digest.parse().ok(),
+        failure: Failure::new(Code::parse(&sanitize(&code)), sanitize(&message)),
+    };
+    tracing::warn!(
+        node = %spec.node,
+        plugin = failed_start.plugin,
+        failure = %failed_start.failure,
+        "a Kong did not start"
+    );
+    member
+        .inventory
+        .report_failed_start(spec.node, failed_start, Timestamp::now());
+    Ok(())
+}
+
+/// Whether this member knows a leader, has applied the log that it started with, and no longer
+/// has the empty state of a new member.
+fn is_current(consensus: &Consensus) -> bool {
+    let has_leader = consensus.watch_leadership().borrow().leader.is_some();
+    has_leader && !consensus.is_replaying() && consensus.with_state(|state| !state.is_new())
+}
+
+/// Waits until a new join token has reached this member. That may need a leader, so a caller
+/// that needs no token skips the wait.
+async fn wait_for_join_token(
+    consensus: &Consensus,
+    node: &NodeId,
+    token: &str,
+) -> Result<(), Fault> {
+    let caller = caller()?;
+    let has_own_certificate = caller.node() == Some(node);
+    if has_own_certificate || caller.privilege == Privilege::All {
+        return Ok(());
     }
+    let Ok(token) = token.parse::<Token>() else {
+        // `ensure_may_boot` reports a missing or malformed token.
+        return Ok(());
+    };
+    wait_for_token(consensus, &token).await
+}
 
-    pub(in crate::api) async fn boot_artifact(
-        &self,
-        request: &pb::BootRequest,
-    ) -> Result<Chunks, Fault> {
-        let spec = self.authorize_and_build_spec(request).await?.spec;
-        let mut releases = spec
-            .plugins
-            .values()
-            .flat_map(|plugin| &plugin.staged)
-            .map(|release| release.digest);
-        let digest: Digest = releases
-            .find(|digest| digest.to_string() == request.digest)
-            .ok_or_else(|| {
-                Fault::new(
-                    Code::ARTIFACT_NOT_FOUND,
-                    format!("node {} does not need this release", spec.node),
-                )
-            })?;
+/// Checks the caller's certificate or join token, and computes the spec of its node.
+/// Also returns [`is_current`].
+pub(super) async fn build_spec(
+    member: &LocalMember,
+    request: &pb::BootRequest,
+) -> Result<(NodeSpec, bool), Fault> {
+    let node = NodeId::parse(&request.node)?;
+    let group = GroupName::parse(&request.group)?;
+    let start = AgentStart {
+        nonce: request.install_nonce.clone(),
+        boot: UNKNOWN_BOOT_COUNTER,
+    };
+    let agent = parse_agent(group, start, &request.ephemeral.clone().unwrap_or_default())?;
 
-        let pieces = self.artifacts.open_release(&digest).await?.pieces();
-        Ok(pieces
-            .map(|data| Ok(pb::EntityChunk { data: data?.into() }))
-            .boxed())
-    }
+    wait_for_join_token(&member.consensus, &node, &request.token).await?;
 
-    pub(in crate::api) async fn report_failed_start(
-        &self,
-        request: pb::FailedStartRequest,
-    ) -> Result<pb::FailedStartResponse, Fault> {
-        self.confirm_leadership().await?;
-        let boot_request = request.boot.unwrap_or_default();
-        // A caller may report a failed start if it may fetch the group's plugins.
-        let spec = self.authorize_and_build_spec(&boot_request).await?.spec;
-
-        let pb::Failure { code, message, .. } = request.failure.unwrap_or_default();
-        let failed_start = FailedStart {
-            group: GroupName::parse(&boot_request.group)?,
-            kong_version: sanitize(kong_numbers(&request.kong_version)),
-            plugin: sanitize(&request.plugin),
-            release: request.digest.parse().ok(),
-            failure: Failure::new(Code::parse(&sanitize(&code)), sanitize(&message)),
-        };
-        tracing::warn!(
-            node = %spec.node,
-            plugin = failed_start.plugin,
-            failure = %failed_start.failure,
-            "a Kong did not start"
-        );
-        self.inventory
-            .report_failed_start(spec.node, failed_start, Timestamp::now());
-        Ok(pb::FailedStartResponse {})
-    }
-
-    /// Whether this member knows a leader, has applied the log that it started with, and no longer
-    /// has the empty state of a new member.
-    fn is_current(&self) -> bool {
-        let consensus = &self.consensus;
-        let has_leader = consensus.watch_leadership().borrow().leader.is_some();
-        has_leader && !consensus.is_replaying() && consensus.with_state(|state| !state.is_new())
-    }
-
-    /// Waits until a new join token has reached this member. That may need a leader, so a caller
-    /// that needs no token skips the wait.
-    async fn wait_for_join_token(&self, node: &NodeId, token: &str) -> Result<(), Fault> {
-        let caller = caller()?;
-        let has_own_certificate = caller.node() == Some(node);
-        if has_own_certificate || caller.privilege == Privilege::All {
-            return Ok(());
+    let is_current = is_current(&member.consensus);
+    member.with_state(|state| {
+        // The empty state of a new member must not pass for a group without plugins.
+        if !is_current && !state.groups.contains_key(&agent.group) {
+            let message = format!(
+                "this member has no leader and does not know group {}",
+                agent.group
+            );
+            return Err(
+                Fault::new(Code::NO_QUORUM, message).hint("start members until a majority runs")
+            );
         }
-        let Ok(token) = token.parse::<Token>() else {
-            // `ensure_may_boot` reports a missing or malformed token.
-            return Ok(());
-        };
-        wait_for_token(&self.consensus, &token).await
-    }
-
-    /// Checks the caller's certificate or join token, and computes the spec of its node.
-    async fn authorize_and_build_spec(
-        &self,
-        request: &pb::BootRequest,
-    ) -> Result<SpecForBoot, Fault> {
-        let node = NodeId::parse(&request.node)?;
-        let group = GroupName::parse(&request.group)?;
-        let start = AgentStart {
-            nonce: request.install_nonce.clone(),
-            boot: UNKNOWN_BOOT_COUNTER,
-        };
-        let agent = parse_agent(group, start, &request.ephemeral.clone().unwrap_or_default())?;
-
-        self.wait_for_join_token(&node, &request.token).await?;
-
-        let is_current = self.is_current();
-        self.consensus.with_state(|state| {
-            // The empty state of a new member must not pass for a group without plugins.
-            if !is_current && !state.groups.contains_key(&agent.group) {
-                let message = format!(
-                    "this member has no leader and does not know group {}",
-                    agent.group
-                );
-                return Err(Fault::new(Code::NO_QUORUM, message)
-                    .hint("start members until a majority runs"));
-            }
-            ensure_may_boot(state, &node, &agent, &request.token)?;
-            Ok(SpecForBoot {
-                spec: boot_spec(state, &node, agent),
-                is_current,
-            })
-        })
-    }
+        ensure_may_boot(state, &node, &agent, &request.token)?;
+        Ok((boot_spec(state, &node, agent), is_current))
+    })
 }

@@ -63,7 +63,7 @@ impl AgentStream {
         ensure_own_node(&self.caller, &hello.node)?;
         let certificate = self.caller.certificate();
         if let Some(certificate) = certificate {
-            self.api.consensus.with_state(|state| {
+            self.member.with_state(|state| {
                 check_agent(state, &certificate.holder, &group, &hello.install_nonce)
             })?;
         }
@@ -71,7 +71,7 @@ impl AgentStream {
         let status: NodeStatus = hello.status.clone().unwrap_or_default().try_into()?;
         self.check_epoch(&node, &group, &hello)?;
         let installation = self.check_installation(&node, &group, &hello, &status)?;
-        self.api.inventory.check_clone(
+        self.member.inventory.check_clone(
             &node,
             hello.boot_counter,
             hello.instance,
@@ -86,7 +86,7 @@ impl AgentStream {
             boot: hello.boot_counter,
         };
         if let Installation::NewEphemeral(arrival) = installation {
-            self.api.propose_as_control_plane(*arrival).await?;
+            self.member.propose_as_control_plane(*arrival).await?;
         }
         self.register(&node, &identity, &status).await?;
 
@@ -115,13 +115,12 @@ impl AgentStream {
     ) -> Result<ConnectedAgent, Fault> {
         // To save memory, use the state's copy of the name: its clones share one allocation.
         let node = self
-            .api
-            .consensus
+            .member
             .with_state(|state| state.nodes.get_key_value(&node).map(|(id, _)| id.clone()))
             .unwrap_or(node);
 
         let now = Timestamp::now();
-        let inventory = &self.api.inventory;
+        let inventory = &self.member.inventory;
         let (handle, requests) = inventory.open(node, identity.boot, instance, build, now)?;
         let authority = self
             .caller
@@ -145,7 +144,7 @@ impl AgentStream {
         group: &GroupName,
         hello: &pb::Hello,
     ) -> Result<(), Fault> {
-        let (epoch, generation, is_approved) = self.api.consensus.with_state(|state| {
+        let (epoch, generation, is_approved) = self.member.with_state(|state| {
             let is_approved = state.approved.get(node) == Some(&hello.epoch);
             (state.epoch, state.generation, is_approved)
         });
@@ -154,7 +153,7 @@ impl AgentStream {
         let follows_other_cluster = hello.epoch != 0 && hello.epoch != epoch;
         if follows_other_cluster && !is_approved {
             let record = rejected_agent(RejectReason::Epoch, hello, group.clone());
-            self.api.inventory.record_rejection(node, record);
+            self.member.inventory.record_rejection(node, record);
             return Err(Fault::new(
                 Code::EPOCH_CHANGED,
                 format!(
@@ -180,11 +179,11 @@ impl AgentStream {
 
     /// Returns why a connecting agent needs a user's approval; `None` if it may speak for the node.
     fn reject_reason(&self, node: &NodeId, hello: &pb::Hello) -> Option<RejectReason> {
-        let connected = self.api.inventory.is_connected(node);
-        let last_reported_generation = self.api.inventory.observed_generation(node);
+        let connected = self.member.inventory.is_connected(node);
+        let last_reported_generation = self.member.inventory.observed_generation(node);
         let nonce = &hello.install_nonce;
         let boot = hello.boot_counter;
-        self.api.consensus.with_state(|state| {
+        self.member.with_state(|state| {
             find_reject_reason(
                 state,
                 node,
@@ -214,7 +213,7 @@ impl AgentStream {
                 Arrival::Early(fault) => return Err(fault),
                 // Another agent is connected under this name.
                 Arrival::Clone(fault) => {
-                    self.api.inventory.record_clone(node, Timestamp::now());
+                    self.member.inventory.record_clone(node, Timestamp::now());
                     return Err(fault);
                 }
                 // These follow the rule for permanent nodes below.
@@ -223,7 +222,7 @@ impl AgentStream {
         }
 
         if let Some(reason) = reject_reason {
-            self.api
+            self.member
                 .inventory
                 .record_rejection(node, rejected_agent(reason, hello, group.clone()));
             return Err(approval_required(node, reason));
@@ -249,7 +248,7 @@ impl AgentStream {
         };
         let agent = ephemeral::parse_agent(group.clone(), start, settings)?;
 
-        let connected = self.api.inventory.is_connected(node);
+        let connected = self.member.inventory.is_connected(node);
         let newcomer = Newcomer {
             node,
             agent,
@@ -257,7 +256,7 @@ impl AgentStream {
             mismatch: reject_reason,
             connected,
         };
-        Ok(Some(self.api.publisher.view(|sources| {
+        Ok(Some(self.member.view(|sources| {
             decide_arrival(sources.state, sources.fleet, sources.now, newcomer)
         })))
     }
@@ -269,7 +268,7 @@ impl AgentStream {
         identity: &Identity,
         status: &NodeStatus,
     ) -> Result<(), Fault> {
-        let command = self.api.consensus.with_state(|state| {
+        let command = self.member.with_state(|state| {
             plan_registration(
                 state,
                 node,
@@ -281,7 +280,11 @@ impl AgentStream {
         });
         match command {
             // The session has checked its caller in `admit`.
-            Some(command) => self.api.propose_as_control_plane(command).await.map(drop),
+            Some(command) => self
+                .member
+                .propose_as_control_plane(command)
+                .await
+                .map(drop),
             None => Ok(()),
         }
     }

@@ -55,7 +55,7 @@ impl AgentStream {
                 Box::pin(self.register(&agent.handle.node, &agent.identity, &status))
                     .await
                     .map_err(|_| SessionEnded)?;
-                self.api.inventory.ingest(&agent.handle, status, now);
+                self.member.inventory.ingest(&agent.handle, status, now);
                 Ok(())
             }
             FromAgent::References(references) => {
@@ -69,7 +69,7 @@ impl AgentStream {
 
     /// Sends the agent a new heartbeat interval if it changed by a quarter or more.
     async fn adjust_heartbeat(&self, welcome: &mut pb::Welcome) -> Result<(), SessionEnded> {
-        let wanted = heartbeat_ms(self.api.inventory.session_count());
+        let wanted = heartbeat_ms(self.member.inventory.session_count());
         if wanted.abs_diff(welcome.heartbeat_ms) < wanted / 4 {
             return Ok(());
         }
@@ -79,13 +79,13 @@ impl AgentStream {
 
     /// Whether the node has migrations to finish, and may do so now.
     fn can_finish_migrations(&self, agent: &ConnectedAgent) -> bool {
-        let is_unfinished = self.api.inventory.with_fleet(|fleet| {
+        let is_unfinished = self.member.inventory.with_fleet(|fleet| {
             fleet
                 .status(&agent.handle.node)
                 .is_some_and(has_unfinished_migrations)
         });
         is_unfinished
-            && self.api.publisher.view(|sources| {
+            && self.member.view(|sources| {
                 may_finish(
                     sources.state,
                     sources.fleet,
@@ -97,7 +97,7 @@ impl AgentStream {
 
     /// Stores a heartbeat in the inventory, with the reports that it may carry.
     fn record_heartbeat(&self, agent: &ConnectedAgent, heartbeat: pb::Heartbeat, now: Timestamp) {
-        let inventory = &self.api.inventory;
+        let inventory = &self.member.inventory;
         inventory.record_heartbeat(&agent.handle, now);
         if let Some(certificate) = heartbeat.certificate {
             let report = CertificateReport::from_fields(

@@ -100,7 +100,7 @@ impl AgentStream {
 
     /// Returns `None` if the node has left the cluster, or is ephemeral and presumed gone.
     fn spec_if_present(&self, node: &NodeId) -> Option<NodeSpec> {
-        self.api.consensus.with_state(|state| {
+        self.member.with_state(|state| {
             let is_present = state.nodes.get(node)?.silent_since().is_none();
             is_present.then(|| node_spec(state, node))
         })
@@ -113,8 +113,8 @@ impl AgentStream {
         level: Option<Level>,
         last_sent: &mut LastSent,
     ) -> Option<RouteWatches> {
-        let inventory = &self.api.inventory;
-        self.api.consensus.with_state(|state| {
+        let inventory = &self.member.inventory;
+        self.member.with_state(|state| {
             let changes = inventory.with_fleet(|fleet| {
                 let mut changes = route_watches::list_changes(state, fleet, node);
                 if level >= Some(Level::SIX) {

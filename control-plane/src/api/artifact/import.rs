@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use kctl_admission::release::validate;
+use kctl_admission::request;
 use kctl_kong_config::message::non_empty;
 use kctl_package::limits::MAX_COMPRESSED;
 use kctl_package::{ImportedPackage, LoadOptions};
@@ -13,15 +14,13 @@ use kctl_protocol::time::Timestamp;
 use kctl_state::state::model::Release;
 use tokio::sync::Semaphore;
 
-use crate::api::request;
-
 /// Limits how many archives are unpacked at the same time. Each takes a core and up to 64 MiB.
 static UNPACK_PERMITS: Semaphore = Semaphore::const_new(2);
 
 const NOT_LINTED: &str =
     "not linted, because members run no Lua; `kctl plugin lint` checks the archive";
 
-pub(in crate::api) struct PackedRelease {
+pub(super) struct PackedRelease {
     pub release: Release,
     pub artifact: Bytes,
     pub warnings: Vec<String>,
@@ -30,7 +29,7 @@ pub(in crate::api) struct PackedRelease {
 /// Largest `ImportRequest`: the archive, and room for the other fields.
 pub const MAX_IMPORT_MESSAGE: usize = MAX_COMPRESSED as usize + (64 << 10);
 
-pub(in crate::api) async fn pack(request: ImportRequest) -> Result<PackedRelease, Fault> {
+pub(super) async fn pack(request: ImportRequest) -> Result<PackedRelease, Fault> {
     // The thread keeps the permit, because it goes on when the client disconnects.
     let permit = UNPACK_PERMITS.acquire().await;
     let packed = spawn_blocking(move || {

@@ -4,16 +4,19 @@
 //! Once all have one, a later request makes credentials required.
 
 use kctl_net::tls::{Authority, Token, fingerprint};
+use kctl_protocol::attention::join_names;
+use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::level::Level;
 use kctl_protocol::proto::v1;
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::access::{AccessChange, Role, TokenPurpose, TokenRecord};
+use kctl_views::ViewSources;
 
-use super::LOGIN_TTL_MS;
-use crate::api::Api;
+use super::rotation::machines_without_newest_certificate;
+use super::{AuthApi, LOGIN_TTL_MS};
 
-impl Api {
+impl AuthApi {
     /// Takes the next step. In the response, `plain` lists the machines without a certificate.
     pub(super) async fn advance_encryption(
         &self,
@@ -21,7 +24,7 @@ impl Api {
     ) -> Result<v1::EncryptResponse, Fault> {
         let v1::EncryptRequest { reason, force } = request;
         let (had_begun, is_finished) = self
-            .consensus
+            .member
             .with_state(|state| (state.access.is_secured(), state.access.required));
 
         let mut response = v1::EncryptResponse::default();
@@ -29,7 +32,8 @@ impl Api {
             response.token = self.begin_encryption(&reason).await?.to_string();
         }
         if !is_finished {
-            response.plain = self.machines_without_newest_certificate(force).await?;
+            response.plain =
+                machines_without_newest_certificate(&self.member, &self.dialer, force).await?;
             if had_begun && response.plain.is_empty() {
                 self.change_access(AccessChange::Require, &reason).await?;
             }
@@ -41,8 +45,8 @@ impl Api {
     /// Creates the cluster's authority, without requiring credentials yet. Returns the first
     /// administrator's token.
     async fn begin_encryption(&self, reason: &str) -> Result<Token, Fault> {
-        self.levels.require(Level::TWO).await?;
-        self.ensure_agents_support_tls()?;
+        self.member.levels.require(Level::TWO).await?;
+        self.member.view(ensure_agents_support_tls)?;
 
         let predecessor = None;
         let authority = Authority::new(predecessor)?;
@@ -72,4 +76,19 @@ impl Api {
         self.change_access(change, reason).await?;
         Ok(token)
     }
+}
+
+/// Rejects encryption while agents run a build without TLS, because it cannot be turned off
+/// again.
+fn ensure_agents_support_tls(sources: ViewSources<'_>) -> Result<(), Fault> {
+    let mut old_agents: Vec<_> = sources.state.nodes.keys().collect();
+    old_agents.retain(|node| sources.fleet.level(node) == Some(Level::ONE));
+    if old_agents.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "encryption needs feature level 2, but the agents of {} have level 1",
+        join_names(&old_agents)
+    );
+    Err(Fault::new(Code::FEATURE_LEVEL, message).hint("upgrade these agents first"))
 }

@@ -22,8 +22,9 @@ use kctl_state::state::command::Command;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::steps::StepRunner;
 use crate::access::{Caller, Privilege};
-use crate::api::Api;
+use crate::api::LocalMember;
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// A step that cannot start for this long stops its change. An agent or a Kong restarts sooner.
@@ -34,20 +35,19 @@ const REPORTS_TIMEOUT: Duration = Duration::from_secs(10);
 /// A group, and the number of one of its changes.
 type ChangeKey = (GroupName, u32);
 
-/// Why the leader's last attempt to start the next step of a change has failed. Cheap to clone.
-#[derive(Clone, Debug, Default)]
-pub struct StepObstacles(Arc<Mutex<BTreeMap<ChangeKey, Fault>>>);
+/// Why the leader's last attempt to start the next step of a change has failed.
+pub type StepObstacles = BTreeMap<ChangeKey, Fault>;
 
-impl StepObstacles {
-    pub(super) fn find(&self, group: &GroupName, change: u32) -> Option<Fault> {
-        self.0.lock().get(&(group.clone(), change)).cloned()
-    }
+pub struct StepDriver {
+    pub member: Arc<LocalMember>,
+    pub steps: Arc<StepRunner>,
+    pub obstacles: Arc<Mutex<StepObstacles>>,
 }
 
-impl Api {
+impl StepDriver {
     /// Runs until it is dropped; idle while this member does not lead.
-    pub async fn drive_changes(self) {
-        let mut leadership = self.consensus.watch_leadership();
+    pub async fn run(self) {
+        let mut leadership = self.member.consensus.watch_leadership();
         while leadership
             .wait_for(|leadership| leadership.is_leader)
             .await
@@ -55,8 +55,8 @@ impl Api {
         {
             tokio::select! {
                 biased;
-                () = self.consensus.wait_until_deposed() => {
-                    self.step_obstacles.0.lock().clear();
+                () = self.member.consensus.wait_until_deposed() => {
+                    self.obstacles.lock().clear();
                 }
                 () = self.advance_due_changes() => return,
             }
@@ -65,11 +65,11 @@ impl Api {
 
     /// Returns only when Raft has stopped.
     async fn advance_due_changes(&self) {
-        let mut applied = self.consensus.watch_applied();
+        let mut applied = self.member.consensus.watch_applied();
         let mut tasks = FuturesUnordered::new();
         let mut advancing = BTreeSet::new();
         loop {
-            for key in self.consensus.with_state(list_due_changes) {
+            for key in self.member.with_state(list_due_changes) {
                 if advancing.insert(key.clone()) {
                     tasks.push(async move {
                         self.advance_change(&key).await;
@@ -92,16 +92,16 @@ impl Api {
         let start = Instant::now();
         while let Err(fault) = self.try_advance(key, start.elapsed() > GIVE_UP_AFTER).await {
             tracing::warn!(%group, change, %fault, "cannot start the next step of a change yet");
-            self.step_obstacles.0.lock().insert(key.clone(), fault);
+            self.obstacles.lock().insert(key.clone(), fault);
             tokio::time::sleep(RETRY_DELAY).await;
         }
-        self.step_obstacles.0.lock().remove(key);
+        self.obstacles.lock().remove(key);
     }
 
     /// Without the reports, admission would leave out checks such as the rehearsal.
     async fn wait_for_reports(&self, group: &GroupName) {
         let have_all_reported = || {
-            self.publisher.view(|sources| {
+            self.member.view(|sources| {
                 let mut nodes = sources.state.staying_nodes_of(group);
                 nodes
                     .all(|(node, _)| sources.fleet.liveness(node, sources.now) != Liveness::Unknown)
@@ -114,8 +114,8 @@ impl Api {
     }
 
     async fn try_advance(&self, key: &ChangeKey, is_last_try: bool) -> Result<(), Fault> {
-        self.confirm_leadership().await?;
-        let Some((change, due)) = self.consensus.with_state(|state| find_due(state, key)) else {
+        self.member.confirm_leadership().await?;
+        let Some((change, due)) = self.member.with_state(|state| find_due(state, key)) else {
             return Ok(());
         };
         let (group, _) = key;
@@ -127,7 +127,10 @@ impl Api {
                     name: change.author.clone(),
                     privilege: Privilege::All,
                 };
-                match author.scope(self.start_next_step(group, &change)).await {
+                match author
+                    .scope(self.steps.start_next_step(group, &change))
+                    .await
+                {
                     Err(fault) if may_pass(&fault.code) && !is_last_try => return Err(fault),
                     result => result.err(),
                 }
@@ -139,7 +142,10 @@ impl Api {
             step: change.started,
             failure,
         };
-        self.propose_as_control_plane(command).await.map(drop)
+        self.member
+            .propose_as_control_plane(command)
+            .await
+            .map(drop)
     }
 }
 

@@ -1,5 +1,7 @@
 //! Tries and starts the steps of a change, with the code that serves a client's single requests.
 
+use std::sync::Arc;
+
 use kctl_admission::change::steps::{has_plugin, list_freed_plugins};
 use kctl_admission::change::{ChangePlan, step_id};
 use kctl_admission::configs::step::validate_config_step;
@@ -12,15 +14,26 @@ use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
 use kctl_state::state::changes::{Change, ChangeStep, progress};
 use kctl_state::state::operation::RequestKey;
+use kctl_storage::vault::Vault;
 use prost::Message as _;
 
-use crate::api::Api;
+use crate::api::LocalMember;
+use crate::api::configs::ConfigApi;
+use crate::api::intervention::abort_for_undo;
+use crate::api::plugin::PluginApi;
+
+pub struct StepRunner {
+    pub member: Arc<LocalMember>,
+    pub vault: Vault,
+    pub plugins: PluginApi,
+    pub configs: Arc<ConfigApi>,
+}
 
 fn sealing_context(group: &GroupName) -> String {
     format!("{group}/steps")
 }
 
-impl Api {
+impl StepRunner {
     /// Encrypts the requests of a change's steps, and stores them on a majority of members.
     pub(super) async fn store_requests(
         &self,
@@ -68,7 +81,7 @@ impl Api {
     ) -> Result<Vec<v1::ChangeStepDetails>, Fault> {
         let ChangePlan { group, change, .. } = plan;
         let freed_plugins = self
-            .consensus
+            .member
             .with_state(|state| list_freed_plugins(state, plan));
         let mut steps = Vec::new();
         for (index, requests) in plan.requests.iter().enumerate() {
@@ -90,7 +103,10 @@ impl Api {
                 operations: self
                     .begin_operations(step_id(group, change, index), requests, dry_run)
                     .await?,
-                configs: self.preview_revert(group, change, index, &options).await?,
+                configs: self
+                    .configs
+                    .preview_revert(group, change, index, &options)
+                    .await?,
             });
         }
         Ok(steps)
@@ -113,20 +129,22 @@ impl Api {
             ChangeStepKind::Abort => self.abort_undone_change(group, change, step).await,
             ChangeStepKind::Revert => {
                 let requests = self.load_next_requests(group, change).await?;
-                self.write_revert(group, change, &requests.configs.unwrap_or_default())
+                self.configs
+                    .write_revert(group, change, &requests.configs.unwrap_or_default())
                     .await
             }
             // An agent has taken this step before it was recorded.
             ChangeStepKind::Repair => Ok(()),
             ChangeStepKind::Configure => {
                 let requests = self.load_next_requests(group, change).await?;
-                self.write_config_step(group, change, requests.configs.unwrap_or_default())
+                self.configs
+                    .write_config_step(group, change, requests.configs.unwrap_or_default())
                     .await
             }
             ChangeStepKind::Install | ChangeStepKind::Remove | ChangeStepKind::Return => {
                 let mut requests = self.load_next_requests(group, change).await?;
                 // An abort or another command may have removed a plugin meanwhile.
-                self.consensus.with_state(|state| {
+                self.member.with_state(|state| {
                     requests
                         .removals
                         .retain(|removal| has_plugin(state, group, &removal.plugin));
@@ -157,7 +175,7 @@ impl Api {
                 dry_run,
                 ..install.clone()
             };
-            vec![self.begin_install(&request).await?]
+            vec![self.plugins.begin_install(&request).await?]
         } else if !installs.is_empty() {
             let request = v1::InstallBatchRequest {
                 request_id,
@@ -165,16 +183,16 @@ impl Api {
                 dry_run,
                 rehearse: false,
             };
-            self.begin_installs(request).await?.operations
+            self.plugins.begin_installs(request).await?.operations
         } else if !removals.is_empty() {
             let request = v1::RemoveBatchRequest {
                 request_id,
                 removals,
                 dry_run,
             };
-            self.begin_removals(request).await?.operations
+            self.plugins.begin_removals(request).await?.operations
         } else {
-            self.begin_undos(request_id, undos, dry_run).await?
+            self.plugins.begin_undos(request_id, undos, dry_run).await?
         };
         answers.retain(|answer| answer.operation.is_some());
         Ok(answers)
@@ -186,7 +204,7 @@ impl Api {
         undo: &Change,
         step: &ChangeStep,
     ) -> Result<(), Fault> {
-        let operations: Vec<_> = self.consensus.with_state(|state| {
+        let operations: Vec<_> = self.member.with_state(|state| {
             state
                 .groups
                 .get(group)
@@ -203,7 +221,7 @@ impl Api {
                 id: derive_request_id(&undo.request.id, group.as_str(), operation.as_str()),
                 body: String::new(),
             };
-            match self.abort_for_undo(&operation, key, &reason).await {
+            match abort_for_undo(&self.member, &operation, key, &reason).await {
                 // The operation will succeed, and a later step takes it back.
                 Err(fault)
                     if matches!(

@@ -6,7 +6,9 @@
 
 use std::time::Duration;
 
+use kctl_admission::request;
 use kctl_net::endpoint::is_encrypted;
+use kctl_net::network::Dialer;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::level::Level;
@@ -20,7 +22,7 @@ use kctl_state::state::members::MemberAddress;
 use kctl_state::state::{ClusterState, Command};
 use kctl_storage::holdings;
 
-use crate::api::{Api, request};
+use super::ClusterApi;
 use crate::membership::controller::with_members;
 use crate::membership::{MembershipView, ensure_quorum_without, successor};
 
@@ -42,37 +44,17 @@ fn ensure_can_lead(view: MembershipView<'_>, id: u64) -> Result<(), Fault> {
     Ok(())
 }
 
-impl Api {
-    /// Asks the member at `url` for its id, addresses and feature level.
-    async fn identify(&self, url: &str) -> Result<IdentifyResponse, Fault> {
-        let mut client =
-            ClusterServiceClient::new(self.publisher.dialer.channel(url, PEER_TIMEOUTS)?);
-        let response =
-            tokio::time::timeout(IDENTIFY_TIMEOUT, client.identify(IdentifyRequest {})).await;
-        let unreachable = |cause: String| {
-            Fault::new(
-                Code::MEMBER_UNREACHABLE,
-                format!("nobody answers as a member at {url}: {cause}"),
-            )
-            .hint("start the new member first, with `join` in its configuration")
-        };
-        match response {
-            Ok(Ok(answer)) => Ok(answer.into_inner()),
-            Ok(Err(status)) => Err(unreachable(status.message().to_owned())),
-            Err(_) => Err(unreachable("no answer in time".into())),
-        }
-    }
-
+impl ClusterApi {
     /// Rejects a new member whose version of kctl is too old to decode the cluster's log.
     async fn check_level(&self, member: &MemberView, url: &str) -> Result<(), Fault> {
         let level = match Level::from_wire(member.feature_level) {
             Some(level) => level,
             // Older members do not report their level, so probe it. Failing that, assume level 1.
-            None => holdings::probe_level(&self.publisher.dialer, url)
+            None => holdings::probe_level(&self.member.publisher.dialer, url)
                 .await
                 .unwrap_or_default(),
         };
-        let needed = self.consensus.with_state(ClusterState::level);
+        let needed = self.member.with_state(ClusterState::level);
         if level >= needed {
             return Ok(());
         }
@@ -84,12 +66,9 @@ impl Api {
     }
 
     /// Checks that the member at the request's address can join, and records its admission.
-    pub(in crate::api) async fn admit_member(
-        &self,
-        request: JoinRequest,
-    ) -> Result<MemberChange, Fault> {
+    pub(super) async fn admit_member(&self, request: JoinRequest) -> Result<MemberChange, Fault> {
         let reason = request::parse_reason(&request.reason)?;
-        let identity = self.identify(&request.address).await?;
+        let identity = identify(&self.member.publisher.dialer, &request.address).await?;
         let member = identity.member.unwrap_or_default();
         self.check_level(&member, &request.address).await?;
         // The new member needs the key that decrypts the cluster's secrets. Older members report
@@ -109,7 +88,7 @@ impl Api {
         // Repeating the request for an admitted member is not an error.
         let id = member.id;
         let record = self
-            .consensus
+            .member
             .with_state(|state| state.members.get(&id).cloned());
         let is_admitted =
             record.is_some_and(|member| member.is_wanted() && member.address == address);
@@ -129,7 +108,8 @@ impl Api {
             address,
             reason,
         };
-        self.propose_or_dry_run(vec![command], request.dry_run, |_| ())
+        self.member
+            .propose_or_dry_run(vec![command], request.dry_run, |_| ())
             .await?;
         Ok(MemberChange {
             id,
@@ -139,7 +119,7 @@ impl Api {
 
     /// Rejects a new member with addresses that this cluster may not dial.
     fn check_addresses(&self, id: u64, address: &MemberAddress) -> Result<(), Fault> {
-        let is_cluster_encrypted = self.identity.keys.can_serve();
+        let is_cluster_encrypted = self.keys.can_serve();
         if is_cluster_encrypted && !is_encrypted(&address.grpc) {
             let message =
                 format!("member {id} has http:// addresses, but this cluster is encrypted");
@@ -148,24 +128,24 @@ impl Api {
             ));
         }
         for url in [&address.raft, &address.grpc, &address.http] {
-            self.publisher.dialer.check(url)?;
+            self.member.publisher.dialer.check(url)?;
         }
         Ok(())
     }
 
     /// Records that a member should leave, unless that would cost the quorum.
-    pub(in crate::api) async fn dismiss_member(
+    pub(super) async fn dismiss_member(
         &self,
         request: RemoveMemberRequest,
     ) -> Result<MemberChange, Fault> {
         let reason = request::parse_reason(&request.reason)?;
         let record = self
-            .consensus
+            .member
             .with_state(|state| state.members.get(&request.id).cloned());
         let is_member = record.is_some_and(|member| member.is_wanted());
         if is_member {
-            let member_reports = self.publisher.holdings.borrow().clone();
-            with_members(&self.consensus, &member_reports, |view| {
+            let member_reports = self.member.publisher.holdings.borrow().clone();
+            with_members(&self.member.consensus, &member_reports, |view| {
                 ensure_quorum_without(view, request.id)
             })?;
         }
@@ -174,7 +154,8 @@ impl Api {
             id: request.id,
             reason,
         };
-        self.propose_or_dry_run(vec![command], request.dry_run, |_| ())
+        self.member
+            .propose_or_dry_run(vec![command], request.dry_run, |_| ())
             .await?;
         Ok(MemberChange {
             id: request.id,
@@ -183,12 +164,12 @@ impl Api {
     }
 
     /// Transfers leadership to member `to`, or to the best successor, and waits until it leads.
-    pub(in crate::api) async fn transfer_leadership(
+    pub(super) async fn transfer_leadership(
         &self,
         to: Option<u64>,
     ) -> Result<TransferLeaderResponse, Fault> {
-        let consensus = &self.consensus;
-        let member_reports = self.publisher.holdings.borrow().clone();
+        let consensus = &self.member.consensus;
+        let member_reports = self.member.publisher.holdings.borrow().clone();
         let to = with_members(consensus, &member_reports, |view| match to {
             None => successor(view).ok_or_else(|| {
                 Fault::new(Code::NO_SUCCESSOR, "no other voter is in reach")
@@ -218,5 +199,24 @@ impl Api {
             )
             .hint("kctl cluster status")),
         }
+    }
+}
+
+/// Asks the member at `url` for its id, addresses and feature level.
+async fn identify(dialer: &Dialer, url: &str) -> Result<IdentifyResponse, Fault> {
+    let mut client = ClusterServiceClient::new(dialer.channel(url, PEER_TIMEOUTS)?);
+    let response =
+        tokio::time::timeout(IDENTIFY_TIMEOUT, client.identify(IdentifyRequest {})).await;
+    let unreachable = |cause: String| {
+        Fault::new(
+            Code::MEMBER_UNREACHABLE,
+            format!("nobody answers as a member at {url}: {cause}"),
+        )
+        .hint("start the new member first, with `join` in its configuration")
+    };
+    match response {
+        Ok(Ok(answer)) => Ok(answer.into_inner()),
+        Ok(Err(status)) => Err(unreachable(status.message().to_owned())),
+        Err(_) => Err(unreachable("no answer in time".into())),
     }
 }

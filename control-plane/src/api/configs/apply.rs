@@ -1,9 +1,8 @@
 //! Turns a requested change of plugin configurations into a new revision.
 //!
-//! A *set* holds all configurations that kctl manages in a group, and a *revision* is a numbered
-//! version of it. The leader compares the request with Kong, stores the resulting set in encrypted
-//! form, and commits a revision that refers to it. Agents change Kong afterwards. If another
-//! request commits first, all this is retried, but not the rehearsal.
+//! The leader compares the request with Kong, stores the resulting set, and commits a revision that
+//! refers to it. Agents change Kong afterwards. If another request commits first, all this is
+//! retried, but not the rehearsal.
 
 use std::collections::BTreeSet;
 
@@ -19,8 +18,8 @@ use kctl_protocol::proto::v1;
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::command::{Command, Event};
 
-use crate::api::Api;
-use crate::api::comparisons::sealing_context;
+use super::ConfigApi;
+use crate::api::internal_error;
 
 /// How often a request is merged anew when others commit first. Among concurrent requests, the
 /// first attempt usually loses, because it includes the rehearsal.
@@ -28,7 +27,7 @@ const MAX_ATTEMPTS: usize = 9;
 /// The revision in a response if nothing was stored. Real numbers begin at 1.
 pub(super) const NO_REVISION: u32 = 0;
 
-impl Api {
+impl ConfigApi {
     /// Applies the update. Retries if another request commits first, unless the user has approved
     /// one exact comparison.
     pub(super) async fn apply_configs(
@@ -53,13 +52,13 @@ impl Api {
         update: ConfigUpdate,
     ) -> Result<v1::ConfigsAccepted, Fault> {
         if let Some(intent) = &update.intent {
-            self.publisher
+            self.member
                 .view(|sources| ensure_valid_retry(sources, &update.group, &update.key, intent))?;
         }
         // Recognize a retry first: its own revision may have changed Kong, which would make its
         // plan look out of date.
         if let Some(revision) = self
-            .consensus
+            .member
             .with_state(|state| update.find_own_revision(state))
         {
             return Ok(v1::ConfigsAccepted {
@@ -69,7 +68,7 @@ impl Api {
         }
 
         if !update.dry_run {
-            self.publisher
+            self.member
                 .view(|sources| kctl_admission::configs::ensure_writable(sources, &update.group))?;
         }
 
@@ -97,7 +96,7 @@ impl Api {
         }
 
         let completes = self
-            .consensus
+            .member
             .with_state(|state| update.list_completed_changes(state));
         let has_effect = compared.needs_revision() || !completes.is_empty();
         if update.dry_run || !comparison.problems.is_empty() || !has_effect {
@@ -107,7 +106,7 @@ impl Api {
             });
         }
 
-        self.publisher.view(|sources| {
+        self.member.view(|sources| {
             ensure_no_second_effect(sources, &update.group, &update.key)?;
             update.ensure_plugins_not_busy(sources, &comparison)
         })?;
@@ -126,16 +125,13 @@ impl Api {
         completes: BTreeSet<u32>,
     ) -> Result<u32, Fault> {
         // Store the set before proposing the revision, which only refers to it.
-        let bytes = compared
-            .answer
-            .set
-            .to_json()
-            .map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
-        let level = self.consensus.with_state(|state| state.feature_level);
-        let context = sealing_context(&update.group);
+        let bytes = compared.answer.set.to_json().map_err(internal_error)?;
+        let level = self.member.with_state(|state| state.feature_level);
+
         let (sealed_set, edits) = try_join(
-            self.vault.seal_and_store(&context, &bytes),
-            self.store_edits(level, &update, compared, completes),
+            self.revisions.store_set(&update.group, &bytes),
+            self.revisions
+                .store_edits(level, &update, compared, completes),
         )
         .await?;
         let group = update.group.clone();
@@ -145,7 +141,7 @@ impl Api {
             group,
             revision: Box::new(revision),
         };
-        let events = self.propose(command).await?;
+        let events = self.member.propose(command).await?;
         let revision = events.into_iter().find_map(|event| match event {
             Event::ConfigsSet { revision, .. } => Some(revision),
             _ => None,

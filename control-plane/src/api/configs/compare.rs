@@ -3,15 +3,12 @@
 //! The leader sends the request and the newest set to an agent, which merges them and compares the
 //! result with Kong.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kctl_admission::configs::compared::{ComparedRequest, add_warnings};
 use kctl_admission::configs::{question, suspended};
 use kctl_kong_config::edit::Conflict;
-use kctl_kong_config::exchange::{
-    self, Assumptions, ConfigSet, Listing, Question, RehearsalRequest,
-};
+use kctl_kong_config::exchange::{self, Assumptions, Listing, Question, RehearsalRequest};
 use kctl_kong_config::revert;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -19,19 +16,18 @@ use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
 use kctl_protocol::runtime::Poller;
 use kctl_state::state::ClusterState;
-use kctl_state::state::configs::{ConfigRevision, is_outdated};
 use kctl_state::state::operation::TrafficCheck;
 use kctl_views::configs::config_view;
 use kctl_views::rehearsal_result::RehearsalResult;
 
+use super::ConfigApi;
 use crate::access::can_read_secrets;
-use crate::api::Api;
 
 /// An applier needs one round to find a conflict and report it.
 const CONCLUSION_TIMEOUT: Duration = Duration::from_secs(2);
 const CONCLUSION_POLL: Duration = Duration::from_millis(50);
 
-impl Api {
+impl ConfigApi {
     /// The view of a comparison. After a change, `check` watches the group's traffic for harm. The
     /// view warns if that check could not see the traffic.
     pub(super) fn comparison_view(
@@ -40,7 +36,7 @@ impl Api {
         check: TrafficCheck,
     ) -> v1::ConfigComparison {
         let mut view = compared.view(can_read_secrets());
-        self.publisher
+        self.member
             .view(|sources| add_warnings(sources, &compared.group, check, &mut view));
         view
     }
@@ -57,10 +53,12 @@ impl Api {
         let (mut question, base) = self.build_question(&group, request, assumptions).await?;
         question.rehearsal = rehearsal;
         let conflicts = self.adapt_to_older_agents(&group, &mut question).await?;
-        let plugins = self.list_suspended_plugins(&group, &question.stored);
+        let plugins = self
+            .revisions
+            .list_suspended_plugins(&group, &question.stored);
         let suspended_entries = suspended::take_out(&mut question, &plugins);
 
-        let (node, mut answer) = self.ask_about_configs(&group, &question).await?;
+        let (node, mut answer) = self.comparisons.ask(&group, &question).await?;
         if answer.follows_conflict {
             return Err(self.wait_out_conflict(&group, base).await);
         }
@@ -76,7 +74,10 @@ impl Api {
         suspended::add_deletions(&mut answer.comparison.changes, &stored, &plugins);
         suspended::put_back(&mut stored, &suspended_entries);
         suspended::put_back(&mut answer.set, &suspended_entries);
-        let former_harm = self.find_former_harm(&group, &stored, &answer).await?;
+        let former_harm = self
+            .revisions
+            .find_former_harm(&group, &stored, &answer)
+            .await?;
         Ok(ComparedRequest {
             group,
             base,
@@ -98,9 +99,11 @@ impl Api {
             .build_question(group, no_change, Assumptions::default())
             .await?;
         question.list = Some(listing);
-        let (_, answer) = self.ask_about_configs(group, &question).await?;
+        let (_, answer) = self.comparisons.ask(group, &question).await?;
 
-        let suspended = self.list_suspended_plugins(group, &question.stored);
+        let suspended = self
+            .revisions
+            .list_suspended_plugins(group, &question.stored);
         let pending_ids = &question.stored.changed;
         let view = |listed| config_view(listed, &suspended, pending_ids);
         Ok(answer.listed.into_iter().map(view).collect())
@@ -113,11 +116,14 @@ impl Api {
         request: exchange::Request,
         assumptions: Assumptions,
     ) -> Result<(Question, u32), Fault> {
-        let mut question = self.publisher.view(|sources| {
+        let mut question = self.member.view(|sources| {
             question::build(sources, group, request, assumptions, can_read_secrets())
         })?;
-        let newest = self.copy_newest(group);
-        question.stored = self.load_current_set(group, newest.as_ref()).await?;
+        let newest = self.revisions.copy_newest(group);
+        question.stored = self
+            .revisions
+            .load_current_set(group, newest.as_ref())
+            .await?;
         Ok((question, newest.map_or(0, |revision| revision.number)))
     }
 
@@ -129,7 +135,7 @@ impl Api {
     ) -> Result<Vec<Conflict>, Fault> {
         let request = &mut question.request;
         let revert = self
-            .publisher
+            .member
             .view(|sources| question::take_unsupported_revert(sources, group, request))?;
         let Some(revert) = revert else {
             return Ok(Vec::new());
@@ -139,19 +145,10 @@ impl Api {
             list: Some(Listing::UNMASKED),
             ..Question::default()
         };
-        let (_, answer) = self.ask_about_configs(group, &listing).await?;
+        let (_, answer) = self.comparisons.ask(group, &listing).await?;
         let (request, conflicts) = revert::expand_without_agent(&revert, &answer.listed);
         question.request = request;
         Ok(conflicts)
-    }
-
-    pub(super) fn list_suspended_plugins(
-        &self,
-        group: &GroupName,
-        set: &ConfigSet,
-    ) -> BTreeSet<String> {
-        self.consensus
-            .with_state(|state| suspended::list_plugins(state, group, set))
     }
 
     /// Gives the applier time to conclude revision `number`, so that the next attempt can succeed.
@@ -164,85 +161,11 @@ impl Api {
             newest.is_some_and(|newest| newest.applied.is_none())
         };
         let poller = Poller::every(CONCLUSION_POLL).for_at_most(CONCLUSION_TIMEOUT);
-        while self.consensus.with_state(is_open) && poller.pause().await.is_ok() {}
+        while self.member.with_state(is_open) && poller.pause().await.is_ok() {}
         let message = format!(
             "revision {number} is still being written, and conflicts with a change made without kctl"
         );
         Fault::new(Code::CONFIG_CHANGED, message)
             .hint("run the command again; if it fails again: kctl status")
-    }
-
-    /// Loads the set of the newest revision, and updates it with what has happened since it was
-    /// stored.
-    pub(in crate::api) async fn load_current_set(
-        &self,
-        group: &GroupName,
-        newest: Option<&ConfigRevision>,
-    ) -> Result<ConfigSet, Fault> {
-        let mut set = self.load_written_set(group, newest).await?;
-
-        // A plugin that was removed and installed anew has lost its former configurations.
-        self.consensus.with_state(|state| {
-            if let Some(record) = state.groups.get(group) {
-                let stored_at = record
-                    .configs
-                    .newest()
-                    .map(|revision| revision.at)
-                    .unwrap_or_default();
-                set.forget(|entry| is_outdated(record, &entry.name, stored_at));
-            }
-        });
-        Ok(set)
-    }
-
-    /// Loads the set of a revision, without the writes that Kong has got.
-    async fn load_written_set(
-        &self,
-        group: &GroupName,
-        revision: Option<&ConfigRevision>,
-    ) -> Result<ConfigSet, Fault> {
-        let mut set = self
-            .load_config_set(group, revision.map(|revision| revision.set))
-            .await?;
-
-        // Once the revision is written to Kong, `applied` holds the ids that Kong rejected. Only
-        // these are still to be created; the set's other pending writes are done.
-        if let Some(revision) = revision
-            && let Some(refused_by_kong) = &revision.applied
-        {
-            let was_refused = |id: &str| refused_by_kong.contains_key(id);
-            set.mark_applied(was_refused);
-            set.written_revision = revision.number;
-        }
-
-        Ok(set)
-    }
-
-    /// Checks that the fields which a user wants to mark as secret exist in their plugins' schemas.
-    /// The check passes if a plugin is not enabled yet, or if no agent answers.
-    pub(in crate::api) async fn check_secret_fields(
-        &self,
-        group: &GroupName,
-        fields: &[v1::SecretFields],
-    ) -> Result<(), Fault> {
-        let named = fields.iter().filter(|fields| !fields.paths.is_empty());
-        let secrets: BTreeMap<_, _> = named
-            .map(|f| (f.plugin.clone(), f.paths.iter().cloned().collect()))
-            .collect();
-        if secrets.is_empty() {
-            return Ok(());
-        }
-        let question = Question {
-            secrets,
-            ..Question::default()
-        };
-        let Ok((_, answer)) = self.ask_about_configs(group, &question).await else {
-            return Ok(());
-        };
-        match answer.unknown_secrets.first() {
-            None => Ok(()),
-            Some(first) => Err(Fault::new(Code::CONFIG_FIELD_UNKNOWN, first)
-                .hint("see the fields: kctl config get PLUGIN, or the plugin's schema.lua")),
-        }
     }
 }

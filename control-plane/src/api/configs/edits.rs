@@ -12,19 +12,19 @@ use kctl_kong_config::edit::ConfigEdit;
 use kctl_kong_config::exchange::ConfigSet;
 use kctl_kong_config::secret::mask_field_by_signs;
 use kctl_kong_config::{Scope, revert};
-use kctl_protocol::codes::Code;
 use kctl_protocol::configs::SecretFields;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::level::Level;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
-use kctl_state::state::configs::{ConfigRevision, Configs, Edits, is_outdated};
+use kctl_state::state::configs::{Configs, Edits, is_outdated};
 use kctl_state::state::operation::{Operation, OperationKind, decode_place};
 use kctl_views::configs::{change_view, field_view};
 use kctl_views::secret_fields::mask_fields;
 use prost::Message as _;
 
-use crate::api::Api;
+use super::store::RevisionStore;
+use crate::api::internal_error;
 
 /// As many as the preview of a removal lists.
 const MAX_EDITS_OF_OPERATION: usize = 1_000;
@@ -33,7 +33,7 @@ fn sealing_context(group: &GroupName) -> String {
     format!("{group}/edits")
 }
 
-impl Api {
+impl RevisionStore {
     /// Returns `None` below feature level 6, where a revision cannot refer to its edits.
     pub(super) async fn store_edits(
         &self,
@@ -62,11 +62,7 @@ impl Api {
 
     /// Masks the secrets that no mark covers: the fields that had values from `DECK_` variables, and
     /// values with the signs of a secret.
-    pub(in crate::api) fn mask_unmarked(
-        &self,
-        group: &GroupName,
-        changes: &mut [v1::ConfigChange],
-    ) {
+    pub fn mask_unmarked(&self, group: &GroupName, changes: &mut [v1::ConfigChange]) {
         let fields = self.copy_variable_fields(group);
         for change in changes {
             mask_fields(change, &fields);
@@ -75,7 +71,7 @@ impl Api {
     }
 
     fn copy_variable_fields(&self, group: &GroupName) -> SecretFields {
-        self.consensus
+        self.member
             .with_state(|state| {
                 let newest = state.groups.get(group)?.configs.newest()?;
                 Some(newest.edits.as_ref()?.variable_fields.clone())
@@ -84,7 +80,7 @@ impl Api {
     }
 
     /// The edits of revision `number`, with secrets masked. Empty if they are no longer known.
-    pub(in crate::api) async fn load_edits(
+    pub async fn load_edits(
         &self,
         group: &GroupName,
         number: u32,
@@ -105,8 +101,7 @@ impl Api {
             .vault
             .load_and_unseal(&sealing_context(group), &edits.values)
             .await?;
-        let mut values = v1::ConfigComparison::decode(&bytes[..])
-            .map_err(|error| Fault::new(Code::INTERNAL, error.to_string()))?;
+        let mut values = v1::ConfigComparison::decode(&bytes[..]).map_err(internal_error)?;
         for change in &mut values.changes {
             // The group may have declared a field secret after the revision.
             mask_fields(change, &configs.secrets);
@@ -125,7 +120,7 @@ impl Api {
         let Some(revision) = configs.revision(number) else {
             return Ok(None);
         };
-        let mut set = self.load_config_set(group, Some(revision.set)).await?;
+        let mut set = self.load_set(group, Some(revision.set)).await?;
         if let Some(edits) = set.edits.take() {
             return Ok(Some((edits, set)));
         }
@@ -159,9 +154,9 @@ impl Api {
         // Keep the former set's pending writes: Kong may have got them only after the comparison
         // for `revision`, whose set then lists them too.
         let mut before = self
-            .load_config_set(group, former.map(|former| former.set))
+            .load_set(group, former.map(|former| former.set))
             .await?;
-        self.consensus.with_state(|state| {
+        self.member.with_state(|state| {
             // A removal and a new install between the two have deleted the plugin's configurations.
             if let Some((record, former)) = state.groups.get(group).zip(former) {
                 before.forget(|entry| {
@@ -170,7 +165,7 @@ impl Api {
                 });
             }
         });
-        let after = self.load_config_set(group, Some(revision.set)).await?;
+        let after = self.load_set(group, Some(revision.set)).await?;
         Ok(Some((before, after)))
     }
 
@@ -197,7 +192,7 @@ impl Api {
 
     /// The configurations that a removal deletes, or that its undo restores. Their values are left
     /// out, because no schema says which are secret.
-    pub(in crate::api) async fn list_edits_of_operation(
+    pub async fn list_edits_of_operation(
         &self,
         operation: &Operation,
     ) -> Result<Vec<v1::ConfigChange>, Fault> {
@@ -210,7 +205,7 @@ impl Api {
             .iter()
             .rfind(|revision| revision.at <= operation.created_at);
         let set = self
-            .load_config_set(&operation.group, revision.map(|revision| revision.set))
+            .load_set(&operation.group, revision.map(|revision| revision.set))
             .await?;
         let scopes: BTreeMap<_, _> = set
             .entries
@@ -237,17 +232,6 @@ impl Api {
                 ..Default::default()
             });
         Ok(edits.collect())
-    }
-
-    pub(in crate::api) fn copy_newest(&self, group: &GroupName) -> Option<ConfigRevision> {
-        self.consensus
-            .with_state(|state| state.groups.get(group)?.configs.newest().cloned())
-    }
-
-    pub(in crate::api) fn copy_configs(&self, group: &GroupName) -> Configs {
-        self.consensus
-            .with_state(|state| Some(state.groups.get(group)?.configs.clone()))
-            .unwrap_or_default()
     }
 }
 

@@ -11,9 +11,9 @@ use kctl_protocol::name::GroupName;
 use kctl_state::state::changes::harm::{self, TakenBack};
 use kctl_views::configs::change_view;
 
-use crate::api::Api;
+use super::store::RevisionStore;
 
-impl Api {
+impl RevisionStore {
     /// Returns one sentence for each revision and plugin whose harm the plan would repeat.
     pub(super) async fn find_former_harm(
         &self,
@@ -25,7 +25,7 @@ impl Api {
         if changes.is_empty() {
             return Ok(Vec::new());
         }
-        let mut harmful = self.consensus.with_state(|state| {
+        let mut harmful = self.member.with_state(|state| {
             let record = state.groups.get(group);
             record.map_or_else(Vec::new, |record| harm::list_revisions(state, record))
         });

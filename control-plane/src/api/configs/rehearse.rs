@@ -1,5 +1,5 @@
-//! Has a change *rehearsed*: the node that compares it also sends the same requests through the
-//! gateway before and after it, in temporary Kongs.
+//! Rehearses a change: the node that compares it also sends the same requests through the gateway
+//! before and after it, in temporary Kongs.
 //!
 //! Nothing of this enters the log. The leader keeps the [`recent`] reports in memory, so that one
 //! command rehearses once.
@@ -21,10 +21,9 @@ use kctl_state::state::operation::TrafficCheck;
 
 pub use self::recent::RecentRehearsals;
 use self::recent::{Conditions, Occasion};
-use super::parse_allowed_group;
-use crate::api::Api;
+use super::{ConfigApi, parse_allowed_group};
 
-impl Api {
+impl ConfigApi {
     /// Serves `Rehearse`.
     pub(super) async fn rehearse_change(
         &self,
@@ -35,7 +34,7 @@ impl Api {
         let group = parse_allowed_group(&configs.group)?;
         let assumptions = parse_assumptions(change.schemas, change.objects)?;
         let rehearsal = self
-            .publisher
+            .member
             .view(|sources| admit_rehearsal(sources, &group, &request))?;
 
         let conditions = self.read_conditions(&group, rehearsal.intended);
@@ -57,7 +56,7 @@ impl Api {
         &self,
         update: &ConfigUpdate,
     ) -> Result<ComparedRequest, Fault> {
-        let level = self.consensus.with_state(|state| state.feature_level);
+        let level = self.member.with_state(|state| state.feature_level);
         if !update.needs_rehearsal() || level < Level::SIX {
             return self.compare_update(update, None).await;
         }
@@ -66,7 +65,8 @@ impl Api {
             Some(fingerprint) => Occasion::Preview(fingerprint.clone()),
             None => Occasion::Request(update.key.clone()),
         };
-        if let Some(result) = self.rehearsals.find_passed(&occasion, &conditions) {
+        let passed = self.rehearsals.lock().find_passed(&occasion, &conditions);
+        if let Some(result) = passed {
             let mut compared = self.compare_update(update, None).await?;
             compared.rehearsal = Some(result);
             return Ok(compared);
@@ -82,7 +82,9 @@ impl Api {
             self.remember_preview(conditions, &compared);
         } else if let Some(result) = &compared.rehearsal {
             let occasion = Occasion::Request(update.key.clone());
-            self.rehearsals.add(occasion, conditions, result.clone());
+            self.rehearsals
+                .lock()
+                .add(occasion, conditions, result.clone());
         }
         Ok(compared)
     }
@@ -90,7 +92,7 @@ impl Api {
     /// Spares a request its rehearsal if an operation blocks it anyway. Only a comparison tells
     /// which plugins it changes.
     async fn reject_busy_plugins_early(&self, update: &ConfigUpdate) -> Result<(), Fault> {
-        let has_operation = self.consensus.with_state(|state| {
+        let has_operation = self.member.with_state(|state| {
             state
                 .live_operations()
                 .any(|operation| operation.group == update.group)
@@ -101,7 +103,7 @@ impl Api {
         let compared = self.compare_update(update, None).await?;
         let comparison = self.comparison_view(&compared, update.check);
         if comparison.problems.is_empty() {
-            self.publisher
+            self.member
                 .view(|sources| update.ensure_plugins_not_busy(sources, &comparison))?;
         }
         Ok(())
@@ -128,12 +130,14 @@ impl Api {
             && result.report.rehearsed > 0
         {
             let occasion = Occasion::Preview(compared.fingerprint());
-            self.rehearsals.add(occasion, conditions, result.clone());
+            self.rehearsals
+                .lock()
+                .add(occasion, conditions, result.clone());
         }
     }
 
     fn read_conditions(&self, group: &GroupName, intended: IntendedEffects) -> Conditions {
-        let releases = self.consensus.with_state(|state| {
+        let releases = self.member.with_state(|state| {
             let plugins = state.groups.get(group)?.plugins.values();
             Some(Vec::from_iter(plugins.filter_map(|plugin| plugin.release)))
         });

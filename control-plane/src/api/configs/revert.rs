@@ -19,9 +19,9 @@ use kctl_protocol::proto::v1;
 use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_state::state::changes::Change;
 
-use crate::api::Api;
+use super::ConfigApi;
 
-impl Api {
+impl ConfigApi {
     /// Builds the request that takes back what revision `number` did to `plugins`.
     pub(super) async fn request_revert(
         &self,
@@ -30,17 +30,17 @@ impl Api {
         plugins: &BTreeSet<String>,
         overwrites: bool,
     ) -> Result<exchange::Request, Fault> {
-        let Some((edits, set)) = self.load_unmasked_edits(group, number).await? else {
+        let Some((edits, set)) = self.revisions.load_unmasked_edits(group, number).await? else {
             let message = format!("revision {number} of the configurations is no longer kept");
             return Err(Fault::new(Code::REVISION_NOT_FOUND, message)
                 .hint(SuggestedCommand::new("config history").group(group)));
         };
         let lasting = self
-            .publisher
+            .member
             .view(|sources| list_lasting_revisions(sources, group, number, plugins));
         let mut later = Vec::new();
         for revision in lasting {
-            later.extend(self.load_edits(group, revision).await?);
+            later.extend(self.revisions.load_edits(group, revision).await?);
         }
         let undone = Undone {
             edits: &edits,
@@ -51,7 +51,7 @@ impl Api {
     }
 
     /// What step `index` of `undo` would write; nothing if it reverts no revision.
-    pub(in crate::api) async fn preview_revert(
+    pub async fn preview_revert(
         &self,
         group: &GroupName,
         undo: &Change,
@@ -63,7 +63,7 @@ impl Api {
             return Ok(Vec::new());
         };
         let update = self.build_revert(group, undo, index, options).await?;
-        self.publisher
+        self.member
             .view(|sources| kctl_admission::configs::ensure_writable(sources, group))?;
 
         // Kong can compare only with the schemas that it runs.
@@ -71,7 +71,7 @@ impl Api {
             earlier.kind == ChangeStepKind::Return && !earlier.plugins.is_disjoint(&step.plugins)
         });
         if follows_other_release {
-            let mut written = self.load_edits(group, number).await?;
+            let mut written = self.revisions.load_edits(group, number).await?;
             written.retain(|edit| step.plugins.contains(&edit.plugin));
             return Ok(written.into_iter().map(revert::invert_view).collect());
         }
@@ -90,7 +90,7 @@ impl Api {
         Err(Fault::new(Code::parse(&problem.code), &problem.message).hint(hint))
     }
 
-    pub(in crate::api) async fn write_revert(
+    pub async fn write_revert(
         &self,
         group: &GroupName,
         undo: &Change,
@@ -112,7 +112,10 @@ impl Api {
     ) -> Result<ConfigUpdate, Fault> {
         let step = &undo.steps[index];
         let number = step.reverts.unwrap_or_default();
-        let base = self.copy_newest(group).map(|newest| newest.number);
+        let base = self
+            .revisions
+            .copy_newest(group)
+            .map(|newest| newest.number);
         let request = self
             .request_revert(group, number, &step.plugins, options.overwrite)
             .await?;
@@ -123,7 +126,7 @@ impl Api {
             check: choose_revert_check(undo, index),
             max_watch_ms: options.max_watch_ms,
             command: Some(
-                self.consensus
+                self.member
                     .with_state(|state| suggest_repeat(state, group, undo)),
             ),
             ..build_update(group, undo, index, request)
@@ -159,12 +162,16 @@ impl Api {
             own.find(|conflict| revert::explains(change, conflict))
         };
         let lasting = self
-            .publisher
+            .member
             .view(|sources| list_lasting_revisions(sources, name, number, &plugins));
-        let mut cause = self.find_edit(name, lasting, explains).await?;
+        let mut cause = self.revisions.find_edit(name, lasting, explains).await?;
         if cause.is_none() && conflicts.iter().any(|conflict| conflict.is_from_kctl) {
-            let newest = self.copy_newest(name).map_or(0, |newest| newest.number);
+            let newest = self
+                .revisions
+                .copy_newest(name)
+                .map_or(0, |newest| newest.number);
             cause = self
+                .revisions
                 .find_edit(name, (number + 1..=newest).collect(), explains)
                 .await?;
         }
@@ -173,7 +180,7 @@ impl Api {
             None => join_names(&Vec::from_iter(conflicts.iter().map(Conflict::subject))),
         };
 
-        self.publisher.view(|sources| {
+        self.member.view(|sources| {
             let group = sources.state.groups.get(name);
             let Some((group, undone)) =
                 group.and_then(|group| Some((group, group.change_of_revision(number)?)))

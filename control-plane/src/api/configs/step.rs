@@ -20,10 +20,10 @@ use kctl_protocol::proto::v1;
 use kctl_state::state::changes::Change;
 use kctl_views::configs::change_view;
 
-use crate::api::Api;
+use super::ConfigApi;
 
-impl Api {
-    pub(in crate::api) async fn write_config_step(
+impl ConfigApi {
+    pub async fn write_config_step(
         &self,
         group: &GroupName,
         change: &Change,
@@ -31,10 +31,11 @@ impl Api {
     ) -> Result<(), Fault> {
         let mut request = parse_step(&step)?;
         let base = self
+            .revisions
             .copy_newest(group)
             .map_or(0, |revision| revision.number);
         let later = self
-            .consensus
+            .member
             .with_state(|state| list_later_revisions(state, group, change));
         let removed = list_removed_plugins(change);
 
@@ -61,6 +62,7 @@ impl Api {
             }
             let by_id: BTreeMap<_, _> = due.iter().map(|change| (&change.id, change)).collect();
             if let Some((_, edit)) = self
+                .revisions
                 .find_edit(group, later, |edit| by_id.get(&edit.id).copied())
                 .await?
             {

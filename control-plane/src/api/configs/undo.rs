@@ -7,8 +7,8 @@ use kctl_admission::configs::undo::{
     UNSPECIFIED, ensure_no_return_to_harm, is_rescue, revision_not_found,
 };
 use kctl_admission::configs::update::ConfigUpdate;
-use kctl_admission::max_watch;
 use kctl_admission::revision::list_revertible_plugins;
+use kctl_admission::{max_watch, request};
 use kctl_kong_config::{exchange, revert};
 use kctl_protocol::fault::Fault;
 use kctl_protocol::level::Level;
@@ -18,10 +18,9 @@ use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_state::state::configs::{ConfigRevision, is_outdated};
 use kctl_state::state::operation::{RequestKey, TrafficCheck};
 
-use super::parse_allowed_group;
-use crate::api::{Api, request};
+use super::{ConfigApi, parse_allowed_group};
 
-impl Api {
+impl ConfigApi {
     pub(super) async fn build_undo(
         &self,
         request: &v1::UndoConfigsRequest,
@@ -32,21 +31,21 @@ impl Api {
         };
         let group = parse_allowed_group(&request.group)?;
         let reason = request::parse_reason(&request.reason)?;
-        let configs = self.copy_configs(&group);
+        let configs = self.revisions.copy_configs(&group);
         let not_found = || revision_not_found(&group, request.to);
         let newest = configs.newest().ok_or_else(not_found)?;
         if request.overwrite {
-            self.levels.require(Level::SEVEN).await?;
+            self.member.levels.require(Level::SEVEN).await?;
         }
 
         let (target, reverts, restore) = if request.to == UNSPECIFIED {
             // The automatic undo must not wait, even if the revision was an attempt at a cure.
             if newest.undo_due().is_none() {
-                self.consensus
+                self.member
                     .with_state(|state| ensure_no_return_to_harm(state, &group, &key))?;
             }
             let plugins = self
-                .consensus
+                .member
                 .with_state(|state| list_revertible_plugins(state, &group, newest));
             let revert = self.request_revert(&group, newest.number, &plugins, request.overwrite);
             (newest.number - 1, Some(newest.number), revert.await?)
@@ -63,7 +62,7 @@ impl Api {
             command: Some(SuggestedCommand::new("config undo")),
             dry_run: request.dry_run,
             is_rescue: self
-                .publisher
+                .member
                 .view(|sources| is_rescue(sources, &group, target)),
             // If traffic suffers after an undo, only report that. A rollback would bring back the
             // configurations that the user wants to get rid of.
@@ -80,17 +79,17 @@ impl Api {
         target: &ConfigRevision,
         newest: &ConfigRevision,
     ) -> Result<exchange::Request, Fault> {
-        let mut old_set = self.load_config_set(group, Some(target.set)).await?;
+        let mut old_set = self.revisions.load_set(group, Some(target.set)).await?;
         let ids_at_target = old_set.ids();
         // A removal has deleted the configurations of a plugin that was installed anew since.
-        self.consensus.with_state(|state| {
+        self.member.with_state(|state| {
             if let Some(record) = state.groups.get(group) {
                 old_set.forget(|entry| is_outdated(record, &entry.name, target.at));
             }
         });
-        let current_set = self.load_current_set(group, Some(newest)).await?;
-        let suspended = &self.list_suspended_plugins(group, &old_set)
-            | &self.list_suspended_plugins(group, &current_set);
+        let current_set = self.revisions.load_current_set(group, Some(newest)).await?;
+        let suspended = &self.revisions.list_suspended_plugins(group, &old_set)
+            | &self.revisions.list_suspended_plugins(group, &current_set);
         Ok(revert::return_to(
             old_set,
             &ids_at_target,

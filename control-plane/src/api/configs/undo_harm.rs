@@ -5,6 +5,7 @@
 //! is replicated, so a new leader continues the undo. If the undo fails, the task records why.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -20,9 +21,9 @@ use kctl_state::state::operation::TrafficCheck;
 use kctl_state::state::{CONTROL_PLANE, ClusterState};
 use tokio::time::Instant;
 
+use super::ConfigApi;
 use super::apply::NO_REVISION;
 use crate::access::{Caller, Privilege};
-use crate::api::Api;
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// After this time of failures, the undo is left to a person.
@@ -56,113 +57,111 @@ fn explain_missing_revision(response: v1::ConfigsAccepted) -> Failure {
     }
 }
 
-impl Api {
-    /// Runs until it is dropped; idle while this member does not lead.
-    pub async fn undo_harmful_revisions(self) {
-        let mut applied = self.consensus.watch_applied();
-        let mut first_attempts: BTreeMap<RevisionKey, Instant> = BTreeMap::new();
-        loop {
-            let revisions = self.consensus.with_state(harmful_revisions);
-            let is_leader = self.publisher.is_leader();
-            first_attempts.retain(|key, _| is_leader && revisions.contains_key(key));
+/// Runs until it is dropped; idle while this member does not lead.
+pub(crate) async fn undo_harmful_revisions(configs: Arc<ConfigApi>) {
+    let mut applied = configs.member.consensus.watch_applied();
+    let mut first_attempts: BTreeMap<RevisionKey, Instant> = BTreeMap::new();
+    loop {
+        let revisions = configs.member.with_state(harmful_revisions);
+        let is_leader = configs.member.consensus.is_leader();
+        first_attempts.retain(|key, _| is_leader && revisions.contains_key(key));
 
-            if revisions.is_empty() {
-                if applied.changed().await.is_err() {
-                    return;
-                }
-                continue;
+        if revisions.is_empty() {
+            if applied.changed().await.is_err() {
+                return;
             }
-            if is_leader {
-                self.undo_all(&revisions, &mut first_attempts).await;
-            }
-            tokio::time::sleep(RETRY_DELAY).await;
+            continue;
         }
-    }
-
-    /// Makes one attempt for each revision, all at the same time.
-    async fn undo_all(
-        &self,
-        revisions: &BTreeMap<RevisionKey, Failure>,
-        first_attempts: &mut BTreeMap<RevisionKey, Instant>,
-    ) {
-        let mut undos = Vec::new();
-        for (key, harm) in revisions {
-            let first_attempt = first_attempts
-                .entry(key.clone())
-                .or_insert_with(Instant::now);
-            let is_last_try = first_attempt.elapsed() > GIVE_UP_AFTER;
-            let (group, number) = key;
-            undos.push(self.undo_or_give_up(group, *number, harm, is_last_try));
+        if is_leader {
+            undo_all(&configs, &revisions, &mut first_attempts).await;
         }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
 
-        // The undo runs the code of a request, whose access checks need a caller.
-        let caller = Caller {
-            name: CONTROL_PLANE.into(),
-            privilege: Privilege::All,
-        };
-        caller.scope(join_all(undos)).await;
+/// Makes one attempt for each revision, all at the same time.
+async fn undo_all(
+    configs: &ConfigApi,
+    revisions: &BTreeMap<RevisionKey, Failure>,
+    first_attempts: &mut BTreeMap<RevisionKey, Instant>,
+) {
+    let mut undos = Vec::new();
+    for (key, harm) in revisions {
+        let first_attempt = first_attempts
+            .entry(key.clone())
+            .or_insert_with(Instant::now);
+        let is_last_try = first_attempt.elapsed() > GIVE_UP_AFTER;
+        let (group, number) = key;
+        undos.push(undo_or_give_up(configs, group, *number, harm, is_last_try));
     }
 
-    /// Tries the undo once. If it cannot succeed, or this is the last try, records the failure.
-    async fn undo_or_give_up(
-        &self,
-        group: &GroupName,
-        revision: u32,
-        harm: &Failure,
-        is_last_try: bool,
-    ) {
-        let failure = match self.undo_revision(group, revision, harm).await {
-            Ok(response) if response.revision == NO_REVISION => explain_missing_revision(response),
-            // The undo was stored as a new revision.
-            Ok(_) => return,
-            Err(fault) if is_last_try => fault.into(),
-            Err(fault) => {
-                return tracing::warn!(
-                    %group,
-                    revision,
-                    %fault,
-                    "cannot undo a harmful revision yet"
-                );
-            }
-        };
+    // The undo runs the code of a request, whose access checks need a caller.
+    let caller = Caller {
+        name: CONTROL_PLANE.into(),
+        privilege: Privilege::All,
+    };
+    caller.scope(join_all(undos)).await;
+}
 
-        let outcome = WatchOutcome {
-            harm: Some(harm.clone()),
-            undo_failure: Some(failure),
-            ..WatchOutcome::default()
-        };
-        let command = Command::ConcludeWatch {
-            group: group.clone(),
-            revision,
-            outcome,
-        };
-        if let Err(fault) = self.propose_as_control_plane(command).await {
-            tracing::warn!(%group, revision, %fault, "cannot record that an undo failed");
+/// Tries the undo once. If it cannot succeed, or this is the last try, records the failure.
+async fn undo_or_give_up(
+    configs: &ConfigApi,
+    group: &GroupName,
+    revision: u32,
+    harm: &Failure,
+    is_last_try: bool,
+) {
+    let failure = match undo_revision(configs, group, revision, harm).await {
+        Ok(response) if response.revision == NO_REVISION => explain_missing_revision(response),
+        // The undo was stored as a new revision.
+        Ok(_) => return,
+        Err(fault) if is_last_try => fault.into(),
+        Err(fault) => {
+            return tracing::warn!(
+                %group,
+                revision,
+                %fault,
+                "cannot undo a harmful revision yet"
+            );
         }
-    }
+    };
 
-    async fn undo_revision(
-        &self,
-        group: &GroupName,
-        revision: u32,
-        harm: &Failure,
-    ) -> Result<v1::ConfigsAccepted, Fault> {
-        let request = v1::UndoConfigsRequest {
-            group: group.to_string(),
-            request_id: uuid::Uuid::new_v4().to_string(),
-            reason: format!("revision {revision} did harm: {}", harm.code),
-            ..Default::default()
-        };
-        let update = self.build_undo(&request).await?;
-        let update = ConfigUpdate {
-            // Do not undo a revision that a person has added meanwhile.
-            base: Some(revision),
-            // Do not watch the undo itself, or it could be undone in turn.
-            check: TrafficCheck::Off,
-            // Nobody is there to decide on a conflict.
-            command: None,
-            ..update
-        };
-        self.try_apply(update).await
+    let outcome = WatchOutcome {
+        harm: Some(harm.clone()),
+        undo_failure: Some(failure),
+        ..WatchOutcome::default()
+    };
+    let command = Command::ConcludeWatch {
+        group: group.clone(),
+        revision,
+        outcome,
+    };
+    if let Err(fault) = configs.member.propose_as_control_plane(command).await {
+        tracing::warn!(%group, revision, %fault, "cannot record that an undo failed");
     }
+}
+
+async fn undo_revision(
+    configs: &ConfigApi,
+    group: &GroupName,
+    revision: u32,
+    harm: &Failure,
+) -> Result<v1::ConfigsAccepted, Fault> {
+    let request = v1::UndoConfigsRequest {
+        group: group.to_string(),
+        request_id: uuid::Uuid::new_v4().to_string(),
+        reason: format!("revision {revision} did harm: {}", harm.code),
+        ..Default::default()
+    };
+    let update = configs.build_undo(&request).await?;
+    let update = ConfigUpdate {
+        // Do not undo a revision that a person has added meanwhile.
+        base: Some(revision),
+        // Do not watch the undo itself, or it could be undone in turn.
+        check: TrafficCheck::Off,
+        // Nobody is there to decide on a conflict.
+        command: None,
+        ..update
+    };
+    configs.try_apply(update).await
 }

@@ -8,7 +8,7 @@
 
 use kctl_admission::batch::{build_start, decide_parts, validate_batch};
 use kctl_admission::release::is_uploaded;
-use kctl_admission::{Decision, declared};
+use kctl_admission::{Decision, declared, request};
 use kctl_protocol::fault::Fault;
 use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::proto::v1;
@@ -17,7 +17,8 @@ use kctl_state::state::operation::Operation;
 use kctl_state::state::{ClusterState, Command};
 use kctl_views::accepted::{planned_response, started_response};
 
-use crate::api::{Api, request};
+use super::follow_up::write_note;
+use super::{PluginApi, migrations};
 
 /// The result of one part, from which its response is built.
 enum AdmittedPart {
@@ -31,21 +32,18 @@ enum AdmittedPart {
 }
 
 /// Adds to the response of each part its own warnings.
-pub(in crate::api) fn add_warnings(
-    responses: &mut [v1::OperationAccepted],
-    warnings: Vec<Vec<String>>,
-) {
+pub(super) fn add_warnings(responses: &mut [v1::OperationAccepted], warnings: Vec<Vec<String>>) {
     for (response, own) in responses.iter_mut().zip(warnings) {
         response.warnings.extend(own);
     }
 }
 
-impl Api {
-    pub(in crate::api) async fn begin_installs(
+impl PluginApi {
+    pub async fn begin_installs(
         &self,
         request: v1::InstallBatchRequest,
     ) -> Result<v1::BatchAccepted, Fault> {
-        self.confirm_leadership().await?;
+        self.member.confirm_leadership().await?;
         let batch = validate_batch(&request.request_id, request.installs.len())?;
         let parts: Vec<_> = request
             .installs
@@ -57,7 +55,7 @@ impl Api {
                 ..install
             })
             .collect();
-        let mut decisions = self.publisher.view(|sources| {
+        let mut decisions = self.member.view(|sources| {
             decide_parts(
                 &parts,
                 |part| &part.plugin,
@@ -66,15 +64,16 @@ impl Api {
         })?;
         let mut warnings = Vec::new();
         for (decision, part) in decisions.iter_mut().zip(&parts) {
-            let mut of_part = self.plan_install_migrations(decision, part).await?;
+            let mut of_part =
+                migrations::plan_install(&self.member, &self.artifacts, decision, part).await?;
             of_part.extend(
-                self.publisher
+                self.member
                     .view(|sources| declared::list_warnings(sources, part, decision)),
             );
             warnings.push(of_part);
         }
         // Releases may fail only in combination, so a dry run rehearses all parts on one node.
-        self.publisher
+        self.member
             .view(|sources| kctl_admission::gather_dry_runs(sources, &mut decisions));
         let only_plans = request.dry_run && !request.rehearse;
         if only_plans && let Some(start) = build_start(&batch, &decisions) {
@@ -85,11 +84,11 @@ impl Api {
         Ok(accepted)
     }
 
-    pub(in crate::api) async fn begin_removals(
+    pub async fn begin_removals(
         &self,
         request: v1::RemoveBatchRequest,
     ) -> Result<v1::BatchAccepted, Fault> {
-        self.confirm_leadership().await?;
+        self.member.confirm_leadership().await?;
         let batch = validate_batch(&request.request_id, request.removals.len())?;
         let parts: Vec<_> = request
             .removals
@@ -100,7 +99,7 @@ impl Api {
                 ..removal
             })
             .collect();
-        let decisions = self.publisher.view(|sources| {
+        let decisions = self.member.view(|sources| {
             decide_parts(
                 &parts,
                 |part| &part.plugin,
@@ -119,7 +118,7 @@ impl Api {
     }
 
     /// Starts the new operations with one command, and returns a response for each decision.
-    pub(in crate::api) async fn start_batch(
+    pub(super) async fn start_batch(
         &self,
         batch: String,
         decisions: Vec<Decision>,
@@ -172,7 +171,7 @@ impl Api {
                 Decision::Start(mut operation) => {
                     operation.batch = Some(batch.to_owned());
                     let id = operation.id.clone();
-                    let note = self.follow_up_note(&operation).await;
+                    let note = write_note(&self.member, &self.artifacts, &operation).await;
                     parts.push(AdmittedPart::Operation { id, note });
                     new_operations.push(*operation);
                 }
@@ -189,10 +188,11 @@ impl Api {
         // A dry run uploads no release. Skip the state machine, which would reject an unknown one.
         let are_uploaded =
             |state: &ClusterState| operations.iter().all(|plan| is_uploaded(state, plan));
-        if only_plans && !self.consensus.with_state(are_uploaded) {
+        if only_plans && !self.member.with_state(are_uploaded) {
             return Ok(());
         }
-        self.propose_or_dry_run(vec![Command::StartBatch { operations }], only_plans, |_| ())
+        self.member
+            .propose_or_dry_run(vec![Command::StartBatch { operations }], only_plans, |_| ())
             .await
     }
 
@@ -207,7 +207,7 @@ impl Api {
             return Ok(v1::OperationAccepted::default());
         };
         let plan = dry_run_plans.iter().find(|plan| plan.id == id);
-        self.publisher.view(|sources| match plan {
+        self.member.view(|sources| match plan {
             Some(plan) => Ok(planned_response(sources, plan, note)),
             None => started_response(sources, &id, note),
         })

@@ -17,7 +17,7 @@ use kctl_protocol::proto::{agent as pb, v1};
 use kctl_state::state::operation::Operation;
 use tokio::sync::oneshot;
 
-use crate::api::Api;
+use crate::api::LocalMember;
 
 /// An agent answers within four seconds, with an error if its Kong has not responded by then.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -62,87 +62,83 @@ impl ReferenceQueries {
     }
 }
 
-impl Api {
-    /// Describes what a removal would delete: files, and Kong's configurations of the plugin.
-    pub(in crate::api) async fn preview_removal(&self, operation: &Operation) -> v1::RemovePreview {
-        let mut preview = self
-            .consensus
-            .with_state(|state| describe_files(state, operation));
+/// Describes what a removal would delete: files, and Kong's configurations of the plugin.
+pub(super) async fn preview_removal(
+    member: &LocalMember,
+    operation: &Operation,
+) -> v1::RemovePreview {
+    let mut preview = member.with_state(|state| describe_files(state, operation));
 
-        match self.find_references(operation).await {
-            Ok(answers) => self
-                .consensus
-                .with_state(|state| add_answers(state, &mut preview, operation, answers)),
-            Err(fault) => preview.unknown = Some(kctl_views::error(&fault.into())),
+    match find_references(member, operation).await {
+        Ok(answers) => {
+            member.with_state(|state| add_answers(state, &mut preview, operation, answers))
         }
-        preview
+        Err(fault) => preview.unknown = Some(kctl_views::error(&fault.into())),
     }
+    preview
+}
 
-    /// The configurations that refer to the operation's plugin. Asks nodes with an Admin API until
-    /// one answers. If each node has its own configuration, asks several.
-    ///
-    /// # Errors
-    /// The reason why no node could answer.
-    async fn find_references(
-        &self,
-        operation: &Operation,
-    ) -> Result<Vec<(NodeId, pb::References)>, Fault> {
-        match self
-            .publisher
-            .view(|sources| choose_nodes(sources, operation))?
-        {
-            NodesToAsk::All(nodes) => {
-                let queries = nodes.into_iter().map(|node| async move {
-                    let references = self.ask_for_references(&node, operation).await?;
-                    Ok((node, references))
-                });
-                futures_util::future::try_join_all(queries).await
-            }
-            NodesToAsk::Any(nodes) => Ok(vec![self.ask_until_answered(nodes, operation).await?]),
+/// The configurations that refer to the operation's plugin. Asks nodes with an Admin API until
+/// one answers. If each node has its own configuration, asks several.
+///
+/// # Errors
+/// The reason why no node could answer.
+async fn find_references(
+    member: &LocalMember,
+    operation: &Operation,
+) -> Result<Vec<(NodeId, pb::References)>, Fault> {
+    match member.view(|sources| choose_nodes(sources, operation))? {
+        NodesToAsk::All(nodes) => {
+            let queries = nodes.into_iter().map(|node| async move {
+                let references = ask_for_references(member, &node, operation).await?;
+                Ok((node, references))
+            });
+            futures_util::future::try_join_all(queries).await
         }
+        NodesToAsk::Any(nodes) => Ok(vec![ask_until_answered(member, nodes, operation).await?]),
     }
+}
 
-    async fn ask_until_answered(
-        &self,
-        nodes: Vec<NodeId>,
-        operation: &Operation,
-    ) -> Result<(NodeId, pb::References), Fault> {
-        let message = format!("no Admin API of group {} answers", operation.group);
-        let mut last_error = Fault::new(Code::ADMIN_API_UNREACHABLE, message.clone());
-        for node in nodes {
-            match self.ask_for_references(&node, operation).await {
-                Ok(references) => return Ok((node, references)),
-                Err(fault) => {
-                    last_error = Fault::new(fault.code, format!("{message}: {}", fault.message))
-                }
+async fn ask_until_answered(
+    member: &LocalMember,
+    nodes: Vec<NodeId>,
+    operation: &Operation,
+) -> Result<(NodeId, pb::References), Fault> {
+    let message = format!("no Admin API of group {} answers", operation.group);
+    let mut last_error = Fault::new(Code::ADMIN_API_UNREACHABLE, message.clone());
+    for node in nodes {
+        match ask_for_references(member, &node, operation).await {
+            Ok(references) => return Ok((node, references)),
+            Err(fault) => {
+                last_error = Fault::new(fault.code, format!("{message}: {}", fault.message))
             }
         }
-        Err(last_error)
     }
+    Err(last_error)
+}
 
-    async fn ask_for_references(
-        &self,
-        node: &NodeId,
-        operation: &Operation,
-    ) -> Result<pb::References, Fault> {
-        let (answer, receiver) = oneshot::channel();
-        self.ask_agent(
-            node,
-            AgentRequest::References {
-                plugin: operation.plugin.clone(),
-                answer,
-            },
-        )?;
-        let Ok(Ok(references)) = tokio::time::timeout(ANSWER_TIMEOUT, receiver).await else {
-            let message = format!("the agent of node {node} did not answer");
-            return Err(Fault::new(Code::AGENT_UNREACHABLE, message));
-        };
-        match references.failure {
-            Some(failure) => Err(Fault::new(
-                Code::parse(&failure.code),
-                format!("{node}: {}", failure.message),
-            )),
-            None => Ok(references),
-        }
+async fn ask_for_references(
+    member: &LocalMember,
+    node: &NodeId,
+    operation: &Operation,
+) -> Result<pb::References, Fault> {
+    let (answer, receiver) = oneshot::channel();
+    member.ask_agent(
+        node,
+        AgentRequest::References {
+            plugin: operation.plugin.clone(),
+            answer,
+        },
+    )?;
+    let Ok(Ok(references)) = tokio::time::timeout(ANSWER_TIMEOUT, receiver).await else {
+        let message = format!("the agent of node {node} did not answer");
+        return Err(Fault::new(Code::AGENT_UNREACHABLE, message));
+    };
+    match references.failure {
+        Some(failure) => Err(Fault::new(
+            Code::parse(&failure.code),
+            format!("{node}: {}", failure.message),
+        )),
+        None => Ok(references),
     }
 }

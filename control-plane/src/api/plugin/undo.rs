@@ -16,18 +16,18 @@ use kctl_state::state::Command;
 use kctl_state::state::operation::{Intervention, RequestKey};
 
 use super::batch::add_warnings;
-use crate::api::Api;
-use kctl_admission::intervention::InterventionRequest;
+use super::{PluginApi, migrations};
+use crate::api::intervention::{abort_for_undo, wait_for_end};
 
 /// How long an undo waits for the end of another operation. After that, the plugin is busy.
 const OPERATION_END_TIMEOUT: Duration = Duration::from_secs(20);
 const RESCUE_REASON: &str = "an undo was requested while clients suffered";
 
-impl Api {
+impl PluginApi {
     /// Starts the undos of several plugins. Changes of releases form the `batch`, because they may
     /// share a module. The undo of a removal cannot roll back once it restores configurations, so
     /// it runs beside the batch.
-    pub(in crate::api) async fn begin_undos(
+    pub async fn begin_undos(
         &self,
         batch: String,
         undos: Vec<v1::UndoRequest>,
@@ -64,15 +64,20 @@ impl Api {
     }
 
     /// Returns the decision, and the warnings about migrations.
-    pub(in crate::api) async fn decide_undo(
+    pub(super) async fn decide_undo(
         &self,
         request: &v1::UndoRequest,
     ) -> Result<(Decision, Vec<String>), Fault> {
         let mut decision = self.admit_undo(request).await?;
         let none_declared = MigrationsByRelease::new();
-        let warnings = self
-            .plan_migrations(&mut decision, request.force_migrations, none_declared)
-            .await?;
+        let warnings = migrations::plan(
+            &self.member,
+            &self.artifacts,
+            &mut decision,
+            request.force_migrations,
+            none_declared,
+        )
+        .await?;
         Ok((decision, warnings))
     }
 
@@ -83,23 +88,28 @@ impl Api {
             body: request::body_hash(request),
         };
         let obstacle = self
-            .publisher
+            .member
             .view(|sources| kctl_admission::obstacle_to_undo(sources, request))?;
         match obstacle {
             None => {}
             // The operation causes the harm, so its abort is the whole undo. The abort is recorded
             // under the undo's key, so a retry is recognized and does not undo a second change.
             Some(Obstacle::Harmful(operation)) => {
-                self.abort_for_undo(&operation, key, RESCUE_REASON).await?;
+                abort_for_undo(&self.member, &operation, key, RESCUE_REASON).await?;
                 return Ok(Decision::Known(operation));
             }
             // The abort and the undo are two commands here, so the abort needs a key of its own.
             Some(Obstacle::InTheWay(operation)) => {
-                self.ensure_migrations_allow(request).await?;
+                migrations::ensure_undo_allowed(&self.member, &self.artifacts, request).await?;
                 let id = request::derive_request_id(&key.id, &request.group, operation.as_str());
-                self.abort_for_undo(&operation, RequestKey { id, ..key }, RESCUE_REASON)
-                    .await?;
-                self.wait_for_end(&operation).await;
+                abort_for_undo(
+                    &self.member,
+                    &operation,
+                    RequestKey { id, ..key },
+                    RESCUE_REASON,
+                )
+                .await?;
+                wait_for_end(&self.member, &operation, OPERATION_END_TIMEOUT).await;
             }
             Some(Obstacle::DryRun(operation)) => {
                 let id = request::derive_request_id(&key.id, &request.group, operation.as_str());
@@ -107,28 +117,13 @@ impl Api {
                     .await?;
             }
             // The operation is past its last step.
-            Some(Obstacle::Ending(operation)) => self.wait_for_end(&operation).await,
+            Some(Obstacle::Ending(operation)) => {
+                wait_for_end(&self.member, &operation, OPERATION_END_TIMEOUT).await
+            }
         }
 
-        self.publisher
+        self.member
             .view(|sources| kctl_admission::undo(sources, request))
-    }
-
-    /// Aborts the operation. It is no error if it is rolling back already.
-    pub(in crate::api) async fn abort_for_undo(
-        &self,
-        operation: &OperationId,
-        key: RequestKey,
-        reason: &str,
-    ) -> Result<(), Fault> {
-        let dry_run = false;
-        match self
-            .propose_intervention(operation, key, reason, &InterventionRequest::Undo, dry_run)
-            .await
-        {
-            Err(fault) if fault.code != Code::OPERATION_ROLLING_BACK => Err(fault),
-            _ => Ok(()),
-        }
     }
 
     /// It is no error if the operation has just ended by itself.
@@ -139,21 +134,9 @@ impl Api {
             reason: "an undo was requested".into(),
             what: Intervention::Undo,
         };
-        match self.propose(command).await {
+        match self.member.propose(command).await {
             Err(fault) if fault.code != Code::OPERATION_ENDED => Err(fault),
             _ => Ok(()),
         }
-    }
-
-    /// Waits for at most [`OPERATION_END_TIMEOUT`]. Admission rejects the undo if that was too
-    /// short.
-    async fn wait_for_end(&self, operation: &OperationId) {
-        let mut applied = self.consensus.watch_applied();
-        let is_running = || {
-            self.consensus
-                .with_state(|state| state.live_operations().any(|live| live.id == *operation))
-        };
-        let ended = async { while is_running() && applied.changed().await.is_ok() {} };
-        let _still_busy = tokio::time::timeout(OPERATION_END_TIMEOUT, ended).await;
     }
 }

@@ -1,7 +1,6 @@
 //! The leader's memory of recent rehearsals. A new leader starts without it, and rehearses again.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_protocol::digest::Digest;
@@ -9,7 +8,6 @@ use kctl_protocol::name::GroupName;
 use kctl_protocol::rehearsal::IntendedEffects;
 use kctl_state::state::operation::RequestKey;
 use kctl_views::rehearsal_result::RehearsalResult;
-use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 /// A report has a few kilobytes.
@@ -43,20 +41,24 @@ struct Entry {
     added_at: Instant,
 }
 
-/// The newest first. Cheap to clone.
-#[derive(Clone, Debug, Default)]
-pub struct RecentRehearsals(Arc<Mutex<VecDeque<Entry>>>);
+/// The newest first.
+#[derive(Debug, Default)]
+pub struct RecentRehearsals(VecDeque<Entry>);
 
 impl RecentRehearsals {
-    pub(super) fn add(&self, occasion: Occasion, conditions: Conditions, result: RehearsalResult) {
-        let mut entries = self.lock_unexpired();
-        entries.push_front(Entry {
+    pub(super) fn add(
+        &mut self,
+        occasion: Occasion,
+        conditions: Conditions,
+        result: RehearsalResult,
+    ) {
+        self.0.push_front(Entry {
             occasion,
             conditions,
             result,
             added_at: Instant::now(),
         });
-        entries.truncate(CAPACITY);
+        self.0.truncate(CAPACITY);
     }
 
     /// A failure is not reused, because the user may have removed its cause.
@@ -65,17 +67,12 @@ impl RecentRehearsals {
         occasion: &Occasion,
         conditions: &Conditions,
     ) -> Option<RehearsalResult> {
-        self.lock_unexpired()
+        self.0
             .iter()
+            .filter(|entry| entry.added_at.elapsed() < LIFETIME)
             .find(|entry| entry.occasion == *occasion && entry.conditions == *conditions)
             .filter(|entry| entry.result.find_problem().is_none())
             .map(|entry| entry.result.clone())
-    }
-
-    fn lock_unexpired(&self) -> MutexGuard<'_, VecDeque<Entry>> {
-        let mut entries = self.0.lock();
-        entries.retain(|entry| entry.added_at.elapsed() < LIFETIME);
-        entries
     }
 }
 
@@ -99,7 +96,7 @@ mod tests {
     }
 
     fn remember_previews(count: usize) -> RecentRehearsals {
-        let recent = RecentRehearsals::default();
+        let mut recent = RecentRehearsals::default();
         for number in 0..count {
             let result = RehearsalResult {
                 node: NodeId::parse("kong-1").unwrap(),

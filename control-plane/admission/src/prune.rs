@@ -196,7 +196,7 @@ fn select_unneeded(
     let mut pruning = Pruning::default();
     let mut unneeded = Vec::new();
     for release in candidates {
-        let view = sources.release(release);
+        let view = kctl_views::release(sources.state, release);
         match find_need(sources, release, gives_up_undo) {
             Some(need) => pruning.response.needed.push(v1::NeededRelease {
                 release: Some(view),

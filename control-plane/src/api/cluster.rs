@@ -13,6 +13,7 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::level::Level;
 use kctl_protocol::proto::v1;
 use kctl_protocol::proto::v1::cluster_service_server::ClusterService;
+use kctl_protocol::time::Timestamp;
 use kctl_storage::artifacts::Artifacts;
 use kctl_storage::backup::write;
 use kctl_storage::vault::Vault;
@@ -142,9 +143,9 @@ impl ClusterService for ClusterApi {
         request: Request<v1::AuditRequest>,
     ) -> Result<Response<v1::AuditResponse>, Status> {
         let request = self.member.accept_as_leader(request).await?;
-        Ok(Response::new(
-            self.member.view(|sources| sources.audit(&request)),
-        ))
+        Ok(Response::new(self.member.with_state(|state| {
+            kctl_views::audit(state, Timestamp::now(), &request)
+        })))
     }
 
     type BackupStream = Pin<Box<dyn Stream<Item = Result<v1::Chunk, Status>> + Send>>;

@@ -84,7 +84,9 @@ impl PluginService for PluginApi {
         let request = self.member.accept_as_leader(request).await?;
         let plugin = request::parse_plugin(&request.name)?;
         let group = request::parse_group(&request.group)?;
-        let revisions = self.member.view(|sources| sources.history(&group, &plugin));
+        let revisions = self
+            .member
+            .with_state(|state| kctl_views::history(state, &group, &plugin));
         if revisions.is_empty() {
             let message = format!("group {group} has no history of {plugin}");
             return Err(Fault::new(Code::PLUGIN_NOT_INSTALLED, message)
@@ -101,7 +103,9 @@ impl PluginService for PluginApi {
         self.member.confirm_leadership().await?;
         let plugin = request::parse_plugin(&request.into_inner().name)?;
         Ok(Response::new(v1::ReleasesResponse {
-            releases: self.member.view(|sources| sources.releases(&plugin)),
+            releases: self
+                .member
+                .with_state(|state| kctl_views::releases(state, &plugin)),
         }))
     }
 

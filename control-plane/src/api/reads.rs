@@ -9,6 +9,7 @@ use kctl_protocol::name::{GroupName, NodeId, PluginName};
 use kctl_protocol::proto::v1::{
     AuditRequest, AuditResponse, ChangeView, OperationView, RevisionView,
 };
+use kctl_protocol::time::Timestamp;
 use kctl_state::state::configs::is_suspended;
 use kctl_storage::artifacts::CachedArtifact;
 
@@ -45,7 +46,7 @@ impl MemberReads for LocalReads {
         let consensus = &self.member.consensus;
         Gauges {
             term: consensus.term(),
-            is_leader: self.member.consensus.is_leader(),
+            is_leader: consensus.is_leader(),
             applied_index: consensus.applied_index(),
         }
     }
@@ -83,13 +84,8 @@ impl MemberReads for LocalReads {
     }
 
     fn operation(&self, id: &str) -> Option<OperationView> {
-        self.member.view(|sources| {
-            sources
-                .state
-                .operations
-                .get(id)
-                .map(|operation| sources.operation(operation))
-        })
+        self.member
+            .view(|sources| Some(sources.operation(sources.state.operations.get(id)?)))
     }
 
     fn history(&self, group: Option<&str>, plugin: &str) -> Vec<RevisionView> {
@@ -97,14 +93,13 @@ impl MemberReads for LocalReads {
         let Ok(plugin) = PluginName::parse(plugin) else {
             return Vec::new();
         };
-        self.member.view(|sources| {
-            let groups = sources
-                .state
+        self.member.with_state(|state| {
+            let groups = state
                 .groups
                 .keys()
                 .filter(|name| group.is_none_or(|wanted| name.as_str() == wanted));
             groups
-                .flat_map(|name| sources.history(name, &plugin))
+                .flat_map(|name| kctl_views::history(state, name, &plugin))
                 .collect()
         })
     }
@@ -144,7 +139,8 @@ impl MemberReads for LocalReads {
     }
 
     fn audit(&self, request: &AuditRequest) -> AuditResponse {
-        self.member.view(|sources| sources.audit(request))
+        self.member
+            .with_state(|state| kctl_views::audit(state, Timestamp::now(), request))
     }
 
     async fn artifact(

@@ -19,6 +19,7 @@ use kctl_state::state::model::Group;
 use kctl_state::state::operation::{Operation, OperationKind, Phase, StepKind};
 
 use crate::ViewSources;
+use crate::secret_fields::mask_stored;
 
 /// The status has this many of each group's newest changes.
 const CHANGES_IN_STATUS: u32 = 5;
@@ -104,7 +105,10 @@ impl ViewSources<'_> {
             .find(|(_, state)| matches!(state, ChangeStepState::Failed | ChangeStepState::Partial))
             .map(|(step, _)| progress::explain_failure(self.state, group, step));
         let mut failure = change.failure.clone().or(failure);
-        self.mask_stored(failure.iter_mut().map(|failure| &mut failure.message));
+        mask_stored(
+            self.masker,
+            failure.iter_mut().map(|failure| &mut failure.message),
+        );
         let is_running = progress::is_running(self.state, group, change);
         let mut operations = change
             .steps

@@ -17,6 +17,7 @@ use kctl_state::state::configs::ConfigRevision;
 use kctl_state::state::model::Group;
 use kctl_state::state::rejections::unknown_group;
 
+use crate::secret_fields::mask_stored;
 use crate::{ViewSources, error};
 
 /// Describes one configuration. It is *foreign* if kctl does not manage it, and has *drift* if it
@@ -222,7 +223,10 @@ pub fn history_view(
         .collect();
     let denials = sources.denials(group);
     for view in &mut revisions {
-        sources.mask_stored(view.harm.iter_mut().map(|harm| &mut harm.message));
+        mask_stored(
+            sources.masker,
+            view.harm.iter_mut().map(|harm| &mut harm.message),
+        );
         view.denials = denials
             .iter()
             .find(|open| open.revision == view.number)

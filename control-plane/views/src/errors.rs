@@ -24,65 +24,63 @@ pub use self::fix::Fixes;
 use self::incident::Problem;
 use crate::ViewSources;
 
-impl ViewSources<'_> {
-    /// Adds the errors of the releases that the node runs to its view.
-    pub(super) fn add_errors(
-        &self,
-        node: &NodeId,
-        group: &GroupName,
-        status: &NodeStatus,
-        fixes: &mut Fixes,
-        view: &mut v1::NodeView,
-    ) {
-        warn_of_unreadable_log(status, view);
+/// Adds the errors of the releases that the node runs to its view.
+pub(super) fn add_errors(
+    sources: ViewSources<'_>,
+    node: &NodeId,
+    group: &GroupName,
+    status: &NodeStatus,
+    fixes: &mut Fixes,
+    view: &mut v1::NodeView,
+) {
+    warn_of_unreadable_log(status, view);
 
-        let ongoing_errors = ongoing::list(self.state, self.fleet, node, self.now);
-        for (error, loaded) in ongoing::list_errors_of_loaded_code(status) {
-            let is_ongoing = ongoing_errors.iter().any(|series| series.error == error);
-            let mut fix = Fix::default();
-            if is_ongoing {
-                mark_as_throwing(view, error);
-                let problem = Problem::Errors(error.plugin.clone());
-                fix = fixes.find(*self, group, problem).unwrap_or_default();
-            }
-            view.errors.push(v1::PluginErrorView {
-                plugin: error.plugin.clone(),
-                version: loaded
-                    .map(|release| release.version.clone())
-                    .unwrap_or_default(),
-                message: error.message(),
-                count: error.count,
-                is_exit: error.is_exit,
-                ongoing: is_ongoing,
-                fix: fix.command,
-                undo: fix.undo,
-            });
+    let ongoing_errors = ongoing::list(sources.state, sources.fleet, node, sources.now);
+    for (error, loaded) in ongoing::list_errors_of_loaded_code(status) {
+        let is_ongoing = ongoing_errors.iter().any(|series| series.error == error);
+        let mut fix = Fix::default();
+        if is_ongoing {
+            mark_as_throwing(view, error);
+            let problem = Problem::Errors(error.plugin.clone());
+            fix = fixes.find(sources, group, problem).unwrap_or_default();
+        }
+        view.errors.push(v1::PluginErrorView {
+            plugin: error.plugin.clone(),
+            version: loaded
+                .map(|release| release.version.clone())
+                .unwrap_or_default(),
+            message: error.message(),
+            count: error.count,
+            is_exit: error.is_exit,
+            ongoing: is_ongoing,
+            fix: fix.command,
+            undo: fix.undo,
+        });
+    }
+}
+
+/// Adds a condition for each kind of harm that the node shows.
+pub(super) fn add_harm(
+    sources: ViewSources<'_>,
+    node: &NodeId,
+    group: &GroupName,
+    fixes: &mut Fixes,
+    view: &mut v1::NodeView,
+) {
+    let mut harms = later::find_harm(sources.state, sources.fleet, node, sources.now);
+    for problem in fixes.list_on_routes(sources, group) {
+        if problem.nodes.contains(node) {
+            // The figures of the whole node show the same harm, less exactly.
+            harms.retain(|harm| harm.failure.code != problem.failure.code);
+            view.conditions.push(build_condition(
+                problem.failure.clone(),
+                problem.fix.clone(),
+            ));
         }
     }
-
-    /// Adds a condition for each kind of harm that the node shows.
-    pub(super) fn add_harm(
-        &self,
-        node: &NodeId,
-        group: &GroupName,
-        fixes: &mut Fixes,
-        view: &mut v1::NodeView,
-    ) {
-        let mut harms = later::find_harm(self.state, self.fleet, node, self.now);
-        for problem in fixes.list_on_routes(*self, group) {
-            if problem.nodes.contains(node) {
-                // The figures of the whole node show the same harm, less exactly.
-                harms.retain(|harm| harm.failure.code != problem.failure.code);
-                view.conditions.push(build_condition(
-                    problem.failure.clone(),
-                    problem.fix.clone(),
-                ));
-            }
-        }
-        for harm in harms {
-            let fix = fixes.find(*self, group, Problem::Harm(harm.failure.code.clone()));
-            view.conditions.push(build_condition(harm.failure, fix));
-        }
+    for harm in harms {
+        let fix = fixes.find(sources, group, Problem::Harm(harm.failure.code.clone()));
+        view.conditions.push(build_condition(harm.failure, fix));
     }
 }
 

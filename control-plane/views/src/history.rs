@@ -6,22 +6,21 @@ use kctl_protocol::time::Timestamp;
 use kctl_state::state::ClusterState;
 use kctl_state::state::history::Revision;
 
-use crate::ViewSources;
-
-impl ViewSources<'_> {
-    /// Revisions of the plugin, oldest first.
-    pub fn history(&self, group: &GroupName, plugin: &PluginName) -> Vec<v1::RevisionView> {
-        let revisions = self
-            .state
-            .groups
-            .get(group)
-            .and_then(|group| group.history.get(plugin));
-        revisions
-            .into_iter()
-            .flatten()
-            .map(|revision| revision_view(self.state, group, plugin, revision))
-            .collect()
-    }
+/// Revisions of the plugin, oldest first.
+pub fn history(
+    state: &ClusterState,
+    group: &GroupName,
+    plugin: &PluginName,
+) -> Vec<v1::RevisionView> {
+    let revisions = state
+        .groups
+        .get(group)
+        .and_then(|group| group.history.get(plugin));
+    revisions
+        .into_iter()
+        .flatten()
+        .map(|revision| revision_view(state, group, plugin, revision))
+        .collect()
 }
 
 fn revision_view(

@@ -2,7 +2,7 @@
 //! plan's report.
 //!
 //! A view is a protobuf message of `kctl.v1`, which the API, the dashboard and the command line use
-//! directly. Most builders are methods of [`ViewSources`], in one file for each topic.
+//! directly. Most builders read [`ViewSources`], and each topic has one file.
 //!
 //! May use: `kctl-protocol`, `kctl-kong-config`, `kctl-state`, `kctl-rollout`.
 #![deny(clippy::disallowed_methods)]
@@ -45,7 +45,10 @@ use kctl_rollout::waiting::{WaitingOn, WaitingReport};
 use kctl_state::state::changes::Change;
 use kctl_state::state::model::{ClusterState, Group};
 
+pub use audit::audit;
 pub use errors::Fixes;
+pub use history::history;
+pub use releases::{release, releases};
 
 /// The data that views are built from.
 #[derive(Clone, Copy, Debug)]

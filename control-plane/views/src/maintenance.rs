@@ -18,6 +18,7 @@ use kctl_state::state::model::{ClusterState, Decommissioning, Group, Hold, Node}
 use kctl_state::state::{leftovers, window};
 
 use crate::ViewSources;
+use crate::failed_starts::failed_starts;
 
 fn hold_view(hold: &Hold) -> v1::HoldView {
     v1::HoldView {
@@ -246,7 +247,7 @@ impl ViewSources<'_> {
             denials: self.denials(name),
             own_config: group.configs.in_files,
             signers: group.signers.iter().cloned().collect(),
-            failed_starts: self.failed_starts(name),
+            failed_starts: failed_starts(self, name),
             pending_teardowns: crate::migrations::list_pending_teardowns(group),
             configs_comparing: configs::is_comparing(
                 self.state,

@@ -12,7 +12,7 @@ use kctl_rollout::clones;
 use kctl_rollout::fleet::{AgentReport, LOST_MS, Liveness, RejectedAgent};
 use kctl_state::desired::node_spec;
 
-use crate::{Fixes, ViewSources, blind_spots, maintenance};
+use crate::{Fixes, ViewSources, blind_spots, errors, maintenance};
 
 impl ViewSources<'_> {
     /// Registered nodes, and nodes whose agents are being rejected.
@@ -141,8 +141,8 @@ impl ViewSources<'_> {
             .collect();
         if let Some(node) = self.state.nodes.get(id) {
             // Errors of the running releases, and signs that clients are served worse (*harm*).
-            self.add_errors(id, &node.group, status, fixes, view);
-            self.add_harm(id, &node.group, fixes, view);
+            errors::add_errors(*self, id, &node.group, status, fixes, view);
+            errors::add_harm(*self, id, &node.group, fixes, view);
         }
     }
 

@@ -17,6 +17,8 @@ use kctl_rollout::traffic::summary;
 use kctl_state::state::intervene::{can_excuse, suggest_excuse};
 use kctl_state::state::operation::{NodeStep, Operation, Step, StepKind, StepPhase, Verdict};
 
+use crate::rehearsal::rehearsal;
+use crate::secret_fields::mask_stored;
 use crate::{ViewSources, error, interventions, waiting_on};
 
 impl ViewSources<'_> {
@@ -58,10 +60,10 @@ impl ViewSources<'_> {
         let mut views: Vec<_> = waits.iter().map(waiting_on).collect();
         for (wait, view) in waits.iter().zip(&mut views) {
             if wait.reason == Code::AGENT_UNREACHABLE
-&& let Some(node) = &wait.node
-// The operation goes on without an ephemeral node by itself.
-&& !self.state.is_ephemeral(node)
-&& can_excuse(operation, node)
+                && let Some(node) = &wait.node
+                // The operation goes on without an ephemeral node by itself.
+                && !self.state.is_ephemeral(node)
+                && can_excuse(operation, node)
             {
                 let excuse = suggest_excuse(&operation.id, node.as_str());
                 if operation
@@ -133,7 +135,7 @@ impl ViewSources<'_> {
             old_traffic: traffic.old,
             new_traffic: traffic.new,
             routes: traffic.routes,
-            rehearsal: self.rehearsal(operation),
+            rehearsal: rehearsal(self.fleet, operation),
             change: self
                 .state
                 .groups
@@ -142,10 +144,19 @@ impl ViewSources<'_> {
                 .map_or(0, |change| change.number),
         };
         let nodes = view.steps.iter_mut().flat_map(|step| &mut step.nodes);
-        self.mask_stored(nodes.map(|node| &mut node.message));
-        self.mask_stored(view.error.iter_mut().map(|error| &mut error.message));
-        self.mask_stored(view.waiting_on.iter_mut().map(|wait| &mut wait.message));
-        self.mask_stored(view.notes.iter_mut().map(|note| &mut note.reason));
+        mask_stored(self.masker, nodes.map(|node| &mut node.message));
+        mask_stored(
+            self.masker,
+            view.error.iter_mut().map(|error| &mut error.message),
+        );
+        mask_stored(
+            self.masker,
+            view.waiting_on.iter_mut().map(|wait| &mut wait.message),
+        );
+        mask_stored(
+            self.masker,
+            view.notes.iter_mut().map(|note| &mut note.reason),
+        );
         view
     }
 

@@ -5,44 +5,35 @@ use std::collections::BTreeSet;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::proto::v1;
 use kctl_protocol::signature;
+use kctl_state::state::ClusterState;
 use kctl_state::state::model::Release;
 
-use crate::ViewSources;
-
-impl ViewSources<'_> {
-    /// Releases of the plugin, oldest first. Leaves out uploads for a rehearsal, because clients
-    /// take a listed version for final, and may install its files.
-    pub fn releases(&self, plugin: &PluginName) -> Vec<v1::ReleaseView> {
-        let mut releases: Vec<_> = self
-            .state
-            .releases
-            .values()
-            .filter(|release| release.plugin == *plugin && !release.provisional)
-            .collect();
-        releases.sort_by_key(|release| release.registered_at);
-        releases
-            .into_iter()
-            .map(|release| self.release(release))
-            .collect()
-    }
-
-    pub fn release(&self, release: &Release) -> v1::ReleaseView {
-        let accepted_keys = self
-            .state
-            .groups
-            .values()
-            .flat_map(|group| group.signers.iter().cloned())
-            .collect();
-        release_view(release, &accepted_keys)
-    }
+/// Releases of the plugin, oldest first. Leaves out uploads for a rehearsal, because clients
+/// take a listed version for final, and may install its files.
+pub fn releases(state: &ClusterState, plugin: &PluginName) -> Vec<v1::ReleaseView> {
+    let mut releases: Vec<_> = state
+        .releases
+        .values()
+        .filter(|release| release.plugin == *plugin && !release.provisional)
+        .collect();
+    releases.sort_by_key(|release| release.registered_at);
+    releases
+        .into_iter()
+        .map(|listed| release(state, listed))
+        .collect()
 }
 
-fn release_view(release: &Release, accepted_keys: &BTreeSet<String>) -> v1::ReleaseView {
+pub fn release(state: &ClusterState, release: &Release) -> v1::ReleaseView {
+    let accepted_keys: BTreeSet<String> = state
+        .groups
+        .values()
+        .flat_map(|group| group.signers.iter().cloned())
+        .collect();
     let Release { plugin, digest, .. } = release;
     let mut signatures: Vec<String> = release.signatures.iter().cloned().collect();
     // Signatures by a key that some group accepts come first.
     signatures.sort_by_cached_key(|text| {
-        signature::check(accepted_keys, [text.as_str()], plugin, digest).is_err()
+        signature::check(&accepted_keys, [text.as_str()], plugin, digest).is_err()
     });
     v1::ReleaseView {
         plugin: plugin.to_string(),

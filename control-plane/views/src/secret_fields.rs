@@ -3,29 +3,28 @@
 
 use std::collections::BTreeSet;
 
-use kctl_kong_config::secret::{self, MASK, Secrets, mask_field, split_path};
+use kctl_kong_config::secret::{self, MASK, Masker, Secrets, mask_field, split_path};
 use kctl_kong_config::variables::KEYS_SUFFIX;
 use kctl_protocol::configs::SecretFields;
 use kctl_protocol::proto::v1;
 use serde_json::Value;
 
-use crate::ViewSources;
-
 /// Where the words of Kong or of a plugin begin. Older agents did not mark them otherwise.
 const QUOTE_MARKS: [&str; 3] = ["Kong said: ", ".lua:", "panic: "];
 
-impl ViewSources<'_> {
-    /// Masks the values that stored `messages` quote.
-    pub fn mask_stored<'m>(&self, messages: impl IntoIterator<Item = &'m mut String>) {
-        for message in messages {
-            let marks = QUOTE_MARKS.iter().filter_map(|mark| message.find(mark));
-            if let Some((masker, mark)) = self.masker.zip(marks.min()) {
-                // The quotation includes the path of a Lua file, so that its line stays readable.
-                let start = message[..mark].rfind(' ').unwrap_or(0);
-                let is_about = |plugin: &str| message.contains(plugin);
-                let masked = masker.mask(&message[start..].into(), is_about);
-                message.replace_range(start.., &masked);
-            }
+/// Masks the values that stored `messages` quote.
+pub fn mask_stored<'m>(
+    masker: Option<&Masker>,
+    messages: impl IntoIterator<Item = &'m mut String>,
+) {
+    for message in messages {
+        let marks = QUOTE_MARKS.iter().filter_map(|mark| message.find(mark));
+        if let Some((masker, mark)) = masker.zip(marks.min()) {
+            // The quotation includes the path of a Lua file, so that its line stays readable.
+            let start = message[..mark].rfind(' ').unwrap_or(0);
+            let is_about = |plugin: &str| message.contains(plugin);
+            let masked = masker.mask(&message[start..].into(), is_about);
+            message.replace_range(start.., &masked);
         }
     }
 }
@@ -91,23 +90,17 @@ mod tests {
 
     #[test]
     fn a_stored_error_loses_the_values_that_it_quotes_and_keeps_the_words_before() {
-        let mut masker = kctl_kong_config::secret::Masker::default();
+        let mut masker = Masker::default();
         let entity =
             serde_json::json!({"name": "gate", "config": {"tenant": "shop", "dsn": "db://a:b@c"}});
         masker.add_entity(&entity, &Secrets::NONE);
-        let sources = ViewSources {
-            state: &Default::default(),
-            fleet: &Default::default(),
-            report: &Default::default(),
-            now: Default::default(),
-            masker: Some(&masker),
-        };
+
         let mut messages = [
             "route shop: gate/handler.lua:7: no db://a:b@c for shop",
             "gate denies all requests of route shop",
         ]
         .map(str::to_owned);
-        sources.mask_stored(&mut messages);
+        mask_stored(Some(&masker), &mut messages);
         assert_eq!(
             messages[0],
             "route shop: gate/handler.lua:7: no **** for ****"

@@ -294,7 +294,8 @@ fn operations_history_and_audit_show_what_the_release_showed() {
             );
         }
         for plugin in ["alpha", "gamma"] {
-            let current = sources.history(&"default".parse().unwrap(), &plugin.parse().unwrap());
+            let current =
+                kctl_views::history(state, &"default".parse().unwrap(), &plugin.parse().unwrap());
             assert_no_field_lost(
                 &released.json(&format!("history-{plugin}.json")),
                 &current,
@@ -308,7 +309,7 @@ fn operations_history_and_audit_show_what_the_release_showed() {
             .collect();
         assert_no_field_lost(
             &recorded,
-            &sources.audit(&AuditRequest::default()).records,
+            &kctl_views::audit(state, state.clock, &AuditRequest::default()).records,
             commit,
         );
 

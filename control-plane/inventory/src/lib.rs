@@ -13,7 +13,7 @@
 mod reports;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
@@ -27,6 +27,7 @@ use kctl_rollout::clones;
 use kctl_rollout::failed_starts::FailedStart;
 use kctl_rollout::fleet::{AgentBuild, AgentReport, Fleet, RejectedAgent, ReportInterner};
 use kctl_state::state::ClusterState;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -133,11 +134,6 @@ impl Default for Inventory {
 }
 
 impl Inventory {
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        // No code panics while it holds the lock, so a poisoned lock is usable.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Counts changes in the nodes' reports; heartbeats do not count.
     pub fn watch(&self) -> watch::Receiver<u64> {
         self.changed.subscribe()
@@ -149,7 +145,7 @@ impl Inventory {
 
     /// Ends all sessions and forgets all reports: a new leader knows only what agents report to it.
     pub fn reset(&self, now: Timestamp) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         for (_, session) in std::mem::take(&mut inner.sessions) {
             session.ended.cancel();
         }
@@ -163,7 +159,7 @@ impl Inventory {
     }
 
     pub fn with_fleet<R>(&self, read: impl FnOnce(&Fleet) -> R) -> R {
-        read(&self.lock().fleet)
+        read(&self.inner.lock().fleet)
     }
 
     /// Rejects a connecting agent that is a clone of the connected one, and records the clone.
@@ -184,7 +180,7 @@ impl Inventory {
         instance: u64,
         now: Timestamp,
     ) -> Result<(), Fault> {
-        let has_other_agent = self.lock().sessions.get(node).is_some_and(|session| {
+        let has_other_agent = self.inner.lock().sessions.get(node).is_some_and(|session| {
             let is_older_start = session.boot > boot;
             let is_other_process = session.boot == boot && session.instance != instance;
             is_older_start || is_other_process
@@ -198,14 +194,14 @@ impl Inventory {
 
     /// Records that a second agent runs under the name of a connected one.
     pub fn record_clone(&self, node: &NodeId, now: Timestamp) {
-        self.lock().fleet.clones.insert(node.clone(), now);
+        self.inner.lock().fleet.clones.insert(node.clone(), now);
         self.notify_watchers();
     }
 
     /// Ends the lease of an agent that has stopped. The lease is the time in which it may write to
     /// Kong for its group, so another agent can now take over without waiting.
     pub fn end_lease(&self, node: &NodeId) {
-        if let Some(report) = self.lock().fleet.reports.get_mut(node) {
+        if let Some(report) = self.inner.lock().fleet.reports.get_mut(node) {
             let long_ago = Timestamp::default();
             report.lease_until = long_ago;
         }
@@ -219,7 +215,7 @@ impl Inventory {
             authorities_by_node,
             expected_uploads,
             ..
-        } = &mut *self.lock();
+        } = &mut *self.inner.lock();
         fleet.prune(state, now);
         authorities_by_node
             .retain(|node, _| fleet.reports.contains_key(node) || state.nodes.contains_key(node));
@@ -238,7 +234,7 @@ impl Inventory {
         build: AgentBuild,
         now: Timestamp,
     ) -> Result<(SessionHandle, mpsc::Receiver<Box<AgentRequest>>), Fault> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if let Some(session) = inner.sessions.get(&node) {
             // A mutant is a bug that tests plant, to prove that they detect it.
             if session.boot > boot && !Mutant::NoIncarnationCheck.is_planted() {
@@ -284,20 +280,21 @@ impl Inventory {
     pub fn record_authority(&self, node: &NodeId, authority: Option<Digest>) {
         match authority {
             Some(authority) => self
+                .inner
                 .lock()
                 .authorities_by_node
                 .insert(node.clone(), authority),
-            None => self.lock().authorities_by_node.remove(node),
+            None => self.inner.lock().authorities_by_node.remove(node),
         };
     }
 
     pub fn authorities_by_node(&self) -> BTreeMap<NodeId, Digest> {
-        self.lock().authorities_by_node.clone()
+        self.inner.lock().authorities_by_node.clone()
     }
 
     /// Number of connected agents.
     pub fn session_count(&self) -> usize {
-        self.lock().sessions.len()
+        self.inner.lock().sessions.len()
     }
 
     /// Sends a request to a node's agent.
@@ -305,7 +302,7 @@ impl Inventory {
     /// # Errors
     /// `AGENT_UNREACHABLE` if the agent is not connected or its queue is full.
     pub fn send_request(&self, node: &NodeId, request: AgentRequest) -> Result<(), Fault> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if let AgentRequest::Collect { digest, .. } = &request {
             inner.expected_uploads.insert((node.clone(), *digest));
         }
@@ -325,19 +322,21 @@ impl Inventory {
 
     /// Whether the node's agent was asked to upload this.
     pub fn is_upload_expected(&self, node: &NodeId, digest: &Digest) -> bool {
-        self.lock()
+        self.inner
+            .lock()
             .expected_uploads
             .contains(&(node.clone(), *digest))
     }
 
     /// Whether the node's agent is connected to this member.
     pub fn is_connected(&self, node: &NodeId) -> bool {
-        self.lock().sessions.contains_key(node)
+        self.inner.lock().sessions.contains_key(node)
     }
 
     /// The version of the desired state that the node last reported; 0 if it never reported.
     pub fn observed_generation(&self, node: &NodeId) -> u64 {
-        self.lock()
+        self.inner
+            .lock()
             .fleet
             .status(node)
             .map_or(0, |status| status.observed_generation)
@@ -345,14 +344,14 @@ impl Inventory {
 
     /// Forgets a node's rejection after a person has approved it. Its agent reconnects by itself.
     pub fn clear_rejection(&self, node: &NodeId) {
-        self.lock().fleet.refused.remove(node);
-        self.lock().fleet.clones.remove(node);
+        self.inner.lock().fleet.refused.remove(node);
+        self.inner.lock().fleet.clones.remove(node);
         self.notify_watchers();
     }
 
     /// Records that the node's agent was rejected.
     pub fn record_rejection(&self, node: &NodeId, refused: RejectedAgent) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         // The mark of a cloned node expires. Renew it while one of its two agents is being
         // rejected: the stored report is from the other agent, and describes only that machine.
         if inner.fleet.is_cloned(node, refused.last_attempt_at) {
@@ -371,13 +370,17 @@ impl Inventory {
 
     /// Records that a node's Kong could not start.
     pub fn report_failed_start(&self, node: NodeId, start: FailedStart, now: Timestamp) {
-        self.lock().fleet.failed_starts.record(node, start, now);
+        self.inner
+            .lock()
+            .fleet
+            .failed_starts
+            .record(node, start, now);
         self.notify_watchers();
     }
 
     /// Ends a session, unless a newer one has replaced it. The node's last report stays.
     pub fn close(&self, handle: &SessionHandle, now: Timestamp) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.current_session(handle).is_some() {
             inner.sessions.remove(&handle.node);
             inner

@@ -18,7 +18,7 @@ const MAX_SHIPPED_BYTES: usize = 512 << 10;
 impl Inventory {
     /// Stores an agent's status as its node's latest report.
     pub fn ingest(&self, handle: &SessionHandle, mut status: NodeStatus, now: Timestamp) {
-        let mut guard = self.lock();
+        let mut guard = self.inner.lock();
         let inner = &mut *guard;
         status.plugins = inner.interners.plugins.share(status.plugins);
         // A replaced stream may deliver reports that are older than those of its successor.
@@ -43,7 +43,7 @@ impl Inventory {
     /// Handles a heartbeat: the node is alive, and gets a new *lease*, the time in which it may
     /// write to Kong for its group.
     pub fn record_heartbeat(&self, handle: &SessionHandle, now: Timestamp) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.current_session(handle).is_none() {
             return;
         }
@@ -68,7 +68,7 @@ impl Inventory {
         handle: &SessionHandle,
         certificate: Option<CertificateReport>,
     ) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.current_session(handle).is_some() {
             inner.report_mut(&handle.node).certificate = certificate;
         }
@@ -78,7 +78,7 @@ impl Inventory {
     /// as unknown.
     pub fn report_shipped(&self, handle: &SessionHandle, shipped: KongLibraries) {
         let is_plausible = shipped.size() <= MAX_SHIPPED_BYTES;
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.current_session(handle).is_some() {
             let shipped = is_plausible.then(|| inner.interners.shipped.share(shipped.into()));
             inner.report_mut(&handle.node).shipped = shipped;

@@ -2,13 +2,14 @@
 //! and every stream to a peer carries the same bytes. The decoded commands are kept beside them
 //! until they are applied, which happens once.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::{fmt, io};
 
 use kctl_protocol::level::Level;
 use kctl_protocol::plural;
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::command::Command;
+use parking_lot::Mutex;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error as _, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -71,13 +72,7 @@ impl CommandBatch {
     /// # Errors
     /// If they were taken before and cannot be decoded again.
     pub fn take(&self) -> io::Result<Commands> {
-        match self
-            .0
-            .decoded
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take()
-        {
+        match self.0.decoded.lock().take() {
             Some(commands) => Ok(commands),
             None => rmp_serde::from_slice(&self.0.encoded).map_err(io::Error::other),
         }

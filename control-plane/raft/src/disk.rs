@@ -14,7 +14,6 @@ use std::fs::File;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use kctl_net::network::find_fault;
@@ -22,6 +21,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::mutant::Mutant;
 use kctl_protocol::runtime::{BlockingPoller, TimedOut};
+use parking_lot::Mutex;
 
 /// Size of sled's page cache. It can be small, because readers use the copy in memory.
 const CACHE_BYTES: u64 = 4 * 1024 * 1024;
@@ -156,10 +156,7 @@ impl SledDisk {
     /// Syncs the blobs that are new since the last call, and their directory.
     fn sync_blobs(&self) -> io::Result<()> {
         let dir = self.path.join("blobs");
-        let mut synced = self
-            .synced_blobs
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut synced = self.synced_blobs.lock();
         let present: BTreeSet<OsString> = match std::fs::read_dir(&dir) {
             Ok(entries) => entries
                 .map(|entry| entry.map(|e| e.file_name()))
@@ -205,7 +202,7 @@ impl SledDisk {
 
 impl Disk for SledDisk {
     fn write(&self, changes: Vec<DiskWrite>) -> io::Result<()> {
-        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writing = self.writing.lock();
         self.stage(changes)?;
         self.db.flush().map_err(io::Error::other)?;
         // A bug that tests plant, to prove that they detect lost writes.
@@ -296,7 +293,7 @@ mod tests {
         let value = vec![7; 1 << 20];
 
         disk.stage(put_large(b"value/", &value)).unwrap();
-        let synced_before_flush = disk.synced_blobs.lock().unwrap().clone();
+        let synced_before_flush = disk.synced_blobs.lock().clone();
         assert!(!synced_before_flush.is_empty(), "sled wrote no blob");
         let cut_before_sync = read_after_power_cut(store.path(), &BTreeSet::new());
         assert_eq!(cut_before_sync.len(), 0);

@@ -18,10 +18,11 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use kctl_protocol::fault::Fault;
 use kctl_protocol::mutant::Mutant;
+use parking_lot::Mutex;
 
 use crate::disk::{Disk, DiskWrite, Record, SledDisk, corrupt};
 use checkpointer::Checkpointer;
@@ -45,7 +46,7 @@ pub struct Journal {
     half_bytes: usize,
     head: Mutex<JournalHead>,
     /// Writes the previous pass to sled.
-    checkpointer: Checkpointer,
+    checkpointer: Mutex<Checkpointer>,
 }
 
 /// Where the next record goes, and what the current pass has changed so far.
@@ -128,34 +129,33 @@ impl Journal {
             file,
             half_bytes,
             head: Mutex::new(head),
-            checkpointer,
+            checkpointer: Mutex::new(checkpointer),
         };
 
         // Move the replayed records to sled, which frees both halves and starts a new pass.
-        let mut head = journal.head.lock().unwrap_or_else(PoisonError::into_inner);
-        journal.checkpoint(&mut head).map_err(to_fault)?;
-        drop(head);
+        journal
+            .checkpoint(&mut journal.head.lock())
+            .map_err(to_fault)?;
         Ok(journal)
     }
 
     /// Writes everything to sled and waits for it.
     fn checkpoint(&self, head: &mut JournalHead) -> io::Result<()> {
-        self.checkpointer.wait_until_idle()?;
+        self.checkpointer.lock().wait_until_idle()?;
         self.sled.write(head.start_next_pass())
     }
 
     /// Like [`Self::checkpoint`], but in the background. It first waits until the half for the next
     /// records is free.
     fn checkpoint_in_background(&self, head: &mut JournalHead) -> io::Result<()> {
-        self.checkpointer.wait_until_idle()?;
-        self.checkpointer.begin(head.start_next_pass())
+        self.checkpointer.lock().wait_until_idle()?;
+        self.checkpointer.lock().begin(head.start_next_pass())
     }
 }
 
 impl Disk for Journal {
     fn write(&self, changes: Vec<DiskWrite>) -> io::Result<()> {
-        let mut guard = self.head.lock().unwrap_or_else(PoisonError::into_inner);
-        let head = &mut *guard;
+        let head = &mut *self.head.lock();
         let mut record = format::encode(&changes);
         // A record that fits into no half goes straight to sled.
         if record.len() > self.half_bytes {
@@ -183,9 +183,9 @@ impl Disk for Journal {
 
     fn scan(&self, prefix: &[u8]) -> io::Result<Vec<Record>> {
         // Only sled can be searched, so it must first have everything.
-        let mut head = self.head.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut head = self.head.lock();
         if head.net_changes.is_empty() {
-            self.checkpointer.wait_until_idle()?;
+            self.checkpointer.lock().wait_until_idle()?;
         } else {
             self.checkpoint(&mut head)?;
         }
@@ -266,7 +266,7 @@ mod tests {
 
     /// Where the next record goes.
     fn next_offset(journal: &Journal) -> usize {
-        journal.head.lock().unwrap().file_offset(journal.half_bytes)
+        journal.head.lock().file_offset(journal.half_bytes)
     }
 
     fn current_half(journal: &Journal) -> usize {
@@ -304,7 +304,7 @@ mod tests {
                 .unwrap();
         }
         assert!(
-            journal.head.lock().unwrap().net_changes.len() < 200,
+            journal.head.lock().net_changes.len() < 200,
             "there were many passes"
         );
         drop(journal);

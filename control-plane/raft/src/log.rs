@@ -8,7 +8,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::RangeBounds;
 use std::path::Path;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_protocol::fault::Fault;
@@ -16,6 +16,7 @@ use openraft::OptionalSend;
 use openraft::entry::RaftEntry as _;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::type_config::alias;
+use parking_lot::RwLock;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{oneshot, watch};
 
@@ -77,7 +78,11 @@ impl LogStore {
         path: &Path,
         snapshot: Option<LogId>,
     ) -> Result<(), Fault> {
-        let voted_term = self.read().vote.map_or(0, |vote| vote.leader_id.term);
+        let voted_term = self
+            .memory
+            .read()
+            .vote
+            .map_or(0, |vote| vote.leader_id.term);
         let snapshot_term = snapshot.map_or(0, |id| id.leader_id.term);
         if voted_term < snapshot_term {
             return Err(corrupt(path, "the log is older than the member's snapshot"));
@@ -95,7 +100,7 @@ impl LogStore {
         state_dir: &Path,
         snapshot: Option<LogId>,
     ) -> Result<(), Fault> {
-        if snapshot < self.read().purged {
+        if snapshot < self.memory.read().purged {
             return Err(corrupt(
                 state_dir,
                 "the snapshot ends before the log begins",
@@ -106,7 +111,8 @@ impl LogStore {
 
     /// Index of the last stored entry; 0 if there is none, even if earlier ones were purged.
     pub(super) fn last_index(&self) -> u64 {
-        self.read()
+        self.memory
+            .read()
             .entries
             .last_key_value()
             .map_or(0, |(index, _)| *index)
@@ -114,7 +120,7 @@ impl LogStore {
 
     /// Whether this log never had an entry or a vote.
     pub(super) fn is_empty(&self) -> bool {
-        let memory = self.read();
+        let memory = self.memory.read();
         memory.entries.is_empty() && memory.vote.is_none() && memory.purged.is_none()
     }
 
@@ -129,14 +135,6 @@ impl LogStore {
                 return;
             }
         }
-    }
-
-    fn read(&self) -> RwLockReadGuard<'_, InMemoryLog> {
-        self.memory.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn edit(&self) -> RwLockWriteGuard<'_, InMemoryLog> {
-        self.memory.write().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn submit(&self, changes: Vec<DiskWrite>, waiter: WriteWaiter) -> io::Result<()> {
@@ -197,6 +195,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
         Ok(self
+            .memory
             .read()
             .entries
             .range(range)
@@ -205,7 +204,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(self.read().vote)
+        Ok(self.memory.read().vote)
     }
 }
 
@@ -213,7 +212,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
-        let memory = self.read();
+        let memory = self.memory.read();
         let last = memory
             .entries
             .values()
@@ -230,13 +229,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &alias::VoteOf<TypeConfig>) -> Result<(), io::Error> {
-        self.edit().vote = Some(*vote);
+        self.memory.write().vote = Some(*vote);
         self.write_durably(vec![DiskWrite::Put(VOTE_KEY.to_vec(), encode(vote)?)])
             .await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        self.edit().committed = committed;
+        self.memory.write().committed = committed;
         let Some(committed) = committed else {
             return Ok(());
         };
@@ -247,7 +246,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        Ok(self.read().committed)
+        Ok(self.memory.read().committed)
     }
 
     async fn append<I>(
@@ -264,7 +263,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         for entry in &entries {
             changes.push(DiskWrite::Put(entry_key(entry.index()), encode(entry)?));
         }
-        self.edit()
+        self.memory
+            .write()
             .entries
             .extend(entries.into_iter().map(|e| (e.index(), e)));
         self.submit(changes, WriteWaiter::Flushed(callback))
@@ -272,7 +272,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let from = last.map_or(0, |id| id.index + 1);
-        let removed = self.edit().entries.split_off(&from);
+        let removed = self.memory.write().entries.split_off(&from);
         // Delete from the end, so that a partial deletion leaves no gap.
         self.write_durably(
             removed
@@ -286,7 +286,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         let removed = {
-            let mut memory = self.edit();
+            let mut memory = self.memory.write();
             let kept = memory.entries.split_off(&(upto.index + 1));
             memory.purged = Some(upto);
             std::mem::replace(&mut memory.entries, kept)

@@ -11,7 +11,7 @@ mod snapshots;
 
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Weak};
 
 use futures_util::{Stream, StreamExt as _};
 use kctl_protocol::codes::Code;
@@ -21,6 +21,7 @@ use kctl_state::state::members::record_configuration;
 use kctl_state::state::{CONTROL_PLANE, ClusterState, LogStamp, apply_by};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 use crate::StateAtIndex;
@@ -28,14 +29,13 @@ use crate::disk::{Disk, DiskWrite, corrupt, unreadable};
 use crate::types::{
     Commands, Entry, LogId, Outcomes, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
 };
-use agent_updates::{AgentInputs, WakeRule};
-
 pub use agent_updates::AgentUpdates;
+use agent_updates::{AgentInputs, WakeRule};
 
 const REMOVED_KEY: &[u8] = b"removed";
 
 /// The epoch of a member that belongs to no cluster yet.
-const NO_EPOCH: u64 = 0;
+pub(super) const NO_EPOCH: u64 = 0;
 
 fn removed_fault() -> Fault {
     Fault::new(
@@ -65,6 +65,14 @@ struct AppliedEntry {
 }
 
 impl AppliedState {
+    fn index(&self) -> u64 {
+        self.last_applied.map_or(0, |id| id.index)
+    }
+
+    fn agent_updates(&self) -> AgentUpdates {
+        AgentUpdates::new(self.index(), &self.state, &self.membership)
+    }
+
     fn apply_entry(&mut self, entry: Entry) -> io::Result<AppliedEntry> {
         let index = entry.log_id.index;
         self.last_applied = Some(entry.log_id);
@@ -154,7 +162,7 @@ impl EpochReader {
 }
 
 fn epoch(machine: &RwLock<AppliedState>) -> u64 {
-    let machine = machine.read().unwrap_or_else(PoisonError::into_inner);
+    let machine = machine.read();
     if machine.last_applied.is_some() {
         machine.state.epoch
     } else {
@@ -173,40 +181,30 @@ impl StateMachine {
             machine.last_applied = head.meta.last_log_id;
             machine.membership = head.meta.last_membership;
         }
-        let index = machine.last_applied.map_or(0, |id| id.index);
-        let agent_updates = AgentUpdates::new(index, &machine.state, &machine.membership);
-        let applied_index = watch::Sender::new(index);
-        let agent_updates = watch::Sender::new(agent_updates);
         Ok(Self {
+            applied_index: watch::Sender::new(machine.index()),
+            agent_updates: watch::Sender::new(machine.agent_updates()),
             machine: Arc::new(RwLock::new(machine)),
             disk,
             snapshot_lock: Arc::default(),
-            applied_index,
-            agent_updates,
         })
     }
 
     pub(super) fn with_state<R>(&self, read: impl FnOnce(&ClusterState) -> R) -> R {
-        read(
-            &self
-                .machine
-                .read()
-                .unwrap_or_else(PoisonError::into_inner)
-                .state,
-        )
+        read(&self.machine.read().state)
     }
 
     pub(super) fn capture(&self) -> StateAtIndex {
-        let machine = self.machine.read().unwrap_or_else(PoisonError::into_inner);
+        let machine = self.machine.read();
         StateAtIndex {
-            index: machine.last_applied.map_or(0, |id| id.index),
+            index: machine.index(),
             state: machine.state.clone(),
         }
     }
 
     /// The last entry in the state. At a start, that is the last entry of the snapshot.
     pub(super) fn last_applied(&self) -> Option<LogId> {
-        self.with_applied_state(|machine| machine.last_applied)
+        self.machine.read().last_applied
     }
 
     /// Epoch of the cluster that this member belongs to; 0 if it belongs to none.
@@ -256,17 +254,9 @@ impl StateMachine {
         self.agent_updates.subscribe()
     }
 
-    /// Runs `edit` under the write lock.
-    fn with_applied_state<R>(&self, edit: impl FnOnce(&mut AppliedState) -> R) -> R {
-        edit(&mut self.machine.write().unwrap_or_else(PoisonError::into_inner))
-    }
-
     /// Replaces the stored snapshot, unless that is newer.
     pub(super) fn save_snapshot(&self, meta: &SnapshotMeta, body: &[u8]) -> io::Result<()> {
-        let _snapshot_lock = self
-            .snapshot_lock
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let _snapshot_lock = self.snapshot_lock.lock();
         snapshots::save(&*self.disk, meta, body)
     }
 }
@@ -276,7 +266,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = Self;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
-        Ok(self.with_applied_state(|machine| (machine.last_applied, machine.membership.clone())))
+        let machine = self.machine.read();
+        Ok((machine.last_applied, machine.membership.clone()))
     }
 
     async fn apply<Strm>(&mut self, mut entries: Strm) -> Result<(), io::Error>
@@ -286,16 +277,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
             let index = entry.log_id.index;
-            let applied = self.with_applied_state(|machine| machine.apply_entry(entry))?;
+            let applied = self.machine.write().apply_entry(entry)?;
 
             if let Some(responder) = responder {
                 responder.send(applied.outcomes);
             }
             self.applied_index.send_replace(index);
             if applied.concerns_agents {
-                let latest = self.with_applied_state(|machine| {
-                    AgentUpdates::new(index, &machine.state, &machine.membership)
-                });
+                let latest = self.machine.read().agent_updates();
                 self.agent_updates
                     .send_modify(|agent_updates| agent_updates.update(latest));
             }
@@ -314,27 +303,20 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     ) -> Result<(), io::Error> {
         let state = ClusterState::decoded(&snapshot)?;
         self.save_snapshot(meta, &snapshot)?;
-        self.with_applied_state(|machine| {
-            *machine = AppliedState {
-                state,
-                last_applied: meta.last_log_id,
-                membership: meta.last_membership.clone(),
-            }
-        });
+        *self.machine.write() = AppliedState {
+            state,
+            last_applied: meta.last_log_id,
+            membership: meta.last_membership.clone(),
+        };
         let index = meta.last_log_id.map_or(0, |id| id.index);
         self.applied_index.send_replace(index);
-        let latest = self.with_applied_state(|machine| {
-            AgentUpdates::new(index, &machine.state, &machine.membership)
-        });
+        let latest = self.machine.read().agent_updates();
         self.agent_updates.send_replace(latest);
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
-        let _snapshot_lock = self
-            .snapshot_lock
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let _snapshot_lock = self.snapshot_lock.lock();
         Ok(snapshots::load(&*self.disk)?.map(|(head, body)| Snapshot {
             meta: head.meta,
             snapshot: body,
@@ -349,7 +331,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
         // The copy shares most of its data with the original, and no lock is held while it is
         // encoded and written.
         let (meta, state) = {
-            let machine = self.machine.read().unwrap_or_else(PoisonError::into_inner);
+            let machine = self.machine.read();
             let meta = SnapshotMeta {
                 last_log_id: machine.last_applied,
                 last_membership: machine.membership.clone(),

@@ -11,11 +11,12 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::raft as pb;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -88,13 +89,9 @@ impl Roster {
         })
     }
 
-    fn record(&self) -> MutexGuard<'_, RosterRecord> {
-        self.record.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Makes a change durable before anything can read it.
     fn update(&self, change: impl FnOnce(&mut RosterRecord)) -> Result<(), Fault> {
-        let mut record = self.record();
+        let mut record = self.record.lock();
         let mut next = record.clone();
         change(&mut next);
         if next.known == record.known && next.rejected == record.rejected {
@@ -108,7 +105,7 @@ impl Roster {
     }
 
     pub(super) fn known(&self) -> StoreIds {
-        self.record().known.clone()
+        self.record.lock().known.clone()
     }
 
     /// Adds the stores of other members. A member's first store stays for good.
@@ -132,13 +129,8 @@ impl Roster {
 
     /// The member with its store, if that is known.
     pub(super) fn store_of(&self, member: u64) -> Option<pb::MemberStore> {
-        self.record()
-            .known
-            .get(&member)
-            .map(|store| pb::MemberStore {
-                member,
-                store: *store,
-            })
+        let store = *self.record.lock().known.get(&member)?;
+        Some(pb::MemberStore { member, store })
     }
 
     /// Compares this member's store id with the one that a peer has `expected`. On a mismatch, this
@@ -147,7 +139,7 @@ impl Roster {
     /// # Errors
     /// `MEMBER_ID_REUSED`.
     pub(super) fn verify_own_store_or_end(&self, expected: u64) -> Result<(), Fault> {
-        if expected == self.record().own {
+        if expected == self.record.lock().own {
             return Ok(());
         }
         // The peer may have met this member while it ran an older build, which reports no id. The

@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::append::{self, ResponseStream};
-use crate::machine::{EpochReader, StateMachine};
+use crate::machine::{EpochReader, NO_EPOCH, StateMachine};
 use crate::network::MessageKind;
 use crate::read::ReadBarrier;
 use crate::roster::Roster;
@@ -34,8 +34,6 @@ use crate::wire;
 
 /// Largest snapshot that a member accepts, because it is held in memory.
 const MAX_SNAPSHOT: usize = 512 * 1024 * 1024;
-/// The epoch of a member that belongs to no cluster yet.
-const NO_CLUSTER: u64 = 0;
 
 #[derive(Clone)]
 pub struct RaftRpc {
@@ -72,7 +70,7 @@ impl RaftRpc {
     fn check_own_store(&self, envelope: &pb::Envelope) -> Result<(), Status> {
         // A sender that has not joined yet passes `check_epoch`, although its roster may come from
         // another cluster. So a member that has joined does not end on that sender's word.
-        if envelope.epoch == NO_CLUSTER && self.epoch.get() != NO_CLUSTER {
+        if envelope.epoch == NO_EPOCH && self.epoch.get() != NO_EPOCH {
             return Ok(());
         }
         // The message may be meant for another member that had this address before.
@@ -108,7 +106,7 @@ impl RaftRpc {
     fn check_epoch(&self, envelope: &pb::Envelope) -> Result<(), Status> {
         let sender_epoch = envelope.epoch;
         let own_epoch = self.epoch.get();
-        if sender_epoch == NO_CLUSTER || own_epoch == NO_CLUSTER || sender_epoch == own_epoch {
+        if sender_epoch == NO_EPOCH || own_epoch == NO_EPOCH || sender_epoch == own_epoch {
             return Ok(());
         }
         let message = format!(
@@ -256,19 +254,11 @@ impl RaftService for RaftRpc {
         let wire::SnapshotHead(vote, meta) = decode_payload(&head)?;
 
         let body = receive_snapshot_body(&mut stream).await?;
-        let body = spawn_blocking(move || validate_snapshot(&body).map(|()| body))
+        let snapshot = spawn_blocking(move || validate_snapshot(&body).map(|()| body))
             .await
             .map_err(unavailable)??;
-        let installed = self
-            .raft
-            .install_full_snapshot(
-                vote,
-                Snapshot {
-                    meta,
-                    snapshot: body,
-                },
-            )
-            .await;
+        let snapshot = Snapshot { meta, snapshot };
+        let installed = self.raft.install_full_snapshot(vote, snapshot).await;
         let vote = installed.map_err(unavailable)?.vote;
         encode_response(MessageKind::Snapshot, &wire::SnapshotResponse { vote })
     }

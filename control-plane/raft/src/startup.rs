@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use kctl_net::network::Dialer;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::raft::raft_service_server::RaftServiceServer;
-use openraft::{Config, Raft};
+use openraft::Raft;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -51,12 +51,28 @@ impl Consensus {
         disks: &dyn Disks,
         dialer: Dialer,
     ) -> Result<(Self, RaftServiceServer<RaftRpc>), Fault> {
-        let RaftParts {
-            machine,
-            log,
-            raft_config,
-            roster,
-        } = RaftParts::open(&config, disks)?;
+        let log_dir = config.data_dir.join(LOG_DIR);
+        let state_dir = config.data_dir.join(STATE_DIR);
+        let log_disk = disks.open_log(&log_dir)?;
+        let state_disk = disks.open(&state_dir)?;
+        claim_store(&*state_disk, &state_dir, config.id)?;
+
+        // Open the snapshot first. If a newer kctl has written the store, the snapshot fails with
+        // `FEATURE_LEVEL`, while the log would only look damaged.
+        let machine = StateMachine::open(&state_dir, state_disk.clone())?;
+        let log = LogStore::open(&log_dir, log_disk)?;
+        log.check_vote_covers(&log_dir, machine.last_applied())?;
+        log.check_snapshot_covers_purged(&state_dir, machine.last_applied())?;
+
+        let raft_config = config.to_openraft()?;
+        machine.ensure_not_removed()?;
+        let roster = Arc::new(Roster::open(
+            &state_dir,
+            &state_disk,
+            config.id,
+            log.is_empty(),
+        )?);
+
         let last_index_at_start = log.last_index();
 
         // Start openraft. Incoming messages wait until the roster lets this member take part.
@@ -131,46 +147,6 @@ impl Consensus {
             shutdown,
         };
         Ok((consensus, service))
-    }
-}
-
-/// What a member reads and checks before it starts openraft.
-struct RaftParts {
-    machine: StateMachine,
-    log: LogStore,
-    raft_config: Config,
-    roster: Arc<Roster>,
-}
-
-impl RaftParts {
-    fn open(config: &ConsensusConfig, disks: &dyn Disks) -> Result<Self, Fault> {
-        let log_dir = config.data_dir.join(LOG_DIR);
-        let state_dir = config.data_dir.join(STATE_DIR);
-        let log_disk = disks.open_log(&log_dir)?;
-        let state_disk = disks.open(&state_dir)?;
-        claim_store(&*state_disk, &state_dir, config.id)?;
-
-        // Open the snapshot first. If a newer kctl has written the store, the snapshot fails with
-        // `FEATURE_LEVEL`, while the log would only look damaged.
-        let machine = StateMachine::open(&state_dir, state_disk.clone())?;
-        let log = LogStore::open(&log_dir, log_disk)?;
-        log.check_vote_covers(&log_dir, machine.last_applied())?;
-        log.check_snapshot_covers_purged(&state_dir, machine.last_applied())?;
-
-        let raft_config = config.to_openraft()?;
-        machine.ensure_not_removed()?;
-        let roster = Arc::new(Roster::open(
-            &state_dir,
-            &state_disk,
-            config.id,
-            log.is_empty(),
-        )?);
-        Ok(Self {
-            machine,
-            log,
-            raft_config,
-            roster,
-        })
     }
 }
 

@@ -5,17 +5,13 @@
 //! would allocate all of its memory again.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
 use super::super::disk::{Disk as _, DiskWrite, SledDisk};
 
 pub(super) struct Checkpointer {
-    inner: Mutex<Inner>,
-}
-
-struct Inner {
     /// `None` once no more halves will follow.
     halves: Option<Sender<Vec<DiskWrite>>>,
     outcomes: Receiver<io::Result<()>>,
@@ -43,14 +39,11 @@ impl Checkpointer {
                     }
                 }
             })?;
-        let inner = Inner {
+        Ok(Self {
             halves: Some(halves),
             outcomes,
             is_busy: false,
             thread: Some(thread),
-        };
-        Ok(Self {
-            inner: Mutex::new(inner),
         })
     }
 
@@ -59,15 +52,13 @@ impl Checkpointer {
     ///
     /// # Errors
     /// If the thread has ended.
-    pub fn begin(&self, changes: Vec<DiskWrite>) -> io::Result<()> {
-        let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
-        inner
-            .halves
+    pub fn begin(&mut self, changes: Vec<DiskWrite>) -> io::Result<()> {
+        self.halves
             .as_ref()
             .ok_or_else(thread_ended_error)?
             .send(changes)
             .map_err(|_| thread_ended_error())?;
-        inner.is_busy = true;
+        self.is_busy = true;
         Ok(())
     }
 
@@ -75,14 +66,12 @@ impl Checkpointer {
     ///
     /// # Errors
     /// The reason why sled could not store it; reported once.
-    pub fn wait_until_idle(&self) -> io::Result<()> {
-        let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
-        let was_busy = std::mem::replace(&mut inner.is_busy, false);
+    pub fn wait_until_idle(&mut self) -> io::Result<()> {
+        let was_busy = std::mem::replace(&mut self.is_busy, false);
         if !was_busy {
             return Ok(());
         }
-        inner
-            .outcomes
+        self.outcomes
             .recv()
             .unwrap_or_else(|_| Err(thread_ended_error()))
     }
@@ -100,9 +89,8 @@ impl Drop for Checkpointer {
         }
 
         // Closing the channel ends the thread's loop.
-        let inner = self.inner.get_mut().unwrap_or_else(PoisonError::into_inner);
-        inner.halves = None;
-        if inner
+        self.halves = None;
+        if self
             .thread
             .take()
             .is_some_and(|thread| thread.join().is_err())

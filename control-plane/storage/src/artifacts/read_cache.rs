@@ -3,13 +3,14 @@
 //! All go to a limited number of agents at a time.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use kctl_net::blob::Blob;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
+use parking_lot::Mutex;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 
 /// Most transfers at once. More would not be faster, and each needs a few buffers.
@@ -62,7 +63,7 @@ impl ReadCache {
         // The semaphore is never closed.
         let slot = self.slots.clone().acquire_owned().await.ok();
         let cell = {
-            let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut entries = self.entries.lock();
             let cached = entries.get(digest).and_then(Weak::upgrade);
             cached.unwrap_or_else(|| {
                 let new = Arc::default();

@@ -11,7 +11,6 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,6 +23,7 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::runtime::spawn_blocking;
 use kctl_protocol::saved_entities::MAX_ENCODED_BYTES;
 use kctl_raft::Consensus;
+use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
 use super::{Artifacts, sealed};
@@ -105,19 +105,15 @@ impl FileStore {
         referenced
     }
 
-    fn lock_marks(&self) -> MutexGuard<'_, BTreeSet<Digest>> {
-        self.marked.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn mark(&self, releases: BTreeSet<Digest>) {
-        *self.lock_marks() = releases;
+        *self.marked.lock() = releases;
     }
 
     fn delete_marked(&self, releases: &BTreeSet<Digest>) -> io::Result<()> {
         for digest in releases {
             // Hold the lock until the file is gone. Otherwise `write` could see the file, skip
             // writing it, and then lose it.
-            let mut marked = self.lock_marks();
+            let mut marked = self.marked.lock();
             if marked.remove(digest) {
                 fs::remove_file(self.path(digest, RELEASE_EXTENSION))?;
                 tracing::info!(%digest, "deleted the files of a release");
@@ -137,7 +133,7 @@ impl FileStore {
 
     fn write(&self, digest: &Digest, blob: &Blob) -> io::Result<()> {
         // The file is needed again, so a running sweep must not delete it.
-        self.lock_marks().remove(digest);
+        self.marked.lock().remove(digest);
         if self.has(digest) {
             return Ok(());
         }

@@ -12,13 +12,14 @@
 //! Nothing of this is on the disk, so a crash at any point only postpones the deletion.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -51,18 +52,10 @@ pub(super) struct Sweeper {
     sweep_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
-impl Sweeper {
-    fn lock_reservations(&self) -> MutexGuard<'_, Vec<Weak<BTreeSet<Digest>>>> {
-        self.reservations
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl Artifacts {
     pub fn reserve(&self, digests: BTreeSet<Digest>) -> Reservation {
         let reservation = Arc::new(digests);
-        let mut all = self.sweeper.lock_reservations();
+        let mut all = self.sweeper.reservations.lock();
         all.retain(|other| other.strong_count() > 0);
         all.push(Arc::downgrade(&reservation));
         reservation
@@ -99,7 +92,7 @@ impl Artifacts {
 
     pub(super) fn list_reserved(&self) -> BTreeSet<Digest> {
         let mut digests = BTreeSet::new();
-        let reservations = self.sweeper.lock_reservations();
+        let reservations = self.sweeper.reservations.lock();
         for reserved in reservations.iter().filter_map(Weak::upgrade) {
             digests.extend(reserved.iter().copied());
         }

@@ -97,14 +97,16 @@ async fn lead(
         publish_if_changed(wait_reasons, plan.report);
 
         let planning_time = round_start.elapsed();
-        let result = commit_and_pause(consensus, plan.commands, rejected_rounds, round_start).await;
-        match result {
-            Ok(Round::Committed { rejected_in_a_row }) => {
-                rejected_rounds = rejected_in_a_row;
-                continue;
+        if plan.commands.is_empty() {
+            rejected_rounds = 0;
+        } else {
+            match commit_and_pause(consensus, plan.commands, rejected_rounds, round_start).await {
+                Ok(rejected_in_a_row) => {
+                    rejected_rounds = rejected_in_a_row;
+                    continue;
+                }
+                Err(error) => tracing::warn!(%error, "cannot commit the proposal; retrying"),
             }
-            Ok(Round::NothingToDo) => rejected_rounds = 0,
-            Err(error) => tracing::warn!(%error, "cannot commit the proposal; retrying"),
         }
 
         // Nothing was committed, so wait until the inputs of the plan may have changed.
@@ -119,36 +121,29 @@ async fn lead(
     }
 }
 
-enum Round {
-    NothingToDo,
-    /// The commands are in the log, whether the state machine has accepted them or not.
-    Committed {
-        rejected_in_a_row: u32,
-    },
-}
-
-/// Commits the commands of one round, if it has any, and waits until the next round may begin.
+/// Commits the commands of one round, and waits until the next may begin. Returns the number of
+/// rejected rounds in a row.
 async fn commit_and_pause(
     consensus: &Consensus,
     commands: Vec<Command>,
     rejected_before: u32,
     round_start: Instant,
-) -> Result<Round, ProposeError> {
-    if commands.is_empty() {
-        return Ok(Round::NothingToDo);
-    }
+) -> Result<u32, ProposeError> {
     let has_node_results = commands.iter().any(records_node_results);
     let outcomes = consensus.propose(commands).await?;
     let rejected_in_a_row = count_rejected_rounds(rejected_before, &outcomes);
     log_outcomes(outcomes, rejected_in_a_row);
 
-    back_off_after_rejections(rejected_in_a_row).await;
+    // Waiting for the next log entry would not slow the loop down: a rejected command is one too.
+    if let Some(pause) = backoff(rejected_in_a_row) {
+        tokio::time::sleep(pause).await;
+    }
     if has_node_results {
         // Thousands of agents may finish at the same moment. The pause lets the next round handle
         // many of their reports at once.
         tokio::time::sleep(round_start.elapsed().min(MAX_ROUND_PAUSE)).await;
     }
-    Ok(Round::Committed { rejected_in_a_row })
+    Ok(rejected_in_a_row)
 }
 
 /// Whether the command records that nodes have passed or failed their step.
@@ -162,14 +157,6 @@ fn count_rejected_rounds(before: u32, outcomes: &[Result<Vec<Event>, Rejection>]
         0
     } else {
         before.saturating_add(1)
-    }
-}
-
-/// Sleeps for the [`backoff`], if one is due. Waiting for the next log entry would not slow the
-/// loop down, because a rejected command is a log entry too.
-async fn back_off_after_rejections(rejected_rounds: u32) {
-    if let Some(pause) = backoff(rejected_rounds) {
-        tokio::time::sleep(pause).await;
     }
 }
 

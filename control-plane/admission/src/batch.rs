@@ -29,10 +29,7 @@ pub fn decide_parts<R>(
     for part in parts {
         let name = request::parse_plugin(plugin(part))?;
         if earlier_names.contains(&name) {
-            return Err(
-                Fault::new(Code::PLUGIN_TWICE, format!("{name} is named twice"))
-                    .hint("name it once"),
-            );
+            return Err(request::named_twice(name.as_str()));
         }
         match decide(part) {
             Ok(decision) => decisions.push(decision),
@@ -44,15 +41,13 @@ pub fn decide_parts<R>(
     Ok(decisions)
 }
 
-/// The command that would start the new operations, if there are any.
-pub fn build_start(batch: &str, decisions: &[Decision]) -> Option<Command> {
+/// Puts the new operations into the batch. Returns the command that starts them, if there are any.
+pub fn build_start(batch: &str, decisions: &mut [Decision]) -> Option<Command> {
     let mut operations = Vec::new();
     for decision in decisions {
         if let Decision::Start(operation) = decision {
-            operations.push(Operation {
-                batch: Some(batch.to_owned()),
-                ..Operation::clone(operation)
-            });
+            operation.batch = Some(batch.to_owned());
+            operations.push(Operation::clone(operation));
         }
     }
     (!operations.is_empty()).then_some(Command::StartBatch { operations })

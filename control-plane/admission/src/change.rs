@@ -177,10 +177,7 @@ fn describe_plugin_step<'a>(
     let mut plugins = BTreeSet::new();
     for name in names {
         if !plugins.insert(request::parse_plugin(name)?.to_string()) {
-            return Err(
-                Fault::new(Code::PLUGIN_TWICE, format!("{name} is named twice"))
-                    .hint("name it once"),
-            );
+            return Err(request::named_twice(name));
         }
     }
     if plugins.len() > MAX_BATCH {

@@ -76,8 +76,7 @@ fn list_changed_plugins(request: &v1::RehearseConfigsRequest) -> Result<Vec<Plug
     let mut plugins = BTreeSet::new();
     for name in installed.chain(&request.removed_plugins) {
         if !plugins.insert(request::parse_plugin(name)?) {
-            let message = format!("{name} is named twice");
-            return Err(Fault::new(Code::PLUGIN_TWICE, message).hint("name it once"));
+            return Err(request::named_twice(name));
         }
     }
     Ok(Vec::from_iter(plugins))

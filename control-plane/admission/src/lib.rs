@@ -73,6 +73,15 @@ pub enum Decision {
     Satisfied,
 }
 
+impl Decision {
+    pub fn new_operation(&self) -> Option<&Operation> {
+        match self {
+            Self::Start(operation) => Some(operation),
+            Self::Known(_) | Self::Satisfied => None,
+        }
+    }
+}
+
 /// The validated fields of a request, from which [`OperationRequest::into_operation`] makes an
 /// operation.
 struct OperationRequest {

@@ -141,3 +141,7 @@ pub fn derive_request_id(id: &str, group: &str, subject: &str) -> String {
         .into_uuid()
         .to_string()
 }
+
+pub(crate) fn named_twice(plugin: &str) -> Fault {
+    Fault::new(Code::PLUGIN_TWICE, format!("{plugin} is named twice")).hint("name it once")
+}

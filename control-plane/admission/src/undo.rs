@@ -182,14 +182,8 @@ fn to_install_request(request: &v1::UndoRequest, revision: &Revision) -> v1::Ins
         method: installed.method.name().into(),
         place: installed.method.directory().into(),
         make: installed.method.uses_make(),
-        adopt: false,
         set_nginx: Some(installed.set_nginx),
-        signature: String::new(),
-        architectures: Vec::new(),
-        migrations: None,
-        contents: None,
-        rehearse: false,
-        drop_values: false,
+        ..Default::default()
     }
 }
 

@@ -5,6 +5,7 @@
 use kctl_protocol::certificate::{DAY_MS, Validity};
 use kctl_protocol::codes::Code;
 use kctl_protocol::proto::v1::{ClusterView, Condition, ExpiryView};
+use kctl_protocol::spec::Failure;
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::access::{Access, TokenPurpose, TokenRecord};
 use kctl_storage::holdings::HoldingsByMember;
@@ -73,11 +74,8 @@ fn expiry_view(kind: &str, subject: String, validity: Validity) -> ExpiryView {
 }
 
 fn expiry_warning(code: Code, subject: &str, validity: Validity, now: Timestamp) -> Condition {
-    Condition {
-        code: code.into(),
-        message: format!("{subject} {}", validity.describe_expiry(now)),
-        facts: None,
-    }
+    let message = format!("{subject} {}", validity.describe_expiry(now));
+    Failure::new(code, message).into()
 }
 
 fn validity(token: &TokenRecord) -> Validity {

@@ -171,6 +171,8 @@ fn stream_chunks(bytes: &Bytes) -> Response<Chunks> {
     Response::new(Box::pin(tokio_stream::iter(messages)))
 }
 
+const NO_HEADER: &str = "the message stream does not start with a header";
+
 fn bad_message(message: &str) -> Status {
     Fault::new(Code::BAD_MESSAGE, message).into()
 }

@@ -103,14 +103,12 @@ impl ClusterService for ClusterApi {
             feature_level: Level::SUPPORTED.0,
             ..v1::MemberView::default()
         };
-        let waiting = consensus.is_waiting_to_join();
-        let epoch = consensus.epoch();
-        let sealing_keys = self.vault.own_ids();
+
         Ok(Response::new(v1::IdentifyResponse {
             member: Some(member),
-            waiting,
-            epoch,
-            sealing_keys,
+            waiting: consensus.is_waiting_to_join(),
+            epoch: consensus.epoch(),
+            sealing_keys: self.vault.own_ids(),
         }))
     }
 
@@ -190,16 +188,13 @@ fn split_into_messages(part: Result<Bytes, Fault>) -> Vec<Result<v1::Chunk, Stat
 /// Copies what members have reported to the leader, for each member whose report `view` lacks.
 fn fill_in_member_reports(view: &mut v1::ClusterView, leader_view: &v1::ClusterView) {
     for member in &mut view.members {
-        let has_report = member.artifacts_missing.is_some();
-        if has_report {
-            continue;
+        if member.artifacts_missing.is_none()
+            && let Some(seen_by_leader) = leader_view.members.iter().find(|m| m.id == member.id)
+        {
+            member.artifacts_missing = seen_by_leader.artifacts_missing;
+            member.feature_level = seen_by_leader.feature_level;
+            member.disk.clone_from(&seen_by_leader.disk);
+            member.version.clone_from(&seen_by_leader.version);
         }
-        let Some(seen_by_leader) = leader_view.members.iter().find(|m| m.id == member.id) else {
-            continue;
-        };
-        member.artifacts_missing = seen_by_leader.artifacts_missing;
-        member.feature_level = seen_by_leader.feature_level;
-        member.disk.clone_from(&seen_by_leader.disk);
-        member.version.clone_from(&seen_by_leader.version);
     }
 }

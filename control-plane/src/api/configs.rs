@@ -153,18 +153,15 @@ impl ConfigService for ConfigApi {
         let request = self.member.accept_as_leader(request).await?;
         let update = self.build_undo(&request).await?;
         let group = update.group.clone();
-        let undone = update.reverts.and_then(|number| {
-            self.member.with_state(|state| {
-                state
-                    .groups
-                    .get(&group)?
-                    .change_of_revision(number)
-                    .cloned()
-            })
+        let advice = self.member.with_state(|state| {
+            let undone = state
+                .groups
+                .get(&group)?
+                .change_of_revision(update.reverts?)?;
+            advise_revert_of_commit(undone)
         });
         let mut accepted = self.apply_configs(update).await?;
         if let Some(comparison) = &mut accepted.comparison {
-            let advice = undone.as_ref().and_then(advise_revert_of_commit);
             comparison.warnings.extend(advice);
             self.revisions
                 .mask_unmarked(&group, &mut comparison.changes);

@@ -86,17 +86,12 @@ impl NodeService for NodeApi {
         let v1::GetNodeRequest { id, with_modules } = self.member.accept_as_leader(request).await?;
         let id = request::parse_node(&id)?;
         ensure_own_node(&caller()?, id.as_str())?;
-        if !self
-            .member
-            .with_state(|state| state.nodes.contains_key(&id))
-        {
-            return Err(unknown_node(&id).into());
-        }
-
-        Ok(Response::new(
-            self.member
-                .view(|sources| sources.node_in_detail(&id, with_modules)),
-        ))
+        self.member.view(|sources| {
+            if !sources.state.nodes.contains_key(&id) {
+                return Err(unknown_node(&id).into());
+            }
+            Ok(Response::new(sources.node_in_detail(&id, with_modules)))
+        })
     }
 
     async fn approve(

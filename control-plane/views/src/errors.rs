@@ -130,11 +130,9 @@ fn mark_as_throwing(view: &mut v1::NodeView, error: &LuaError) {
     };
     let code = code_of(error);
     let message = format!("{}: {}", plural::count(error.count, what), error.message());
-    view.conditions.push(v1::Condition {
-        code: code.clone().into(),
-        message: format!("{} had {message}", error.plugin),
-        facts: None,
-    });
+    let condition = format!("{} had {message}", error.plugin);
+    view.conditions
+        .push(Failure::new(code.clone(), condition).into());
     if let Some(plugin) = view
         .plugins
         .iter_mut()

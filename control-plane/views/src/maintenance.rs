@@ -54,11 +54,7 @@ pub(super) fn rejected_condition(id: &NodeId, agent: &RejectedAgent) -> v1::Cond
         ),
     };
     let message = format!("{cause}; to accept this agent: kctl node approve {id}");
-    v1::Condition {
-        code: agent.why.code().into(),
-        message,
-        facts: None,
-    }
+    Failure::new(agent.why.code(), message).into()
 }
 
 /// Adds holds and decommissioning to `view`. The state of an unreachable node stays as it is.
@@ -72,11 +68,8 @@ pub(super) fn add_hold_and_leaving(
     view.hold = node.hold.as_ref().map(hold_view);
 
     if let Some(leaving) = &node.leaving {
-        view.conditions.push(v1::Condition {
-            code: Code::LEAVING.into(),
-            message: describe_leaving(id, leaving, fleet),
-            facts: None,
-        });
+        view.conditions
+            .push(Failure::new(Code::LEAVING, describe_leaving(id, leaving, fleet)).into());
         // The API uses the type `HoldView` for a decommissioning too.
         view.leaving = Some(v1::HoldView {
             reason: leaving.reason.clone(),
@@ -86,11 +79,8 @@ pub(super) fn add_hold_and_leaving(
     } else if node.hold.is_some() {
         let message =
             format!("kctl changes nothing on this node; to continue: kctl node unhold {id}");
-        view.conditions.push(v1::Condition {
-            code: Code::NODE_HELD.into(),
-            message,
-            facts: None,
-        });
+        view.conditions
+            .push(Failure::new(Code::NODE_HELD, message).into());
     }
 
     if liveness == Liveness::Live
@@ -182,11 +172,7 @@ pub(super) fn leftover_conditions(
             "{plugin} was removed from the group without this node; \
              its agent removes it here as soon as it can"
         );
-        conditions.push(v1::Condition {
-            code: Code::LEFT_OVER.into(),
-            message,
-            facts: None,
-        });
+        conditions.push(Failure::new(Code::LEFT_OVER, message).into());
     }
     conditions.extend(reference_condition(group, id, fleet));
     conditions
@@ -205,11 +191,7 @@ fn reference_condition(group: &Group, id: &NodeId, fleet: &Fleet) -> Option<v1::
         plural::count(count, "plugin configuration"),
         plural::verb(count, "were")
     );
-    Some(v1::Condition {
-        code: Code::REFERENCED_AFTER_REMOVAL.into(),
-        message,
-        facts: None,
-    })
+    Some(Failure::new(Code::REFERENCED_AFTER_REMOVAL, message).into())
 }
 
 impl ViewSources<'_> {

@@ -7,7 +7,7 @@ use kctl_protocol::level::Level;
 use kctl_protocol::name::{NodeId, PluginName};
 use kctl_protocol::node_state::NodeState;
 use kctl_protocol::proto::v1;
-use kctl_protocol::spec::{FoundPlugin, PluginStatus, StepWord};
+use kctl_protocol::spec::{Failure, FoundPlugin, PluginStatus, StepWord};
 use kctl_rollout::clones;
 use kctl_rollout::fleet::{AgentReport, LOST_MS, Liveness, RejectedAgent};
 use kctl_state::desired::node_spec;
@@ -79,11 +79,8 @@ impl ViewSources<'_> {
         }
         // Two copies of the node's agent run.
         if self.fleet.is_cloned(id, self.now) {
-            view.conditions.push(v1::Condition {
-                code: clones::CODE.into(),
-                message: clones::message(id),
-                facts: None,
-            });
+            view.conditions
+                .push(Failure::new(clones::CODE, clones::message(id)).into());
         }
 
         if let Some(report) = self.fleet.reports.get(id) {

@@ -13,13 +13,12 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::proto::agent as pb;
 use kctl_protocol::proto::agent::config_answer_message::Part;
-use kctl_protocol::spec::Grant;
 use kctl_state::state::ClusterState;
 use kctl_storage::vault::Vault;
 use parking_lot::Mutex;
 use tonic::{Response, Status, Streaming};
 
-use super::bad_message;
+use super::{NO_HEADER, bad_message};
 use crate::access::{caller, ensure_own_node};
 use crate::api::LocalMember;
 use crate::api::comparisons::OpenQuestions;
@@ -36,13 +35,7 @@ pub(super) async fn load(
     ensure_own_node(&caller()?, &work.node)?;
     let bytes = match &work.grant {
         None => questions.lock().find(work.question, &work.node),
-        Some(grant) => {
-            let grant = Grant {
-                index: grant.index,
-                offset: grant.offset,
-            };
-            load_granted_set(member, vault, &work, grant).await?
-        }
+        Some(grant) => load_granted_set(member, vault, &work, *grant).await?,
     };
 
     bytes.ok_or_else(|| {
@@ -59,7 +52,7 @@ async fn load_granted_set(
     member: &LocalMember,
     vault: &Vault,
     work: &pb::ConfigWork,
-    grant: Grant,
+    grant: pb::Grant,
 ) -> Result<Option<Bytes>, Fault> {
     let granted = member.with_state(|state| granted_set(state, &work.node, grant));
     let Some((group, digest)) = granted else {
@@ -78,13 +71,8 @@ pub(super) async fn receive_answer(
     questions: &Mutex<OpenQuestions>,
     mut stream: Streaming<pb::ConfigAnswerMessage>,
 ) -> Result<Response<pb::ConfigAnswered>, Status> {
-    let header = match stream.message().await?.and_then(|m| m.part) {
-        Some(Part::Header(header)) => header,
-        _ => {
-            return Err(bad_message(
-                "the message stream does not start with a header",
-            ));
-        }
+    let Some(Part::Header(header)) = stream.message().await?.and_then(|m| m.part) else {
+        return Err(bad_message(NO_HEADER));
     };
     ensure_own_node(&caller()?, &header.node)?;
 
@@ -110,7 +98,7 @@ pub(super) async fn receive_answer(
 }
 
 /// The node's group and the digest of its newest set, if `grant` lets the node apply that set.
-fn granted_set(state: &ClusterState, node: &str, grant: Grant) -> Option<(GroupName, Digest)> {
+fn granted_set(state: &ClusterState, node: &str, grant: pb::Grant) -> Option<(GroupName, Digest)> {
     let node = NodeId::parse(node).ok()?;
     let group = &state.nodes.get(&node)?.group;
     let configs = &state.groups.get(group)?.configs;
@@ -118,7 +106,7 @@ fn granted_set(state: &ClusterState, node: &str, grant: Grant) -> Option<(GroupN
     // One node, the applier, writes to a database. With declarative files, every node applies the
     // set to its own file.
     let may_apply = *applier == node || configs.in_files;
-    if !may_apply || *current_grant != grant {
+    if !may_apply || grant != (*current_grant).into() {
         return None;
     }
     Some((group.clone(), configs.newest()?.set))

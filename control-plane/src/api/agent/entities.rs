@@ -15,12 +15,11 @@ use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::proto::agent as pb;
 use kctl_protocol::proto::agent::save_entities_message::Part;
 use kctl_protocol::saved_entities::{check_size, decode, encode};
-use kctl_protocol::spec::Grant;
 use kctl_state::state::operation::{EntityWork, Operation};
 use kctl_storage::vault::Vault;
 use tonic::{Response, Status, Streaming};
 
-use super::bad_message;
+use super::{NO_HEADER, bad_message};
 use crate::access::{caller, ensure_own_node};
 use crate::api::LocalMember;
 
@@ -39,17 +38,14 @@ fn authorize_entity_work(
 ) -> Result<Operation, Fault> {
     let work = work.unwrap_or_default();
     ensure_own_node(&caller()?, &work.node)?;
-    let grant = work.grant.map_or_else(Grant::default, |grant| Grant {
-        index: grant.index,
-        offset: grant.offset,
-    });
+    let grant = work.grant.unwrap_or_default();
     let operation =
         member.with_state(|state| state.operation(&OperationId::new(&work.operation)).cloned())?;
 
     let is_applier = operation
         .applier
         .as_ref()
-        .is_some_and(|applier| applier.node.as_str() == work.node && applier.grant == grant);
+        .is_some_and(|applier| applier.node.as_str() == work.node && grant == applier.grant.into());
     if is_applier && operation.entity_work() == Some(wanted) {
         return Ok(operation);
     }
@@ -67,13 +63,8 @@ pub(super) async fn receive(
     mut stream: Streaming<pb::SaveEntitiesMessage>,
 ) -> Result<Response<pb::SaveEntitiesResponse>, Status> {
     member.confirm_leadership().await?;
-    let header = match stream.message().await?.and_then(|m| m.part) {
-        Some(Part::Header(header)) => header,
-        _ => {
-            return Err(bad_message(
-                "the message stream does not start with a header",
-            ));
-        }
+    let Some(Part::Header(header)) = stream.message().await?.and_then(|m| m.part) else {
+        return Err(bad_message(NO_HEADER));
     };
     let size = usize::try_from(header.size).unwrap_or(usize::MAX);
     check_size(size)?;

@@ -112,10 +112,7 @@ impl ConfigApi {
     ) -> Result<ConfigUpdate, Fault> {
         let step = &undo.steps[index];
         let number = step.reverts.unwrap_or_default();
-        let base = self
-            .revisions
-            .copy_newest(group)
-            .map(|newest| newest.number);
+        let base = self.revisions.newest_number(group);
         let request = self
             .request_revert(group, number, &step.plugins, options.overwrite)
             .await?;
@@ -166,10 +163,7 @@ impl ConfigApi {
             .view(|sources| list_lasting_revisions(sources, name, number, &plugins));
         let mut cause = self.revisions.find_edit(name, lasting, explains).await?;
         if cause.is_none() && conflicts.iter().any(|conflict| conflict.is_from_kctl) {
-            let newest = self
-                .revisions
-                .copy_newest(name)
-                .map_or(0, |newest| newest.number);
+            let newest = self.revisions.newest_number(name).unwrap_or(0);
             cause = self
                 .revisions
                 .find_edit(name, (number + 1..=newest).collect(), explains)

@@ -30,10 +30,7 @@ impl ConfigApi {
         step: v1::ConfigStepRequest,
     ) -> Result<(), Fault> {
         let mut request = parse_step(&step)?;
-        let base = self
-            .revisions
-            .copy_newest(group)
-            .map_or(0, |revision| revision.number);
+        let base = self.revisions.newest_number(group).unwrap_or(0);
         let later = self
             .member
             .with_state(|state| list_later_revisions(state, group, change));
@@ -44,13 +41,8 @@ impl ConfigApi {
             let compared = self
                 .compare_with_kong(group.clone(), request.clone(), Assumptions::default(), None)
                 .await?;
-            let mut due: Vec<_> = compared
-                .answer
-                .comparison
-                .changes
-                .iter()
-                .map(change_view)
-                .collect();
+            let changes = &compared.answer.comparison.changes;
+            let mut due: Vec<_> = changes.iter().map(change_view).collect();
             if !removed.is_empty() && request.prune.is_some() {
                 request.prune = None;
                 request

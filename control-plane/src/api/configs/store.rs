@@ -27,6 +27,11 @@ impl RevisionStore {
             .with_state(|state| state.groups.get(group)?.configs.newest().cloned())
     }
 
+    /// The number of the newest revision, if there is one.
+    pub fn newest_number(&self, group: &GroupName) -> Option<u32> {
+        self.copy_newest(group).map(|newest| newest.number)
+    }
+
     pub fn copy_configs(&self, group: &GroupName) -> Configs {
         self.member
             .with_state(|state| Some(state.groups.get(group)?.configs.clone()))

@@ -18,20 +18,15 @@ pub(in crate::api) async fn write_note(
         return String::new();
     }
     let steps = member.view(|sources| remaining_steps_note(sources, operation));
-    steps + &leftover_tables_note(artifacts, operation).await
-}
-
-/// A sentence about the tables that a removal leaves in the database; empty if there are none.
-async fn leftover_tables_note(artifacts: &Artifacts, operation: &Operation) -> String {
     if operation.kind != OperationKind::Remove {
-        return String::new();
+        return steps;
     }
     let tables = find_tables(artifacts, &operation.release).await;
     if tables.is_empty() {
-        return String::new();
+        return steps;
     }
     format!(
-        "Kong keeps the tables of {} and their rows: {}. Drop them once you no longer need \
+        "{steps}Kong keeps the tables of {} and their rows: {}. Drop them once you no longer need \
          them.",
         operation.plugin,
         tables.join(", ")

@@ -2,92 +2,68 @@
 //! an undo against the database.
 
 use kctl_admission::Decision;
+use kctl_admission::declared::list_warnings;
 use kctl_admission::migrations::{self, Candidate, Checked, MigrationsByRelease};
-use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::level::Level;
 use kctl_protocol::proto::v1;
-use kctl_protocol::spec::migration::Migration;
 use kctl_rollout::migrations::has_migrations;
-use kctl_storage::artifacts::{Artifacts, outline};
+use kctl_storage::artifacts::outline;
 
-use crate::api::LocalMember;
+use super::PluginApi;
 
-/// As [`plan`], for a request to install.
-pub(super) async fn plan_install(
-    member: &LocalMember,
-    artifacts: &Artifacts,
-    decision: &mut Decision,
-    request: &v1::InstallRequest,
-) -> Result<Vec<String>, Fault> {
-    let declared = migrations::parse_declared(request)?;
-    plan(
-        member,
-        artifacts,
-        decision,
-        request.force_migrations,
-        declared,
-    )
-    .await
-}
-
-/// Checks the migrations of a new operation, and notes them in it. Returns the warnings.
-pub(super) async fn plan(
-    member: &LocalMember,
-    artifacts: &Artifacts,
-    decision: &mut Decision,
-    is_forced: bool,
-    declared: MigrationsByRelease,
-) -> Result<Vec<String>, Fault> {
-    let Decision::Start(operation) = decision else {
-        return Ok(Vec::new());
-    };
-    let candidate = Candidate::of_operation(operation, is_forced);
-    let checked = check_migrations(member, artifacts, &candidate, declared).await?;
-    let level = member.with_state(|state| state.feature_level);
-    if level >= Level::SIX && !operation.policy.rehearsal_only {
-        operation.migrations = checked.plan.map(Box::new);
+impl PluginApi {
+    /// Checks the migrations of an install, and returns all warnings about it.
+    pub(super) async fn check_install(
+        &self,
+        decision: &mut Decision,
+        request: &v1::InstallRequest,
+    ) -> Result<Vec<String>, Fault> {
+        let declared = migrations::parse_declared(request)?;
+        let mut warnings = self
+            .plan_migrations(decision, request.force_migrations, declared)
+            .await?;
+        warnings.extend(
+            self.member
+                .view(|sources| list_warnings(sources, request, decision)),
+        );
+        Ok(warnings)
     }
-    Ok(checked.warnings)
-}
 
-/// Checks an undo that has no operation yet, so that a rejected one aborts nothing.
-pub(super) async fn ensure_undo_allowed(
-    member: &LocalMember,
-    artifacts: &Artifacts,
-    undo: &v1::UndoRequest,
-) -> Result<(), Fault> {
-    let candidate = member.with_state(|state| Candidate::of_undo(state, undo));
-    if let Some(candidate) = candidate {
-        check_migrations(member, artifacts, &candidate, MigrationsByRelease::new()).await?;
-    }
-    Ok(())
-}
-
-async fn check_migrations(
-    member: &LocalMember,
-    artifacts: &Artifacts,
-    candidate: &Candidate,
-    mut releases: MigrationsByRelease,
-) -> Result<Checked, Fault> {
-    let needed = member.with_state(|state| migrations::list_releases(state, candidate));
-    for release in needed {
-        if let Some(found) = read_migrations(member, artifacts, &release).await {
-            releases.insert(release, found);
+    /// Checks the migrations of a new operation, and notes them in it. Returns the warnings.
+    pub(super) async fn plan_migrations(
+        &self,
+        decision: &mut Decision,
+        is_forced: bool,
+        declared: MigrationsByRelease,
+    ) -> Result<Vec<String>, Fault> {
+        let Decision::Start(operation) = decision else {
+            return Ok(Vec::new());
+        };
+        let candidate = Candidate::of_operation(operation, is_forced);
+        let checked = self.check_migrations(&candidate, declared).await?;
+        let level = self.member.with_state(|state| state.feature_level);
+        if level >= Level::SIX && !operation.policy.rehearsal_only {
+            operation.migrations = checked.plan.map(Box::new);
         }
+        Ok(checked.warnings)
     }
-    member.view(|sources| migrations::check(sources, candidate, &releases))
-}
 
-/// The release's migrations; `None` if its artifact cannot be read.
-async fn read_migrations(
-    member: &LocalMember,
-    artifacts: &Artifacts,
-    release: &Digest,
-) -> Option<Vec<Migration>> {
-    if !member.with_state(|state| has_migrations(state, release)) {
-        return Some(Vec::new());
+    pub(super) async fn check_migrations(
+        &self,
+        candidate: &Candidate,
+        mut releases: MigrationsByRelease,
+    ) -> Result<Checked, Fault> {
+        let member = &self.member;
+        for release in member.with_state(|state| migrations::list_releases(state, candidate)) {
+            if !member.with_state(|state| has_migrations(state, &release)) {
+                releases.insert(release, Vec::new());
+            } else if let Ok(blob) = self.artifacts.get(&release).await
+                && let Ok(package) = outline(blob).await
+            {
+                releases.insert(release, package.migrations());
+            }
+        }
+        member.view(|sources| migrations::check(sources, candidate, &releases))
     }
-    let blob = artifacts.get(release).await.ok()?;
-    Some(outline(blob).await.ok()?.migrations())
 }

@@ -6,11 +6,10 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1;
 use kctl_state::state::Command;
 use kctl_state::state::command::Event;
-use kctl_state::state::operation::Operation;
 use kctl_views::accepted::{planned_response, started_response};
 
 use super::follow_up::write_note;
-use super::{PluginApi, migrations, references};
+use super::{PluginApi, references};
 
 impl PluginApi {
     pub async fn begin_install(
@@ -20,12 +19,7 @@ impl PluginApi {
         let mut decision = self
             .member
             .view(|sources| kctl_admission::install(sources, request))?;
-        let mut warnings =
-            migrations::plan_install(&self.member, &self.artifacts, &mut decision, request).await?;
-        warnings.extend(
-            self.member
-                .view(|sources| declared::list_warnings(sources, request, &decision)),
-        );
+        let warnings = self.check_install(&mut decision, request).await?;
 
         // A rehearsal sends test requests through the release on a node. That needs a real
         // operation even in a dry run, though it installs nothing.
@@ -64,62 +58,67 @@ impl PluginApi {
 
     pub(super) async fn execute_decision(
         &self,
-        decision: Decision,
-        dry_run: bool,
+        mut decision: Decision,
+        only_plans: bool,
     ) -> Result<v1::OperationAccepted, Fault> {
-        match decision {
-            // The cluster is in the requested state already, so the response has no operation.
-            Decision::Satisfied => Ok(v1::OperationAccepted::default()),
-            // The client has repeated a request that started this operation.
-            Decision::Known(id) => {
-                let no_note = String::new();
-                self.member
-                    .view(|sources| started_response(sources, &id, no_note))
-            }
-            Decision::Start(operation) if dry_run => self.dry_run_operation(operation).await,
-            Decision::Start(operation) => self.start_operation(operation).await,
-        }
-    }
-
-    async fn dry_run_operation(
-        &self,
-        operation: Box<Operation>,
-    ) -> Result<v1::OperationAccepted, Fault> {
-        if self
-            .member
-            .with_state(|state| is_uploaded(state, &operation))
-        {
-            let command = Command::StartOperation {
+        let note = self.write_note(&decision).await;
+        if let Decision::Start(operation) = &decision {
+            let start = Command::StartOperation {
                 operation: operation.clone(),
             };
-            // Only a rejection matters, so nothing is read from the resulting state.
-            self.member.dry_run(vec![command], |_| ()).await?;
+            if only_plans {
+                self.try_if_uploaded(std::slice::from_ref(&decision), start)
+                    .await?;
+            } else {
+                // If the state machine recognizes a retry, the event has the id from the first try.
+                let events = self.member.propose(start).await?;
+                let started = events.into_iter().find_map(|event| match event {
+                    Event::OperationStarted { operation } => Some(Decision::Known(operation)),
+                    _ => None,
+                });
+                decision = started.unwrap_or(decision);
+            }
         }
-
-        let note = write_note(&self.member, &self.artifacts, &operation).await;
-        Ok(self
-            .member
-            .view(|sources| planned_response(sources, &operation, note)))
+        self.respond(&decision, note, only_plans)
     }
 
-    async fn start_operation(
+    /// A dry run uploads no release, and the state machine would reject an unknown one.
+    pub(super) async fn try_if_uploaded(
         &self,
-        operation: Box<Operation>,
-    ) -> Result<v1::OperationAccepted, Fault> {
-        let note = write_note(&self.member, &self.artifacts, &operation).await;
-        let proposed_id = operation.id.clone();
-        let events = self
+        decisions: &[Decision],
+        start: Command,
+    ) -> Result<(), Fault> {
+        let mut plans = decisions.iter().filter_map(Decision::new_operation);
+        if self
             .member
-            .propose(Command::StartOperation { operation })
-            .await?;
-        // If the state machine recognizes a retry, the event has the id from the first try.
-        let started_id = events.into_iter().find_map(|event| match event {
-            Event::OperationStarted { operation } => Some(operation),
-            _ => None,
-        });
-        let id = started_id.unwrap_or(proposed_id);
-        self.member
-            .view(|sources| started_response(sources, &id, note))
+            .with_state(|state| plans.all(|plan| is_uploaded(state, plan)))
+        {
+            self.member.dry_run(vec![start], |_| ()).await?;
+        }
+        Ok(())
+    }
+
+    /// What the user has to do after a new operation; may be empty.
+    pub(super) async fn write_note(&self, decision: &Decision) -> String {
+        match decision.new_operation() {
+            Some(operation) => write_note(&self.member, &self.artifacts, operation).await,
+            None => String::new(),
+        }
+    }
+
+    pub(super) fn respond(
+        &self,
+        decision: &Decision,
+        note: String,
+        only_plans: bool,
+    ) -> Result<v1::OperationAccepted, Fault> {
+        self.member.view(|sources| match decision {
+            // A response without an operation tells the client that there is nothing to do.
+            Decision::Satisfied => Ok(v1::OperationAccepted::default()),
+            Decision::Known(id) => started_response(sources, id, note),
+            Decision::Start(plan) if only_plans => Ok(planned_response(sources, plan, note)),
+            Decision::Start(operation) => started_response(sources, &operation.id, note),
+        })
     }
 
     /// Rejects a removal that could not delete (*detach*) the plugin's configurations in Kong. In a

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use kctl_admission::migrations::MigrationsByRelease;
+use kctl_admission::migrations::{Candidate, MigrationsByRelease};
 use kctl_admission::{Decision, Obstacle, request};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -15,8 +15,8 @@ use kctl_protocol::proto::v1;
 use kctl_state::state::Command;
 use kctl_state::state::operation::{Intervention, RequestKey};
 
+use super::PluginApi;
 use super::batch::add_warnings;
-use super::{PluginApi, migrations};
 use crate::api::intervention::{abort_for_undo, wait_for_end};
 
 /// How long an undo waits for the end of another operation. After that, the plugin is busy.
@@ -70,14 +70,9 @@ impl PluginApi {
     ) -> Result<(Decision, Vec<String>), Fault> {
         let mut decision = self.admit_undo(request).await?;
         let none_declared = MigrationsByRelease::new();
-        let warnings = migrations::plan(
-            &self.member,
-            &self.artifacts,
-            &mut decision,
-            request.force_migrations,
-            none_declared,
-        )
-        .await?;
+        let warnings = self
+            .plan_migrations(&mut decision, request.force_migrations, none_declared)
+            .await?;
         Ok((decision, warnings))
     }
 
@@ -87,43 +82,40 @@ impl PluginApi {
             id: request::parse_request_id(&request.request_id)?,
             body: request::body_hash(request),
         };
-        let obstacle = self
-            .member
-            .view(|sources| kctl_admission::obstacle_to_undo(sources, request))?;
-        match obstacle {
+        // If the abort and the undo are two commands, the abort needs a key of its own.
+        let key_for = |operation: &OperationId| RequestKey {
+            id: request::derive_request_id(&key.id, &request.group, operation.as_str()),
+            body: key.body.clone(),
+        };
+        let member = &self.member;
+        match member.view(|sources| kctl_admission::obstacle_to_undo(sources, request))? {
             None => {}
             // The operation causes the harm, so its abort is the whole undo. The abort is recorded
             // under the undo's key, so a retry is recognized and does not undo a second change.
             Some(Obstacle::Harmful(operation)) => {
-                abort_for_undo(&self.member, &operation, key, RESCUE_REASON).await?;
+                abort_for_undo(member, &operation, key, RESCUE_REASON).await?;
                 return Ok(Decision::Known(operation));
             }
-            // The abort and the undo are two commands here, so the abort needs a key of its own.
             Some(Obstacle::InTheWay(operation)) => {
-                migrations::ensure_undo_allowed(&self.member, &self.artifacts, request).await?;
-                let id = request::derive_request_id(&key.id, &request.group, operation.as_str());
-                abort_for_undo(
-                    &self.member,
-                    &operation,
-                    RequestKey { id, ..key },
-                    RESCUE_REASON,
-                )
-                .await?;
-                wait_for_end(&self.member, &operation, OPERATION_END_TIMEOUT).await;
+                // Checked first, so that a rejected undo aborts nothing.
+                let candidate = member.with_state(|state| Candidate::of_undo(state, request));
+                if let Some(candidate) = candidate {
+                    self.check_migrations(&candidate, MigrationsByRelease::new())
+                        .await?;
+                }
+                abort_for_undo(member, &operation, key_for(&operation), RESCUE_REASON).await?;
+                wait_for_end(member, &operation, OPERATION_END_TIMEOUT).await;
             }
             Some(Obstacle::DryRun(operation)) => {
-                let id = request::derive_request_id(&key.id, &request.group, operation.as_str());
-                self.end_dry_run(&operation, RequestKey { id, ..key })
-                    .await?;
+                self.end_dry_run(&operation, key_for(&operation)).await?;
             }
             // The operation is past its last step.
             Some(Obstacle::Ending(operation)) => {
-                wait_for_end(&self.member, &operation, OPERATION_END_TIMEOUT).await
+                wait_for_end(member, &operation, OPERATION_END_TIMEOUT).await
             }
         }
 
-        self.member
-            .view(|sources| kctl_admission::undo(sources, request))
+        member.view(|sources| kctl_admission::undo(sources, request))
     }
 
     /// It is no error if the operation has just ended by itself.

@@ -100,7 +100,7 @@ struct PluginsPage<'a> {
 
 /// `/plugins`.
 pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
-    let ended = request.ended_operations(usize::MAX);
+    let ended = request.ended_operations();
     let mut former = BTreeSet::new();
     for operation in &ended {
         for name in &operation.plugins {

@@ -14,6 +14,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::evidence::describe_rollback;
 use kctl_protocol::operation::{NodeResult, StepKind, StepPhase};
 use kctl_protocol::proto::v1::{OperationView, PluginView, StepView, WaitingOn};
+use kctl_protocol::report::Mark;
 use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_protocol::{operation_log, plural};
 
@@ -163,11 +164,7 @@ impl<'a> OperationCard<'a> {
 /// a warning.
 pub(super) fn phase_badge(operation: &OperationView) -> StateBadge<'_> {
     if operation.succeeded_in_part() {
-        return StateBadge {
-            tone: Tone::Warn,
-            symbol: "▲",
-            text: "Succeeded in part",
-        };
+        return StateBadge::marked(Mark::Warning, "Succeeded in part");
     }
     StateBadge::new(&operation.phase)
 }

@@ -45,7 +45,7 @@ pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
         .collect();
     let (ended, paging) = Paging::paginate(
         request
-            .ended_operations(usize::MAX)
+            .ended_operations()
             .into_iter()
             .filter(matches_query)
             .collect(),

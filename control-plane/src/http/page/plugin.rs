@@ -16,11 +16,12 @@ use kctl_protocol::proto::v1::{
     RevisionView,
 };
 use kctl_protocol::reach::{Reach, state_on};
+use kctl_protocol::report::Mark;
 use kctl_protocol::spelling::did_you_mean;
 
 use super::PageRequest;
 use super::attention::{Attention, find_group, is_about_plugin};
-use super::badge::{StateBadge, Tone, urgency};
+use super::badge::{StateBadge, urgency};
 use super::catalogue::{configured_badge, short_digest};
 use super::chart::Chart;
 use super::code::CodeLink;
@@ -219,11 +220,7 @@ impl Page for Plugin {
                 Some(reach) => StateBadge::new(reach.stage()),
                 None if subject.is_configured => configured_badge(name, group, &request.view),
                 None if has_releases => StateBadge::new("absent"),
-                None => StateBadge {
-                    tone: Tone::Idle,
-                    symbol: "–",
-                    text: "not managed",
-                },
+                None => StateBadge::marked(Mark::Gap, "not managed"),
             },
             has_releases,
             buttons: if may_change {

@@ -6,9 +6,10 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::member_state::{MemberRole, MemberState};
 use kctl_protocol::plural;
 use kctl_protocol::proto::v1::{ClusterView, MemberView};
+use kctl_protocol::report::Mark;
 
 use super::PageRequest;
-use super::badge::{StateBadge, Tone};
+use super::badge::StateBadge;
 use super::code::CodeLink;
 use super::frame::Content;
 use super::moment::Moment;
@@ -71,30 +72,18 @@ fn judge_quorum(members: &[MemberView], leader: Option<u64>) -> (StateBadge<'sta
 
     match leader {
         None => (
-            StateBadge {
-                tone: Tone::Bad,
-                symbol: "✖",
-                text: "no leader",
-            },
+            StateBadge::marked(Mark::Failure, "no leader"),
             NO_LEADER.into(),
         ),
         Some(leader) if unreachable.is_empty() => (
-            StateBadge {
-                tone: Tone::Good,
-                symbol: "✔",
-                text: "quorum",
-            },
+            StateBadge::marked(Mark::Success, "quorum"),
             format!(
                 "Member {leader} leads; a change needs {majority} of {}.",
                 plural::count(voters.count(), "voting member")
             ),
         ),
         Some(leader) => (
-            StateBadge {
-                tone: Tone::Warn,
-                symbol: "▲",
-                text: "quorum, members unreachable",
-            },
+            StateBadge::marked(Mark::Warning, "quorum, members unreachable"),
             format!(
                 "Member {leader} leads and cannot reach member {}; a change needs {majority} \
                  of {}.",

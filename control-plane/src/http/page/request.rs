@@ -167,14 +167,10 @@ impl PageRequest {
         self.view.running_operations()
     }
 
-    /// The newest operations that have ended, without their nodes.
-    pub(super) fn ended_operations(&self, limit: usize) -> Vec<OperationView> {
-        // The outlines include the running operations, so ask for that many more.
-        let limit_with_running = limit.saturating_add(self.view.operations.len());
+    /// The operations that have ended, newest first, without their nodes.
+    pub(super) fn ended_operations(&self) -> Vec<OperationView> {
         let of_any_node = None;
-        let mut ended = self
-            .reads()
-            .operation_outlines(limit_with_running, of_any_node);
+        let mut ended = self.reads().operation_outlines(usize::MAX, of_any_node);
         ended.retain(|operation| operation.finished_at.is_some());
         // The status view may be older than the local state. Leave out an operation that it still
         // shows as running, so that no page lists it twice.
@@ -182,7 +178,7 @@ impl PageRequest {
             self.running_operations()
                 .all(|running| running.id != operation.id)
         });
-        ended.truncate(limit);
+
         ended
     }
 }

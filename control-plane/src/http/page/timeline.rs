@@ -260,11 +260,7 @@ fn step_badge<'a>(operation: &OperationView, step: &'a StepView) -> StateBadge<'
             .iter()
             .any(|node| node.status != NodeResult::Verified)
     {
-        return StateBadge {
-            tone: Tone::Warn,
-            symbol: "▲",
-            text: "Done in part",
-        };
+        return StateBadge::marked(Mark::Warning, "Done in part");
     }
     StateBadge::new(operation.name_phase_of(step))
 }

@@ -10,6 +10,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::level::Level;
 use kctl_protocol::proto::v1::Condition;
+use kctl_protocol::spec::Failure;
 use kctl_state::state::ClusterState;
 use kctl_state::state::members::MemberState;
 
@@ -107,11 +108,7 @@ pub fn conditions(state: &ClusterState, reports: &HoldingsByMember) -> Vec<Condi
                 &report.sealing_keys,
             )
         {
-            conditions.push(Condition {
-                code: fault.code.into(),
-                message: fault.message,
-                facts: None,
-            });
+            conditions.push(Failure::from(fault).into());
         }
     }
     conditions.extend(pending_rotation(state, reports));
@@ -130,12 +127,9 @@ fn pending_rotation(state: &ClusterState, reports: &HoldingsByMember) -> Option<
     if members_behind.is_empty() {
         return None;
     }
-    Some(Condition {
-        code: Code::SEALING_KEY_PENDING.into(),
-        message: format!(
-            "the sealing key {new_id} is not in use yet; members that do not have it first: {}",
-            join_names(&members_behind)
-        ),
-        facts: None,
-    })
+    let message = format!(
+        "the sealing key {new_id} is not in use yet; members that do not have it first: {}",
+        join_names(&members_behind)
+    );
+    Some(Failure::new(Code::SEALING_KEY_PENDING, message).into())
 }

@@ -24,7 +24,7 @@ use kctl_protocol::plural;
 use kctl_raft::MemberInfo;
 use kctl_state::state::ClusterState;
 use kctl_state::state::members::{Member, MemberAddress, MemberState};
-use kctl_storage::holdings::{Holdings, HoldingsByMember};
+use kctl_storage::member_report::{MemberReport, MemberReports};
 
 /// A learner that is at most this many entries behind the leader counts as caught up.
 pub const MAX_LEARNER_LAG: u64 = 100;
@@ -43,7 +43,7 @@ pub struct MembershipView<'a> {
     pub actual: &'a BTreeMap<u64, MemberInfo>,
     /// What each member reports about itself: applied index, missing artifacts and feature level. A
     /// member that does not answer has no entry.
-    pub holdings: &'a HoldingsByMember,
+    pub reports: &'a MemberReports,
 }
 
 impl MembershipView<'_> {
@@ -101,7 +101,7 @@ fn can_promote(view: MembershipView<'_>, id: u64) -> bool {
     let Some(replicated_index) = view.actual.get(&id).and_then(|member| member.matched) else {
         return false;
     };
-    let Some(report) = view.holdings.get(&id) else {
+    let Some(report) = view.reports.get(&id) else {
         return false;
     };
     let has_log = view.is_caught_up(replicated_index) && view.is_caught_up(report.applied_index);
@@ -118,7 +118,7 @@ fn can_promote(view: MembershipView<'_>, id: u64) -> bool {
 /// `FEATURE_LEVEL`, for the first member that is in the way.
 pub fn ensure_all_support(
     state: &ClusterState,
-    holdings: &HoldingsByMember,
+    reports: &MemberReports,
     needed: Level,
 ) -> Result<(), Fault> {
     let members = state
@@ -126,8 +126,8 @@ pub fn ensure_all_support(
         .iter()
         .filter(|(_, member)| member.standing != MemberState::Removed);
     for (id, _) in members {
-        let (problem, hint) = match holdings.get(id) {
-            Some(Holdings { version, level, .. }) if *level < needed => (
+        let (problem, hint) = match reports.get(id) {
+            Some(MemberReport { version, level, .. }) if *level < needed => (
                 format!("runs kctl {version} with level {level}"),
                 format!("upgrade member {id}"),
             ),
@@ -147,10 +147,10 @@ pub fn ensure_all_support(
 
 /// The highest level above the cluster's that this build and all members support. It is at least 3,
 /// because members below that level cannot decode the command that raises the level.
-pub fn next_level(state: &ClusterState, holdings: &HoldingsByMember) -> Option<Level> {
+pub fn next_level(state: &ClusterState, reports: &MemberReports) -> Option<Level> {
     let mut levels = (Level::THREE.0..=Level::SUPPORTED.0).rev().map(Level);
     levels.find(|level| {
-        *level > state.feature_level && ensure_all_support(state, holdings, *level).is_ok()
+        *level > state.feature_level && ensure_all_support(state, reports, *level).is_ok()
     })
 }
 

@@ -26,7 +26,7 @@ use kctl_raft::{Consensus, ConsensusConfig, Leadership};
 use kctl_rollout::waiting::WaitingReport;
 use kctl_state::state::SealingKey;
 use kctl_storage::artifacts::{Artifacts, MemberKeys};
-use kctl_storage::holdings::HoldingsByMember;
+use kctl_storage::member_report::MemberReports;
 use kctl_storage::vault::{self, Vault};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -188,7 +188,7 @@ struct Parts {
 struct Senders {
     report: watch::Sender<Arc<WaitingReport>>,
     views: watch::Sender<Arc<StatusView>>,
-    holdings: watch::Sender<HoldingsByMember>,
+    member_reports: watch::Sender<MemberReports>,
 }
 
 /// Creates the parts above Raft. Checks that this member has a usable certificate and sealing
@@ -231,13 +231,13 @@ async fn build_parts(
     let senders = Senders {
         report: watch::Sender::default(),
         views: watch::Sender::default(),
-        holdings: watch::Sender::default(),
+        member_reports: watch::Sender::default(),
     };
     let publisher = StatusPublisher {
         consensus: consensus.clone(),
         inventory: inventory.clone(),
         report: senders.report.subscribe(),
-        holdings: senders.holdings.subscribe(),
+        member_reports: senders.member_reports.subscribe(),
         dialer,
         keys: keys.clone(),
         masker: Arc::default(),
@@ -363,7 +363,7 @@ fn spawn_cancellable_tasks(
         consensus.clone(),
         artifacts.clone(),
         parts.vault.clone(),
-        senders.holdings,
+        senders.member_reports,
     );
     tasks.spawn_cancellable(controller.map(Ok));
     tasks.spawn_cancellable(departure::watch(consensus.clone(), artifacts.clone()));

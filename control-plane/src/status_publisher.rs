@@ -18,7 +18,7 @@ use kctl_rollout::fleet::Fleet;
 use kctl_rollout::waiting::WaitingReport;
 use kctl_state::state::members::MemberAddress;
 use kctl_storage::artifacts::conditions;
-use kctl_storage::holdings::HoldingsByMember;
+use kctl_storage::member_report::MemberReports;
 use kctl_storage::vault;
 use kctl_views::ViewSources;
 use parking_lot::RwLock;
@@ -42,7 +42,7 @@ pub struct StatusPublisher {
     /// Why operations wait, from the leader's last round of planning.
     pub report: watch::Receiver<Arc<WaitingReport>>,
     /// What the members last reported to the leader about themselves.
-    pub holdings: watch::Receiver<HoldingsByMember>,
+    pub member_reports: watch::Receiver<MemberReports>,
     pub dialer: Dialer,
     pub keys: Keys,
     /// See [`ViewSources::masker`].
@@ -86,7 +86,7 @@ impl StatusPublisher {
     }
 
     /// The members in Raft's configuration, followed by those that are about to join it.
-    fn member_views(&self, leader: Option<u64>, holdings: &HoldingsByMember) -> Vec<MemberView> {
+    fn member_views(&self, leader: Option<u64>, member_reports: &MemberReports) -> Vec<MemberView> {
         let me = self.consensus.id();
         let applied = self.consensus.applied_index();
         // The replicated state has the members that users asked for. Raft's configuration follows.
@@ -107,7 +107,7 @@ impl StatusPublisher {
                 _ if member.voter => MemberRole::Voter,
                 _ => MemberRole::Learner,
             };
-            let report = holdings.get(&id);
+            let report = member_reports.get(&id);
             MemberView {
                 id,
                 address: member.address.grpc,
@@ -134,11 +134,11 @@ impl StatusPublisher {
     /// The members and their health. Only the leader adds expiries and warnings.
     pub fn cluster(&self) -> ClusterView {
         let leadership = self.consensus.watch_leadership().borrow().clone();
-        let holdings = self.holdings.borrow().clone();
+        let member_reports = self.member_reports.borrow().clone();
         let mut view = ClusterView {
             leader: leadership.leader,
             term: leadership.term,
-            members: self.member_views(leadership.leader, &holdings),
+            members: self.member_views(leadership.leader, &member_reports),
             epoch: self.consensus.epoch(),
             feature_level: self.consensus.with_state(|state| state.level().0),
             ..ClusterView::default()
@@ -148,15 +148,15 @@ impl StatusPublisher {
             let authority = self.keys.authority_validity();
             let now = Timestamp::now();
             self.consensus.with_state(|state| {
-                expiry::add_expiries(&mut view, &state.access, authority, &holdings, now)
+                expiry::add_expiries(&mut view, &state.access, authority, &member_reports, now)
             });
             view.conditions.extend(
                 self.consensus
-                    .with_state(|state| vault::keys::conditions(state, &holdings)),
+                    .with_state(|state| vault::keys::conditions(state, &member_reports)),
             );
             view.conditions.extend(
                 self.consensus
-                    .with_state(|state| conditions::find_all(state, &holdings)),
+                    .with_state(|state| conditions::find_all(state, &member_reports)),
             );
         }
         view
@@ -186,12 +186,12 @@ impl StatusPublisher {
         let mut applied = self.consensus.watch_applied();
         let mut inventory = self.inventory.watch();
         let mut report = self.report.clone();
-        let mut holdings = self.holdings.clone();
+        let mut member_reports = self.member_reports.clone();
         loop {
             applied.mark_unchanged();
             inventory.mark_unchanged();
             report.mark_unchanged();
-            holdings.mark_unchanged();
+            member_reports.mark_unchanged();
             let started_at = Instant::now();
             publish_if_changed(views, self.status());
             let pause = DEBOUNCE.max(started_at.elapsed() * PAUSE_FACTOR);
@@ -202,7 +202,7 @@ impl StatusPublisher {
                 changed = applied.changed() => if changed.is_err() { return },
                 changed = inventory.changed() => if changed.is_err() { return },
                 changed = report.changed() => if changed.is_err() { return },
-                changed = holdings.changed() => if changed.is_err() { return },
+                changed = member_reports.changed() => if changed.is_err() { return },
                 () = tokio::time::sleep(TICK.max(pause)) => {}
             }
         }

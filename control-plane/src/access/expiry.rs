@@ -8,7 +8,7 @@ use kctl_protocol::proto::v1::{ClusterView, Condition, ExpiryView};
 use kctl_protocol::spec::Failure;
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::access::{Access, TokenPurpose, TokenRecord};
-use kctl_storage::holdings::HoldingsByMember;
+use kctl_storage::member_report::MemberReports;
 
 /// How long before the authority's expiry to warn. A company may take weeks to issue a new one.
 const AUTHORITY_NOTICE_MS: u64 = 90 * DAY_MS;
@@ -23,7 +23,7 @@ pub fn add_expiries(
     view: &mut ClusterView,
     access: &Access,
     authority: Option<Validity>,
-    members: &HoldingsByMember,
+    members: &MemberReports,
     now: Timestamp,
 ) {
     if let Some(validity) = authority {

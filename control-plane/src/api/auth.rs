@@ -59,7 +59,7 @@ impl AuthApi {
     }
 
     /// Creates a token and returns its secret. `replaces` is the id of a token that it invalidates.
-    async fn mint_token(
+    async fn issue_token(
         &self,
         purpose: TokenPurpose,
         name: String,
@@ -171,7 +171,7 @@ impl AuthService for AuthApi {
             once: false,
         };
         Ok(Response::new(
-            self.mint_token(
+            self.issue_token(
                 purpose,
                 "administrator".into(),
                 LOGIN_TTL_MS,
@@ -253,7 +253,7 @@ impl AuthService for AuthApi {
         let ttl_ms = parse_ttl_ms(request.ttl_ms)?;
         let replaces = None;
         Ok(Response::new(
-            self.mint_token(purpose, name, ttl_ms, replaces, &request.reason)
+            self.issue_token(purpose, name, ttl_ms, replaces, &request.reason)
                 .await?,
         ))
     }

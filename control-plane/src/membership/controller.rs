@@ -1,18 +1,15 @@
 //! The leader's loop that makes Raft's configuration match the wanted members.
 //!
-//! Each round asks the members for their *holdings* (applied index, missing artifacts, version and
+//! Each round asks the members for their reports (applied index, missing artifacts, version and
 //! keys), and makes at most one change. It also raises the feature level and changes the sealing
 //! key, because both wait for reports from all members.
-//!
-//! The *feature level* says which formats all members can read, and the *sealing key* encrypts the
-//! cluster's secrets.
 
 use std::time::Duration;
 
 use kctl_raft::Consensus;
 use kctl_state::state::members::MemberState;
 use kctl_storage::artifacts::Artifacts;
-use kctl_storage::holdings::{Holdings, HoldingsByMember};
+use kctl_storage::member_report::{MemberReport, MemberReports};
 use kctl_storage::vault::Vault;
 use tokio::sync::watch;
 
@@ -22,13 +19,13 @@ use super::{MembershipChange, MembershipView, levels, next_change};
 const CHANGING_INTERVAL: Duration = Duration::from_millis(500);
 const IDLE_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Runs until it is dropped. While this member does not lead, it is idle and `holdings_sender` is
+/// Runs until it is dropped. While this member does not lead, it is idle and `sender` is
 /// empty.
 pub(crate) async fn run(
     consensus: Consensus,
     artifacts: Artifacts,
     vault: Vault,
-    holdings_sender: watch::Sender<HoldingsByMember>,
+    sender: watch::Sender<MemberReports>,
 ) {
     let mut leadership = consensus.watch_leadership();
     while leadership.wait_for(|l| l.is_leader).await.is_ok() {
@@ -36,9 +33,9 @@ pub(crate) async fn run(
         // configuration.
         tokio::select! {
             () = consensus.wait_until_deposed() => {}
-            () = reconcile(&consensus, &artifacts, &vault, &holdings_sender) => {}
+            () = reconcile(&consensus, &artifacts, &vault, &sender) => {}
         }
-        holdings_sender.send_replace(HoldingsByMember::new());
+        sender.send_replace(MemberReports::new());
     }
 }
 
@@ -47,21 +44,21 @@ async fn reconcile(
     consensus: &Consensus,
     artifacts: &Artifacts,
     vault: &Vault,
-    holdings_sender: &watch::Sender<HoldingsByMember>,
+    sender: &watch::Sender<MemberReports>,
 ) {
     let mut applied = consensus.watch_applied();
     loop {
-        let holdings = artifacts.holdings().await;
-        publish_holdings(holdings_sender, &holdings);
-        if let Err(fault) = levels::raise(consensus, &holdings).await {
+        let reports = artifacts.collect_reports().await;
+        publish_reports(sender, &reports);
+        if let Err(fault) = levels::raise(consensus, &reports).await {
             tracing::warn!(%fault, "cannot raise the feature level; retrying");
         }
-        if let Err(fault) = vault.rotate_key_if_due(&holdings).await {
+        if let Err(fault) = vault.rotate_key_if_due(&reports).await {
             tracing::warn!(%fault, "cannot change the sealing key; retrying");
         }
 
         let wanted = consensus.with_state(|state| state.members.clone());
-        if let Some(change) = with_members(consensus, &holdings, next_change) {
+        if let Some(change) = with_members(consensus, &reports, next_change) {
             apply_change(consensus, change).await;
         }
 
@@ -82,13 +79,13 @@ async fn reconcile(
 }
 
 /// Stores the reports, but wakes watchers only if more than an index has changed.
-fn publish_holdings(sender: &watch::Sender<HoldingsByMember>, holdings: &HoldingsByMember) {
+fn publish_reports(sender: &watch::Sender<MemberReports>, reports: &MemberReports) {
     sender.send_if_modified(|old| {
         let changed = old
             .iter()
             .map(without_index)
-            .ne(holdings.iter().map(without_index));
-        old.clone_from(holdings);
+            .ne(reports.iter().map(without_index));
+        old.clone_from(reports);
         changed
     });
 }
@@ -110,7 +107,7 @@ async fn apply_change(consensus: &Consensus, change: MembershipChange) {
 /// Runs `read` on the data that membership decisions need.
 pub fn with_members<R>(
     consensus: &Consensus,
-    holdings: &HoldingsByMember,
+    reports: &MemberReports,
     read: impl FnOnce(MembershipView<'_>) -> R,
 ) -> R {
     let (wanted, level) = &consensus.with_state(|state| (state.members.clone(), state.level()));
@@ -123,17 +120,17 @@ pub fn with_members<R>(
         level: *level,
         wanted,
         actual,
-        holdings,
+        reports,
     })
 }
 
-/// A member's holdings without its applied index, which changes with every log entry.
-fn without_index((id, holdings): (&u64, &Holdings)) -> (u64, Holdings) {
+/// A member's report without its applied index, which changes with every log entry.
+fn without_index((id, report): (&u64, &MemberReport)) -> (u64, MemberReport) {
     (
         *id,
-        Holdings {
+        MemberReport {
             applied_index: 0,
-            ..holdings.clone()
+            ..report.clone()
         },
     )
 }

@@ -4,9 +4,8 @@
 //! A *feature level* numbers the commands and stored fields that a build understands, so that old
 //! and new members can share a log during an upgrade.
 //!
-//! Members name their level in their reports to the leader (*holdings*). The cluster's level is
-//! also the first byte of a snapshot, and a file in the data directory. Agents get specs cut to
-//! their own level.
+//! Members name their level in their reports to the leader. The cluster's level is also the first
+//! byte of a snapshot, and a file in the data directory. Agents get specs cut to their own level.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -14,7 +13,7 @@ use kctl_protocol::level::Level;
 use kctl_raft::Consensus;
 use kctl_state::state::Command;
 use kctl_storage::artifacts::Artifacts;
-use kctl_storage::holdings::HoldingsByMember;
+use kctl_storage::member_report::MemberReports;
 
 use super::{ensure_all_support, next_level};
 
@@ -41,13 +40,13 @@ impl Levels {
         }
 
         // The members may have been upgraded since they were last asked.
-        let holdings = self.artifacts.holdings().await;
-        raise(&self.consensus, &holdings).await?;
+        let reports = self.artifacts.collect_reports().await;
+        raise(&self.consensus, &reports).await?;
         if is_allowed() {
             return Ok(());
         }
         self.consensus
-            .with_state(|state| ensure_all_support(state, &holdings, needed))
+            .with_state(|state| ensure_all_support(state, &reports, needed))
     }
 }
 
@@ -55,8 +54,8 @@ impl Levels {
 ///
 /// # Errors
 /// `NO_QUORUM`.
-pub(super) async fn raise(consensus: &Consensus, holdings: &HoldingsByMember) -> Result<(), Fault> {
-    let reachable_level = || consensus.with_state(|state| next_level(state, holdings));
+pub(super) async fn raise(consensus: &Consensus, reports: &MemberReports) -> Result<(), Fault> {
+    let reachable_level = || consensus.with_state(|state| next_level(state, reports));
     // Decide again after a linearizable read: a leader that has not applied its whole log yet may
     // take the cluster for a new one, or miss a member.
     if reachable_level().is_none() || consensus.ensure_linearizable().await.is_err() {

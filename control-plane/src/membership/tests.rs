@@ -1,7 +1,4 @@
 //! Tests the pure decisions about members and feature levels.
-//!
-//! A member's *holdings* are its report to the leader. Its *feature level* is the newest format of
-//! commands that its version of kctl understands.
 
 use super::*;
 
@@ -39,7 +36,7 @@ fn learner(matched: u64) -> MemberInfo {
 struct Cluster {
     wanted: BTreeMap<u64, Member>,
     actual: BTreeMap<u64, MemberInfo>,
-    holdings: BTreeMap<u64, Holdings>,
+    reports: BTreeMap<u64, MemberReport>,
 }
 
 impl Cluster {
@@ -52,7 +49,7 @@ impl Cluster {
                 .map(|id| (id, member(MemberState::Voter)))
                 .collect(),
             actual: all.map(|id| (id, voter(900 + id))).collect(),
-            holdings: BTreeMap::new(),
+            reports: BTreeMap::new(),
         }
     }
 
@@ -63,7 +60,7 @@ impl Cluster {
             level: Level::TWO,
             wanted: &self.wanted,
             actual: &self.actual,
-            holdings: &self.holdings,
+            reports: &self.reports,
         }
     }
 }
@@ -79,17 +76,13 @@ fn a_learner_is_promoted_only_with_log_and_artifacts() {
     );
 
     cluster.actual.insert(4, learner(10));
-    assert_eq!(
-        next_change(cluster.view()),
-        None,
-        "its holdings are unknown"
-    );
+    assert_eq!(next_change(cluster.view()), None, "its report is unknown");
 
     // The leader is at index 1,000. The learner has received and applied only 10 entries.
     let promotion = Some(MembershipChange::Promote(4));
-    let mut report = holdings_at_level(Level::TWO);
+    let mut report = report_at_level(Level::TWO);
     report.applied_index = 10;
-    cluster.holdings.insert(4, report.clone());
+    cluster.reports.insert(4, report.clone());
     assert_ne!(next_change(cluster.view()), promotion);
 
     // It has received the log, but not applied it.
@@ -99,20 +92,20 @@ fn a_learner_is_promoted_only_with_log_and_artifacts() {
     // It has applied the log, but lacks an artifact.
     report.applied_index = 999;
     report.artifacts_missing = 1;
-    cluster.holdings.insert(4, report.clone());
+    cluster.reports.insert(4, report.clone());
     assert_ne!(next_change(cluster.view()), promotion);
 
     // It has everything.
     report.artifacts_missing = 0;
-    cluster.holdings.insert(4, report);
+    cluster.reports.insert(4, report);
     assert_eq!(next_change(cluster.view()), promotion);
 
     // The same learner is not promoted if its feature level is below the cluster's.
-    cluster.holdings.insert(
+    cluster.reports.insert(
         4,
-        Holdings {
+        MemberReport {
             applied_index: 999,
-            ..holdings_at_level(Level::ONE)
+            ..report_at_level(Level::ONE)
         },
     );
     assert_eq!(
@@ -122,11 +115,11 @@ fn a_learner_is_promoted_only_with_log_and_artifacts() {
     );
 }
 
-fn holdings_at_level(level: Level) -> Holdings {
-    Holdings {
+fn report_at_level(level: Level) -> MemberReport {
+    MemberReport {
         level,
         version: "0.1.0".into(),
-        ..Holdings::default()
+        ..MemberReport::default()
     }
 }
 
@@ -147,11 +140,11 @@ fn used_cluster() -> ClusterState {
 
 /// Asks for level 3 while member 1 supports it, and member 3 is silent.
 fn require_level_three(state: &ClusterState, level_of_member_2: Level) -> Result<(), Fault> {
-    let holdings = BTreeMap::from([
-        (1, holdings_at_level(Level::THREE)),
-        (2, holdings_at_level(level_of_member_2)),
+    let reports = BTreeMap::from([
+        (1, report_at_level(Level::THREE)),
+        (2, report_at_level(level_of_member_2)),
     ]);
-    ensure_all_support(state, &holdings, Level::THREE)
+    ensure_all_support(state, &reports, Level::THREE)
 }
 
 #[test]
@@ -201,13 +194,13 @@ fn the_level_rises_to_that_of_the_oldest_member() {
             feature_level: current,
             ..ClusterState::default()
         };
-        let holdings = BTreeMap::from([
-            (1, holdings_at_level(later)),
-            (2, holdings_at_level(oldest)),
-            (3, holdings_at_level(later)),
+        let reports = BTreeMap::from([
+            (1, report_at_level(later)),
+            (2, report_at_level(oldest)),
+            (3, report_at_level(later)),
         ]);
         assert_eq!(
-            next_level(&state, &holdings),
+            next_level(&state, &reports),
             expected,
             "at {current}, with a member of {oldest}"
         );

@@ -5,12 +5,12 @@
 //!
 //! Data is sealed under a *context*, a label for its purpose, and opens only with the same one.
 //!
-//! The key comes from the members' `sealing_key_file`. Without that file, the cluster creates
-//! (*mints*) a key and keeps it in its state. A rotation re-encrypts no data: the former keys are
-//! sealed with the new one and kept in the state.
+//! The key comes from the members' `sealing_key_file`. Without that file, the cluster creates a key
+//! and keeps it in its state. A rotation re-encrypts no data: the former keys are sealed with the
+//! new one and kept in the state.
 //!
-//! In the state, `sealing_key` is the minted key. `sealing` is the result of the last rotation: the
-//! id of the current key, and the sealed former keys.
+//! In the state, `sealing_key` is that key. `sealing` is the result of the last rotation: the id of
+//! the current key, and the sealed former keys.
 
 pub mod keys;
 
@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::artifacts::Artifacts;
 use crate::artifacts::sealed::{self, id_of, missing_key_error, sealed_with};
-use crate::holdings::HoldingsByMember;
+use crate::member_report::MemberReports;
 
 /// Keeps former keys apart from other sealed data.
 const FORMER_KEY_CONTEXT: &str = "former sealing key";
@@ -70,8 +70,8 @@ impl Vault {
     /// `SEALING_KEY_WRONG`.
     pub async fn check(&self) -> Result<(), Fault> {
         if self.consensus.with_state(keys::current_key_id).is_some() {
-            // The state names a key, so this only looks it up and mints none.
-            return self.get_or_mint_key().await.map(drop);
+            // The state names a key, so this only looks it up and creates none.
+            return self.get_or_create_key().await.map(drop);
         }
 
         self.check_key_of_stored_files().await
@@ -108,8 +108,8 @@ impl Vault {
         keys::ensure_has_key(needed.as_deref(), &format!("member {member}"), key_ids)
     }
 
-    /// The key that a new member needs in its file. It needs none if the cluster uses a minted key,
-    /// which it gets with the replicated state.
+    /// The key that a new member needs in its file. It needs none if the cluster has created its
+    /// key, which it gets with the replicated state.
     fn key_id_required_to_join(&self, state: &ClusterState) -> Option<String> {
         if keys::current_key_id(state).is_some() {
             keys::required_file_key_id(state)
@@ -123,7 +123,7 @@ impl Vault {
     ///
     /// # Errors
     /// `SEALING_KEY_WRONG`, `NO_QUORUM`.
-    pub async fn rotate_key_if_due(&self, members: &HoldingsByMember) -> Result<(), Fault> {
+    pub async fn rotate_key_if_due(&self, members: &MemberReports) -> Result<(), Fault> {
         let Some(new_key) = self.file_keys.first() else {
             return Ok(());
         };
@@ -161,7 +161,7 @@ impl Vault {
                 former,
             },
             // These two fields are preconditions. The state machine rejects the command if another
-            // one has rotated or minted a key since this read.
+            // one has rotated or created a key since this read.
             replaces: last_rotation_key_id(state),
             minted: state.sealing_key.is_some(),
         })
@@ -217,7 +217,7 @@ impl Vault {
     /// # Errors
     /// `NO_QUORUM`, `INTERNAL`.
     pub async fn seal(&self, context: &str, plaintext: &[u8]) -> Result<Vec<u8>, Fault> {
-        sealed::seal(&self.get_or_mint_key().await?, context, plaintext)
+        sealed::seal(&self.get_or_create_key().await?, context, plaintext)
     }
 
     /// Opens what [`Self::seal`] sealed.
@@ -235,11 +235,11 @@ impl Vault {
     /// # Errors
     /// `NO_QUORUM`, `SEALING_KEY_WRONG`.
     pub async fn ensure_key(&self) -> Result<(), Fault> {
-        self.get_or_mint_key().await.map(drop)
+        self.get_or_create_key().await.map(drop)
     }
 
-    /// Collects every key that this member can use: those of its file, the minted one, and the
-    /// former keys that it can unseal.
+    /// Collects every key that this member can use: those of its file, the one in the state, and
+    /// the former keys that it can unseal.
     fn key_ring(&self, state: &ClusterState) -> Vec<SealingKey> {
         let mut key_ring = self.file_keys.clone();
         key_ring.extend(state.sealing_key.clone());
@@ -278,8 +278,8 @@ impl Vault {
         found.ok_or_else(|| missing_key_error("this member", id))
     }
 
-    /// The key for sealing new data. Mints one if neither the cluster nor this member has any.
-    async fn get_or_mint_key(&self) -> Result<SealingKey, Fault> {
+    /// The key for sealing new data. Creates one if neither the cluster nor this member has any.
+    async fn get_or_create_key(&self) -> Result<SealingKey, Fault> {
         if self.key_id_in_use().is_none() {
             self.propose(Command::MintSealingKey {
                 key: SealingKey(rand::random()),

@@ -62,7 +62,7 @@ async fn ensure_members_can_follow(
 ) -> Result<(), Fault> {
     let members = member.consensus.members();
     // The question about stored artifacts only serves to see which members answer.
-    let answering_members = artifacts.holdings().await;
+    let answering_members = artifacts.collect_reports().await;
     for (id, member) in &members {
         // Only a test: the certificate is thrown away.
         CertificateNames::from_address(&member.address)?.certify(*id, next)?;

@@ -20,7 +20,7 @@ use kctl_protocol::proto::v1::{
 use kctl_raft::PEER_TIMEOUTS;
 use kctl_state::state::members::MemberAddress;
 use kctl_state::state::{ClusterState, Command};
-use kctl_storage::holdings;
+use kctl_storage::member_report;
 
 use super::ClusterApi;
 use crate::membership::controller::with_members;
@@ -50,7 +50,7 @@ impl ClusterApi {
         let level = match Level::from_wire(member.feature_level) {
             Some(level) => level,
             // Older members do not report their level, so probe it. Failing that, assume level 1.
-            None => holdings::probe_level(&self.member.publisher.dialer, url)
+            None => member_report::probe_level(&self.member.publisher.dialer, url)
                 .await
                 .unwrap_or_default(),
         };
@@ -144,7 +144,7 @@ impl ClusterApi {
             .with_state(|state| state.members.get(&request.id).cloned());
         let is_member = record.is_some_and(|member| member.is_wanted());
         if is_member {
-            let member_reports = self.member.publisher.holdings.borrow().clone();
+            let member_reports = self.member.publisher.member_reports.borrow().clone();
             with_members(&self.member.consensus, &member_reports, |view| {
                 ensure_quorum_without(view, request.id)
             })?;
@@ -169,7 +169,7 @@ impl ClusterApi {
         to: Option<u64>,
     ) -> Result<TransferLeaderResponse, Fault> {
         let consensus = &self.member.consensus;
-        let member_reports = self.member.publisher.holdings.borrow().clone();
+        let member_reports = self.member.publisher.member_reports.borrow().clone();
         let to = with_members(consensus, &member_reports, |view| match to {
             None => successor(view).ok_or_else(|| {
                 Fault::new(Code::NO_SUCCESSOR, "no other voter is in reach")

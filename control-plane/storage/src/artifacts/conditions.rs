@@ -10,11 +10,11 @@ use kctl_protocol::spec::Failure;
 use kctl_state::state::ClusterState;
 use kctl_state::state::model::Release;
 
-use crate::holdings::HoldingsByMember;
+use crate::member_report::MemberReports;
 
-pub fn find_all(state: &ClusterState, holdings: &HoldingsByMember) -> Vec<Condition> {
+pub fn find_all(state: &ClusterState, reports: &MemberReports) -> Vec<Condition> {
     let mut conditions = Vec::new();
-    for digest in find_lost(state, holdings) {
+    for digest in find_lost(state, reports) {
         let Fault { code, message, .. } = describe_loss(state, &digest);
         conditions.push(Failure::new(code, message).into());
     }
@@ -22,8 +22,8 @@ pub fn find_all(state: &ClusterState, holdings: &HoldingsByMember) -> Vec<Condit
 }
 
 /// The artifacts that every answering member lacks. A member fetches any other by itself.
-fn find_lost(state: &ClusterState, holdings: &HoldingsByMember) -> BTreeSet<Digest> {
-    let missing_everywhere = holdings
+fn find_lost(state: &ClusterState, reports: &MemberReports) -> BTreeSet<Digest> {
+    let missing_everywhere = reports
         .values()
         .map(|report| report.first_missing.clone())
         .reduce(|one, other| &one & &other)

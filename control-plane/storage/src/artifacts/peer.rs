@@ -1,8 +1,5 @@
-//! Both ends of `PeerService`, with which members transfer artifacts and report their holdings.
+//! Both ends of `PeerService`, with which members transfer artifacts and report about themselves.
 //! The free functions are the client, and the trait implementation is the server.
-//!
-//! A member's *holdings* are its report about itself: applied index, missing artifacts, version,
-//! certificate and keys.
 
 use std::collections::BTreeSet;
 use std::pin::Pin;

@@ -1,7 +1,7 @@
-//! Makes this member's report about itself, its [`Holdings`], and collects those of the others.
+//! Makes this member's [`MemberReport`], and collects those of the others.
 //!
-//! The leader needs them to promote a learner, and to raise the *feature level*, which says which
-//! formats all members can read. The reports use the same gRPC service as transfers of artifacts.
+//! The leader needs them to promote a learner, and to raise the feature level. The reports use the
+//! same gRPC service as transfers of artifacts.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use kctl_protocol::spec::DiskSpace;
 use kctl_raft::MemberInfo;
 
 use super::{ASK_TIMEOUT, Artifacts, peer};
-use crate::holdings::{self, Holdings, HoldingsByMember};
+use crate::member_report::{self, MemberReport, MemberReports};
 
 /// How many missing artifacts a member names in its report.
 const MAX_NAMED_MISSING: usize = 100;
@@ -78,35 +78,35 @@ impl Artifacts {
 
     /// Collects each member's report about itself, including this member's. Omits members that do
     /// not answer.
-    pub async fn holdings(&self) -> HoldingsByMember {
+    pub async fn collect_reports(&self) -> MemberReports {
         let members = &self.consensus.members();
         let mut answers = self.ask_peers(CountMissing::Yes).await;
         answers.push((self.consensus.id(), self.report(CountMissing::Yes)));
 
         let conversions = answers.into_iter().map(|(id, answer)| async move {
-            let holdings = self.complete_holdings(answer, members.get(&id)).await;
-            holdings.map(|holdings| (id, holdings))
+            let report = self.complete_report(answer, members.get(&id)).await;
+            report.map(|report| (id, report))
         });
         join_all(conversions).await.into_iter().flatten().collect()
     }
 
     /// Converts a member's answer. If the member is too old to report its feature level, finds the
     /// level with another request, and returns `None` if that fails.
-    async fn complete_holdings(
+    async fn complete_report(
         &self,
         answer: HoldingsResponse,
         member: Option<&MemberInfo>,
-    ) -> Option<Holdings> {
+    ) -> Option<MemberReport> {
         let (version, level) = match Level::from_wire(answer.feature_level) {
             Some(level) => (answer.version, level),
             None => {
                 // A member that is not in the membership has no address to ask.
                 let member = member?;
                 let level = self.probe_level(member).await?;
-                (holdings::UNREPORTED_VERSION.to_owned(), level)
+                (member_report::UNREPORTED_VERSION.to_owned(), level)
             }
         };
-        Some(Holdings {
+        Some(MemberReport {
             applied_index: answer.applied_index,
             artifacts_missing: answer.artifacts_missing,
             first_missing: answer
@@ -127,7 +127,7 @@ impl Artifacts {
     }
 
     async fn probe_level(&self, member: &MemberInfo) -> Option<Level> {
-        let probe = holdings::probe_level(&self.dialer, &member.address.grpc);
+        let probe = member_report::probe_level(&self.dialer, &member.address.grpc);
         tokio::time::timeout(ASK_TIMEOUT, probe)
             .await
             .ok()

@@ -15,7 +15,7 @@ use kctl_state::state::ClusterState;
 use kctl_state::state::members::MemberState;
 
 use crate::artifacts::sealed::{id_of, missing_key_error, sealed_with};
-use crate::holdings::HoldingsByMember;
+use crate::member_report::MemberReports;
 
 /// Members report their keys from this *feature level* (version of the protocol) on.
 const KEY_REPORTS_LEVEL: Level = Level::THREE;
@@ -64,11 +64,7 @@ pub fn ensure_has_key(needed: Option<&str>, member: &str, key_ids: &[String]) ->
 }
 
 /// The members whose files do not begin with the key `id`, or that do not answer.
-fn members_not_ready_for(
-    state: &ClusterState,
-    reports: &HoldingsByMember,
-    id: &str,
-) -> Vec<String> {
+fn members_not_ready_for(state: &ClusterState, reports: &MemberReports, id: &str) -> Vec<String> {
     state
         .members
         .iter()
@@ -78,13 +74,13 @@ fn members_not_ready_for(
         .collect()
 }
 
-fn first_key_id(reports: &HoldingsByMember, member_id: u64) -> Option<&str> {
+fn first_key_id(reports: &MemberReports, member_id: u64) -> Option<&str> {
     let report = reports.get(&member_id)?;
     report.sealing_keys.first().map(String::as_str)
 }
 
 /// Whether the cluster should change to the key `id`: every member has it first in its file.
-pub fn is_rotation_due(state: &ClusterState, reports: &HoldingsByMember, id: &str) -> bool {
+pub fn is_rotation_due(state: &ClusterState, reports: &MemberReports, id: &str) -> bool {
     // Only a recorded rotation counts, not `current_key_id`. So a cluster that began with this key
     // still rotates to it once, which records the key in `state.sealing`.
     let has_rotated_to_it = state
@@ -97,7 +93,7 @@ pub fn is_rotation_due(state: &ClusterState, reports: &HoldingsByMember, id: &st
 }
 
 /// Warnings for the cluster's status: members that lack its key, and an unfinished rotation.
-pub fn conditions(state: &ClusterState, reports: &HoldingsByMember) -> Vec<Condition> {
+pub fn conditions(state: &ClusterState, reports: &MemberReports) -> Vec<Condition> {
     let required_id = required_file_key_id(state);
     let mut conditions = Vec::new();
     for (member_id, report) in reports {
@@ -116,7 +112,7 @@ pub fn conditions(state: &ClusterState, reports: &HoldingsByMember) -> Vec<Condi
 }
 
 /// A warning if some members have a new key first in their files, but others do not yet.
-fn pending_rotation(state: &ClusterState, reports: &HoldingsByMember) -> Option<Condition> {
+fn pending_rotation(state: &ClusterState, reports: &MemberReports) -> Option<Condition> {
     let current_id = current_key_id(state);
     let new_id = reports
         .values()

@@ -1,5 +1,5 @@
-//! A member's report about itself, its *holdings*. The leader collects them to decide who may vote,
-//! and which feature level the cluster may use.
+//! A member's report about itself. The leader collects them to decide who may vote, and which
+//! feature level the cluster may use.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use kctl_raft::PEER_TIMEOUTS;
 
 /// What a member has stored, by its last report to the leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Holdings {
+pub struct MemberReport {
     pub applied_index: u64,
     /// Number of the catalogue's artifacts that the member lacks.
     pub artifacts_missing: u32,
@@ -29,7 +29,7 @@ pub struct Holdings {
 }
 
 /// The reports of the members that answered, by member id.
-pub type HoldingsByMember = BTreeMap<u64, Holdings>;
+pub type MemberReports = BTreeMap<u64, MemberReport>;
 
 /// The version of the members that report none.
 pub const UNREPORTED_VERSION: &str = "0.1.0";

@@ -6,8 +6,7 @@
 //! The wanted members are replicated state; the actual ones are the consensus configuration. They
 //! change one at a time.
 //!
-//! A *feature level* numbers the formats of commands and state that a version of kctl understands.
-//! The cluster uses a level only once all its members support it.
+//! The cluster uses a feature level ([`levels`]) only once all its members support it.
 #![deny(clippy::disallowed_methods)]
 
 pub mod controller;

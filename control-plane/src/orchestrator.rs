@@ -1,11 +1,10 @@
 //! The leader's loop that drives rollouts.
 //!
-//! Each *round* calls the pure [`kctl_rollout::plan`] with the replicated state and the agents' reports,
-//! proposes the resulting commands, and publishes why operations wait. Any leader can take over:
-//! every input of a plan is in the replicated state or reported again by the agents.
+//! Each round calls the pure [`kctl_rollout::plan`] with the replicated state and the agents'
+//! reports, proposes the resulting commands, and publishes why operations wait. Any leader can take
+//! over: every input of a plan is in the replicated state or reported again by the agents.
 //!
-//! A round is *rejected* if the state machine rejects all its commands. The loop counts such rounds
-//! in a row, and backs off.
+//! The loop backs off if the state machine rejects all commands of several rounds in a row.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Reads the *assumptions* of a plan: schemas and objects that Kong will have only by the time of
-//! the change.
+//! Reads the schemas and objects that a plan assumes: Kong will have them only by the time of the
+//! change.
 
 use kctl_kong_config::exchange::Assumptions;
 use kctl_kong_config::message::non_empty;

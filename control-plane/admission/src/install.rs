@@ -1,8 +1,7 @@
 //! Validates a request to install or upgrade a plugin, and builds its operation.
 //!
-//! The request names a *release* by its digest, and may name a *method*: the way in which the files
-//! get onto a node (`store`, `luarocks` or `path`). An undo is decided here too, as the install of
-//! an earlier release.
+//! The request names a release by its digest, and may say how its files get onto a node (`store`,
+//! `luarocks` or `path`). An undo is decided here too, as the install of an earlier release.
 
 use std::cmp::Ordering;
 
@@ -140,8 +139,7 @@ fn complete_operation(
     )?;
 
     check_target_nodes(sources, operation, request, architectures)?;
-    // A *rehearsal* sends test requests through the release in a temporary Kong. With `rehearse`,
-    // the operation does only that.
+    // With `rehearse`, the operation only rehearses the release.
     operation.rehearsal = rehearsal::decide(sources, operation);
     if request.rehearse {
         rehearsal::reduce_to_rehearsal(sources, operation, request.dry_run)?;

@@ -6,8 +6,7 @@
 //! applies the entry, because the state can change in between.
 //!
 //! The entry points are [`install()`], [`remove()`], [`undo()`] and [`pin()`]. [`change`]
-//! plans several of these as steps. A request is a *retry* if an earlier one had the same id and
-//! the same body.
+//! plans several of these as steps.
 //!
 //! May use: `kctl-protocol`, `kctl-kong-config`, `kctl-package`, `kctl-state`, `kctl-rollout`,
 //! `kctl-views`.
@@ -226,8 +225,7 @@ fn can_store_traffic_check(state: &ClusterState, kind: OperationKind) -> bool {
     state.feature_level >= needed_level
 }
 
-/// The decision of the first request with this id, if this one is a retry. Fails if the two
-/// requests differ.
+/// The decision of an earlier request with the same id and body. Fails if only the id is the same.
 fn recognize_retry(
     state: &ClusterState,
     id: &str,

@@ -1,9 +1,8 @@
 //! Validates the rollout policy of a request, fills in its defaults, and resolves its percentages
 //! and keywords to numbers.
 //!
-//! The policy sets the pace of a change: nodes change in *waves*, each of which must stay healthy
-//! for the *bake* time. The *preflight* tests a plugin before the running Kong gets it.
-//! The *canary* is the first wave, and *probes* are test requests sent after a change.
+//! The policy sets the pace of a change: the sizes of its waves, how long each must stay healthy
+//! (`bake_ms`), and how a plugin is tested before the running Kong gets it (`preflight`).
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,8 @@
 //! Chooses the releases that a request or the setting `keep_releases` deletes.
 //!
-//! The request selects *candidates*. A candidate stays if there is a [`Need`] for it: a group, a
-//! node or an operation uses it, or the next undo would return to it. With `--give-up-undo`, the
-//! last reason does not count.
+//! A release that the request selects stays if there is a [`Need`] for it: a group, a node or an
+//! operation uses it, or the next undo would return to it. With `--give-up-undo`, the last reason
+//! does not count.
 
 use std::collections::BTreeSet;
 
@@ -273,8 +273,8 @@ fn find_running_node(sources: ViewSources<'_>, release: &Release) -> Option<Need
     })
 }
 
-/// Finds a node that was *excused*, that is skipped, by the operation that replaced the release.
-/// Until it reports to this leader, it may still run the release.
+/// Finds a node without which the replacement of the release went on. Until it reports to this
+/// leader, it may still run the release.
 fn find_excused_node(sources: ViewSources<'_>, release: &Release) -> Option<Need> {
     sources
         .state

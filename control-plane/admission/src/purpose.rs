@@ -8,7 +8,7 @@
 //! | Change | is anything else |
 //!
 //! Clients suffer until a rescue is done. So a rescue changes the harmed nodes first, runs only the
-//! quickest test of the release (*preflight*), and is not rolled back because of bad traffic.
+//! quickest test of the release, and is not rolled back because of bad traffic.
 
 use std::cmp::Ordering;
 

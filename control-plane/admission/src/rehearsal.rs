@@ -2,9 +2,9 @@
 //!
 //! That dry run is an operation, so the cluster cleans up after it even if its client has gone.
 //!
-//! A *rehearsal* sends the same requests through the former and the new release, in temporary
-//! (*scratch*) Kongs on one node. It is part of the *preflight*, the step that tests a release.
-//! It needs feature level 5, because older members of the control plane cannot store it.
+//! A rehearsal sends the same requests through the former and the new release, in temporary Kongs
+//! on one node. It is part of the step that tests a release. It needs feature level 5, because
+//! older members of the control plane cannot store it.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;

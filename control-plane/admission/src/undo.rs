@@ -1,8 +1,7 @@
 //! Validates a request to undo a plugin's last change, and builds its operation.
 //!
-//! A *revision* is a numbered entry in the plugin's history: an install, an upgrade or a removal.
-//! An undo installs the release of an earlier revision. It also restores the plugin's
-//! configurations in Kong (*entities*), if the last removal deleted any.
+//! An undo installs the release of an earlier revision in the plugin's history. It also restores
+//! the plugin's configurations in Kong, if the last removal deleted any.
 //!
 //! A running operation locks the plugin. If it is a dry run, or traffic shows harm to clients, the
 //! undo does not fail on that lock: [`obstacle_to_undo`] says how to get past the operation.

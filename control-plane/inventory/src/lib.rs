@@ -4,9 +4,9 @@
 //! views read the reports, which together are the [`Fleet`]. Nothing here is replicated: every new
 //! leader rebuilds the table as agents reconnect.
 //!
-//! Each agent's stream is a *session* and holds a [`SessionHandle`]. Once a newer stream of the
-//! same node replaces it, its reports are ignored. A *clone* is a second agent that runs under the
-//! same node id, for example on a copied machine.
+//! Each agent's stream holds a [`SessionHandle`]. Once a newer stream of the same node replaces it,
+//! its reports are ignored. The table also notices clones: two agents under one node id, for
+//! example on a copied machine.
 //!
 //! May use: `kctl-protocol`, `kctl-state`, `kctl-rollout`.
 

@@ -1,9 +1,9 @@
 //! Stores what agents report on their streams: heartbeats, statuses, certificates and libraries.
 //!
 //! Each stream holds a [`SessionHandle`]. Once a newer stream of the same node has replaced it, its
-//! reports are ignored. The *watchers*, such as the planner of rollouts, wake at a change.
+//! reports are ignored. A change wakes the planner of rollouts and the views.
 //!
-//! Many nodes report equal lists. The *interners* let them share one copy in memory.
+//! Many nodes report equal lists. They share one copy in memory.
 
 use kctl_protocol::certificate::CertificateReport;
 use kctl_protocol::spec::{KongLibraries, KongState, NodeStatus};
@@ -40,8 +40,8 @@ impl Inventory {
         }
     }
 
-    /// Handles a heartbeat: the node is alive, and gets a new *lease*, the time in which it may
-    /// write to Kong for its group.
+    /// Handles a heartbeat: the node is alive, and its lease to write to Kong for its group is
+    /// renewed.
     pub fn record_heartbeat(&self, handle: &SessionHandle, now: Timestamp) {
         let mut inner = self.inner.lock();
         if inner.current_session(handle).is_none() {

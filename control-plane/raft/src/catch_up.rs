@@ -23,7 +23,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug)]
 pub(super) struct CatchUp {
-    /// Lets all waiting callers share one question to the leader, a *round*.
+    /// Lets all waiting callers share one question to the leader.
     rounds: ReadBarrier,
     questions: Counter,
 }

@@ -5,8 +5,8 @@
 //! store may not open. So every durable write is a batch, a flush and an fdatasync of sled's `db`
 //! file. The directory is synced once after opening.
 //!
-//! sled keeps large pages in separate files, *blobs*, and never syncs them. They are synced before
-//! the flush: if `db` names a blob that a power cut has lost, sled drops records or panics.
+//! sled keeps large pages in separate files in `blobs/`, and never syncs them. They are synced
+//! before the flush: if `db` names a blob that a power cut has lost, sled drops records or panics.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;

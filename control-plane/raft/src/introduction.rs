@@ -1,9 +1,9 @@
 //! Introduces this member to the others. They exchange the [`crate::roster`], which maps each
 //! member to the random id of its store on disk.
 //!
-//! A *founder* is one of the members that a new cluster is configured with. A founder with an empty
-//! store either starts for the first time or has lost its store. It asks the other founders which
-//! of the two it is, and takes part in Raft only after a majority has recorded its store.
+//! A founder of a new cluster that has an empty store either starts for the first time or has lost
+//! its store. It asks the other founders which of the two it is, and takes part in Raft only after
+//! a majority has recorded its store.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -9,7 +9,7 @@
 //! reaches sled.
 //!
 //! The halves are reused. The records of one use are a *pass*; passes are numbered consecutively.
-//! Writing a pass to sled is a *checkpoint*. sled also stores the number of the oldest pass that it
+//! A checkpoint writes a pass to sled. sled also stores the number of the oldest pass that it
 //! lacks: the checkpoint of pass 7 sets it to 8, in the same write. A start then replays passes 8
 //! and 9, one from each half, and ignores all other records. [`format`] has the bytes.
 

@@ -10,9 +10,6 @@
 //! - The `roster` records which store on disk each member has, and members exchange it in their
 //!   `introduction`. That keeps out a member that has lost its store, and with it its votes.
 //!
-//! A *member* is one replica of the control plane. The *founders* are those that a new cluster
-//! starts with.
-//!
 //! A public method that awaits openraft returns a boxed future. The body of an `async fn` is
 //! compiled in each crate that awaits it, and with it all the generic code that it calls.
 //!

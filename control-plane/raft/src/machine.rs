@@ -2,9 +2,6 @@
 //!
 //! The state is in memory. The disk has only the newest snapshot. After a restart, the entries
 //! after it are applied again, so the log may be purged only up to a synced snapshot.
-//!
-//! The *epoch* is a number that distinguishes a restored cluster from the original. A *session* is
-//! the stream through which a member sends an agent the desired state of its node.
 
 mod agent_updates;
 mod snapshots;
@@ -207,7 +204,8 @@ impl StateMachine {
         self.machine.read().last_applied
     }
 
-    /// Epoch of the cluster that this member belongs to; 0 if it belongs to none.
+    /// The number that tells a restored cluster from its original; 0 if this member belongs to
+    /// none.
     pub(super) fn epoch(&self) -> u64 {
         epoch(&self.machine)
     }

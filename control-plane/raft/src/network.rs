@@ -1,9 +1,6 @@
 //! Sends Raft's messages to other members. Each is a [`crate::wire`] type, encoded into the payload
-//! of a gRPC envelope. The envelope also names the stores of both members, and the *epoch*: the
-//! number that identifies the sender's cluster.
-//!
-//! A *store* is a member's data on disk, which has a random id. The *roster* maps each member to
-//! that id, so that a member which has lost its data is noticed.
+//! of a gRPC envelope. The envelope also names the sender's cluster (`epoch`), and the stores of
+//! both members as the [`Roster`] has them.
 
 use std::future::Future;
 use std::sync::Arc;

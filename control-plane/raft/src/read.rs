@@ -1,7 +1,7 @@
-//! Lets concurrent linearizable reads share one *round*: one query for Raft's read index.
+//! Lets concurrent linearizable reads share one query for Raft's read index.
 //!
-//! A read joins only a round that starts after it arrived. An earlier round could miss a write that
-//! was acknowledged in between.
+//! A read joins only a round of queries that starts after it arrived. An earlier one could miss a
+//! write that was acknowledged in between.
 
 use std::time::Duration;
 

@@ -2,10 +2,9 @@
 //!
 //! A message reaches Raft only if it passes two checks:
 //!
-//! - It comes from the same cluster. The *epoch* tells a restored cluster from its original.
-//! - Neither member has lost its data. Each data directory (*store*) has a random id, and the
-//!   *roster* has the id that was first seen for each member. A member with another store has
-//!   forgotten its votes, so it must not take part.
+//! - It comes from the same cluster. Its epoch tells a restored cluster from its original.
+//! - Neither member has lost its data. The [`Roster`] notices a member with another store, which
+//!   has forgotten its votes.
 
 use std::sync::Arc;
 

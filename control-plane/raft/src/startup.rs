@@ -1,8 +1,4 @@
 //! Starts a member's part of the consensus: its stores, then openraft, then the background tasks.
-//!
-//! The *founders* are the members that a new cluster starts with. The *roster* records which store
-//! on disk each member has, and members exchange it in their *introduction*. That keeps out a
-//! member that has lost its store, and with it its votes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -5,7 +5,7 @@
 //! instead of the handshake, so that the client gets a proper error.
 //!
 //! The [`ConnectionLimiter`] caps the connections that have not authenticated. To make room for a
-//! new one, it may *evict* (close) another.
+//! new one, it may close another.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -1,9 +1,9 @@
 //! Limits the connections of a listener.
 //!
 //! A connection is anonymous until it shows valid credentials. Anonymous connections share a fixed
-//! number of slots. When all slots are taken, the limiter closes (*evicts*) the oldest anonymous
-//! connection of the IP address that holds the most slots. So a flood from one address closes its
-//! own connections first.
+//! number of slots. When all slots are taken, the limiter evicts the oldest anonymous connection of
+//! the IP address that holds the most slots. So a flood from one address closes its own connections
+//! first.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};

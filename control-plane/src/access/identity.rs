@@ -8,10 +8,10 @@
 //! | joins a cluster | the leader, for a token |
 //! | knows the cluster's authority | itself |
 //!
-//! The *authority* is the cluster's certificate authority. The replicated state has its key in
-//! encrypted (*sealed*) form, so every member renews its own certificate in
-//! [`MemberIdentity::run`]. On the leader, that task also creates the first administrator's token,
-//! and registers the tokens of `[node_tokens]` in the configuration.
+//! The replicated state has the encrypted key of the cluster's certificate authority, so every
+//! member renews its own certificate in [`MemberIdentity::run`]. On the leader, that task also
+//! creates the first administrator's token, and registers the tokens of `[node_tokens]` in the
+//! configuration.
 //!
 //! [`Material`] is a certificate with its key and the trusted authorities. Its flag `always` means
 //! that even `http://` addresses are dialled with TLS. [`Keys`] holds the material that is in use.

@@ -1,9 +1,9 @@
 //! Serves the stream of one node agent.
 //!
 //! One task serves each stream. After the [`handshake`], it stores the agent's [`reports`] in the
-//! *inventory*, the leader's in-memory table of nodes. It sends the node's desired state (*spec*)
-//! whenever that changes, in the form for the agent's protocol version (*feature level*). Only a
-//! leader that a quorum confirms serves agents; the stream ends when it loses leadership.
+//! leader's in-memory table of nodes. It sends the node's desired state (*spec*) whenever that
+//! changes, in the form for the agent's feature level. Only a leader that a quorum confirms serves
+//! agents; the stream ends when it loses leadership.
 //!
 //! A leader may serve thousands of agents, so a session must be cheap:
 //!

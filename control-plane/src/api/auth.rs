@@ -3,9 +3,9 @@
 //! It manages the tokens of people, scripts and joining machines, issues certificates to agents and
 //! members, rotates the certificate authority, and turns on encryption in a running cluster.
 //!
-//! A token for [`TokenPurpose::Requests`] authenticates a person or a script. The other two kinds
-//! are *join tokens*, which a new machine *redeems* for its first certificate. An agent's
-//! certificate is bound to its node and to its *nonce*, which identifies its installation.
+//! A token for [`TokenPurpose::Requests`] authenticates a person or a script. With the other two
+//! kinds, a new machine gets its first certificate. An agent's certificate is bound to its node and
+//! to the id of its installation (`nonce`).
 
 mod encryption;
 mod rotation;

@@ -1,7 +1,7 @@
 //! The state that the HTTP handlers of one control-plane member share.
 //!
-//! The *view* ([`StatusView`]) is the cluster's status, as `kctl status` shows it. Handlers get it
-//! from a channel, and read other data through [`MemberReads`].
+//! Handlers get the cluster's status ([`StatusView`]) from a channel, and read other data through
+//! [`MemberReads`].
 
 use std::fmt;
 use std::sync::Arc;

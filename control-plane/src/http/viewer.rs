@@ -1,7 +1,7 @@
 //! The person who looks at a dashboard page: which buttons they get, their CSRF token, and the
 //! credentials with which the page calls the gRPC API for them.
 //!
-//! The CSRF token is derived from a *secret* that other sites cannot read: the request's
+//! The CSRF token is derived from a value that other sites cannot read: the request's
 //! `Authorization` header, or else its session cookie.
 
 use axum::http::{HeaderMap, header};

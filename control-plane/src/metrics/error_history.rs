@@ -1,7 +1,7 @@
 //! Records the uncaught errors of plugins over time, for the dashboard's charts.
 //!
-//! Errors are summed in time *slots*. The history is in memory, so it begins when the member
-//! starts.
+//! Errors are summed in intervals of [`SLOT_MS`]. The history is in memory, so it begins when the
+//! member starts.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

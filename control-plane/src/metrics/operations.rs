@@ -1,7 +1,7 @@
 //! The Prometheus counters and histograms of operations, their rollbacks, and the steps of nodes.
 //!
-//! [`OperationCounters::count`] is called at each *milestone* of an operation: when a step is over,
-//! when a rollback begins, and when the operation ends.
+//! [`OperationCounters::count`] is called when a step of an operation is over, when a rollback
+//! begins, and when the operation ends.
 
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::operation::{Operation, OperationKind, Phase, Step, StepKind};

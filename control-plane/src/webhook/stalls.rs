@@ -1,7 +1,7 @@
 //! Finds operations that have been stalled for too long, once for each stall.
 //!
-//! An operation *stalls* while it makes no progress, unless it waits as planned, for example for a
-//! maintenance window. The time of its last progress identifies the stall.
+//! An operation that waits as planned, for example for a maintenance window, is not stalled. The
+//! time of its last progress identifies the stall.
 
 #![deny(clippy::disallowed_methods)]
 

@@ -1,6 +1,6 @@
-//! A content-addressed store on every member, outside the Raft log. Its *artifacts* are the
-//! archives of plugin releases, and encrypted (*sealed*) plugin configurations. The *catalogue* is
-//! the list of releases in the replicated state.
+//! A content-addressed store on every member, outside the Raft log. It has the archives of plugin
+//! releases, and encrypted plugin configurations. The *catalogue* is the list of releases in the
+//! replicated state.
 //!
 //! An artifact counts as stored once the file and its directory are synced. A release is committed
 //! only after a majority of the voters has its artifact. A member that lacks an artifact of the

@@ -3,7 +3,7 @@
 //! Sealed plugin configurations are stored beside the artifacts, on a majority of members. Short
 //! secrets, such as the key of the certificate authority, go into the replicated state.
 //!
-//! Data is sealed under a *context*, a label for its purpose, and opens only with the same one.
+//! Data opens only for the purpose (`context`) that it was sealed for.
 //!
 //! The key comes from the members' `sealing_key_file`. Without that file, the cluster creates a key
 //! and keeps it in its state. A rotation re-encrypts no data: the former keys are sealed with the

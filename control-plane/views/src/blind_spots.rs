@@ -2,9 +2,8 @@
 //! so it warns before a change on such nodes. A minor gap gets only a note. The view of each node
 //! lists the same gaps.
 //!
-//! A *blind spot* is a property of requests that an agent cannot see, such as their status or their
-//! time. [`Unseen`] names it, and sorts the gravest first. Its *cause* is a text such as "the
-//! access log is off".
+//! [`Unseen`] names what an agent cannot see, such as the status or the time of requests, and sorts
+//! the gravest first.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -20,8 +20,8 @@ use kctl_state::state::rejections::unknown_group;
 use crate::secret_fields::mask_stored;
 use crate::{ViewSources, error};
 
-/// Describes one configuration. It is *foreign* if kctl does not manage it, and has *drift* if it
-/// was changed in Kong without kctl.
+/// Describes one configuration. kctl may not manage it, or it may have been changed in Kong without
+/// kctl.
 ///
 /// `suspended` names the plugins whose configurations kctl leaves alone, for example during their
 /// removal. `pending_ids` are the configurations that the newest revision has yet to change in
@@ -101,7 +101,7 @@ fn revision_view(group: &Group, revision: &ConfigRevision) -> v1::ConfigRevision
             other: None,
             path: String::new(),
         });
-    // The *watch* checks whether the revision harms clients. Its outcome is empty until it ends.
+    // The outcome of the watch is empty until it ends.
     let outcome = revision.outcome().cloned().unwrap_or_default();
     // A sentence such as "212 requests, no errors".
     let traffic_summary = if revision.watch.is_some() {

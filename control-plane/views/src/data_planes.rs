@@ -1,9 +1,9 @@
 //! Warns about data planes that no longer get their configuration.
 //!
-//! In Kong's hybrid mode, a data plane gets its configuration from a Kong control plane. It is
-//! *lost* if it is cut off from that control plane, or incompatible with it. Only the control plane
-//! knows this, so the warning comes from the report of another node than the one that it is about.
-//! If the control plane has no agent, the plugins that its other data planes use are the only clue.
+//! In Kong's hybrid mode, a data plane gets its configuration from a Kong control plane. It may be
+//! cut off from that control plane, or incompatible with it. Only the control plane knows this, so
+//! the warning comes from the report of another node than the one that it is about. If the control
+//! plane has no agent, the plugins that its other data planes use are the only clue.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Adds uncaught plugin errors to the view of a node, and other *harm* to its clients: crashes,
-//! growing memory, more 5xx or slower requests.
+//! Adds uncaught plugin errors to the view of a node, and the signs of crashes, growing memory,
+//! more 5xx or slower requests, which harm its clients.
 //!
 //! For an ongoing error, and for harm, the view suggests a [`fix`]: [`incident`] merges the reports of
 //! the group, [`suspect`] finds the change behind them, and [`undo`] words the command.

@@ -1,5 +1,5 @@
-//! Shows the *inherited* configurations of a plan: Kong has them already, and a coming release's
-//! schema will apply to them.
+//! Shows the configurations that Kong has already, and to which a coming release's schema will
+//! apply.
 
 use std::collections::BTreeSet;
 

@@ -98,8 +98,8 @@ impl<'a> ViewSources<'a> {
         }
     }
 
-    /// All nodes, each with the problems (*conditions*) that only the reports of other nodes show:
-    /// it lacks a plugin that its database uses, or a data plane gets no configuration.
+    /// All nodes, each with the problems that only the reports of other nodes show: it lacks a
+    /// plugin that its database uses, or a data plane gets no configuration.
     fn nodes_with_indirect_conditions(&self) -> Vec<v1::NodeView> {
         let plugins_in_use = in_use::collect_by_database(self);
         let mut data_plane_conditions = data_planes::find_lost_planes(self);

@@ -1,8 +1,8 @@
 //! The view of a group, and the conditions of a node that is held, being decommissioned or
-//! rejected, or that has *leftovers*: plugins that were removed from its group without it.
+//! rejected, or that has plugins that were removed from its group without it.
 //!
-//! A *condition* is a problem or note in a node's view. A person *holds* a node or group to keep
-//! kctl from changing it. A node is *leaving* while it is being decommissioned.
+//! A *condition* is a problem or note in a node's view. A person holds a node or group to keep kctl
+//! from changing it.
 
 use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;

@@ -1,4 +1,4 @@
-//! The view of a node: its state, its Kong, its plugins, and the *conditions* that need attention.
+//! The view of a node: its state, its Kong, its plugins, and the conditions that need attention.
 
 use std::collections::BTreeSet;
 
@@ -137,7 +137,7 @@ impl ViewSources<'_> {
             .map(|(name, plugin)| node_plugin_view(name, plugin, liveness))
             .collect();
         if let Some(node) = self.state.nodes.get(id) {
-            // Errors of the running releases, and signs that clients are served worse (*harm*).
+            // Errors of the running releases, and signs that clients are served worse.
             errors::add_errors(*self, id, &node.group, status, fixes, view);
             errors::add_harm(*self, id, &node.group, fixes, view);
         }
@@ -163,7 +163,7 @@ impl ViewSources<'_> {
         view
     }
 
-    /// Whether the agent has received the node's current desired state, its *spec*.
+    /// Whether the agent has received the node's current desired state.
     fn has_newest_spec(&self, id: &NodeId, report: &AgentReport) -> bool {
         // Agents announce their feature level only from level 3 on.
         let agent_level = report.level().unwrap_or(Level::TWO);

@@ -1,7 +1,6 @@
 //! The view of an operation: its steps, each node's progress in them, and what it waits for.
 //!
-//! A node has a *grant* once the leader has told it to act in a step, and a *verdict* once its part
-//! has ended. It is *excused* if the operation went on without it.
+//! A node has a *grant* once the leader has told it to act in a step.
 
 use std::cmp::Reverse;
 use std::sync::Arc;

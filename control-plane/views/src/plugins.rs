@@ -76,7 +76,7 @@ impl ViewSources<'_> {
     }
 
     /// The nodes that should run the plugin. Nodes that are being decommissioned, or are ephemeral
-    /// and silent, are not *staying* and do not count.
+    /// and silent, do not count.
     fn list_target_nodes<'s>(&'s self, group: &'s GroupName, plugin: &Plugin) -> Vec<&'s NodeId> {
         self.state
             .staying_nodes_of(group)

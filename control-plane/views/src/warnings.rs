@@ -302,7 +302,7 @@ fn list_schema_files(release: &Release) -> Vec<&FileEntry> {
     release.files.iter().filter(defines_schema).collect()
 }
 
-/// The nodes that the operation may still wait for. To *excuse* a node is to go on without it.
+/// The nodes that the operation may still wait for. It goes on without those that were excused.
 fn list_awaited_nodes(operation: &Operation) -> BTreeSet<NodeId> {
     if operation.phase.has_ended() {
         return BTreeSet::new();

@@ -3,7 +3,7 @@
 //! A running operation locks its plugin, so an undo usually fails. There are two exceptions: the
 //! operation is only a dry run, or traffic shows that clients are being harmed.
 //!
-//! An undo returns to a *revision*, a numbered entry in the plugin's history (`request.to`).
+//! An undo returns to the entry `request.to` in the plugin's history.
 
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::{GroupName, NodeId, PluginName};

@@ -1,7 +1,7 @@
 //! Decides which log entries wake the sessions of node agents, and what they learn then.
 //!
 //! A session sends its agent the members' URLs, the trusted authorities, and the desired state of
-//! its node (*spec*).
+//! its node.
 
 use std::sync::Arc;
 

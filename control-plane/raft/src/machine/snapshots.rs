@@ -1,7 +1,7 @@
 //! Keeps the newest snapshot of the state machine on disk.
 //!
-//! The disk has two *slots* for a snapshot's body, and a *head* record that names the valid one. A
-//! new snapshot goes into the other slot, so a crash always leaves a complete one.
+//! The disk has room for two bodies of snapshots, and a head record that names the valid one. A new
+//! snapshot goes into the other place, so a crash always leaves a complete one.
 
 use std::io;
 

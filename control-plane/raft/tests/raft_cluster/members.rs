@@ -1,7 +1,7 @@
 //! Changes of membership and leadership, on the in-process Raft cluster of the parent module.
 //!
 //! `cluster.write(n)` registers a node with the number `n`, so counting a member's nodes shows
-//! which writes it has. A *founder* is one of the members that a new cluster is configured with.
+//! which writes it has.
 //!
 //! A member that lost its store has forgotten its votes, so it must not return under its old id.
 //! Members remember each other's stores, and reject a known id that comes with a new store.

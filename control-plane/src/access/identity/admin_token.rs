@@ -1,9 +1,9 @@
 //! Makes sure that an administrator can log in to an encrypted cluster. Every member checks this
 //! every few seconds, and the leader creates a token if one is needed.
 //!
-//! A cluster is *secured* once its replicated state says that it uses certificates. A new cluster
-//! commits that together with its certificate authority and its first token. A cluster that was
-//! created without encryption requires credentials only later, when all machines speak TLS.
+//! A new cluster commits that it uses certificates together with its certificate authority and its
+//! first token. A cluster that was created without encryption requires credentials only later, when
+//! all machines speak TLS.
 
 use kctl_net::tls::{Token, fingerprint, read, write_private};
 use kctl_protocol::certificate::DAY_MS;

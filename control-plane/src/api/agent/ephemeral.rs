@@ -5,8 +5,7 @@
 //! - `ReportFailedStart` records that Kong did not start with these plugins.
 //! - `Goodbye` removes the node.
 //!
-//! The *nonce* is the random id of an agent's installation. On an ephemeral node, it also names the
-//! group.
+//! On an ephemeral node, the random id of the agent's installation (`nonce`) also names the group.
 
 use kctl_net::tls::Token;
 use kctl_protocol::codes::Code;

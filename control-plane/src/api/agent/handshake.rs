@@ -5,11 +5,12 @@
 //! 1. The certificate belongs to the node that the agent names.
 //! 2. The agent follows this cluster's epoch, and has seen no later generation than the cluster
 //!    has.
-//! 3. The agent is the installation that is registered for the node, or a new ephemeral node.
+//! 3. The agent is the installation that is registered for the node, or a new ephemeral node, which
+//!    needs no approval.
 //! 4. The agent is not a clone of a connected one.
 //!
 //! The *epoch* tells a restored cluster from the original, and the *generation* numbers a node's
-//! desired states. An *ephemeral* node joins and leaves without a person's approval.
+//! desired states.
 
 use kctl_inventory::{AgentRequest, SessionHandle};
 use kctl_protocol::codes::Code;

@@ -1,7 +1,7 @@
 //! Handles what a connected agent sends: heartbeats, the status of its node, and answers.
 //!
-//! Reports go into the *inventory*, the leader's in-memory table of nodes. The more agents are
-//! connected, the less often the leader asks each for a heartbeat.
+//! Reports go into the leader's in-memory table of nodes. The more agents are connected, the less
+//! often the leader asks each for a heartbeat.
 
 use kctl_protocol::certificate::CertificateReport;
 use kctl_protocol::proto::agent as pb;

@@ -1,8 +1,8 @@
 //! Sends an agent what has changed for it, in the form for its feature level.
 //!
-//! An agent's *feature level* says which messages its version understands; the oldest agents report
-//! none. Its *spec* is the desired state of its node. A *watch* asks it to count the traffic of the
-//! routes that a change affects.
+//! That level says which messages its version understands; the oldest agents report none. An agent
+//! gets the desired state of its node (spec), and the routes whose traffic it must count while a
+//! change is watched.
 
 use std::sync::Arc;
 

@@ -1,8 +1,7 @@
 //! Adds and removes members, and transfers leadership.
 //!
 //! Adding and removing only record the intent in the replicated state. [`crate::membership`] then
-//! changes Raft's configuration step by step. A member is *wanted* from its admission until its
-//! dismissal.
+//! changes Raft's configuration step by step.
 
 use std::time::Duration;
 

@@ -121,8 +121,8 @@ impl PluginApi {
         })
     }
 
-    /// Rejects a removal that could not delete (*detach*) the plugin's configurations in Kong. In a
-    /// dry run, also returns the preview of what the removal would delete.
+    /// Rejects a removal that could not delete the plugin's configurations in Kong. In a dry run,
+    /// also returns the preview of what the removal would delete.
     pub(super) async fn check_removal(
         &self,
         decision: &Decision,

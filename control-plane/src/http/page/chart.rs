@@ -1,7 +1,7 @@
 //! A column chart of a plugin's uncaught errors before, during and after one rollout.
 //!
 //! Before the rollout it shows the errors of the former release, and from then on those of the new
-//! one. Times are milliseconds since the Unix epoch. They are aligned to *slots*, the intervals of
+//! one. Times are milliseconds since the Unix epoch. They are aligned to the intervals of
 //! [`SLOT_MS`] for which the member's error history keeps one count.
 
 use std::ops::Range;

@@ -1,5 +1,5 @@
-//! The part of a plugin's dashboard page that lists its configurations in Kong, and their *drift*:
-//! how they differ from what kctl stored.
+//! The part of a plugin's dashboard page that lists its configurations in Kong, and how they differ
+//! from what kctl stored.
 //!
 //! An agent reads them from Kong for each request, in the viewer's name and with secret values
 //! hidden.

@@ -1,8 +1,8 @@
 //! The dashboard's table that compares an operation's traffic on the former and the new release.
 //!
-//! Each *side* is one row of the table: its figures, and a small chart with one column for each
-//! time step. The charts show requests per node on one scale, so that sides of different size
-//! compare. A second table has the plugin's routes.
+//! Each release has one row of the table: its figures, and a small chart with one column for each
+//! time step. The charts show requests per node on one scale, so that they compare although the
+//! numbers of nodes differ. A second table has the plugin's routes.
 
 use askama::Template;
 use kctl_protocol::evidence::{self, COLUMNS, TrafficRow};

@@ -1,7 +1,7 @@
 //! Wraps the main part of a dashboard page, its [`Content`], in the frame that all pages share.
 //!
 //! A script in the browser keeps the page up to date. It requests the same address with `?live`,
-//! and gets a stream of *fragments*: the main part without the frame.
+//! and gets a stream with each new version of the main part.
 
 use std::time::Duration;
 

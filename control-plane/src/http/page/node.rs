@@ -180,7 +180,7 @@ fn summarize_operation(operation: &OperationView, node: &str) -> Event {
         code: String::new(),
         message: operation.reason.clone(),
     };
-    // A node is *excused* if the operation went on without it.
+    // An operation goes on without a node that is excused.
     let setback = list_steps(operation, node)
         .into_iter()
         .find(|(_, part)| part.status == NodeResult::Failed || part.status == NodeResult::Excused);

@@ -1,8 +1,7 @@
 //! The card of an operation, which several pages show: how far it is, why it waits, and the buttons
 //! to intervene.
 //!
-//! An operation is a list of *steps*, each with its nodes. A step of the kind `Enable` loads the
-//! plugin on one batch of nodes, a *wave*.
+//! Each step of the kind `Enable` loads the plugin on one wave of nodes.
 
 mod actions;
 

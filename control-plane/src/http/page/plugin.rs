@@ -1,9 +1,8 @@
 //! The dashboard's page `/plugins/{name}`: a plugin in one group, with its versions, history,
 //! configurations and errors. A plugin that kctl only configures has no releases or revisions.
 //!
-//! A *release* is an uploaded version of the plugin. A *revision* is an entry in the group's
-//! history of it, such as an install, an upgrade or a removal. A revision is *pruned* once the
-//! files of its release were deleted, so it can be neither restored nor compared.
+//! The history has one revision for each install, upgrade or removal. If the files of its release
+//! were deleted, it can be neither restored nor compared.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,8 @@
 //! The dashboard's page `/operations/{id}`: an operation's steps and nodes on a time axis, and its
 //! log.
 //!
-//! Nodes change in batches, and each such *wave* is a step. A node that blocks the current step
-//! gets a link to *excuse* it, which lets the operation continue without that node.
+//! Each wave of nodes is a step. A node that blocks the current step gets a link to go on without
+//! it.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! Encrypts (*seals*) data with XChaCha20-Poly1305, so that only members can read it.
+//! Encrypts data with XChaCha20-Poly1305, so that only members can read it.
 //!
 //! ```text
 //! magic (16 bytes) | key id (8) | nonce (24) | ciphertext with its tag

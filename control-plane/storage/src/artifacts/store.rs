@@ -1,11 +1,10 @@
 //! The local files of the artifact store: one directory, with each file named by its digest.
 //!
-//! A release is `<digest>.tar`, and encrypted plugin configurations (*sealed entities*) are
-//! `<digest>.sealed`. Files are written atomically, and only after their content was checked
-//! against the digest.
+//! A release is `<digest>.tar`, and encrypted plugin configurations are `<digest>.sealed`. Files
+//! are written atomically, and only after their content was checked against the digest.
 //!
-//! A *sweep* deletes unneeded releases: it *marks* the candidates, asks the leader, and deletes
-//! the confirmed ones. Storing a release meanwhile removes its mark, so that its file stays.
+//! [`super::sweep`] marks the releases that seem unneeded, and deletes them after it has asked the
+//! leader. Storing a release meanwhile removes its mark, so that its file stays.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};

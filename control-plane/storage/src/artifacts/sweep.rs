@@ -1,10 +1,10 @@
-//! Deletes the files of releases that are not in the *catalogue*, the replicated list of releases:
+//! Deletes the files of releases that are not in the catalogue, the replicated list of releases:
 //! pruned ones, and those of failed installs and uploads.
 //!
 //! A member's own catalogue cannot decide that. It may lag, and an upload stores its file before
-//! the release is committed. So a *sweep* has three steps:
+//! the release is committed. So a sweep has three steps:
 //!
-//! 1. The member *marks* the files that its catalogue lacks.
+//! 1. The member marks the files that its catalogue lacks.
 //! 2. The leader says which of them neither the catalogue nor a [`Reservation`] needs.
 //! 3. The member deletes these, if they are still marked. Storing a file again removes its mark, so
 //!    an upload that begins after the leader's answer keeps its file.

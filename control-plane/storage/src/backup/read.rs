@@ -1,9 +1,8 @@
 //! Reads backups. Nothing in a backup is trusted before its checksums match.
 //!
-//! A backup is a tar file. It begins with a *marker* that names its format. The *parts* follow: the
-//! cluster's state, and the stored files (*artifacts*) that it refers to. Last come the *manifest*,
-//! which lists the parts, and its checksum. The file is read once, so the parts are compared with
-//! the manifest only at the end.
+//! A backup is a tar file. Its first entry names its format. The cluster's state follows, then the
+//! artifacts that it refers to. Last come a manifest of these and its checksum. The file is read
+//! once, so the entries are compared with the manifest only at the end.
 
 use std::collections::BTreeSet;
 use std::fs::File;

@@ -1,12 +1,12 @@
 //! Creates a new cluster from a backup: fills an empty data directory as if the member had applied
 //! the backup's state.
 //!
-//! An *epoch* is a number that tells a restored cluster from the former one; by default it is the
-//! time of the restore in seconds. Members and agents of different epochs reject each other, so
-//! every member of the new cluster must be restored from the same file with the same epoch.
+//! The epoch tells a restored cluster from the former one; by default it is the time of the restore
+//! in seconds. Members and agents of different epochs reject each other, so every member of the new
+//! cluster must be restored from the same file with the same epoch.
 //!
 //! The new Raft log starts far after the end of the former one. Log positions identify the
-//! permissions that nodes got to act (*grants*), so no position may be used twice.
+//! permissions that nodes got to act, so no position may be used twice.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

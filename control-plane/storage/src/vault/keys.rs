@@ -17,7 +17,7 @@ use kctl_state::state::members::MemberState;
 use crate::artifacts::sealed::{id_of, missing_key_error, sealed_with};
 use crate::member_report::MemberReports;
 
-/// Members report their keys from this *feature level* (version of the protocol) on.
+/// Members report their keys from this feature level on.
 const KEY_REPORTS_LEVEL: Level = Level::THREE;
 
 /// The id of the current key. Before the first rotation, that is the key that sealed the

@@ -1,11 +1,11 @@
 //! Finds the change that probably caused an incident.
 //!
 //! Only a change that began before the incident and is still in effect can be its cause. The usual
-//! suspect is the last *direct* one: it changed the plugin that throws, or any plugin if none throws.
+//! suspect is the last one that changed the plugin that throws, or any plugin if none throws.
 //!
-//! A later *indirect* one is an undo, or changed another plugin on the same routes. It is the suspect
-//! if the incident began while it reached the nodes. If the direct change is old, a minute later is
-//! close enough.
+//! A later undo, or a change of another plugin on the same routes, is the suspect instead if the
+//! incident began while it reached the nodes. If the usual suspect is old, a minute later is close
+//! enough.
 
 use std::cmp::Reverse;
 use std::ops::Deref;
@@ -67,18 +67,20 @@ pub(super) fn find<'a>(
     suspects.retain(|suspect| suspect.reaches(group) && suspect.may_have_caused(incident));
     suspects.sort_by_key(|suspect| Reverse(suspect.effect.part.began_at()));
 
-    let direct = suspects.iter().find(|suspect| suspect.is_direct(incident));
-    let is_direct_recent = direct.is_some_and(|direct| direct.lead_ms(incident) < AFTER_CHANGE_MS);
-    let max_lead_ms = if is_direct_recent { 0 } else { JUST_BEFORE_MS };
-    let indirect = suspects
+    let usual = suspects
         .iter()
-        .take_while(|suspect| !suspect.is_direct(incident))
+        .find(|suspect| suspect.is_usual_suspect(incident));
+    let is_usual_recent = usual.is_some_and(|usual| usual.lead_ms(incident) < AFTER_CHANGE_MS);
+    let max_lead_ms = if is_usual_recent { 0 } else { JUST_BEFORE_MS };
+    let later = suspects
+        .iter()
+        .take_while(|suspect| !suspect.is_usual_suspect(incident))
         .filter(|suspect| !incident.is_recurring && suspect.lead_ms(incident) <= max_lead_ms)
         .find(|suspect| suspect.may_share_routes(incident));
     let last_resort = suspects.iter().find(|suspect| {
         Some(suspect.effect.plugin) == incident.plugin && !suspect.effect.is_undo()
     });
-    indirect.or(direct).or(last_resort).copied()
+    later.or(usual).or(last_resort).copied()
 }
 
 impl<'a> GroupChanges<'a> {
@@ -151,7 +153,7 @@ impl<'a> Suspect<'a> {
         effect.undone_by.is_none() && !went_with_plugin
     }
 
-    fn is_direct(&self, incident: &Incident<'_>) -> bool {
+    fn is_usual_suspect(&self, incident: &Incident<'_>) -> bool {
         let has_changed_plugin = incident
             .plugin
             .is_none_or(|plugin| plugin == self.effect.plugin && self.is_plugin_certain());

@@ -95,8 +95,8 @@ impl OperationAction {
     }
 }
 
-/// The id that a verb applies to. Operations that were started together form a *batch* and move
-/// together, so this is the batch's id if there is one, and otherwise the id in the URL.
+/// The id that a verb applies to. Operations that were started together move together, so this is
+/// the id of their batch, if they have one, and otherwise the id in the URL.
 fn target_id(request: &PageRequest) -> &str {
     let operation = request
         .running_operations()

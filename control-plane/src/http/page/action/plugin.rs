@@ -1,9 +1,7 @@
 //! The dashboard's buttons `undo` and `remove` of a plugin, at `/plugins/{name}/{verb}`.
 //!
-//! Each makes the same gRPC call as `kctl plugin VERB`: first as a dry run, whose operation is the
-//! *plan* that the preview shows, and again after the person has confirmed.
-//!
-//! A *revision* is a numbered entry in the plugin's history: an install, an upgrade or a removal.
+//! Each makes the same gRPC call as `kctl plugin VERB`: first as a dry run for the preview, and
+//! again after the person has confirmed.
 
 use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;

@@ -1,7 +1,7 @@
 //! Chooses the buttons on the dashboard's card of an operation.
 //!
-//! After each batch of nodes (a *wave*), an operation may watch traffic for a while (*bake*), or
-//! pause for a person's approval. The button `promote` ends both.
+//! After each wave, an operation may watch traffic for a while, or pause for a person's approval.
+//! The button `promote` ends both.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::operation::{NodeResult, Phase};

@@ -8,12 +8,14 @@ use kctl_protocol::spec::{Failure, Purpose};
 use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_rollout::traffic::later::{AFTER_CHANGE_MS, routes};
 use kctl_rollout::traffic::ongoing::list_configuring_groups;
+use kctl_rollout::undo::UndoPlanner;
 use kctl_state::state::changes;
 use kctl_state::state::changes::effects::Part;
 use kctl_state::state::operation::{Operation, OperationKind, Phase};
 
 use super::incident::{Incident, Problem};
-use super::suspect::{self, GroupChanges, Suspect};
+use super::suspect::{self, Suspect};
+use super::undo::{suggest_look_at, suggest_undo, suggest_undo_of_forgotten};
 use crate::ViewSources;
 
 #[derive(Clone, Debug, Default)]
@@ -97,20 +99,20 @@ fn choose(sources: ViewSources<'_>, group: &GroupName, incident: &Incident<'_>) 
         .collect();
     let histories: Vec<_> = groups
         .iter()
-        .map(|(name, group, changes)| GroupChanges(sources.undo_planner(name, group, changes)))
+        .map(|(name, group, changes)| sources.undo_planner(name, group, changes))
         .collect();
     choose_from(&histories, group, incident)
 }
 
 fn choose_from(
-    histories: &[GroupChanges<'_>],
+    histories: &[UndoPlanner<'_>],
     group: &GroupName,
     incident: &Incident<'_>,
 ) -> Option<Fix> {
     let own = histories.iter().find(|history| history.name == group)?;
     if let Some(operation) = incident
         .plugin
-        .and_then(|plugin| own.find_operation_on(plugin))
+        .and_then(|plugin| find_operation_on(own, plugin))
     {
         let installs_faulty_release = operation.kind != OperationKind::Remove
             && incident.releases.contains(&operation.release);
@@ -121,14 +123,14 @@ fn choose_from(
         });
     }
     for history in histories {
-        if let Some(change) = history.find_rollback(incident) {
-            return Some(history.suggest_look_at(change));
+        if let Some(change) = suspect::find_rollback(history, incident) {
+            return Some(suggest_look_at(history, change));
         }
     }
     if let Some(suspect) = suspect::find(histories, group, incident) {
         return choose_against(suspect, incident);
     }
-    own.suggest_undo_of_forgotten(incident.plugin?)
+    suggest_undo_of_forgotten(own, incident.plugin?)
 }
 
 fn choose_against(suspect: Suspect<'_>, incident: &Incident<'_>) -> Option<Fix> {
@@ -138,13 +140,13 @@ fn choose_against(suspect: Suspect<'_>, incident: &Incident<'_>) -> Option<Fix> 
         return None;
     }
     if let Some(undo) = suspect.find_pending_undo(incident) {
-        return Some(history.suggest_look_at(undo));
+        return Some(suggest_look_at(history, undo));
     }
     Some(
-        match (effect.part, history.find_operation_on(effect.plugin)) {
+        match (effect.part, find_operation_on(history, effect.plugin)) {
             (Part::Release(own), Some(running)) if own.id == running.id => abort(running),
             (Part::Release(_), Some(running)) => follow(running),
-            _ => history.suggest_undo(&effect, incident),
+            _ => suggest_undo(history, &effect, incident),
         },
     )
 }
@@ -166,10 +168,11 @@ fn follow(operation: &Operation) -> Fix {
         .into()
 }
 
-impl GroupChanges<'_> {
-    /// The running operation that changes the plugin.
-    pub(super) fn find_operation_on(&self, plugin: &str) -> Option<&Operation> {
-        let record = self.group.plugins.get(&PluginName::parse(plugin).ok()?)?;
-        self.state.running_change(record)
-    }
+/// The running operation that changes the plugin.
+fn find_operation_on<'a>(history: &UndoPlanner<'a>, plugin: &str) -> Option<&'a Operation> {
+    let record = history
+        .group
+        .plugins
+        .get(&PluginName::parse(plugin).ok()?)?;
+    history.state.running_change(record)
 }

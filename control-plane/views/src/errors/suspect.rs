@@ -8,7 +8,6 @@
 //! enough.
 
 use std::cmp::Reverse;
-use std::ops::Deref;
 
 use kctl_protocol::name::GroupName;
 use kctl_protocol::routes::RouteScope;
@@ -27,26 +26,15 @@ use super::incident::{Incident, RouteClue};
 /// A quiet route may need this long to show what a change did.
 const JUST_BEFORE_MS: u64 = 60_000;
 
-/// Finds suspects and their fixes among the kept changes of one group.
-pub(super) struct GroupChanges<'a>(pub UndoPlanner<'a>);
-
-impl<'a> Deref for GroupChanges<'a> {
-    type Target = UndoPlanner<'a>;
-
-    fn deref(&self) -> &Self::Target {
-        &self.0
-    }
-}
-
 #[derive(Clone, Copy)]
 pub(super) struct Suspect<'a> {
-    pub history: &'a GroupChanges<'a>,
+    pub history: &'a UndoPlanner<'a>,
     pub effect: Effect<'a>,
 }
 
 /// `histories` are those of `group` and of its Kong control planes.
 pub(super) fn find<'a>(
-    histories: &'a [GroupChanges<'a>],
+    histories: &'a [UndoPlanner<'a>],
     group: &GroupName,
     incident: &Incident<'_>,
 ) -> Option<Suspect<'a>> {
@@ -83,22 +71,23 @@ pub(super) fn find<'a>(
     later.or(usual).or(last_resort).copied()
 }
 
-impl<'a> GroupChanges<'a> {
-    /// A change during which the incident began, and which kctl is rolling back.
-    pub fn find_rollback(&self, incident: &Incident<'_>) -> Option<&'a Change> {
-        self.changes.iter().rfind(|change| {
-            let is_rolled_back = change.steps.iter().any(|step| {
-                let mut operations = progress::operations_of(self.state, step);
-                step.rollback.is_some()
-                    || operations.any(|operation| operation.phase == Phase::RollingBack)
-            });
-            is_rolled_back && change.at <= incident.began_at && self.is_running(change)
-        })
-    }
+/// A change during which the incident began, and which kctl is rolling back.
+pub(super) fn find_rollback<'a>(
+    history: &UndoPlanner<'a>,
+    incident: &Incident<'_>,
+) -> Option<&'a Change> {
+    history.changes.iter().rfind(|change| {
+        let is_rolled_back = change.steps.iter().any(|step| {
+            let mut operations = progress::operations_of(history.state, step);
+            step.rollback.is_some()
+                || operations.any(|operation| operation.phase == Phase::RollingBack)
+        });
+        is_rolled_back && change.at <= incident.began_at && is_running(history, change)
+    })
+}
 
-    fn is_running(&self, change: &Change) -> bool {
-        progress::is_running(self.state, self.group, change)
-    }
+fn is_running(history: &UndoPlanner<'_>, change: &Change) -> bool {
+    progress::is_running(history.state, history.group, change)
 }
 
 impl<'a> Suspect<'a> {
@@ -111,7 +100,7 @@ impl<'a> Suspect<'a> {
         if let Some(undo) = written {
             let is_untested =
                 find_arrival(undo.part, incident).is_none_or(|at| incident.latest_at <= at);
-            return (is_untested || history.is_running(undo.change)).then_some(undo.change);
+            return (is_untested || is_running(history, undo.change)).then_some(undo.change);
         }
         history.changes.iter().rfind(|undo| {
             undo.undoes == Some(effect.change.number)
@@ -119,7 +108,7 @@ impl<'a> Suspect<'a> {
                     .steps
                     .iter()
                     .any(|step| step.plugins.contains(effect.plugin))
-                && history.is_running(undo)
+                && is_running(history, undo)
         })
     }
 
@@ -138,7 +127,7 @@ impl<'a> Suspect<'a> {
     }
 
     fn may_have_caused(&self, incident: &Incident<'_>) -> bool {
-        let UndoPlanner { state, group, .. } = self.history.0;
+        let UndoPlanner { state, group, .. } = *self.history;
         let effect = &self.effect;
         let is_cure = effect.is_undo() && effect.has_ended_harm(state, group);
         if is_cure || effect.part.began_at() > incident.began_at {

@@ -32,8 +32,8 @@ pub fn parse_changes(
     }
     changes.extend(request.shares_database.map(GroupChange::SharesDatabase));
     changes.extend(request.own_config.map(GroupChange::ConfigsInFiles));
-    changes.extend(parse_config_drift(&request.config_drift)?);
-    changes.extend(parse_config_denials(&request.config_denials)?);
+    changes.extend(parse_mode(&request.config_drift, "heal")?.map(GroupChange::HealConfigs));
+    changes.extend(parse_mode(&request.config_denials, "undo")?.map(GroupChange::UndoDenials));
     changes.extend(max_watch::parse_setting(request)?);
     for fields in &request.secret_fields {
         changes.push(parse_secret_fields(fields)?);
@@ -70,24 +70,14 @@ fn parse_windows(request: &v1::SetGroupRequest) -> Result<Option<GroupChange>, F
     Ok(Some(GroupChange::Windows(windows)))
 }
 
-fn parse_config_drift(mode: &str) -> Result<Option<GroupChange>, Fault> {
+/// Whether a setting asks for `action` in place of a report; `None` if it is not set.
+fn parse_mode(mode: &str, action: &str) -> Result<Option<bool>, Fault> {
     match mode {
         "" => Ok(None),
-        "report" => Ok(Some(GroupChange::HealConfigs(false))),
-        "heal" => Ok(Some(GroupChange::HealConfigs(true))),
-        other => Err(invalid_setting(format!(
-            "{other:?} is not one of report and heal"
-        ))),
-    }
-}
-
-fn parse_config_denials(mode: &str) -> Result<Option<GroupChange>, Fault> {
-    match mode {
-        "" => Ok(None),
-        "report" => Ok(Some(GroupChange::UndoDenials(false))),
-        "undo" => Ok(Some(GroupChange::UndoDenials(true))),
-        other => Err(invalid_setting(format!(
-            "{other:?} is not one of report and undo"
+        "report" => Ok(Some(false)),
+        _ if mode == action => Ok(Some(true)),
+        _ => Err(invalid_setting(format!(
+            "{mode:?} is not one of report and {action}"
         ))),
     }
 }

@@ -46,11 +46,7 @@ impl ConfigOwner {
             return Self::OtherGroups(control_plane_groups);
         }
 
-        let mut reports = sources
-            .state
-            .nodes_of(group)
-            .filter_map(|(node, _)| sources.fleet.status(node))
-            .peekable();
+        let mut reports = sources.statuses_of(group).peekable();
         let are_data_planes = reports.peek().is_some()
             && reports.all(|status| status.kong.role == KongRole::DataPlane);
         if are_data_planes {
@@ -68,9 +64,7 @@ pub fn peer_groups_with_role(
     role: &KongRole,
 ) -> BTreeSet<GroupName> {
     let clusters: BTreeSet<&str> = sources
-        .state
-        .nodes_of(group)
-        .filter_map(|(node, _)| sources.fleet.status(node))
+        .statuses_of(group)
         .map(|status| status.kong.cluster.as_str())
         // A Kong outside hybrid mode reports an empty cluster.
         .filter(|cluster| !cluster.is_empty())

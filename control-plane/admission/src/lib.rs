@@ -58,6 +58,7 @@ use kctl_views::ViewSources;
 
 pub use install::install;
 pub use pin::pin;
+pub use policy::choose_check;
 pub use rehearsal::gather_dry_runs;
 pub use remove::remove;
 pub use undo::{Obstacle, obstacle_to_undo, undo};
@@ -91,7 +92,7 @@ struct OperationRequest {
     plugin: PluginName,
     group: GroupName,
     target: Target,
-    policy: Option<v1::RolloutPolicy>,
+    policy: v1::RolloutPolicy,
     reason: String,
 }
 
@@ -108,7 +109,7 @@ macro_rules! operation_request {
             plugin: $crate::request::parse_plugin(&$request.plugin)?,
             group: $crate::request::parse_group(&$request.group)?,
             target: $crate::request::parse_target($request.target.clone())?,
-            policy: $crate::policy::validate($request.policy.clone())?,
+            policy: $crate::policy::validate($request.policy.clone().unwrap_or_default())?,
             reason: $crate::request::parse_reason(&$request.reason)?,
         }
     };

@@ -30,17 +30,13 @@ fn invalid(message: impl Into<String>, hint: &str) -> Fault {
 
 /// Checks the parts of a policy that depend on neither the operation nor its nodes, and returns the
 /// policy unchanged. Unlike [`resolve`], this also runs for a request that changes nothing.
-pub(super) fn validate(
-    policy: Option<v1::RolloutPolicy>,
-) -> Result<Option<v1::RolloutPolicy>, Fault> {
-    let default = v1::RolloutPolicy::default();
-    let requested = policy.as_ref().unwrap_or(&default);
+pub(super) fn validate(requested: v1::RolloutPolicy) -> Result<v1::RolloutPolicy, Fault> {
     waves::check(&requested.waves)?;
     // An install allows probes, so this checks only their number and form.
     parse_probes(OperationKind::Install, &requested.probes)?;
     parse_accepted(&requested.accept)?;
     max_watch::validate(requested.max_watch_ms)?;
-    Ok(policy)
+    Ok(requested)
 }
 
 /// Parses `--accept`: the effects and findings that do not fail the rollout.
@@ -72,10 +68,9 @@ pub(crate) fn reject_accepted_rehearsal(accept: &[String], change: &str) -> Resu
 /// default.
 pub(super) fn resolve(
     kind: OperationKind,
-    policy: Option<v1::RolloutPolicy>,
+    policy: v1::RolloutPolicy,
     node_count: usize,
 ) -> Result<Policy, Fault> {
-    let policy = policy.unwrap_or_default();
     if kind == OperationKind::Remove {
         reject_accepted_rehearsal(&policy.accept, "a removal")?;
     }
@@ -108,11 +103,7 @@ pub(super) fn resolve(
         progress_deadline_ms: policy.progress_deadline_ms,
         pause_after: parse_pause_after(&policy.pause_after, wave_count)?,
         on_failure: parse_on_failure(kind, &policy.on_failure)?,
-        traffic: if policy.no_traffic_check {
-            TrafficCheck::Off
-        } else {
-            TrafficCheck::Enforce
-        },
+        traffic: choose_check(policy.no_traffic_check),
         probes: parse_probes(kind, &policy.probes)?,
         accept: &parse_accepted(&policy.accept)? - &BTreeSet::from([Accepted::Harm]),
         max_watch_ms: max_watch::validate(policy.max_watch_ms)?,
@@ -238,6 +229,14 @@ fn parse_pause_after(requested: &[String], wave_count: usize) -> Result<BTreeSet
     Ok(numbers)
 }
 
+pub fn choose_check(no_traffic_check: bool) -> TrafficCheck {
+    if no_traffic_check {
+        TrafficCheck::Off
+    } else {
+        TrafficCheck::Enforce
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -246,7 +245,7 @@ mod tests {
     fn resolve_edited(edit: impl FnOnce(&mut v1::RolloutPolicy)) -> Result<Policy, Fault> {
         let mut requested = v1::RolloutPolicy::default();
         edit(&mut requested);
-        resolve(OperationKind::Install, Some(requested), 8)
+        resolve(OperationKind::Install, requested, 8)
     }
 
     #[test]
@@ -268,7 +267,7 @@ mod tests {
             accept: vec!["rehearsal".into()],
             ..Default::default()
         };
-        let fault = resolve(OperationKind::Remove, Some(requested), 8).unwrap_err();
+        let fault = resolve(OperationKind::Remove, requested, 8).unwrap_err();
         assert_eq!(fault.code, Code::INVALID_ROLLOUT);
     }
 
@@ -283,10 +282,10 @@ mod tests {
             resolve_edited(|p| p.bake_ms = MAX_DURATION_MS + 1),
             resolve(
                 OperationKind::Remove,
-                Some(v1::RolloutPolicy {
+                v1::RolloutPolicy {
                     on_failure: "rollback".into(),
                     ..Default::default()
-                }),
+                },
                 8,
             ),
         ] {

@@ -15,6 +15,7 @@ use kctl_state::state::operation::{OnFailure, Operation, Preflight, Rehearsal, T
 use kctl_views::ViewSources;
 
 use crate::Decision;
+use crate::release::require_level;
 
 /// Decides whether the operation's rehearsal is due, or is skipped with a reason that the user
 /// sees. Returns `None` if rehearsals do not apply to the operation, as for a first install.
@@ -55,8 +56,14 @@ pub(super) fn reduce_to_rehearsal(
     operation: &mut Operation,
     is_dry_run: bool,
 ) -> Result<(), Fault> {
-    ensure_dry_run(is_dry_run)?;
-    ensure_feature_level(sources)?;
+    // Without `dry_run`, an older leader would take the same request for a real install.
+    if !is_dry_run {
+        return Err(
+            Fault::new(Code::INVALID_OPERATION, "rehearse needs dry_run")
+                .hint("set both, or neither: a real upgrade is rehearsed anyway"),
+        );
+    }
+    require_level(sources.state.feature_level, Level::FIVE, "a rehearsal")?;
     ensure_rehearsal_can_begin(sources, operation)?;
 
     let nodes = operation.nodes();
@@ -78,27 +85,6 @@ pub(super) fn reduce_to_rehearsal(
     policy.preflight = Preflight::Boot;
     // A pause would keep the plugin locked.
     policy.on_failure = OnFailure::Rollback;
-    Ok(())
-}
-
-fn ensure_dry_run(is_dry_run: bool) -> Result<(), Fault> {
-    // Without `dry_run`, an older leader would take the same request for a real install.
-    if !is_dry_run {
-        return Err(
-            Fault::new(Code::INVALID_OPERATION, "rehearse needs dry_run")
-                .hint("set both, or neither: a real upgrade is rehearsed anyway"),
-        );
-    }
-    Ok(())
-}
-
-fn ensure_feature_level(sources: ViewSources<'_>) -> Result<(), Fault> {
-    if sources.state.feature_level < Level::FIVE {
-        let message = "a rehearsal needs feature level 5 on all members";
-        return Err(
-            Fault::new(Code::FEATURE_LEVEL, message).hint("finish the upgrade: kctl status")
-        );
-    }
     Ok(())
 }
 

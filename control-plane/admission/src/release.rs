@@ -64,20 +64,16 @@ pub fn validate(
 /// Fits the release to the feature level, which says what all members can store. Drops the facts
 /// that an install can do without, and rejects a release that needs more.
 pub fn fit_to_level(release: &mut Release, level: Level) -> Result<(), Fault> {
-    let reject = |what: &str, needed: Level| {
-        let message = format!("{what} needs feature level {needed} on all members");
-        Err(Fault::new(Code::FEATURE_LEVEL, message).hint("finish the upgrade: kctl status"))
-    };
     if level < Level::FIVE {
         if let Some(file) = release.find_server_options_or_compiled_library() {
-            return reject(&format!("a release with {file}"), Level::FIVE);
+            require_level(level, Level::FIVE, &format!("a release with {file}"))?;
         }
         // Older members cannot record that only a dry run has uploaded the release.
         release.provisional = false;
     }
     if level < Level::FOUR {
         if !release.runtime().is_lua() {
-            return reject("a plugin in Go", Level::FOUR);
+            require_level(level, Level::FOUR, "a plugin in Go")?;
         }
         // This drops only the libraries' origins. Their files stay in the artifact.
         release.libraries.clear();
@@ -86,6 +82,14 @@ pub fn fit_to_level(release: &mut Release, level: Level) -> Result<(), Fault> {
         release.origin = None;
     }
     Ok(())
+}
+
+pub(crate) fn require_level(level: Level, needed: Level, feature: &str) -> Result<(), Fault> {
+    if level >= needed {
+        return Ok(());
+    }
+    let message = format!("{feature} needs feature level {needed} on all members");
+    Err(Fault::new(Code::FEATURE_LEVEL, message).hint("finish the upgrade: kctl status"))
 }
 
 /// `plugin` and `digest` are the parsed fields of `header`.

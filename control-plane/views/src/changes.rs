@@ -18,8 +18,8 @@ use kctl_state::state::changes::{self, Change, ChangeStep, progress};
 use kctl_state::state::model::Group;
 use kctl_state::state::operation::{Operation, OperationKind, Phase, StepKind};
 
-use crate::ViewSources;
 use crate::secret_fields::mask_stored;
+use crate::{ViewSources, text_or_empty};
 
 /// The status has this many of each group's newest changes.
 const CHANGES_IN_STATUS: u32 = 5;
@@ -131,14 +131,8 @@ impl ViewSources<'_> {
             reason: change.reason.clone(),
             created_at: Some(change.at.to_proto()),
             outcome: outcome.into(),
-            hint: failure
-                .as_ref()
-                .map(|failure| failure.hint.clone())
-                .unwrap_or_default(),
-            error: failure.map(|failure| v1::ErrorView {
-                code: failure.code.into(),
-                message: failure.message,
-            }),
+            hint: text_or_empty(failure.as_ref().map(|failure| &failure.hint)),
+            error: failure.map(|failure| crate::error(&failure.into())),
             missing: steps
                 .iter()
                 .flat_map(|(step, state)| self.list_missing(group, step, *state))
@@ -340,10 +334,7 @@ fn release_view(operation: &Operation) -> v1::ReleaseChangeView {
     let view = v1::ReleaseChangeView {
         plugin: operation.plugin.to_string(),
         operation: operation.id.to_string(),
-        from_digest: operation
-            .former_release()
-            .map(|former| former.release.to_string())
-            .unwrap_or_default(),
+        from_digest: text_or_empty(operation.former_release().map(|former| former.release)),
         ..Default::default()
     };
     if operation.kind == OperationKind::Remove {

@@ -97,9 +97,7 @@ fn revision_view(group: &Group, revision: &ConfigRevision) -> v1::ConfigRevision
         .map(|(id, failure)| v1::ConfigProblem {
             code: failure.code.to_string(),
             message: format!("{id}: {}", failure.message),
-            index: None,
-            other: None,
-            path: String::new(),
+            ..Default::default()
         });
     // The outcome of the watch is empty until it ends.
     let outcome = revision.outcome().cloned().unwrap_or_default();
@@ -179,10 +177,7 @@ pub fn summarize(comparison: &Comparison) -> String {
 /// them. The nodes of a group share their configurations, so for each plugin and operation this
 /// takes the report with the most values.
 fn dropped_values(sources: ViewSources<'_>, group: &GroupName) -> Vec<v1::DroppedValuesView> {
-    let statuses = sources
-        .state
-        .nodes_of(group)
-        .filter_map(|(node, _)| sources.fleet.status(node));
+    let statuses = sources.statuses_of(group);
     let mut reports: Vec<_> = statuses.flat_map(|status| &status.kong.dropped).collect();
     // In the map, a later report replaces an earlier one with the same key.
     reports.sort_by_key(|report| report.count);

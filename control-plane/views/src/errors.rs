@@ -22,7 +22,7 @@ use kctl_rollout::traffic::{later, ongoing};
 use self::fix::Fix;
 pub use self::fix::Fixes;
 use self::incident::Problem;
-use crate::ViewSources;
+use crate::{ViewSources, text_or_empty};
 
 /// Adds the errors of the releases that the node runs to its view.
 pub(super) fn add_errors(
@@ -46,9 +46,7 @@ pub(super) fn add_errors(
         }
         view.errors.push(v1::PluginErrorView {
             plugin: error.plugin.clone(),
-            version: loaded
-                .map(|release| release.version.clone())
-                .unwrap_or_default(),
+            version: text_or_empty(loaded.map(|release| &release.version)),
             message: error.message(),
             count: error.count,
             is_exit: error.is_exit,

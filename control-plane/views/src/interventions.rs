@@ -5,6 +5,8 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::proto::v1;
 use kctl_state::state::operation::{Operation, Policy, StepKind};
 
+use crate::text_or_empty;
+
 pub(super) fn policy_view(policy: &Policy) -> v1::RolloutView {
     let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
     v1::RolloutView {
@@ -25,10 +27,7 @@ pub(super) fn policy_view(policy: &Policy) -> v1::RolloutView {
             .map(|effect| effect.as_str().to_owned())
             .collect(),
         configs_gone: policy.configs_gone,
-        stop_after: policy
-            .stop_after
-            .map(|step| step.as_str().to_owned())
-            .unwrap_or_default(),
+        stop_after: text_or_empty(policy.stop_after.map(|step| step.as_str())),
     }
 }
 
@@ -55,11 +54,7 @@ pub(super) fn note_views(operation: &Operation) -> Vec<v1::NoteView> {
         .map(|note| v1::NoteView {
             created_at: Some(note.at.to_proto()),
             verb: note.verb.clone(),
-            node: note
-                .node
-                .as_ref()
-                .map(ToString::to_string)
-                .unwrap_or_default(),
+            node: text_or_empty(note.node.as_ref()),
             reason: note.reason.clone(),
         });
     notes.collect()

@@ -37,7 +37,7 @@ use kctl_kong_config::secret::Masker;
 use kctl_protocol::attention;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
-use kctl_protocol::spec::Failure;
+use kctl_protocol::spec::{Failure, NodeStatus};
 use kctl_protocol::time::Timestamp;
 use kctl_rollout::fleet::Fleet;
 use kctl_rollout::undo::UndoPlanner;
@@ -72,6 +72,13 @@ impl<'a> ViewSources<'a> {
         changes: &'a [Change],
     ) -> UndoPlanner<'a> {
         UndoPlanner::new(self.state, self.fleet, self.now, (name, group), changes)
+    }
+
+    /// What the nodes of the group have last reported.
+    pub fn statuses_of(self, group: &'a GroupName) -> impl Iterator<Item = &'a NodeStatus> {
+        self.state
+            .nodes_of(group)
+            .filter_map(move |(node, _)| self.fleet.status(node))
     }
 
     /// The whole cluster, as `kctl status` shows it.
@@ -128,13 +135,14 @@ pub fn error(failure: &Failure) -> v1::ErrorView {
 
 pub fn waiting_on(waiting: &WaitingOn) -> v1::WaitingOn {
     v1::WaitingOn {
-        node: waiting
-            .node
-            .as_ref()
-            .map(ToString::to_string)
-            .unwrap_or_default(),
+        node: text_or_empty(waiting.node.as_ref()),
         reason: waiting.reason.to_string(),
         since: Some(waiting.since.to_proto()),
         message: waiting.message.clone(),
     }
+}
+
+/// Protobuf has the empty string in place of `None`.
+fn text_or_empty(value: Option<impl ToString>) -> String {
+    value.map(|value| value.to_string()).unwrap_or_default()
 }

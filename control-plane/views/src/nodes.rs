@@ -12,7 +12,7 @@ use kctl_rollout::clones;
 use kctl_rollout::fleet::{AgentReport, LOST_MS, Liveness, RejectedAgent};
 use kctl_state::desired::node_spec;
 
-use crate::{Fixes, ViewSources, blind_spots, errors, maintenance};
+use crate::{Fixes, ViewSources, blind_spots, errors, maintenance, text_or_empty};
 
 impl ViewSources<'_> {
     /// Registered nodes, and nodes whose agents are being rejected.
@@ -43,12 +43,7 @@ impl ViewSources<'_> {
     /// Like [`Self::node`]. All nodes of one list share `fixes`.
     pub fn node_in_list(&self, id: &NodeId, fixes: &mut Fixes) -> v1::NodeView {
         let liveness = self.fleet.liveness(id, self.now);
-        let group = self
-            .state
-            .nodes
-            .get(id)
-            .map(|record| record.group.to_string())
-            .unwrap_or_default();
+        let group = text_or_empty(self.state.nodes.get(id).map(|record| &record.group));
         let mut view = v1::NodeView {
             id: id.to_string(),
             group,
@@ -207,10 +202,7 @@ fn found_plugin_view(plugin: &FoundPlugin) -> v1::FoundPluginView {
     v1::FoundPluginView {
         name: plugin.plugin.to_string(),
         version: plugin.version.clone(),
-        digest: plugin
-            .digest
-            .map(|digest| digest.to_string())
-            .unwrap_or_default(),
+        digest: text_or_empty(plugin.digest),
         dir: plugin.dir.clone(),
         loaded: plugin.loaded,
         external: plugin.external,
@@ -220,11 +212,7 @@ fn found_plugin_view(plugin: &FoundPlugin) -> v1::FoundPluginView {
             has_all_args: server.has_all_args,
             warnings: server.warnings,
         }),
-        method: plugin
-            .placed
-            .as_ref()
-            .map(|method| method.name().to_owned())
-            .unwrap_or_default(),
+        method: text_or_empty(plugin.placed.as_ref().map(|method| method.name())),
     }
 }
 

@@ -143,18 +143,13 @@ impl ViewSources<'_> {
                 .map_or(0, |change| change.number),
         };
         let nodes = view.steps.iter_mut().flat_map(|step| &mut step.nodes);
-        mask_stored(self.masker, nodes.map(|node| &mut node.message));
+        let of_nodes = nodes.map(|node| &mut node.message);
+        let errors = view.error.iter_mut().map(|error| &mut error.message);
+        let waits = view.waiting_on.iter_mut().map(|wait| &mut wait.message);
+        let notes = view.notes.iter_mut().map(|note| &mut note.reason);
         mask_stored(
             self.masker,
-            view.error.iter_mut().map(|error| &mut error.message),
-        );
-        mask_stored(
-            self.masker,
-            view.waiting_on.iter_mut().map(|wait| &mut wait.message),
-        );
-        mask_stored(
-            self.masker,
-            view.notes.iter_mut().map(|note| &mut note.reason),
+            of_nodes.chain(errors).chain(waits).chain(notes),
         );
         view
     }

@@ -9,7 +9,7 @@ use kctl_state::state::model::{Plugin, Release, RockOrigin};
 use kctl_state::state::operation::{Operation, OperationKind};
 use kctl_state::state::target::Target;
 
-use crate::ViewSources;
+use crate::{ViewSources, text_or_empty};
 
 impl ViewSources<'_> {
     pub fn plugins(&self) -> Vec<v1::PluginView> {
@@ -47,24 +47,18 @@ impl ViewSources<'_> {
         let references = operation.map_or(0, |operation| operation.entities.len() as u32);
         v1::PluginView {
             name: name.to_string(),
-            digest: digest.map(|digest| digest.to_string()).unwrap_or_default(),
+            digest: text_or_empty(digest),
             group: group.to_string(),
             stage: stage.into(),
             nodes_enabled: nodes_on_release,
             nodes_total: total,
             throwing: self.count_nodes_throwing(&targets, name),
             upgrade,
-            operation: operation
-                .map(|operation| operation.id.to_string())
-                .unwrap_or_default(),
+            operation: text_or_empty(operation.map(|operation| &operation.id)),
             installed_at: plugin.release.map(|_| plugin.installed_at.to_proto()),
             references,
-            method: shown_install
-                .map(|install| install.method.name().into())
-                .unwrap_or_default(),
-            place: shown_install
-                .map(|install| install.method.directory().into())
-                .unwrap_or_default(),
+            method: text_or_empty(shown_install.map(|install| install.method.name())),
+            place: text_or_empty(shown_install.map(|install| install.method.directory())),
             set_nginx: shown_install.is_some_and(|install| install.set_nginx),
             pinned: plugin.pinned.clone().unwrap_or_default(),
             target_nodes: match &plugin.target {
@@ -155,15 +149,10 @@ fn describe_release(release: &Release) -> v1::PluginView {
 }
 
 fn rock_origin(origin: &RockOrigin) -> v1::RockOrigin {
-    let RockOrigin {
-        rock,
-        version,
-        server,
-    } = origin.clone();
     v1::RockOrigin {
-        rock,
-        version,
-        server,
+        rock: origin.rock.clone(),
+        version: origin.version.clone(),
+        server: origin.server.clone(),
     }
 }
 

@@ -5,6 +5,8 @@ use kctl_rollout::fleet::Fleet;
 use kctl_rollout::rehearsal::{OLDER_MEMBER, began_before_members_could_rehearse};
 use kctl_state::state::operation::{Operation, Rehearsal};
 
+use crate::text_or_empty;
+
 pub(super) fn rehearsal(fleet: &Fleet, operation: &Operation) -> Option<v1::RehearsalView> {
     // An earlier leader may have run a kctl without rehearsals, and the views of its operations
     // must not change. If it knew them, the summary of the preflight has the note.
@@ -18,10 +20,7 @@ pub(super) fn rehearsal(fleet: &Fleet, operation: &Operation) -> Option<v1::Rehe
 }
 
 fn build_view(rehearsal: &Rehearsal) -> v1::RehearsalView {
-    let node = rehearsal
-        .rehearser()
-        .map(|rehearser| rehearser.node.to_string())
-        .unwrap_or_default();
+    let node = text_or_empty(rehearsal.rehearser().map(|rehearser| &rehearser.node));
     let result = rehearsal
         .report()
         .map(v1::RehearsalView::from)

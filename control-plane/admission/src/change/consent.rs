@@ -27,10 +27,9 @@ pub fn ensure_spares_foreign_configs(
         let has_foreign_configs = match previews.find(|preview| preview.plugin == *plugin) {
             Some(preview) if preview.unknown.is_none() => lists_foreign_config(preview, set),
             // The plugin's install still runs, or no agent has answered.
-            _ => sources.state.nodes_of(&plan.group).any(|(node, _)| {
-                let status = sources.fleet.status(node);
-                status.is_some_and(|status| status.kong.in_use.contains(plugin))
-            }),
+            _ => sources
+                .statuses_of(&plan.group)
+                .any(|status| status.kong.in_use.contains(plugin)),
         };
         if has_foreign_configs {
             let message = format!(

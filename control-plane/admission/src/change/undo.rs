@@ -261,13 +261,12 @@ impl<'a> Planner<'a> {
                 plugins,
             )
         };
-        let configs = Some(v1::ConfigStepRequest {
-            max_watch_ms: self.request.max_watch_ms,
-            overwrite: self.request.overwrite,
-            ..Default::default()
-        });
         let requests = v1::ChangeStepRequest {
-            configs,
+            configs: Some(v1::ConfigStepRequest {
+                max_watch_ms: self.request.max_watch_ms,
+                overwrite: self.request.overwrite,
+                ..Default::default()
+            }),
             ..Default::default()
         };
         plan.add_step(step, requests);
@@ -361,19 +360,12 @@ pub fn conflict(
     subject: &str,
     overwrite: SuggestedCommand,
 ) -> Fault {
-    let undo = |change: &Change, plugins: Vec<String>| {
-        let undo = v1::SuggestedUndo {
-            group: history.name.to_string(),
-            id: change.number,
-            plugins,
-            overwrite: false,
-        };
-        history
-            .is_certain(change, &undo.plugins)
-            .then(|| undo.to_command())
+    let undo = |change: &Change, plugins: &[String]| {
+        let command = repeat_undo(change.number, plugins).group(history.name);
+        history.is_certain(change, plugins).then_some(command)
     };
     let mut hints = Vec::new();
-    if let Some(command) = later.and_then(|later| undo(later, Vec::new())) {
+    if let Some(command) = later.and_then(|later| undo(later, &[])) {
         hints.push(format!("undo that first: {command}"));
     }
     let others: BTreeSet<_> = history
@@ -382,7 +374,7 @@ pub fn conflict(
         .map(|effect| effect.plugin.to_owned())
         .collect();
     if !others.is_empty()
-        && let Some(command) = undo(undone, Vec::from_iter(others))
+        && let Some(command) = undo(undone, &Vec::from_iter(others))
     {
         hints.push(format!("to undo only the rest: {command}"));
     }

@@ -26,6 +26,7 @@ use kctl_views::configs::summarize;
 use super::compared::ComparedRequest;
 use super::{accepts_harm, ensure_not_busy, parse_change, parse_intended};
 use crate::change::parse_intent;
+use crate::policy::choose_check;
 use crate::revision::{NAMED_EDITS, record_edits, routes_of, separate_scopes};
 use crate::{max_watch, request};
 
@@ -244,14 +245,6 @@ impl ConfigUpdate {
             }
         }
         edits
-    }
-}
-
-pub fn choose_check(no_traffic_check: bool) -> TrafficCheck {
-    if no_traffic_check {
-        TrafficCheck::Off
-    } else {
-        TrafficCheck::Enforce
     }
 }
 

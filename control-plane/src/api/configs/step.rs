@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 
+use kctl_admission::choose_check;
 use kctl_admission::configs::step::{
     build_update, ensure_no_problem, list_later_revisions, list_removed_plugins, outdated,
     parse_step,
 };
-use kctl_admission::configs::update::{ConfigUpdate, choose_check};
+use kctl_admission::configs::update::ConfigUpdate;
 use kctl_admission::configs::{accepts_harm, parse_intended};
 use kctl_kong_config::exchange::Assumptions;
 use kctl_kong_config::prune::spare_configs_of_removals;

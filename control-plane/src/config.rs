@@ -193,12 +193,7 @@ impl Config {
     }
 
     fn check_members(&self, members: &BTreeMap<u64, MemberAddress>) -> Result<(), Fault> {
-        if !members.contains_key(&self.id) {
-            return Err(invalid(format!(
-                "`members` has no entry for this member's id, {}",
-                self.id
-            )));
-        }
+        let _own_address = self.address()?;
         if self.join.is_some() && members.len() > 1 {
             return Err(invalid(
                 "with `join`, `members` must contain only this member",

@@ -185,6 +185,7 @@ struct Parts {
 
 /// The sending ends of the watches that the [`Parts`] read. Each goes to the task that produces its
 /// value.
+#[derive(Default)]
 struct Senders {
     report: watch::Sender<Arc<WaitingReport>>,
     views: watch::Sender<Arc<StatusView>>,
@@ -228,11 +229,7 @@ async fn build_parts(
     identity.reissue_if_unusable()?;
 
     let inventory = Arc::new(Inventory::default());
-    let senders = Senders {
-        report: watch::Sender::default(),
-        views: watch::Sender::default(),
-        member_reports: watch::Sender::default(),
-    };
+    let senders = Senders::default();
     let publisher = StatusPublisher {
         consensus: consensus.clone(),
         inventory: inventory.clone(),

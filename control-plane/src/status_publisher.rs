@@ -148,16 +148,12 @@ impl StatusPublisher {
             let authority = self.keys.authority_validity();
             let now = Timestamp::now();
             self.consensus.with_state(|state| {
-                expiry::add_expiries(&mut view, &state.access, authority, &member_reports, now)
+                expiry::add_expiries(&mut view, &state.access, authority, &member_reports, now);
+                view.conditions
+                    .extend(vault::keys::conditions(state, &member_reports));
+                view.conditions
+                    .extend(conditions::find_all(state, &member_reports));
             });
-            view.conditions.extend(
-                self.consensus
-                    .with_state(|state| vault::keys::conditions(state, &member_reports)),
-            );
-            view.conditions.extend(
-                self.consensus
-                    .with_state(|state| conditions::find_all(state, &member_reports)),
-            );
         }
         view
     }

@@ -34,7 +34,7 @@ use tokio_util::sync::CancellationToken;
 /// Requests queued for one agent.
 const REQUEST_QUEUE_CAPACITY: usize = 4;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Inventory {
     inner: Mutex<Inner>,
     changed: watch::Sender<u64>,
@@ -122,15 +122,6 @@ pub struct SessionHandle {
     id: u64,
     /// Cancelled when another stream replaces this one, or when the inventory is reset.
     pub replaced: CancellationToken,
-}
-
-impl Default for Inventory {
-    fn default() -> Self {
-        Self {
-            inner: Mutex::default(),
-            changed: watch::Sender::new(0),
-        }
-    }
 }
 
 impl Inventory {
@@ -278,13 +269,10 @@ impl Inventory {
 
     /// Records the authority of the certificate that the node's agent showed, if it showed one.
     pub fn record_authority(&self, node: &NodeId, authority: Option<Digest>) {
+        let authorities = &mut self.inner.lock().authorities_by_node;
         match authority {
-            Some(authority) => self
-                .inner
-                .lock()
-                .authorities_by_node
-                .insert(node.clone(), authority),
-            None => self.inner.lock().authorities_by_node.remove(node),
+            Some(authority) => authorities.insert(node.clone(), authority),
+            None => authorities.remove(node),
         };
     }
 

@@ -15,7 +15,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::runtime::spawn_blocking;
 use kctl_state::state::members::record_configuration;
-use kctl_state::state::{CONTROL_PLANE, ClusterState, LogStamp, apply_by};
+use kctl_state::state::{CONTROL_PLANE, ClusterState, Command, LogStamp, apply_by};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::{Mutex, RwLock};
@@ -26,8 +26,8 @@ use crate::disk::{Disk, DiskWrite, corrupt, unreadable};
 use crate::types::{
     Commands, Entry, LogId, Outcomes, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
 };
+use agent_updates::AgentInputs;
 pub use agent_updates::AgentUpdates;
-use agent_updates::{AgentInputs, WakeRule};
 
 const REMOVED_KEY: &[u8] = b"removed";
 
@@ -99,14 +99,14 @@ impl AppliedState {
             };
             // A command without a recorded client comes from the control plane itself.
             let caller = callers.next().map_or(CONTROL_PLANE, String::as_str);
-            let wake_rule = WakeRule::of(&command);
             let inputs_before = AgentInputs::of(&self.state);
+            // A new node changes only its own spec, so the other sessions need not wake.
+            let adds_node = matches!(command, Command::RegisterNode { .. });
+            // No spec changes then, but agents must stop reporting on the change's routes.
+            let ends_watch = matches!(command, Command::ConcludeWatch { .. });
             outcomes.push(apply_by(&mut self.state, stamp, caller, command));
-            concerns_agents |= match wake_rule {
-                WakeRule::Always => true,
-                WakeRule::Never => false,
-                WakeRule::IfInputsChanged => AgentInputs::of(&self.state) != inputs_before,
-            };
+            let changes_inputs = AgentInputs::of(&self.state) != inputs_before;
+            concerns_agents |= ends_watch || (changes_inputs && !adds_node);
         }
         AppliedEntry {
             outcomes: Outcomes(outcomes),

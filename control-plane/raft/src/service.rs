@@ -198,16 +198,12 @@ impl RaftService for RaftRpc {
                 let response = wire::UnaryAppendResponse::from(result.map_err(unavailable)?);
                 encode_response(kind, &response)
             }
-            Some(kind @ MessageKind::Vote) => {
-                let result = self.raft.vote(self.decode_vote_request(&request)?).await;
-                let response = wire::VoteResponse::from(result.map_err(unavailable)?);
-                encode_response(kind, &response)
-            }
-            Some(kind @ MessageKind::PreVote) => {
-                let result = self
-                    .raft
-                    .pre_vote(self.decode_vote_request(&request)?)
-                    .await;
+            Some(kind @ (MessageKind::Vote | MessageKind::PreVote)) => {
+                let candidacy = self.decode_vote_request(&request)?;
+                let result = match kind {
+                    MessageKind::Vote => self.raft.vote(candidacy).await,
+                    _ => self.raft.pre_vote(candidacy).await,
+                };
                 let response = wire::VoteResponse::from(result.map_err(unavailable)?);
                 encode_response(kind, &response)
             }

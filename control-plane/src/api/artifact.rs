@@ -161,9 +161,8 @@ async fn receive_upload(
     mut stream: Streaming<v1::UploadMessage>,
 ) -> Result<(Blob, v1::UploadHeader), Status> {
     let limit = MAX_ARTIFACT;
-    let header = match stream.message().await?.and_then(|m| m.part) {
-        Some(Part::Header(header)) => header,
-        _ => return Err(bad_upload("the upload does not start with a header")),
+    let Some(Part::Header(header)) = stream.message().await?.and_then(|m| m.part) else {
+        return Err(bad_upload("the upload does not start with a header"));
     };
     if header.size > limit {
         let fault = Fault::new(

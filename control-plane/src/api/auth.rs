@@ -49,13 +49,9 @@ pub struct AuthApi {
 impl AuthApi {
     async fn change_access(&self, change: AccessChange, reason: &str) -> Result<(), Fault> {
         let reason = request::parse_reason(reason)?;
-        self.member
-            .propose(Command::ChangeAccess {
-                change: Box::new(change),
-                reason,
-            })
-            .await
-            .map(drop)
+        let change = Box::new(change);
+        let command = Command::ChangeAccess { change, reason };
+        self.member.propose(command).await.map(drop)
     }
 
     /// Creates a token and returns its secret. `replaces` is the id of a token that it invalidates.
@@ -221,13 +217,9 @@ impl AuthService for AuthApi {
                 name,
                 role: role.into(),
                 group: group.map(|g| g.to_string()).unwrap_or_default(),
-                expires_at: self.member.with_state(|state| {
-                    state
-                        .access
-                        .tokens
-                        .get(&id)
-                        .map(|token| token.expires_at.to_proto())
-                }),
+                expires_at: self
+                    .member
+                    .with_state(|state| Some(state.access.tokens.get(&id)?.expires_at.to_proto())),
                 // An operator who provides the certificates also provides their authorities.
                 trusted: match self.identity.config.tls.cert_file {
                     Some(_) => self.identity.keys.material().trusted,
@@ -280,21 +272,13 @@ impl AuthService for AuthApi {
         request: Request<v1::RevokeTokenRequest>,
     ) -> Result<Response<v1::TokenView>, Status> {
         let request = self.member.accept_as_leader(request).await?;
-        self.change_access(
-            AccessChange::RevokeToken {
-                id: request.id.clone(),
-            },
-            &request.reason,
-        )
-        .await?;
+        let id = &request.id;
+        let change = AccessChange::RevokeToken { id: id.clone() };
+        self.change_access(change, &request.reason).await?;
         let now = Timestamp::now();
-        let view = self.member.with_state(|state| {
-            state
-                .access
-                .tokens
-                .get(&request.id)
-                .map(|token| token_view(&request.id, token, now))
-        });
+        let view = self
+            .member
+            .with_state(|state| Some(token_view(id, state.access.tokens.get(id)?, now)));
         Ok(Response::new(view.unwrap_or_default()))
     }
 

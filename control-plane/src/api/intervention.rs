@@ -17,84 +17,90 @@ use kctl_views::ViewSources;
 use tonic::{Response, Status};
 
 use super::LocalMember;
+use super::operation::OperationApi;
 
 /// How often a command is built if its operation keeps moving on.
 const MAX_ATTEMPTS: usize = 5;
 
-/// Intervenes in one operation, or in all operations of a batch if the id names one. A batch
-/// has one operation for each plugin of a command.
-pub(super) async fn intervene(
-    member: &LocalMember,
-    request: v1::StepInRequest,
-    intervention: InterventionRequest,
-) -> Result<Response<v1::OperationView>, Status> {
-    member.confirm_leadership().await?;
-    let batch: Vec<String> = member.with_state(|state| {
-        batch::operations_of(state, &request.id)
-            .map(|operation| operation.id.to_string())
-            .collect()
-    });
-    let view = if batch.is_empty() {
-        intervene_in_one(member, request, &intervention).await?
-    } else {
-        intervene_in_batch(member, batch, request, &intervention).await?
-    };
-    Ok(Response::new(view))
-}
-
-/// Tries each operation. Returns the first success, or the first error if all failed.
-async fn intervene_in_batch(
-    member: &LocalMember,
-    operation_ids: Vec<String>,
-    request: v1::StepInRequest,
-    intervention: &InterventionRequest,
-) -> Result<v1::OperationView, Fault> {
-    let batch_request_id = request::parse_request_id(&request.request_id)?;
-    let mut results = Vec::new();
-    for id in operation_ids {
-        // An operation's id is unique even without its group.
-        let no_group = "";
-        let request_id = request::derive_request_id(&batch_request_id, no_group, &id);
-        let part = v1::StepInRequest {
-            request_id,
-            id,
-            ..request.clone()
+impl OperationApi {
+    /// Intervenes in one operation, or in all operations of a batch if the id names one. A batch
+    /// has one operation for each plugin of a command.
+    pub(super) async fn intervene(
+        &self,
+        request: v1::StepInRequest,
+        intervention: InterventionRequest,
+    ) -> Result<Response<v1::OperationView>, Status> {
+        self.member.confirm_leadership().await?;
+        let batch: Vec<String> = self.member.with_state(|state| {
+            batch::operations_of(state, &request.id)
+                .map(|operation| operation.id.to_string())
+                .collect()
+        });
+        let view = if batch.is_empty() {
+            self.intervene_in_one(request, &intervention).await?
+        } else {
+            self.intervene_in_batch(batch, request, &intervention)
+                .await?
         };
-        match intervene_in_one(member, part, intervention).await {
-            // A retry at the next leader continues with the remaining operations.
-            Err(fault) if matches!(fault.code.class(), Class::Unavailable | Class::Temporary) => {
-                return Err(fault);
+        Ok(Response::new(view))
+    }
+
+    /// Tries each operation. Returns the first success, or the first error if all failed.
+    async fn intervene_in_batch(
+        &self,
+        operation_ids: Vec<String>,
+        request: v1::StepInRequest,
+        intervention: &InterventionRequest,
+    ) -> Result<v1::OperationView, Fault> {
+        let batch_request_id = request::parse_request_id(&request.request_id)?;
+        let mut results = Vec::new();
+        for id in operation_ids {
+            // An operation's id is unique even without its group.
+            let no_group = "";
+            let request_id = request::derive_request_id(&batch_request_id, no_group, &id);
+            let part = v1::StepInRequest {
+                request_id,
+                id,
+                ..request.clone()
+            };
+            match self.intervene_in_one(part, intervention).await {
+                // A retry at the next leader continues with the remaining operations.
+                Err(fault)
+                    if matches!(fault.code.class(), Class::Unavailable | Class::Temporary) =>
+                {
+                    return Err(fault);
+                }
+                result => results.push(result),
             }
-            result => results.push(result),
+        }
+
+        match results.iter().position(Result::is_ok) {
+            Some(first_success) => results.remove(first_success),
+            // A batch is never empty.
+            None => results.remove(0),
         }
     }
 
-    match results.iter().position(Result::is_ok) {
-        Some(first_success) => results.remove(first_success),
-        // A batch is never empty.
-        None => results.remove(0),
+    async fn intervene_in_one(
+        &self,
+        request: v1::StepInRequest,
+        intervention: &InterventionRequest,
+    ) -> Result<v1::OperationView, Fault> {
+        let reason = request::parse_reason(&request.reason)?;
+        let key = RequestKey {
+            id: request::parse_request_id(&request.request_id)?,
+            body: intervention.body_hash(&request),
+        };
+        propose_intervention(
+            &self.member,
+            &OperationId::new(&request.id),
+            key,
+            &reason,
+            intervention,
+            request.dry_run,
+        )
+        .await
     }
-}
-
-async fn intervene_in_one(
-    member: &LocalMember,
-    request: v1::StepInRequest,
-    intervention: &InterventionRequest,
-) -> Result<v1::OperationView, Fault> {
-    let reason = request::parse_reason(&request.reason)?;
-    let key = RequestKey {
-        id: request::parse_request_id(&request.request_id)?,
-        body: intervention.body_hash(&request),
-    };
-    propose_intervention(
-        member,
-        &OperationId::new(&request.id),
-        key,
-        &reason,
-        intervention,
-        request.dry_run,
-    )
-    .await
 }
 
 /// Commits an intervention, and returns the operation as it is afterwards. A dry

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
 use super::LocalMember;
-use super::intervention::{intervene, view_operation, wait_for_end};
+use super::intervention::{view_operation, wait_for_end};
 
 /// Changes closer together than this are sent as one.
 const DEBOUNCE: Duration = Duration::from_millis(50);
@@ -62,36 +62,24 @@ impl OperationService for OperationApi {
         &self,
         request: Request<v1::StepInRequest>,
     ) -> Result<Response<v1::OperationView>, Status> {
-        intervene(
-            &self.member,
-            request.into_inner(),
-            InterventionRequest::Pause,
-        )
-        .await
+        self.intervene(request.into_inner(), InterventionRequest::Pause)
+            .await
     }
 
     async fn resume(
         &self,
         request: Request<v1::StepInRequest>,
     ) -> Result<Response<v1::OperationView>, Status> {
-        intervene(
-            &self.member,
-            request.into_inner(),
-            InterventionRequest::Resume,
-        )
-        .await
+        self.intervene(request.into_inner(), InterventionRequest::Resume)
+            .await
     }
 
     async fn promote(
         &self,
         request: Request<v1::StepInRequest>,
     ) -> Result<Response<v1::OperationView>, Status> {
-        intervene(
-            &self.member,
-            request.into_inner(),
-            InterventionRequest::Promote,
-        )
-        .await
+        self.intervene(request.into_inner(), InterventionRequest::Promote)
+            .await
     }
 
     async fn retry(
@@ -102,12 +90,8 @@ impl OperationService for OperationApi {
         let intervention = InterventionRequest::Retry {
             failed_only: request.failed_only,
         };
-        intervene(
-            &self.member,
-            request.step_in.unwrap_or_default(),
-            intervention,
-        )
-        .await
+        self.intervene(request.step_in.unwrap_or_default(), intervention)
+            .await
     }
 
     async fn excuse(
@@ -115,8 +99,7 @@ impl OperationService for OperationApi {
         request: Request<v1::ExcuseRequest>,
     ) -> Result<Response<v1::OperationView>, Status> {
         let request = request.into_inner();
-        intervene(
-            &self.member,
+        self.intervene(
             request.step_in.unwrap_or_default(),
             InterventionRequest::Excuse { node: request.node },
         )
@@ -127,12 +110,8 @@ impl OperationService for OperationApi {
         &self,
         request: Request<v1::StepInRequest>,
     ) -> Result<Response<v1::OperationView>, Status> {
-        intervene(
-            &self.member,
-            request.into_inner(),
-            InterventionRequest::Abort,
-        )
-        .await
+        self.intervene(request.into_inner(), InterventionRequest::Abort)
+            .await
     }
 
     type WatchStream = Pin<Box<dyn Stream<Item = Result<v1::OperationView, Status>> + Send>>;

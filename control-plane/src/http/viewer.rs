@@ -25,32 +25,10 @@ pub(super) struct Viewer {
     pub csrf_token: String,
     /// Logged in with the form, and so can log out.
     pub has_session: bool,
-    write_access: WriteAccess,
+    can_write: bool,
     /// The group that the viewer's token is limited to.
     own_group: Option<String>,
     pub credentials: Credentials,
-}
-
-/// The groups in which a viewer may make changes.
-#[derive(Clone, Debug, Default)]
-enum WriteAccess {
-    #[default]
-    None,
-    Group(String),
-    All,
-}
-
-impl WriteAccess {
-    fn from_privilege(privilege: &Privilege) -> Self {
-        match privilege {
-            Privilege::All => Self::All,
-            Privilege::Person { role, group, .. } if *role >= Role::Operator => match group {
-                Some(group) => Self::Group(group.to_string()),
-                None => Self::All,
-            },
-            _ => Self::None,
-        }
-    }
 }
 
 /// A browser's session cookie, and the token that is sealed in it.
@@ -68,10 +46,10 @@ impl Viewer {
         let session = if auth_header.is_some() { None } else { session };
         let secret = auth_header.or(session.map(|session| session.cookie));
 
-        let write_access = match secret {
-            Some(_) => WriteAccess::from_privilege(&caller.privilege),
-            // Without a CSRF token, a page of another site could send the forms.
-            None => WriteAccess::None,
+        let may_operate = match caller.privilege {
+            Privilege::All => true,
+            Privilege::Person { role, .. } => role >= Role::Operator,
+            _ => false,
         };
         let authorization = match session {
             Some(session) => to_sensitive_metadata(&format!("Bearer {}", session.token)),
@@ -87,7 +65,8 @@ impl Viewer {
             },
             csrf_token: secret.map(derive_csrf_token).unwrap_or_default(),
             has_session: session.is_some(),
-            write_access,
+            // Without a secret, no CSRF token could protect the buttons.
+            can_write: may_operate && secret.is_some(),
             own_group: match &caller.privilege {
                 Privilege::Person { group, .. } => group.as_ref().map(ToString::to_string),
                 _ => None,
@@ -116,11 +95,7 @@ impl Viewer {
 
     /// Whether pages show buttons for this group. The leader checks each change again.
     pub fn may_change(&self, group: &str) -> bool {
-        match &self.write_access {
-            WriteAccess::None => false,
-            WriteAccess::Group(allowed) => allowed == group,
-            WriteAccess::All => true,
-        }
+        self.can_write && self.may_read(group)
     }
 }
 

@@ -89,7 +89,7 @@ fn sum_by_release(node: &NodeView) -> BTreeMap<(&String, &String), ReleaseErrors
 }
 
 /// Compares each status view with the previous one, and adds the growth to the counters.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Tally {
     counters: NodeCounters,
     nodes: BTreeMap<String, LastCounts>,
@@ -103,9 +103,7 @@ impl Tally {
     pub(super) fn new(counters: NodeCounters) -> Self {
         Self {
             counters,
-            nodes: BTreeMap::new(),
-            groups: BTreeSet::new(),
-            plugins: BTreeSet::new(),
+            ..Self::default()
         }
     }
 

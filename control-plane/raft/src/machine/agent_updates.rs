@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use kctl_state::state::{ClusterState, Command};
+use kctl_state::state::ClusterState;
 
 use crate::types::StoredMembership;
 
@@ -69,27 +69,6 @@ impl AgentInputs {
             generation: state.generation,
             authority_count: state.access.authorities.len(),
             is_encrypted: state.access.required,
-        }
-    }
-}
-
-/// When a command wakes the sessions.
-pub(super) enum WakeRule {
-    Always,
-    Never,
-    /// If the command changes the [`AgentInputs`].
-    IfInputsChanged,
-}
-
-impl WakeRule {
-    pub(super) fn of(command: &Command) -> Self {
-        match command {
-            // A new node changes only its own spec, so the other sessions need not wake.
-            Command::RegisterNode { .. } => Self::Never,
-            // The leader stops watching a change's traffic. No spec changes, but agents must stop
-            // reporting on that change's routes.
-            Command::ConcludeWatch { .. } => Self::Always,
-            _ => Self::IfInputsChanged,
         }
     }
 }

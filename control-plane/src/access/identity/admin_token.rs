@@ -24,21 +24,13 @@ const FIRST_LOGIN_MS: u64 = DAY_MS;
 /// The lifetime of a token from the setting `tls.admin_token_file`.
 const CONFIGURED_TOKEN_MS: u64 = 365 * DAY_MS;
 
-/// Where the first administrator's token comes from.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum TokenOrigin {
-    /// The operator provides it through the setting `tls.admin_token_file`.
-    Configured,
-    /// The leader generates and prints it, so it is good for only one login.
-    Generated,
-}
-
 /// Builds the record under which the replicated state keeps the first administrator's token.
-fn first_admin_record(token: &Token, origin: TokenOrigin) -> TokenRecord {
-    let once = origin == TokenOrigin::Generated;
-    let lifetime_ms = match origin {
-        TokenOrigin::Generated => FIRST_LOGIN_MS,
-        TokenOrigin::Configured => CONFIGURED_TOKEN_MS,
+/// A generated token is printed, so it serves only `once`.
+fn first_admin_record(token: &Token, once: bool) -> TokenRecord {
+    let lifetime_ms = if once {
+        FIRST_LOGIN_MS
+    } else {
+        CONFIGURED_TOKEN_MS
     };
     let purpose = TokenPurpose::Requests {
         role: Role::Admin,
@@ -114,9 +106,10 @@ impl MemberIdentity {
     async fn create_admin_token(&self) -> Result<(), Fault> {
         let authority_fingerprint = self.issuer()?;
         let token = Token::new(rand::random(), authority_fingerprint, Vec::new());
+        let once = true;
         let change = AccessChange::CreateToken {
             id: token.id(),
-            token: first_admin_record(&token, TokenOrigin::Generated),
+            token: first_admin_record(&token, once),
         };
         self.commit_generated_token(change, &token, authority_fingerprint)
             .await
@@ -136,14 +129,13 @@ impl MemberIdentity {
             None => self.issuer()?,
         };
 
-        let (token, origin) = match &self.config.tls.admin_token_file {
-            Some(path) => (read(path)?.parse::<Token>()?, TokenOrigin::Configured),
-            None => {
-                let token = Token::new(rand::random(), authority_fingerprint, Vec::new());
-                (token, TokenOrigin::Generated)
-            }
+        let token_file = &self.config.tls.admin_token_file;
+        let token = match token_file {
+            Some(path) => read(path)?.parse()?,
+            None => Token::new(rand::random(), authority_fingerprint, Vec::new()),
         };
-        let record = first_admin_record(&token, origin);
+        let is_generated = token_file.is_none();
+        let record = first_admin_record(&token, is_generated);
 
         let sealed_authority = match authority {
             Some(authority) => Some(self.seal(authority).await?),
@@ -156,17 +148,14 @@ impl MemberIdentity {
             required: true,
         };
 
-        match origin {
-            TokenOrigin::Generated => {
-                self.commit_generated_token(change, &token, authority_fingerprint)
-                    .await
-            }
-            TokenOrigin::Configured => {
-                self.commit(change).await?;
-                self.delete_new_authority_file();
-                Ok(())
-            }
+        if is_generated {
+            return self
+                .commit_generated_token(change, &token, authority_fingerprint)
+                .await;
         }
+        self.commit(change).await?;
+        self.delete_new_authority_file();
+        Ok(())
     }
 
     /// Commits the `change` that creates `token`, and hands the token to the operator.

@@ -48,14 +48,6 @@ pub(super) struct Identity {
     boot: u64,
 }
 
-/// An installation of the agent that may speak for its node.
-enum Installation {
-    /// The registered one, or that of a new permanent node.
-    Ordinary,
-    /// That of a new ephemeral node, with the command that records its arrival.
-    NewEphemeral(Box<Command>),
-}
-
 impl AgentStream {
     /// Runs the checks, registers the node and opens its session in the inventory.
     pub(super) async fn admit(&self, hello: pb::Hello) -> Result<ConnectedAgent, Fault> {
@@ -71,7 +63,7 @@ impl AgentStream {
 
         let status: NodeStatus = hello.status.clone().unwrap_or_default().try_into()?;
         self.check_epoch(&node, &group, &hello)?;
-        let installation = self.check_installation(&node, &group, &hello, &status)?;
+        let arrival = self.check_installation(&node, &group, &hello, &status)?;
         self.member.inventory.check_clone(
             &node,
             hello.boot_counter,
@@ -86,7 +78,7 @@ impl AgentStream {
             nonce: hello.install_nonce,
             boot: hello.boot_counter,
         };
-        if let Installation::NewEphemeral(arrival) = installation {
+        if let Some(arrival) = arrival {
             self.member.propose_as_control_plane(*arrival).await?;
         }
         self.register(&node, &identity, &status).await?;
@@ -198,18 +190,18 @@ impl AgentStream {
     }
 
     /// Rejects an agent that is not the registered one of its node, and records the rejection for
-    /// `kctl node approve`.
+    /// `kctl node approve`. Returns the command that adds a new ephemeral node.
     fn check_installation(
         &self,
         node: &NodeId,
         group: &GroupName,
         hello: &pb::Hello,
         status: &NodeStatus,
-    ) -> Result<Installation, Fault> {
+    ) -> Result<Option<Box<Command>>, Fault> {
         let reject_reason = self.reject_reason(node, hello);
         if let Some(arrival) = self.classify_arrival(node, group, hello, status, reject_reason)? {
             match arrival {
-                Arrival::New(command) => return Ok(Installation::NewEphemeral(command)),
+                Arrival::New(command) => return Ok(Some(command)),
                 // A former agent of this name may still write to Kong's database. This one retries.
                 Arrival::Early(fault) => return Err(fault),
                 // Another agent is connected under this name.
@@ -228,7 +220,7 @@ impl AgentStream {
                 .record_rejection(node, rejected_agent(reason, hello, group.clone()));
             return Err(approval_required(node, reason));
         }
-        Ok(Installation::Ordinary)
+        Ok(None)
     }
 
     /// Decides how to treat the agent of an ephemeral node; `None` for any other node.
@@ -279,15 +271,11 @@ impl AgentStream {
                 &status.kong,
             )
         });
-        match command {
+        if let Some(command) = command {
             // The session has checked its caller in `admit`.
-            Some(command) => self
-                .member
-                .propose_as_control_plane(command)
-                .await
-                .map(drop),
-            None => Ok(()),
+            self.member.propose_as_control_plane(command).await?;
         }
+        Ok(())
     }
 }
 

@@ -64,9 +64,7 @@ fn pack_blocking(request: ImportRequest) -> Result<PackedRelease, Fault> {
         digest: package.digest().to_string(),
         size: artifact.len() as u64,
         signature: request.signature,
-        origin: None,
-        libraries: Vec::new(),
-        provisional: false,
+        ..Default::default()
     };
     Ok(PackedRelease {
         release: validate(&package, &header, Timestamp::now())?,

@@ -12,7 +12,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use kctl_protocol::node_state::NodeState;
-use kctl_protocol::proto::v1::{ClusterView, StatusView};
+use kctl_protocol::proto::v1::StatusView;
 use kctl_protocol::reach::is_departing;
 use kctl_protocol::spec::Stage;
 use kctl_protocol::time::Timestamp;
@@ -106,10 +106,8 @@ impl Scrape {
     fn encode_members_by_state(&self, out: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let mut metric =
             Metric::gauge("kctl_members", "Control plane members by state.", ["state"]);
-        if let Some(ClusterView { members, .. }) = &self.view.cluster {
-            for member in members {
-                metric.push([&member.state], 1);
-            }
+        for member in self.view.cluster.iter().flat_map(|view| &view.members) {
+            metric.push([&member.state], 1);
         }
         metric.sum_by_labels().encode(out)
     }
@@ -131,10 +129,8 @@ impl Scrape {
             "Warnings about members, the authority and tokens.",
             ["code"],
         );
-        if let Some(ClusterView { conditions, .. }) = &self.view.cluster {
-            for condition in conditions {
-                metric.push([&condition.code], 1);
-            }
+        for condition in self.view.cluster.iter().flat_map(|view| &view.conditions) {
+            metric.push([&condition.code], 1);
         }
         metric.sum_by_labels().encode(out)
     }
@@ -171,11 +167,9 @@ impl Scrape {
             "When a certificate, the authority or a token expires.",
             ["kind", "subject"],
         );
-        if let Some(ClusterView { expiries, .. }) = &self.view.cluster {
-            for expiry in expiries {
-                if let Some(seconds) = unix_seconds(expiry.expires_at) {
-                    metric.push([&expiry.kind, &expiry.subject], seconds);
-                }
+        for expiry in self.view.cluster.iter().flat_map(|view| &view.expiries) {
+            if let Some(seconds) = unix_seconds(expiry.expires_at) {
+                metric.push([&expiry.kind, &expiry.subject], seconds);
             }
         }
         if self.per_node {
@@ -190,11 +184,9 @@ impl Scrape {
 
     fn encode_disks(&self, out: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let mut disks = Vec::new();
-        if let Some(ClusterView { members, .. }) = &self.view.cluster {
-            for member in members {
-                if let Some(disk) = &member.disk {
-                    disks.push(("member", member.id.to_string(), disk));
-                }
+        for member in self.view.cluster.iter().flat_map(|view| &view.members) {
+            if let Some(disk) = &member.disk {
+                disks.push(("member", member.id.to_string(), disk));
             }
         }
         if self.per_node {
@@ -337,13 +329,6 @@ impl Scrape {
             "Last stage of a plugin that the node has proven.",
             ["node", "plugin", "version", "stage"],
         );
-        for node in &self.view.nodes {
-            for plugin in &node.plugins {
-                stages.push([&node.id, &plugin.name, &plugin.version, &plugin.stage], 1);
-            }
-        }
-        stages.encode(out)?;
-
         let mut states = Metric::gauge(
             "kctl_node_plugin_state",
             "Current state of a plugin on a node.",
@@ -351,9 +336,11 @@ impl Scrape {
         );
         for node in &self.view.nodes {
             for plugin in &node.plugins {
+                stages.push([&node.id, &plugin.name, &plugin.version, &plugin.stage], 1);
                 states.push([&node.id, &plugin.name, &plugin.state], 1);
             }
         }
+        stages.encode(out)?;
         states.encode(out)
     }
 

@@ -2,10 +2,10 @@
 
 use askama::Template;
 use axum::response::Response;
+use kctl_admission::request::parse_digest;
 use kctl_package::Package;
 use kctl_package::diff::{self, FileChange};
 use kctl_protocol::codes::Code;
-use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::plural;
 use kctl_protocol::proto::v1::{ReleaseView, ReleasesRequest};
@@ -121,9 +121,7 @@ fn limit_lines(changes: &[FileChange]) -> Vec<File<'_>> {
 
 /// Loads a release's files, without the content of Go executables.
 async fn load_package(request: &PageRequest, digest: &str) -> Result<Package, Fault> {
-    let digest: Digest = digest
-        .parse()
-        .map_err(|e| Fault::new(Code::INVALID_DIGEST, format!("{e}")))?;
+    let digest = parse_digest(digest)?;
     let artifact = request
         .reads()
         .artifact(digest, request.caller.clone())

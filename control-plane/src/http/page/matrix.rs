@@ -77,23 +77,11 @@ impl<'a> Matrix<'a> {
     }
 }
 
-/// A plugin's claim to a column; the lowest comes first.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum ColumnPriority {
-    Selected,
-    ByRank(u8),
-}
-
 /// Chooses the selected plugin and the least healthy ones. Returns them in alphabetical order.
 fn choose_columns<'a>(ranks: &BTreeMap<&'a str, u8>, selected_plugin: &str) -> Vec<&'a str> {
     let mut names: Vec<&'a str> = ranks.keys().copied().collect();
-    names.sort_by_key(|name| {
-        if *name == selected_plugin {
-            ColumnPriority::Selected
-        } else {
-            ColumnPriority::ByRank(ranks[name])
-        }
-    });
+    // `false` sorts first.
+    names.sort_by_key(|name| (*name != selected_plugin, ranks[name]));
     names.truncate(MAX_COLUMNS);
     names.sort_unstable();
     names

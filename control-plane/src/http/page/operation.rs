@@ -206,21 +206,11 @@ pub(super) fn verified_count(step: &StepView) -> usize {
     step.nodes_with(NodeResult::Verified).count() + forgotten
 }
 
-/// The order of the reasons on the card: obstacles by code, and then nodes that are just busy.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum WaitOrder<'a> {
-    Obstacle(&'a str),
-    InProgress,
-}
-
 fn group_waits(operation: &OperationView) -> Vec<Wait<'_>> {
     let mut reasons = BTreeMap::<_, Vec<_>>::new();
     for wait in &operation.waiting_on {
-        let order = if wait.reason == Code::IN_PROGRESS {
-            WaitOrder::InProgress
-        } else {
-            WaitOrder::Obstacle(&wait.reason)
-        };
+        // Obstacles come first.
+        let order = (wait.reason == Code::IN_PROGRESS, &wait.reason);
         reasons.entry(order).or_default().push(wait);
     }
 

@@ -15,8 +15,7 @@ use crate::member_report::MemberReports;
 pub fn find_all(state: &ClusterState, reports: &MemberReports) -> Vec<Condition> {
     let mut conditions = Vec::new();
     for digest in find_lost(state, reports) {
-        let Fault { code, message, .. } = describe_loss(state, &digest);
-        conditions.push(Failure::new(code, message).into());
+        conditions.push(Failure::from(describe_loss(state, &digest)).into());
     }
     conditions
 }

@@ -23,7 +23,6 @@ use tokio_stream::StreamExt as _;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::Artifacts;
-use super::reports::CountMissing;
 
 /// How long a peer may take to answer, or to send the next piece.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -232,14 +231,10 @@ impl PeerService for Artifacts {
             let caller = state.members.get(&request.member);
             caller.is_some_and(|member| member.standing == MemberState::Removed)
         });
-        let count_missing = if request.artifacts {
-            CountMissing::Yes
-        } else {
-            CountMissing::No
-        };
+
         Ok(Response::new(pb::HoldingsResponse {
             removed,
-            ..self.report(count_missing)
+            ..self.report(request.artifacts)
         }))
     }
 }

@@ -20,13 +20,6 @@ use crate::member_report::{self, MemberReport, MemberReports};
 /// How many missing artifacts a member names in its report.
 const MAX_NAMED_MISSING: usize = 100;
 
-/// Whether a member counts its missing artifacts for a report, which checks every file.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum CountMissing {
-    Yes,
-    No,
-}
-
 /// The keys that a member reports on to the leader.
 #[derive(Clone, Debug)]
 pub struct MemberKeys {
@@ -38,7 +31,8 @@ pub struct MemberKeys {
 
 impl Artifacts {
     /// This member's report about itself.
-    pub(super) fn report(&self, count_missing: CountMissing) -> HoldingsResponse {
+    /// Counting the missing artifacts checks every file.
+    pub(super) fn report(&self, counts_missing: bool) -> HoldingsResponse {
         let (validity, renewal_failure) = self
             .member_keys
             .keys
@@ -48,9 +42,10 @@ impl Artifacts {
         // Read the index first, so that the check for missing artifacts covers at least the entries
         // up to that index.
         let applied_index = self.consensus.applied_index();
-        let missing = match count_missing {
-            CountMissing::Yes => self.store.list_missing(&self.consensus),
-            CountMissing::No => BTreeSet::new(),
+        let missing = if counts_missing {
+            self.store.list_missing(&self.consensus)
+        } else {
+            BTreeSet::new()
         };
         let disk = kctl_net::disk::measure(&self.data_dir).unwrap_or_default();
         HoldingsResponse {
@@ -80,8 +75,9 @@ impl Artifacts {
     /// not answer.
     pub async fn collect_reports(&self) -> MemberReports {
         let members = &self.consensus.members();
-        let mut answers = self.ask_peers(CountMissing::Yes).await;
-        answers.push((self.consensus.id(), self.report(CountMissing::Yes)));
+        let counts_missing = true;
+        let mut answers = self.ask_peers(counts_missing).await;
+        answers.push((self.consensus.id(), self.report(counts_missing)));
 
         let conversions = answers.into_iter().map(|(id, answer)| async move {
             let report = self.complete_report(answer, members.get(&id)).await;
@@ -138,17 +134,18 @@ impl Artifacts {
     pub async fn is_removed(&self) -> bool {
         // An answer from another epoch comes from a restored copy of the cluster.
         let epoch = self.consensus.epoch();
-        self.ask_peers(CountMissing::No)
+        let counts_missing = false;
+        self.ask_peers(counts_missing)
             .await
             .iter()
             .any(|(_, answer)| answer.removed && answer.epoch == epoch)
     }
 
     /// The answers of the other members that come in time.
-    async fn ask_peers(&self, count_missing: CountMissing) -> Vec<(u64, HoldingsResponse)> {
+    async fn ask_peers(&self, counts_missing: bool) -> Vec<(u64, HoldingsResponse)> {
         let question = HoldingsRequest {
             member: self.consensus.id(),
-            artifacts: count_missing == CountMissing::Yes,
+            artifacts: counts_missing,
         };
         let answers = self.peers().into_iter().map(|(id, member)| async move {
             let call = peer::holdings(&member.address.raft, &self.dialer, question);

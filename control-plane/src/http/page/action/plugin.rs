@@ -78,20 +78,17 @@ impl PluginAction {
         let mut client = request.plugin_client();
         into_message(match self.verb {
             Verb::Undo(to) => {
-                client
-                    .undo(UndoRequest {
-                        force_config: false,
-                        force_migrations: false,
-                        request_id,
-                        plugin,
-                        group,
-                        to,
-                        target,
-                        policy: None,
-                        reason,
-                        dry_run,
-                    })
-                    .await
+                let message = UndoRequest {
+                    request_id,
+                    plugin,
+                    group,
+                    to,
+                    target,
+                    reason,
+                    dry_run,
+                    ..Default::default()
+                };
+                client.undo(message).await
             }
             Verb::Remove => {
                 let message = RemoveRequest {

@@ -215,6 +215,12 @@ impl Consensus {
         self.machine.with_state(read)
     }
 
+    /// Waits until `is_ready` holds for the state, or Raft stops.
+    pub async fn wait_until(&self, is_ready: impl Fn(&ClusterState) -> bool) {
+        let mut applied = self.watch_applied();
+        while !self.with_state(&is_ready) && applied.changed().await.is_ok() {}
+    }
+
     /// A copy of the state, and the index of the last entry in it.
     pub fn capture(&self) -> StateAtIndex {
         self.machine.capture()

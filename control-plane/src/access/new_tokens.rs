@@ -9,6 +9,7 @@ use kctl_net::tls::Token;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_raft::Consensus;
+use kctl_state::state::ClusterState;
 
 /// Longer than an election, and shorter than clients wait for one member.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -19,17 +20,14 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 /// `NO_QUORUM`, `SHUTTING_DOWN`.
 pub(crate) async fn wait_for_token(consensus: &Consensus, token: &Token) -> Result<(), Fault> {
     let id = token.id();
-    let is_known = || consensus.with_state(|state| state.access.tokens.contains_key(&id));
-    if is_known() {
+    let is_known = |state: &ClusterState| state.access.tokens.contains_key(&id);
+    if consensus.with_state(is_known) {
         return Ok(());
     }
 
     // A real token is usually replicated before the catch-up ends. Watching for it means that
     // callers with unknown tokens, who also wait for catch-ups, cannot delay this one.
-    let token_replicated = async {
-        let mut applied = consensus.watch_applied();
-        while !is_known() && applied.changed().await.is_ok() {}
-    };
+    let token_replicated = consensus.wait_until(is_known);
     tokio::select! {
         biased;
         () = token_replicated => Ok(()),

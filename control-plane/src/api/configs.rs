@@ -1,12 +1,12 @@
 //! The gRPC service for plugin configurations.
 //!
-//! The configurations that kctl manages in a group form a *set*. Each change puts a new set into the
-//! [`store`], and commits a numbered revision that refers to it. The store also has the [`edits`]
-//! of each revision, and finds those that were undone for their [`harm`].
+//! The configurations that kctl manages in a group form a *set*. Each change puts a new set into
+//! the [`store`], and commits a numbered revision that refers to it. The store also has the
+//! [`edits`] of each revision, and finds those that were undone for their [`harm`].
 //!
-//! [`compare`] has an agent compare a request with Kong, [`rehearse`] tries it on test requests, and
-//! [`apply`] turns the result into a revision. [`undo`] makes the revision of `kctl config undo`;
-//! [`step`] and [`revert`] make those of a change with several steps.
+//! [`compare`] has an agent compare a request with Kong, [`rehearse`] tries it on test requests,
+//! and [`apply`] turns the result into a revision. [`undo`] makes the revision of `kctl config
+//! undo`; [`step`] and [`revert`] make those of a change with several steps.
 
 mod apply;
 mod compare;

@@ -163,7 +163,9 @@ pub(super) async fn abort_for_undo(
 
 /// Waits until the operation has ended, for at most `limit`.
 pub(super) async fn wait_for_end(member: &LocalMember, id: &OperationId, limit: Duration) {
-    let ended = member.wait_until(|state| state.live_operations().all(|live| live.id != *id));
+    let ended = member
+        .consensus
+        .wait_until(|state| state.live_operations().all(|live| live.id != *id));
     let _still_runs = tokio::time::timeout(limit, ended).await;
 }
 

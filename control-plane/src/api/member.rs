@@ -44,12 +44,6 @@ impl LocalMember {
         self.publisher.view(read)
     }
 
-    /// Waits until `is_ready` holds for the state, or Raft stops.
-    pub async fn wait_until(&self, is_ready: impl Fn(&ClusterState) -> bool) {
-        let mut applied = self.consensus.watch_applied();
-        while !self.with_state(&is_ready) && applied.changed().await.is_ok() {}
-    }
-
     /// The present addresses of this member.
     pub fn own_address(&self) -> MemberAddress {
         let is_encrypted = self.with_state(|state| state.access.required);

@@ -84,8 +84,8 @@ impl ComparedRequest {
         changes_set || changes_kong
     }
 
-    /// Prefixes each problem with the configuration that it is about. An undo needs this, because the
-    /// user has no file in which the entry's position would mean anything.
+    /// Prefixes each problem with the configuration that it is about. An undo needs this, because
+    /// the user has no file in which the entry's position would mean anything.
     pub fn name_entries_in_problems(&self, problems: &mut [v1::ConfigProblem]) {
         for problem in problems {
             let subjects = &self.answer.subjects;

@@ -1,7 +1,7 @@
 //! Serves the two calls that agents make about plugin configurations.
 //!
-//! With `FetchConfigs`, an agent downloads a change that the leader wants compared with Kong, or the
-//! set of configurations that it must write. With `AnswerConfigs`, it uploads the result of a
+//! With `FetchConfigs`, an agent downloads a change that the leader wants compared with Kong, or
+//! the set of configurations that it must write. With `AnswerConfigs`, it uploads the result of a
 //! comparison.
 
 use bytes::Bytes;

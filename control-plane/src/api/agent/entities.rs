@@ -1,10 +1,10 @@
 //! Saves the plugin configurations (Kong's entities) that a removal deletes, and returns them when
 //! an abort or an undo re-creates them. No entity is deleted before it is saved.
 //!
-//! The leader encrypts the entities of `SaveEntities` and stores them beside the artifacts, never in
-//! the log. Members fetch missing ones and delete unreferenced ones after an hour. `FetchEntities`
-//! answers only the applier, the one node of a group that changes entities, and only during the
-//! step that re-creates them.
+//! The leader encrypts the entities of `SaveEntities` and stores them beside the artifacts, never
+//! in the log. Members fetch missing ones and delete unreferenced ones after an hour.
+//! `FetchEntities` answers only the applier, the one node of a group that changes entities, and
+//! only during the step that re-creates them.
 
 use std::collections::BTreeMap;
 
@@ -94,7 +94,8 @@ pub(super) async fn receive(
     }))
 }
 
-/// Serves `FetchEntities`: all entities that the operation recorded, each in its last saved version.
+/// Serves `FetchEntities`: all entities that the operation recorded, each in its last saved
+/// version.
 pub(super) async fn load(
     member: &LocalMember,
     vault: &Vault,

@@ -41,8 +41,9 @@ impl ConfigApi {
         view
     }
 
-    /// Has an agent compare the request, applied to the newest revision, with Kong. `assumptions` has
-    /// the schemas, routes, services and consumers that Kong lacks now, and will have by the change.
+    /// Has an agent compare the request, applied to the newest revision, with Kong. `assumptions`
+    /// has the schemas, routes, services and consumers that Kong lacks now, and will have by the
+    /// change.
     pub(super) async fn compare_with_kong(
         &self,
         group: GroupName,

@@ -1,5 +1,5 @@
-//! Stores and loads the sets of configurations that revisions refer to. They are encrypted, and stay
-//! out of the log.
+//! Stores and loads the sets of configurations that revisions refer to. They are encrypted, and
+//! stay out of the log.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

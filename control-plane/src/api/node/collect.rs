@@ -1,4 +1,5 @@
-//! The first step of `kctl node adopt`: an agent uploads a plugin that this cluster did not install.
+//! The first step of `kctl node adopt`: an agent uploads a plugin that this cluster did not
+//! install.
 
 use std::time::Duration;
 
@@ -28,7 +29,8 @@ pub(super) async fn obtain_release(
         let plugin = plugin.clone();
         member.ask_agent(&node, AgentRequest::Collect { plugin, digest })?;
     }
-    let _timed_out = tokio::time::timeout(COLLECT_TIMEOUT, member.wait_until(is_registered)).await;
+    let _timed_out =
+        tokio::time::timeout(COLLECT_TIMEOUT, member.consensus.wait_until(is_registered)).await;
 
     let version = member.with_state(|state| Some(state.releases.get(&digest)?.version.clone()));
     let Some(version) = version else {

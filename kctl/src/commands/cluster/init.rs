@@ -50,7 +50,7 @@ use settings::{generate_config, load_existing_config};
 const DEFAULT_PORT: u16 = 7101;
 
 #[derive(Serialize)]
-struct MemberReport {
+struct InitializedMember {
     id: u64,
     address: String,
     dashboard: String,
@@ -100,7 +100,7 @@ pub(crate) async fn run(global: &Global, printer: &Printer, args: MemberInitArgs
 
     let id = member.config.id;
     let name = format!("member/{}", member.config.id);
-    let mut report = MemberReport {
+    let mut report = InitializedMember {
         id,
         address: address.grpc,
         dashboard: address.http,

@@ -9,6 +9,7 @@ use super::badge::StateBadge;
 use super::frame::Content;
 use super::link::{self, Buttons};
 use super::moment::Moment;
+use super::node::hold_button;
 use super::nodes::StateCounts;
 
 #[derive(Template)]
@@ -38,15 +39,7 @@ impl<'a> Row<'a> {
     fn new(group: &'a GroupView, request: &'a PageRequest) -> Self {
         let view = &*request.view;
         let name = group.name.as_str();
-        let verb = if group.hold.is_some() {
-            "unhold"
-        } else {
-            "hold"
-        };
-        let button = request
-            .viewer
-            .may_change(name)
-            .then(|| (verb, link::group_action(name, verb)));
+
         Self {
             group,
             counts: StateCounts::new(
@@ -60,7 +53,7 @@ impl<'a> Row<'a> {
                 .filter(|p| p.group == name)
                 .map(|p| p.name.as_str())
                 .collect(),
-            buttons: Buttons(button.into_iter().collect()),
+            buttons: hold_button(request, name, &link::group(name), group.hold.is_some()),
         }
     }
 }

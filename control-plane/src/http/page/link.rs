@@ -91,8 +91,9 @@ pub(super) fn diff(name: &str, group: &str, from: &str, to: &str) -> Option<Stri
     (from != to).then(|| plugin_subpage(name, group, "diff", &[("from", from), ("to", to)]))
 }
 
-pub(super) fn group_action(name: &str, verb: &str) -> String {
-    format!("/groups/{}/{verb}", encode(name))
+/// The base of the addresses of a group's buttons.
+pub(super) fn group(name: &str) -> String {
+    format!("/groups/{}", encode(name))
 }
 
 /// Links to the previews of changes, each with its verb.

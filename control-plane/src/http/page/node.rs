@@ -103,10 +103,11 @@ impl Page for Node {
             .attention
             .iter()
             .filter(|problem| problem.nodes.contains(&node.id));
+        let address = link::node(&node.id);
         let page = NodePage {
             node,
             kong: kong_state(node),
-            buttons: hold_button(request, node),
+            buttons: hold_button(request, &node.group, &address, node.hold.is_some()),
             attention: Attention::new(problems, request),
             running: list_running(request, &node.id),
             detail,
@@ -118,17 +119,18 @@ impl Page for Node {
     }
 }
 
-/// While a node is on hold, kctl begins no change on it.
-fn hold_button(request: &PageRequest, node: &NodeView) -> Buttons {
-    if !request.viewer.may_change(&node.group) {
+/// While a node or group is on hold, kctl begins no change on it. `page` is its address.
+pub(super) fn hold_button(
+    request: &PageRequest,
+    group: &str,
+    page: &str,
+    is_held: bool,
+) -> Buttons {
+    if !request.viewer.may_change(group) {
         return Buttons::default();
     }
-    let verb = if node.hold.is_some() {
-        "unhold"
-    } else {
-        "hold"
-    };
-    Buttons(vec![(verb, format!("{}/{verb}", link::node(&node.id)))])
+    let verb = if is_held { "unhold" } else { "hold" };
+    Buttons(vec![(verb, format!("{page}/{verb}"))])
 }
 
 fn list_running<'a>(request: &'a PageRequest, node: &str) -> Vec<RunningOperation<'a>> {

@@ -18,7 +18,7 @@ use kctl_rollout::fleet::Fleet;
 use kctl_rollout::waiting::WaitingReport;
 use kctl_state::state::members::MemberAddress;
 use kctl_storage::artifacts::conditions;
-use kctl_storage::holdings::HoldingsByMember;
+use kctl_storage::member_report::MemberReports;
 use kctl_storage::vault;
 use kctl_views::ViewSources;
 use parking_lot::RwLock;
@@ -42,7 +42,7 @@ pub struct StatusPublisher {
     /// Why operations wait, from the leader's last round of planning.
     pub report: watch::Receiver<Arc<WaitingReport>>,
     /// What the members last reported to the leader about themselves.
-    pub holdings: watch::Receiver<HoldingsByMember>,
+    pub member_reports: watch::Receiver<MemberReports>,
     pub dialer: Dialer,
     pub keys: Keys,
     /// See [`ViewSources::masker`].
@@ -52,7 +52,7 @@ pub struct StatusPublisher {
 impl StatusPublisher {
     /// The status as this member knows it. Only the leader knows the state of nodes.
     pub fn status(&self) -> StatusView {
-        let is_leader = self.is_leader();
+        let is_leader = self.consensus.is_leader();
         let empty_fleet = Fleet {
             leader_since: Timestamp::now(),
             ..Fleet::default()
@@ -67,10 +67,6 @@ impl StatusPublisher {
             };
             ViewSources { fleet, ..sources }.status(cluster)
         })
-    }
-
-    pub fn is_leader(&self) -> bool {
-        self.consensus.watch_leadership().borrow().is_leader
     }
 
     /// Calls `read` with all sources of a view.
@@ -90,7 +86,7 @@ impl StatusPublisher {
     }
 
     /// The members in Raft's configuration, followed by those that are about to join it.
-    fn member_views(&self, leader: Option<u64>, holdings: &HoldingsByMember) -> Vec<MemberView> {
+    fn member_views(&self, leader: Option<u64>, member_reports: &MemberReports) -> Vec<MemberView> {
         let me = self.consensus.id();
         let applied = self.consensus.applied_index();
         // The replicated state has the members that users asked for. Raft's configuration follows.
@@ -111,7 +107,7 @@ impl StatusPublisher {
                 _ if member.voter => MemberRole::Voter,
                 _ => MemberRole::Learner,
             };
-            let report = holdings.get(&id);
+            let report = member_reports.get(&id);
             MemberView {
                 id,
                 address: member.address.grpc,
@@ -138,11 +134,11 @@ impl StatusPublisher {
     /// The members and their health. Only the leader adds expiries and warnings.
     pub fn cluster(&self) -> ClusterView {
         let leadership = self.consensus.watch_leadership().borrow().clone();
-        let holdings = self.holdings.borrow().clone();
+        let member_reports = self.member_reports.borrow().clone();
         let mut view = ClusterView {
             leader: leadership.leader,
             term: leadership.term,
-            members: self.member_views(leadership.leader, &holdings),
+            members: self.member_views(leadership.leader, &member_reports),
             epoch: self.consensus.epoch(),
             feature_level: self.consensus.with_state(|state| state.level().0),
             ..ClusterView::default()
@@ -152,27 +148,14 @@ impl StatusPublisher {
             let authority = self.keys.authority_validity();
             let now = Timestamp::now();
             self.consensus.with_state(|state| {
-                expiry::add_expiries(&mut view, &state.access, authority, &holdings, now)
+                expiry::add_expiries(&mut view, &state.access, authority, &member_reports, now);
+                view.conditions
+                    .extend(vault::keys::conditions(state, &member_reports));
+                view.conditions
+                    .extend(conditions::find_all(state, &member_reports));
             });
-            view.conditions.extend(
-                self.consensus
-                    .with_state(|state| vault::keys::conditions(state, &holdings)),
-            );
-            view.conditions.extend(
-                self.consensus
-                    .with_state(|state| conditions::find_all(state, &holdings)),
-            );
         }
         view
-    }
-
-    /// gRPC URL of the leader, if one is known.
-    pub fn leader_url(&self) -> Option<String> {
-        let leader = self.consensus.watch_leadership().borrow().leader?;
-        self.consensus
-            .members()
-            .get(&leader)
-            .map(|member| member.address.grpc.clone())
     }
 
     /// Keeps `views` up to date.
@@ -199,12 +182,12 @@ impl StatusPublisher {
         let mut applied = self.consensus.watch_applied();
         let mut inventory = self.inventory.watch();
         let mut report = self.report.clone();
-        let mut holdings = self.holdings.clone();
+        let mut member_reports = self.member_reports.clone();
         loop {
             applied.mark_unchanged();
             inventory.mark_unchanged();
             report.mark_unchanged();
-            holdings.mark_unchanged();
+            member_reports.mark_unchanged();
             let started_at = Instant::now();
             publish_if_changed(views, self.status());
             let pause = DEBOUNCE.max(started_at.elapsed() * PAUSE_FACTOR);
@@ -215,7 +198,7 @@ impl StatusPublisher {
                 changed = applied.changed() => if changed.is_err() { return },
                 changed = inventory.changed() => if changed.is_err() { return },
                 changed = report.changed() => if changed.is_err() { return },
-                changed = holdings.changed() => if changed.is_err() { return },
+                changed = member_reports.changed() => if changed.is_err() { return },
                 () = tokio::time::sleep(TICK.max(pause)) => {}
             }
         }
@@ -225,7 +208,7 @@ impl StatusPublisher {
     /// knows.
     async fn relay_leader_views(&self, views: &watch::Sender<Arc<StatusView>>) {
         loop {
-            if let Some(url) = self.leader_url()
+            if let Some(url) = self.consensus.leader_url()
                 && let Ok(channel) = self.dialer.connect(&url, PEER_TIMEOUTS).await
                 && let mut leader =
                     ClusterServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE)

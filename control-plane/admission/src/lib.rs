@@ -6,24 +6,29 @@
 //! applies the entry, because the state can change in between.
 //!
 //! The entry points are [`install()`], [`remove()`], [`undo()`] and [`pin()`]. [`change`]
-//! plans several of these as steps. A request is a *retry* if an earlier one had the same id and
-//! the same body.
+//! plans several of these as steps.
 //!
 //! May use: `kctl-protocol`, `kctl-kong-config`, `kctl-package`, `kctl-state`, `kctl-rollout`,
 //! `kctl-views`.
 #![deny(clippy::disallowed_methods)]
 
 pub mod access_table;
+pub mod adopt;
 pub mod assumptions;
+pub mod batch;
 pub mod change;
 pub mod change_rehearsal;
 pub mod configs;
 pub mod declared;
 mod executables;
+pub mod follow_up;
+pub mod group;
 pub mod hybrid;
 mod install;
+pub mod intervention;
 pub mod max_watch;
 pub mod migrations;
+pub mod node;
 mod order;
 mod ownership;
 mod pin;
@@ -31,9 +36,12 @@ mod policy;
 pub mod prune;
 mod purpose;
 mod rehearsal;
+pub mod release;
+pub mod removal_preview;
 mod remove;
 pub mod request;
 pub mod revision;
+pub mod token;
 mod undo;
 
 use kctl_protocol::codes::Code;
@@ -50,6 +58,7 @@ use kctl_views::ViewSources;
 
 pub use install::install;
 pub use pin::pin;
+pub use policy::choose_check;
 pub use rehearsal::gather_dry_runs;
 pub use remove::remove;
 pub use undo::{Obstacle, obstacle_to_undo, undo};
@@ -64,6 +73,15 @@ pub enum Decision {
     Satisfied,
 }
 
+impl Decision {
+    pub fn new_operation(&self) -> Option<&Operation> {
+        match self {
+            Self::Start(operation) => Some(operation),
+            Self::Known(_) | Self::Satisfied => None,
+        }
+    }
+}
+
 /// The validated fields of a request, from which [`OperationRequest::into_operation`] makes an
 /// operation.
 struct OperationRequest {
@@ -74,7 +92,7 @@ struct OperationRequest {
     plugin: PluginName,
     group: GroupName,
     target: Target,
-    policy: Option<v1::RolloutPolicy>,
+    policy: v1::RolloutPolicy,
     reason: String,
 }
 
@@ -91,7 +109,7 @@ macro_rules! operation_request {
             plugin: $crate::request::parse_plugin(&$request.plugin)?,
             group: $crate::request::parse_group(&$request.group)?,
             target: $crate::request::parse_target($request.target.clone())?,
-            policy: $crate::policy::validate($request.policy.clone())?,
+            policy: $crate::policy::validate($request.policy.clone().unwrap_or_default())?,
             reason: $crate::request::parse_reason(&$request.reason)?,
         }
     };
@@ -208,8 +226,7 @@ fn can_store_traffic_check(state: &ClusterState, kind: OperationKind) -> bool {
     state.feature_level >= needed_level
 }
 
-/// The decision of the first request with this id, if this one is a retry. Fails if the two
-/// requests differ.
+/// The decision of an earlier request with the same id and body. Fails if only the id is the same.
 fn recognize_retry(
     state: &ClusterState,
     id: &str,

@@ -10,9 +10,6 @@
 //! - The `roster` records which store on disk each member has, and members exchange it in their
 //!   `introduction`. That keeps out a member that has lost its store, and with it its votes.
 //!
-//! A *member* is one replica of the control plane. The *founders* are those that a new cluster
-//! starts with.
-//!
 //! A public method that awaits openraft returns a boxed future. The body of an `async fn` is
 //! compiled in each crate that awaits it, and with it all the generic code that it calls.
 //!
@@ -218,6 +215,12 @@ impl Consensus {
         self.machine.with_state(read)
     }
 
+    /// Waits until `is_ready` holds for the state, or Raft stops.
+    pub async fn wait_until(&self, is_ready: impl Fn(&ClusterState) -> bool) {
+        let mut applied = self.watch_applied();
+        while !self.with_state(&is_ready) && applied.changed().await.is_ok() {}
+    }
+
     /// A copy of the state, and the index of the last entry in it.
     pub fn capture(&self) -> StateAtIndex {
         self.machine.capture()
@@ -235,6 +238,18 @@ impl Consensus {
 
     pub fn watch_leadership(&self) -> watch::Receiver<Leadership> {
         self.leadership.clone()
+    }
+
+    pub fn is_leader(&self) -> bool {
+        self.leadership.borrow().is_leader
+    }
+
+    /// gRPC URL of the leader, if one is known.
+    pub fn leader_url(&self) -> Option<String> {
+        let leader = self.leadership.borrow().leader?;
+        self.members()
+            .get(&leader)
+            .map(|member| member.address.grpc.clone())
     }
 
     /// Returns once this member does not lead, or has lost its quorum. Cancel-safe.

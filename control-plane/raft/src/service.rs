@@ -2,10 +2,9 @@
 //!
 //! A message reaches Raft only if it passes two checks:
 //!
-//! - It comes from the same cluster. The *epoch* tells a restored cluster from its original.
-//! - Neither member has lost its data. Each data directory (*store*) has a random id, and the
-//!   *roster* has the id that was first seen for each member. A member with another store has
-//!   forgotten its votes, so it must not take part.
+//! - It comes from the same cluster. Its epoch tells a restored cluster from its original.
+//! - Neither member has lost its data. The [`Roster`] notices a member with another store, which
+//!   has forgotten its votes.
 
 use std::sync::Arc;
 
@@ -25,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::append::{self, ResponseStream};
-use crate::machine::{EpochReader, StateMachine};
+use crate::machine::{EpochReader, NO_EPOCH, StateMachine};
 use crate::network::MessageKind;
 use crate::read::ReadBarrier;
 use crate::roster::Roster;
@@ -34,8 +33,6 @@ use crate::wire;
 
 /// Largest snapshot that a member accepts, because it is held in memory.
 const MAX_SNAPSHOT: usize = 512 * 1024 * 1024;
-/// The epoch of a member that belongs to no cluster yet.
-const NO_CLUSTER: u64 = 0;
 
 #[derive(Clone)]
 pub struct RaftRpc {
@@ -72,7 +69,7 @@ impl RaftRpc {
     fn check_own_store(&self, envelope: &pb::Envelope) -> Result<(), Status> {
         // A sender that has not joined yet passes `check_epoch`, although its roster may come from
         // another cluster. So a member that has joined does not end on that sender's word.
-        if envelope.epoch == NO_CLUSTER && self.epoch.get() != NO_CLUSTER {
+        if envelope.epoch == NO_EPOCH && self.epoch.get() != NO_EPOCH {
             return Ok(());
         }
         // The message may be meant for another member that had this address before.
@@ -108,7 +105,7 @@ impl RaftRpc {
     fn check_epoch(&self, envelope: &pb::Envelope) -> Result<(), Status> {
         let sender_epoch = envelope.epoch;
         let own_epoch = self.epoch.get();
-        if sender_epoch == NO_CLUSTER || own_epoch == NO_CLUSTER || sender_epoch == own_epoch {
+        if sender_epoch == NO_EPOCH || own_epoch == NO_EPOCH || sender_epoch == own_epoch {
             return Ok(());
         }
         let message = format!(
@@ -201,16 +198,12 @@ impl RaftService for RaftRpc {
                 let response = wire::UnaryAppendResponse::from(result.map_err(unavailable)?);
                 encode_response(kind, &response)
             }
-            Some(kind @ MessageKind::Vote) => {
-                let result = self.raft.vote(self.decode_vote_request(&request)?).await;
-                let response = wire::VoteResponse::from(result.map_err(unavailable)?);
-                encode_response(kind, &response)
-            }
-            Some(kind @ MessageKind::PreVote) => {
-                let result = self
-                    .raft
-                    .pre_vote(self.decode_vote_request(&request)?)
-                    .await;
+            Some(kind @ (MessageKind::Vote | MessageKind::PreVote)) => {
+                let candidacy = self.decode_vote_request(&request)?;
+                let result = match kind {
+                    MessageKind::Vote => self.raft.vote(candidacy).await,
+                    _ => self.raft.pre_vote(candidacy).await,
+                };
                 let response = wire::VoteResponse::from(result.map_err(unavailable)?);
                 encode_response(kind, &response)
             }
@@ -256,19 +249,11 @@ impl RaftService for RaftRpc {
         let wire::SnapshotHead(vote, meta) = decode_payload(&head)?;
 
         let body = receive_snapshot_body(&mut stream).await?;
-        let body = spawn_blocking(move || validate_snapshot(&body).map(|()| body))
+        let snapshot = spawn_blocking(move || validate_snapshot(&body).map(|()| body))
             .await
             .map_err(unavailable)??;
-        let installed = self
-            .raft
-            .install_full_snapshot(
-                vote,
-                Snapshot {
-                    meta,
-                    snapshot: body,
-                },
-            )
-            .await;
+        let snapshot = Snapshot { meta, snapshot };
+        let installed = self.raft.install_full_snapshot(vote, snapshot).await;
         let vote = installed.map_err(unavailable)?.vote;
         encode_response(MessageKind::Snapshot, &wire::SnapshotResponse { vote })
     }

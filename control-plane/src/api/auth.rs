@@ -3,13 +3,18 @@
 //! It manages the tokens of people, scripts and joining machines, issues certificates to agents and
 //! members, rotates the certificate authority, and turns on encryption in a running cluster.
 //!
-//! A token for [`TokenPurpose::Requests`] authenticates a person or a script. The other two kinds
-//! are *join tokens*, which a new machine *redeems* for its first certificate. An agent's
-//! certificate is bound to its node and to its *nonce*, which identifies its installation.
+//! A token for [`TokenPurpose::Requests`] authenticates a person or a script. With the other two
+//! kinds, a new machine gets its first certificate. An agent's certificate is bound to its node and
+//! to the id of its installation (`nonce`).
 
 mod encryption;
-mod tokens;
+mod rotation;
 
+use std::sync::Arc;
+
+use kctl_admission::request;
+use kctl_admission::token::{build_redemption, parse_purpose, parse_token_name, parse_ttl_ms};
+use kctl_net::network::Dialer;
 use kctl_net::tls::{Authority, CERTIFICATE_LIFETIME, Token};
 use kctl_protocol::certificate::{DAY_MS, Holder, Subject};
 use kctl_protocol::codes::Code;
@@ -20,11 +25,13 @@ use kctl_protocol::proto::v1::auth_service_server::AuthService;
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::Command;
 use kctl_state::state::access::{AccessChange, Role, TokenPurpose, TokenRecord, not_secured};
+use kctl_storage::artifacts::Artifacts;
+use kctl_views::tokens::token_view;
 use tonic::{Request, Response, Status};
 
-use super::{Api, request};
+use super::LocalMember;
+use crate::access::identity::MemberIdentity;
 use crate::access::{Caller, Privilege, caller};
-use tokens::{build_redemption, parse_purpose, parse_token_name, parse_ttl_ms, token_view};
 
 /// The lifetime of the token that a login yields. Nodes may by default be off for as long, so the
 /// administrator still has access when they return.
@@ -32,19 +39,23 @@ const LOGIN_TTL_MS: u64 = 90 * DAY_MS;
 /// The reason in the audit log for requests that have no such field.
 const NO_REASON: &str = "";
 
-impl Api {
+pub struct AuthApi {
+    pub member: Arc<LocalMember>,
+    pub identity: MemberIdentity,
+    pub artifacts: Artifacts,
+    pub dialer: Dialer,
+}
+
+impl AuthApi {
     async fn change_access(&self, change: AccessChange, reason: &str) -> Result<(), Fault> {
         let reason = request::parse_reason(reason)?;
-        self.propose(Command::ChangeAccess {
-            change: Box::new(change),
-            reason,
-        })
-        .await
-        .map(drop)
+        let change = Box::new(change);
+        let command = Command::ChangeAccess { change, reason };
+        self.member.propose(command).await.map(drop)
     }
 
     /// Creates a token and returns its secret. `replaces` is the id of a token that it invalidates.
-    async fn mint_token(
+    async fn issue_token(
         &self,
         purpose: TokenPurpose,
         name: String,
@@ -85,8 +96,8 @@ impl Api {
 
     /// This member, the leader, comes first, because it answers a joining machine at once.
     fn member_urls_leader_first(&self) -> Vec<String> {
-        let mut members = self.consensus.members();
-        let leader = members.remove(&self.consensus.id());
+        let mut members = self.member.consensus.members();
+        let leader = members.remove(&self.member.consensus.id());
         leader
             .into_iter()
             .chain(members.into_values())
@@ -96,14 +107,14 @@ impl Api {
 
     /// The PEM certificates of the authorities in the replicated state.
     fn trusted_authorities(&self) -> String {
-        self.consensus
+        self.member
             .with_state(|state| state.access.trusted_authorities())
     }
 
     /// The authority that issues certificates.
     fn authority(&self) -> Result<Authority, Fault> {
         self.identity.authority()?.ok_or_else(|| {
-            if !self.consensus.with_state(|state| state.access.is_secured()) {
+            if !self.member.with_state(|state| state.access.is_secured()) {
                 return not_secured();
             }
             let message = "this cluster issues no certificates: its operator provides them";
@@ -129,10 +140,10 @@ impl Api {
     }
 }
 
-impl AuthService for Api {
+impl AuthService for AuthApi {
     /// Exchanges a one-time token for a lasting one. Any other caller gets an empty response.
     async fn login(&self, _: Request<v1::LoginRequest>) -> Result<Response<v1::NewToken>, Status> {
-        self.confirm_leadership().await?;
+        self.member.confirm_leadership().await?;
         let Privilege::Person {
             token: (id, _hash), ..
         } = caller()?.privilege
@@ -140,7 +151,7 @@ impl AuthService for Api {
             return Ok(Response::new(v1::NewToken::default()));
         };
         let purpose = self
-            .consensus
+            .member
             .with_state(|state| state.access.tokens.get(&id).map(|t| t.purpose.clone()));
         let Some(TokenPurpose::Requests {
             role,
@@ -156,7 +167,7 @@ impl AuthService for Api {
             once: false,
         };
         Ok(Response::new(
-            self.mint_token(
+            self.issue_token(
                 purpose,
                 "administrator".into(),
                 LOGIN_TTL_MS,
@@ -171,7 +182,7 @@ impl AuthService for Api {
         &self,
         _: Request<v1::LogoutRequest>,
     ) -> Result<Response<v1::LogoutResponse>, Status> {
-        self.confirm_leadership().await?;
+        self.member.confirm_leadership().await?;
         if let Privilege::Person {
             token: (id, _hash), ..
         } = caller()?.privilege
@@ -206,13 +217,9 @@ impl AuthService for Api {
                 name,
                 role: role.into(),
                 group: group.map(|g| g.to_string()).unwrap_or_default(),
-                expires_at: self.consensus.with_state(|state| {
-                    state
-                        .access
-                        .tokens
-                        .get(&id)
-                        .map(|token| token.expires_at.to_proto())
-                }),
+                expires_at: self
+                    .member
+                    .with_state(|state| Some(state.access.tokens.get(&id)?.expires_at.to_proto())),
                 // An operator who provides the certificates also provides their authorities.
                 trusted: match self.identity.config.tls.cert_file {
                     Some(_) => self.identity.keys.material().trusted,
@@ -227,7 +234,7 @@ impl AuthService for Api {
         &self,
         request: Request<v1::CreateTokenRequest>,
     ) -> Result<Response<v1::NewToken>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         let purpose = parse_purpose(&request)?;
         let name = parse_token_name(&request.name)?;
         let name = if name.is_empty() {
@@ -238,7 +245,7 @@ impl AuthService for Api {
         let ttl_ms = parse_ttl_ms(request.ttl_ms)?;
         let replaces = None;
         Ok(Response::new(
-            self.mint_token(purpose, name, ttl_ms, replaces, &request.reason)
+            self.issue_token(purpose, name, ttl_ms, replaces, &request.reason)
                 .await?,
         ))
     }
@@ -247,9 +254,9 @@ impl AuthService for Api {
         &self,
         _: Request<v1::ListTokensRequest>,
     ) -> Result<Response<v1::ListTokensResponse>, Status> {
-        self.confirm_leadership().await?;
+        self.member.confirm_leadership().await?;
         let now = Timestamp::now();
-        let tokens = self.consensus.with_state(|state| {
+        let tokens = self.member.with_state(|state| {
             state
                 .access
                 .tokens
@@ -264,22 +271,14 @@ impl AuthService for Api {
         &self,
         request: Request<v1::RevokeTokenRequest>,
     ) -> Result<Response<v1::TokenView>, Status> {
-        let request = self.accept_as_leader(request).await?;
-        self.change_access(
-            AccessChange::RevokeToken {
-                id: request.id.clone(),
-            },
-            &request.reason,
-        )
-        .await?;
+        let request = self.member.accept_as_leader(request).await?;
+        let id = &request.id;
+        let change = AccessChange::RevokeToken { id: id.clone() };
+        self.change_access(change, &request.reason).await?;
         let now = Timestamp::now();
-        let view = self.consensus.with_state(|state| {
-            state
-                .access
-                .tokens
-                .get(&request.id)
-                .map(|token| token_view(&request.id, token, now))
-        });
+        let view = self
+            .member
+            .with_state(|state| Some(token_view(id, state.access.tokens.get(id)?, now)));
         Ok(Response::new(view.unwrap_or_default()))
     }
 
@@ -288,14 +287,14 @@ impl AuthService for Api {
         &self,
         request: Request<v1::CertifyRequest>,
     ) -> Result<Response<v1::Certificate>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         let token: Token = request.token.parse()?;
         let subject: Subject = request.subject.parse()?;
 
         // Callers without a token must not cause signatures or log entries.
         let id = token.id();
         let hash = token.hash();
-        self.consensus
+        self.member
             .with_state(|state| state.access.find(&id, &hash, Timestamp::now()).map(drop))?;
         let holder = match subject {
             Subject::Node(node) => Holder::agent(node, &request.nonce),
@@ -305,7 +304,7 @@ impl AuthService for Api {
         // Issue the certificate first, so that an invalid request does not use up the token.
         let signing_request = &request.request;
         let certificate = self.issue_certificate(&holder, signing_request, &request.hosts)?;
-        let change = build_redemption(&token, holder, request)?;
+        let change = build_redemption(id, hash, holder, request)?;
         self.change_access(change, NO_REASON).await?;
         Ok(Response::new(certificate))
     }
@@ -315,7 +314,7 @@ impl AuthService for Api {
         &self,
         request: Request<v1::RenewRequest>,
     ) -> Result<Response<v1::Certificate>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         let caller = caller()?;
         let node = match caller.node() {
             Some(node) => node.clone(),
@@ -329,7 +328,7 @@ impl AuthService for Api {
         };
 
         let holder = self
-            .consensus
+            .member
             .with_state(|state| Some(Holder::agent(node.clone(), &state.nodes.get(&node)?.nonce)));
         let holder = holder.ok_or_else(|| {
             Fault::new(
@@ -349,15 +348,16 @@ impl AuthService for Api {
         &self,
         request: Request<v1::RotateAuthorityRequest>,
     ) -> Result<Response<v1::AuthorityView>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         let current = self.authority()?;
         if request.retire {
             // Machines that still have a certificate of a former authority would be locked out.
-            self.wait_for_renewals(request.force).await?;
+            rotation::wait_for_renewals(&self.member, &self.dialer, request.force).await?;
             self.change_access(AccessChange::RetireAuthorities, &request.reason)
                 .await?;
         } else {
-            let new = self.next_authority(&current, &request).await?;
+            let new =
+                rotation::next_authority(&self.member, &self.artifacts, &current, &request).await?;
             // Sealing encrypts the private key before it goes into the Raft log.
             let authority = self.identity.seal(new).await?;
             self.change_access(AccessChange::AddAuthority { authority }, &request.reason)
@@ -371,7 +371,7 @@ impl AuthService for Api {
         &self,
         request: Request<v1::EncryptRequest>,
     ) -> Result<Response<v1::EncryptResponse>, Status> {
-        let request = self.accept_as_leader(request).await?;
+        let request = self.member.accept_as_leader(request).await?;
         Ok(Response::new(self.advance_encryption(request).await?))
     }
 }

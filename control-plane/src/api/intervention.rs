@@ -1,103 +1,37 @@
 //! Handles a person's interventions in an operation: pause, resume, promote, retry, excuse, abort.
 //!
-//! The leader *expands* a request by adding the operation's cursor (its current step) and any new
-//! steps, and proposes the result. If the operation has moved in between, the state machine rejects
-//! it as `SUPERSEDED`, and the leader expands again.
+//! The command names the operation's current step. If the operation has moved on before the command
+//! is applied, the state machine rejects it as `SUPERSEDED`, and the leader builds it again.
 
+use std::time::Duration;
+
+use kctl_admission::intervention::InterventionRequest;
+use kctl_admission::request;
 use kctl_protocol::codes::{Class, Code};
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
 use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::proto::v1;
-use kctl_rollout::runbook;
-use kctl_state::state::operation::{Intervention, Operation, Phase, RequestKey};
-use kctl_state::state::{ClusterState, Command, batch};
+use kctl_state::state::operation::RequestKey;
+use kctl_state::state::{Command, batch};
 use kctl_views::ViewSources;
 use tonic::{Response, Status};
 
-use super::{Api, request};
+use super::LocalMember;
+use super::operation::OperationApi;
 
-/// Attempts when the operation moves between the expansion of a request and its proposal.
+/// How often a command is built if its operation keeps moving on.
 const MAX_ATTEMPTS: usize = 5;
 
-/// A request before its expansion.
-pub(super) enum InterventionRequest {
-    Pause,
-    Resume,
-    /// Stops waiting at the current wave of nodes.
-    Promote,
-    Retry {
-        failed_only: bool,
-    },
-    /// Lets the operation go on without this node.
-    Excuse {
-        node: String,
-    },
-    Abort,
-    /// Like `Abort`, but also allowed while the operation is already rolling back.
-    Undo,
-}
-
-impl InterventionRequest {
-    fn expand(
-        &self,
-        state: &ClusterState,
-        operation: &Operation,
-        reason: &str,
-    ) -> Result<Intervention, Fault> {
-        let from = operation.cursor;
-        Ok(match self {
-            Self::Pause => Intervention::Pause,
-            Self::Resume => Intervention::Resume,
-            Self::Promote => Intervention::Promote { step: from },
-            Self::Retry { failed_only } => Intervention::Retry {
-                from,
-                steps: runbook::retry(operation, *failed_only),
-            },
-            Self::Excuse { .. } if reason.trim().is_empty() => {
-                let message = "excusing a node needs a reason";
-                return Err(Fault::new(Code::INVALID_REASON, message).hint("add -m REASON"));
-            }
-            Self::Excuse { node } => Intervention::Excuse {
-                node: request::parse_node(node)?,
-            },
-            // Members below feature level 5 do not know `Intervention::Undo`.
-            Self::Undo if operation.phase == Phase::RollingBack && state.level() >= Level::FIVE => {
-                Intervention::Undo
-            }
-            Self::Abort | Self::Undo => Intervention::Abort {
-                from,
-                steps: runbook::abort(state, operation),
-            },
-        })
-    }
-
-    /// Identifies the request and its verb, so that a retry is told apart from another request with
-    /// the same id.
-    fn body_hash(&self, request: &v1::StepInRequest) -> String {
-        let verb = match self {
-            Self::Pause => "pause".to_owned(),
-            Self::Resume => "resume".to_owned(),
-            Self::Promote => "promote".to_owned(),
-            Self::Retry { failed_only } => format!("retry {failed_only}"),
-            Self::Excuse { node } => format!("excuse {node}"),
-            Self::Abort => "abort".to_owned(),
-            Self::Undo => "undo".to_owned(),
-        };
-        format!("{verb} {}", request::body_hash(request))
-    }
-}
-
-impl Api {
-    /// Intervenes in one operation, or in all operations of a batch if the id names one. A *batch*
+impl OperationApi {
+    /// Intervenes in one operation, or in all operations of a batch if the id names one. A batch
     /// has one operation for each plugin of a command.
     pub(super) async fn intervene(
         &self,
         request: v1::StepInRequest,
         intervention: InterventionRequest,
     ) -> Result<Response<v1::OperationView>, Status> {
-        self.confirm_leadership().await?;
-        let batch: Vec<String> = self.consensus.with_state(|state| {
+        self.member.confirm_leadership().await?;
+        let batch: Vec<String> = self.member.with_state(|state| {
             batch::operations_of(state, &request.id)
                 .map(|operation| operation.id.to_string())
                 .collect()
@@ -157,7 +91,8 @@ impl Api {
             id: request::parse_request_id(&request.request_id)?,
             body: intervention.body_hash(&request),
         };
-        self.propose_intervention(
+        propose_intervention(
+            &self.member,
             &OperationId::new(&request.id),
             key,
             &reason,
@@ -166,45 +101,77 @@ impl Api {
         )
         .await
     }
+}
 
-    /// Expands and commits an intervention, and returns the operation as it is afterwards. A dry
-    /// run applies it only to a copy of the state.
-    pub(super) async fn propose_intervention(
-        &self,
-        target: &OperationId,
-        key: RequestKey,
-        reason: &str,
-        intervention: &InterventionRequest,
-        dry_run: bool,
-    ) -> Result<v1::OperationView, Fault> {
-        let view = |sources: ViewSources<'_>| {
-            sources
-                .state
-                .operation(target)
-                .map(|operation| sources.operation(operation))
-        };
+/// Commits an intervention, and returns the operation as it is afterwards. A dry
+/// run applies it only to a copy of the state.
+async fn propose_intervention(
+    member: &LocalMember,
+    target: &OperationId,
+    key: RequestKey,
+    reason: &str,
+    intervention: &InterventionRequest,
+    dry_run: bool,
+) -> Result<v1::OperationView, Fault> {
+    let view = |sources: ViewSources<'_>| view_operation(sources, target);
 
-        for attempts_left in (0..MAX_ATTEMPTS).rev() {
-            let command = self.consensus.with_state(|state| {
-                let operation = state.operation(target)?;
-                let what = intervention.expand(state, operation, reason)?;
-                Ok::<_, Fault>(Command::Intervene {
-                    operation: target.clone(),
-                    request: key.clone(),
-                    reason: reason.to_owned(),
-                    what,
-                })
-            })?;
-            if dry_run {
-                let operation_view = self.dry_run(vec![command], view).await?;
-                return operation_view;
-            }
-            match self.propose(command).await {
-                Ok(_) => break,
-                Err(fault) if attempts_left > 0 && fault.code == Code::SUPERSEDED => {}
-                Err(fault) => return Err(fault),
-            }
+    for attempts_left in (0..MAX_ATTEMPTS).rev() {
+        let command = member.with_state(|state| {
+            let operation = state.operation(target)?;
+            let what = intervention.resolve(state, operation, reason)?;
+            Ok::<_, Fault>(Command::Intervene {
+                operation: target.clone(),
+                request: key.clone(),
+                reason: reason.to_owned(),
+                what,
+            })
+        })?;
+        if dry_run {
+            return member.dry_run(vec![command], view).await?;
         }
-        self.publisher.view(view)
+        match member.propose(command).await {
+            Ok(_) => break,
+            Err(fault) if attempts_left > 0 && fault.code == Code::SUPERSEDED => {}
+            Err(fault) => return Err(fault),
+        }
     }
+    member.view(view)
+}
+
+/// Aborts the operation. It is no error if it is rolling back already.
+pub(super) async fn abort_for_undo(
+    member: &LocalMember,
+    operation: &OperationId,
+    key: RequestKey,
+    reason: &str,
+) -> Result<(), Fault> {
+    let dry_run = false;
+    match propose_intervention(
+        member,
+        operation,
+        key,
+        reason,
+        &InterventionRequest::Undo,
+        dry_run,
+    )
+    .await
+    {
+        Err(fault) if fault.code != Code::OPERATION_ROLLING_BACK => Err(fault),
+        _ => Ok(()),
+    }
+}
+
+/// Waits until the operation has ended, for at most `limit`.
+pub(super) async fn wait_for_end(member: &LocalMember, id: &OperationId, limit: Duration) {
+    let ended = member
+        .consensus
+        .wait_until(|state| state.live_operations().all(|live| live.id != *id));
+    let _still_runs = tokio::time::timeout(limit, ended).await;
+}
+
+pub(super) fn view_operation(
+    sources: ViewSources<'_>,
+    id: &OperationId,
+) -> Result<v1::OperationView, Fault> {
+    Ok(sources.operation(sources.state.operation(id)?))
 }

@@ -18,7 +18,8 @@ use kctl_state::state::changes::{self, Change, ChangeStep, progress};
 use kctl_state::state::model::Group;
 use kctl_state::state::operation::{Operation, OperationKind, Phase, StepKind};
 
-use crate::ViewSources;
+use crate::secret_fields::mask_stored;
+use crate::{ViewSources, text_or_empty};
 
 /// The status has this many of each group's newest changes.
 const CHANGES_IN_STATUS: u32 = 5;
@@ -104,7 +105,10 @@ impl ViewSources<'_> {
             .find(|(_, state)| matches!(state, ChangeStepState::Failed | ChangeStepState::Partial))
             .map(|(step, _)| progress::explain_failure(self.state, group, step));
         let mut failure = change.failure.clone().or(failure);
-        self.mask_stored(failure.iter_mut().map(|failure| &mut failure.message));
+        mask_stored(
+            self.masker,
+            failure.iter_mut().map(|failure| &mut failure.message),
+        );
         let is_running = progress::is_running(self.state, group, change);
         let mut operations = change
             .steps
@@ -127,14 +131,8 @@ impl ViewSources<'_> {
             reason: change.reason.clone(),
             created_at: Some(change.at.to_proto()),
             outcome: outcome.into(),
-            hint: failure
-                .as_ref()
-                .map(|failure| failure.hint.clone())
-                .unwrap_or_default(),
-            error: failure.map(|failure| v1::ErrorView {
-                code: failure.code.into(),
-                message: failure.message,
-            }),
+            hint: text_or_empty(failure.as_ref().map(|failure| &failure.hint)),
+            error: failure.map(|failure| crate::error(&failure.into())),
             missing: steps
                 .iter()
                 .flat_map(|(step, state)| self.list_missing(group, step, *state))
@@ -336,10 +334,7 @@ fn release_view(operation: &Operation) -> v1::ReleaseChangeView {
     let view = v1::ReleaseChangeView {
         plugin: operation.plugin.to_string(),
         operation: operation.id.to_string(),
-        from_digest: operation
-            .former_release()
-            .map(|former| former.release.to_string())
-            .unwrap_or_default(),
+        from_digest: text_or_empty(operation.former_release().map(|former| former.release)),
         ..Default::default()
     };
     if operation.kind == OperationKind::Remove {

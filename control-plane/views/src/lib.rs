@@ -2,11 +2,12 @@
 //! plan's report.
 //!
 //! A view is a protobuf message of `kctl.v1`, which the API, the dashboard and the command line use
-//! directly. Most builders are methods of [`ViewSources`], in one file for each topic.
+//! directly. Most builders read [`ViewSources`], and each topic has one file.
 //!
 //! May use: `kctl-protocol`, `kctl-kong-config`, `kctl-state`, `kctl-rollout`.
 #![deny(clippy::disallowed_methods)]
 
+pub mod accepted;
 mod audit;
 mod blind_spots;
 mod changes;
@@ -28,6 +29,7 @@ mod rehearsal;
 pub mod rehearsal_result;
 mod releases;
 pub mod secret_fields;
+pub mod tokens;
 mod traffic;
 mod warnings;
 
@@ -35,7 +37,7 @@ use kctl_kong_config::secret::Masker;
 use kctl_protocol::attention;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
-use kctl_protocol::spec::Failure;
+use kctl_protocol::spec::{Failure, NodeStatus};
 use kctl_protocol::time::Timestamp;
 use kctl_rollout::fleet::Fleet;
 use kctl_rollout::undo::UndoPlanner;
@@ -43,7 +45,10 @@ use kctl_rollout::waiting::{WaitingOn, WaitingReport};
 use kctl_state::state::changes::Change;
 use kctl_state::state::model::{ClusterState, Group};
 
+pub use audit::audit;
 pub use errors::Fixes;
+pub use history::history;
+pub use releases::{release, releases};
 
 /// The data that views are built from.
 #[derive(Clone, Copy, Debug)]
@@ -67,6 +72,13 @@ impl<'a> ViewSources<'a> {
         changes: &'a [Change],
     ) -> UndoPlanner<'a> {
         UndoPlanner::new(self.state, self.fleet, self.now, (name, group), changes)
+    }
+
+    /// What the nodes of the group have last reported.
+    pub fn statuses_of(self, group: &'a GroupName) -> impl Iterator<Item = &'a NodeStatus> {
+        self.state
+            .nodes_of(group)
+            .filter_map(move |(node, _)| self.fleet.status(node))
     }
 
     /// The whole cluster, as `kctl status` shows it.
@@ -93,8 +105,8 @@ impl<'a> ViewSources<'a> {
         }
     }
 
-    /// All nodes, each with the problems (*conditions*) that only the reports of other nodes show:
-    /// it lacks a plugin that its database uses, or a data plane gets no configuration.
+    /// All nodes, each with the problems that only the reports of other nodes show: it lacks a
+    /// plugin that its database uses, or a data plane gets no configuration.
     fn nodes_with_indirect_conditions(&self) -> Vec<v1::NodeView> {
         let plugins_in_use = in_use::collect_by_database(self);
         let mut data_plane_conditions = data_planes::find_lost_planes(self);
@@ -123,13 +135,14 @@ pub fn error(failure: &Failure) -> v1::ErrorView {
 
 pub fn waiting_on(waiting: &WaitingOn) -> v1::WaitingOn {
     v1::WaitingOn {
-        node: waiting
-            .node
-            .as_ref()
-            .map(ToString::to_string)
-            .unwrap_or_default(),
+        node: text_or_empty(waiting.node.as_ref()),
         reason: waiting.reason.to_string(),
         since: Some(waiting.since.to_proto()),
         message: waiting.message.clone(),
     }
+}
+
+/// Protobuf has the empty string in place of `None`.
+fn text_or_empty(value: Option<impl ToString>) -> String {
+    value.map(|value| value.to_string()).unwrap_or_default()
 }

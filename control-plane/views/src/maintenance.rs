@@ -1,8 +1,8 @@
 //! The view of a group, and the conditions of a node that is held, being decommissioned or
-//! rejected, or that has *leftovers*: plugins that were removed from its group without it.
+//! rejected, or that has plugins that were removed from its group without it.
 //!
-//! A *condition* is a problem or note in a node's view. A person *holds* a node or group to keep
-//! kctl from changing it. A node is *leaving* while it is being decommissioned.
+//! A *condition* is a problem or note in a node's view. A person holds a node or group to keep kctl
+//! from changing it.
 
 use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;
@@ -18,6 +18,7 @@ use kctl_state::state::model::{ClusterState, Decommissioning, Group, Hold, Node}
 use kctl_state::state::{leftovers, window};
 
 use crate::ViewSources;
+use crate::failed_starts::failed_starts;
 
 fn hold_view(hold: &Hold) -> v1::HoldView {
     v1::HoldView {
@@ -53,11 +54,7 @@ pub(super) fn rejected_condition(id: &NodeId, agent: &RejectedAgent) -> v1::Cond
         ),
     };
     let message = format!("{cause}; to accept this agent: kctl node approve {id}");
-    v1::Condition {
-        code: agent.why.code().into(),
-        message,
-        facts: None,
-    }
+    Failure::new(agent.why.code(), message).into()
 }
 
 /// Adds holds and decommissioning to `view`. The state of an unreachable node stays as it is.
@@ -71,11 +68,8 @@ pub(super) fn add_hold_and_leaving(
     view.hold = node.hold.as_ref().map(hold_view);
 
     if let Some(leaving) = &node.leaving {
-        view.conditions.push(v1::Condition {
-            code: Code::LEAVING.into(),
-            message: describe_leaving(id, leaving, fleet),
-            facts: None,
-        });
+        view.conditions
+            .push(Failure::new(Code::LEAVING, describe_leaving(id, leaving, fleet)).into());
         // The API uses the type `HoldView` for a decommissioning too.
         view.leaving = Some(v1::HoldView {
             reason: leaving.reason.clone(),
@@ -85,11 +79,8 @@ pub(super) fn add_hold_and_leaving(
     } else if node.hold.is_some() {
         let message =
             format!("kctl changes nothing on this node; to continue: kctl node unhold {id}");
-        view.conditions.push(v1::Condition {
-            code: Code::NODE_HELD.into(),
-            message,
-            facts: None,
-        });
+        view.conditions
+            .push(Failure::new(Code::NODE_HELD, message).into());
     }
 
     if liveness == Liveness::Live
@@ -181,11 +172,7 @@ pub(super) fn leftover_conditions(
             "{plugin} was removed from the group without this node; \
              its agent removes it here as soon as it can"
         );
-        conditions.push(v1::Condition {
-            code: Code::LEFT_OVER.into(),
-            message,
-            facts: None,
-        });
+        conditions.push(Failure::new(Code::LEFT_OVER, message).into());
     }
     conditions.extend(reference_condition(group, id, fleet));
     conditions
@@ -204,11 +191,7 @@ fn reference_condition(group: &Group, id: &NodeId, fleet: &Fleet) -> Option<v1::
         plural::count(count, "plugin configuration"),
         plural::verb(count, "were")
     );
-    Some(v1::Condition {
-        code: Code::REFERENCED_AFTER_REMOVAL.into(),
-        message,
-        facts: None,
-    })
+    Some(Failure::new(Code::REFERENCED_AFTER_REMOVAL, message).into())
 }
 
 impl ViewSources<'_> {
@@ -246,7 +229,7 @@ impl ViewSources<'_> {
             denials: self.denials(name),
             own_config: group.configs.in_files,
             signers: group.signers.iter().cloned().collect(),
-            failed_starts: self.failed_starts(name),
+            failed_starts: failed_starts(self, name),
             pending_teardowns: crate::migrations::list_pending_teardowns(group),
             configs_comparing: configs::is_comparing(
                 self.state,

@@ -1,4 +1,4 @@
-//! The view of a node: its state, its Kong, its plugins, and the *conditions* that need attention.
+//! The view of a node: its state, its Kong, its plugins, and the conditions that need attention.
 
 use std::collections::BTreeSet;
 
@@ -7,12 +7,12 @@ use kctl_protocol::level::Level;
 use kctl_protocol::name::{NodeId, PluginName};
 use kctl_protocol::node_state::NodeState;
 use kctl_protocol::proto::v1;
-use kctl_protocol::spec::{FoundPlugin, PluginStatus, StepWord};
+use kctl_protocol::spec::{Failure, FoundPlugin, PluginStatus, StepWord};
 use kctl_rollout::clones;
 use kctl_rollout::fleet::{AgentReport, LOST_MS, Liveness, RejectedAgent};
 use kctl_state::desired::node_spec;
 
-use crate::{Fixes, ViewSources, blind_spots, maintenance};
+use crate::{Fixes, ViewSources, blind_spots, errors, maintenance, text_or_empty};
 
 impl ViewSources<'_> {
     /// Registered nodes, and nodes whose agents are being rejected.
@@ -43,12 +43,7 @@ impl ViewSources<'_> {
     /// Like [`Self::node`]. All nodes of one list share `fixes`.
     pub fn node_in_list(&self, id: &NodeId, fixes: &mut Fixes) -> v1::NodeView {
         let liveness = self.fleet.liveness(id, self.now);
-        let group = self
-            .state
-            .nodes
-            .get(id)
-            .map(|record| record.group.to_string())
-            .unwrap_or_default();
+        let group = text_or_empty(self.state.nodes.get(id).map(|record| &record.group));
         let mut view = v1::NodeView {
             id: id.to_string(),
             group,
@@ -79,11 +74,8 @@ impl ViewSources<'_> {
         }
         // Two copies of the node's agent run.
         if self.fleet.is_cloned(id, self.now) {
-            view.conditions.push(v1::Condition {
-                code: clones::CODE.into(),
-                message: clones::message(id),
-                facts: None,
-            });
+            view.conditions
+                .push(Failure::new(clones::CODE, clones::message(id)).into());
         }
 
         if let Some(report) = self.fleet.reports.get(id) {
@@ -140,9 +132,9 @@ impl ViewSources<'_> {
             .map(|(name, plugin)| node_plugin_view(name, plugin, liveness))
             .collect();
         if let Some(node) = self.state.nodes.get(id) {
-            // Errors of the running releases, and signs that clients are served worse (*harm*).
-            self.add_errors(id, &node.group, status, fixes, view);
-            self.add_harm(id, &node.group, fixes, view);
+            // Errors of the running releases, and signs that clients are served worse.
+            errors::add_errors(*self, id, &node.group, status, fixes, view);
+            errors::add_harm(*self, id, &node.group, fixes, view);
         }
     }
 
@@ -166,7 +158,7 @@ impl ViewSources<'_> {
         view
     }
 
-    /// Whether the agent has received the node's current desired state, its *spec*.
+    /// Whether the agent has received the node's current desired state.
     fn has_newest_spec(&self, id: &NodeId, report: &AgentReport) -> bool {
         // Agents announce their feature level only from level 3 on.
         let agent_level = report.level().unwrap_or(Level::TWO);
@@ -210,10 +202,7 @@ fn found_plugin_view(plugin: &FoundPlugin) -> v1::FoundPluginView {
     v1::FoundPluginView {
         name: plugin.plugin.to_string(),
         version: plugin.version.clone(),
-        digest: plugin
-            .digest
-            .map(|digest| digest.to_string())
-            .unwrap_or_default(),
+        digest: text_or_empty(plugin.digest),
         dir: plugin.dir.clone(),
         loaded: plugin.loaded,
         external: plugin.external,
@@ -223,11 +212,7 @@ fn found_plugin_view(plugin: &FoundPlugin) -> v1::FoundPluginView {
             has_all_args: server.has_all_args,
             warnings: server.warnings,
         }),
-        method: plugin
-            .placed
-            .as_ref()
-            .map(|method| method.name().to_owned())
-            .unwrap_or_default(),
+        method: text_or_empty(plugin.placed.as_ref().map(|method| method.name())),
     }
 }
 

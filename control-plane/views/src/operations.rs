@@ -1,7 +1,6 @@
 //! The view of an operation: its steps, each node's progress in them, and what it waits for.
 //!
-//! A node has a *grant* once the leader has told it to act in a step, and a *verdict* once its part
-//! has ended. It is *excused* if the operation went on without it.
+//! A node has a *grant* once the leader has told it to act in a step.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -17,6 +16,8 @@ use kctl_rollout::traffic::summary;
 use kctl_state::state::intervene::{can_excuse, suggest_excuse};
 use kctl_state::state::operation::{NodeStep, Operation, Step, StepKind, StepPhase, Verdict};
 
+use crate::rehearsal::rehearsal;
+use crate::secret_fields::mask_stored;
 use crate::{ViewSources, error, interventions, waiting_on};
 
 impl ViewSources<'_> {
@@ -58,10 +59,10 @@ impl ViewSources<'_> {
         let mut views: Vec<_> = waits.iter().map(waiting_on).collect();
         for (wait, view) in waits.iter().zip(&mut views) {
             if wait.reason == Code::AGENT_UNREACHABLE
-&& let Some(node) = &wait.node
-// The operation goes on without an ephemeral node by itself.
-&& !self.state.is_ephemeral(node)
-&& can_excuse(operation, node)
+                && let Some(node) = &wait.node
+                // The operation goes on without an ephemeral node by itself.
+                && !self.state.is_ephemeral(node)
+                && can_excuse(operation, node)
             {
                 let excuse = suggest_excuse(&operation.id, node.as_str());
                 if operation
@@ -133,7 +134,7 @@ impl ViewSources<'_> {
             old_traffic: traffic.old,
             new_traffic: traffic.new,
             routes: traffic.routes,
-            rehearsal: self.rehearsal(operation),
+            rehearsal: rehearsal(self.fleet, operation),
             change: self
                 .state
                 .groups
@@ -142,10 +143,14 @@ impl ViewSources<'_> {
                 .map_or(0, |change| change.number),
         };
         let nodes = view.steps.iter_mut().flat_map(|step| &mut step.nodes);
-        self.mask_stored(nodes.map(|node| &mut node.message));
-        self.mask_stored(view.error.iter_mut().map(|error| &mut error.message));
-        self.mask_stored(view.waiting_on.iter_mut().map(|wait| &mut wait.message));
-        self.mask_stored(view.notes.iter_mut().map(|note| &mut note.reason));
+        let of_nodes = nodes.map(|node| &mut node.message);
+        let errors = view.error.iter_mut().map(|error| &mut error.message);
+        let waits = view.waiting_on.iter_mut().map(|wait| &mut wait.message);
+        let notes = view.notes.iter_mut().map(|note| &mut note.reason);
+        mask_stored(
+            self.masker,
+            of_nodes.chain(errors).chain(waits).chain(notes),
+        );
         view
     }
 

@@ -1,9 +1,9 @@
 //! Makes sure that an administrator can log in to an encrypted cluster. Every member checks this
 //! every few seconds, and the leader creates a token if one is needed.
 //!
-//! A cluster is *secured* once its replicated state says that it uses certificates. A new cluster
-//! commits that together with its certificate authority and its first token. A cluster that was
-//! created without encryption requires credentials only later, when all machines speak TLS.
+//! A new cluster commits that it uses certificates together with its certificate authority and its
+//! first token. A cluster that was created without encryption requires credentials only later, when
+//! all machines speak TLS.
 
 use kctl_net::tls::{Token, fingerprint, read, write_private};
 use kctl_protocol::certificate::DAY_MS;
@@ -24,21 +24,13 @@ const FIRST_LOGIN_MS: u64 = DAY_MS;
 /// The lifetime of a token from the setting `tls.admin_token_file`.
 const CONFIGURED_TOKEN_MS: u64 = 365 * DAY_MS;
 
-/// Where the first administrator's token comes from.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum TokenOrigin {
-    /// The operator provides it through the setting `tls.admin_token_file`.
-    Configured,
-    /// The leader generates and prints it, so it is good for only one login.
-    Generated,
-}
-
 /// Builds the record under which the replicated state keeps the first administrator's token.
-fn first_admin_record(token: &Token, origin: TokenOrigin) -> TokenRecord {
-    let once = origin == TokenOrigin::Generated;
-    let lifetime_ms = match origin {
-        TokenOrigin::Generated => FIRST_LOGIN_MS,
-        TokenOrigin::Configured => CONFIGURED_TOKEN_MS,
+/// A generated token is printed, so it serves only `once`.
+fn first_admin_record(token: &Token, once: bool) -> TokenRecord {
+    let lifetime_ms = if once {
+        FIRST_LOGIN_MS
+    } else {
+        CONFIGURED_TOKEN_MS
     };
     let purpose = TokenPurpose::Requests {
         role: Role::Admin,
@@ -79,7 +71,7 @@ impl MemberIdentity {
             self.delete_used_admin_token();
             // A login to the dashboard needs the cluster's encryption key (in `vault`) for its
             // session cookie. Only the leader can create that key.
-            if self.is_leader() {
+            if self.consensus.is_leader() {
                 self.vault.ensure_key().await?;
             }
         }
@@ -92,7 +84,7 @@ impl MemberIdentity {
         let is_secured = self.consensus.with_state(|state| state.access.is_secured());
         let is_token_requested = is_secured && self.is_token_file_empty();
         let needs_token = is_token_requested || (self.needs_tls() && !has_admin);
-        if needs_token && self.is_leader() {
+        if needs_token && self.consensus.is_leader() {
             // Members below this feature level cannot decode commands about tokens.
             self.levels.require(Level::TWO).await?;
             if is_secured {
@@ -114,9 +106,10 @@ impl MemberIdentity {
     async fn create_admin_token(&self) -> Result<(), Fault> {
         let authority_fingerprint = self.issuer()?;
         let token = Token::new(rand::random(), authority_fingerprint, Vec::new());
+        let once = true;
         let change = AccessChange::CreateToken {
             id: token.id(),
-            token: first_admin_record(&token, TokenOrigin::Generated),
+            token: first_admin_record(&token, once),
         };
         self.commit_generated_token(change, &token, authority_fingerprint)
             .await
@@ -136,14 +129,13 @@ impl MemberIdentity {
             None => self.issuer()?,
         };
 
-        let (token, origin) = match &self.config.tls.admin_token_file {
-            Some(path) => (read(path)?.parse::<Token>()?, TokenOrigin::Configured),
-            None => {
-                let token = Token::new(rand::random(), authority_fingerprint, Vec::new());
-                (token, TokenOrigin::Generated)
-            }
+        let token_file = &self.config.tls.admin_token_file;
+        let token = match token_file {
+            Some(path) => read(path)?.parse()?,
+            None => Token::new(rand::random(), authority_fingerprint, Vec::new()),
         };
-        let record = first_admin_record(&token, origin);
+        let is_generated = token_file.is_none();
+        let record = first_admin_record(&token, is_generated);
 
         let sealed_authority = match authority {
             Some(authority) => Some(self.seal(authority).await?),
@@ -156,17 +148,14 @@ impl MemberIdentity {
             required: true,
         };
 
-        match origin {
-            TokenOrigin::Generated => {
-                self.commit_generated_token(change, &token, authority_fingerprint)
-                    .await
-            }
-            TokenOrigin::Configured => {
-                self.commit(change).await?;
-                self.delete_new_authority_file();
-                Ok(())
-            }
+        if is_generated {
+            return self
+                .commit_generated_token(change, &token, authority_fingerprint)
+                .await;
         }
+        self.commit(change).await?;
+        self.delete_new_authority_file();
+        Ok(())
     }
 
     /// Commits the `change` that creates `token`, and hands the token to the operator.

@@ -5,11 +5,12 @@
 //! 1. The certificate belongs to the node that the agent names.
 //! 2. The agent follows this cluster's epoch, and has seen no later generation than the cluster
 //!    has.
-//! 3. The agent is the installation that is registered for the node, or a new ephemeral node.
+//! 3. The agent is the installation that is registered for the node, or a new ephemeral node, which
+//!    needs no approval.
 //! 4. The agent is not a clone of a connected one.
 //!
 //! The *epoch* tells a restored cluster from the original, and the *generation* numbers a node's
-//! desired states. An *ephemeral* node joins and leaves without a person's approval.
+//! desired states.
 
 use kctl_inventory::{AgentRequest, SessionHandle};
 use kctl_protocol::codes::Code;
@@ -20,17 +21,15 @@ use kctl_protocol::proto::agent as pb;
 use kctl_protocol::spec::NodeStatus;
 use kctl_protocol::time::Timestamp;
 use kctl_rollout::ephemeral::{Arrival, Newcomer, decide_arrival};
-use kctl_rollout::fleet::{AgentBuild, RejectReason, RejectedAgent};
+use kctl_rollout::fleet::{AgentBuild, RejectReason, RejectedAgent, find_reject_reason};
 use kctl_state::state::access::check_agent;
 use kctl_state::state::ephemeral::AgentStart;
 use kctl_state::state::{Command, plan_registration};
 use tokio::sync::mpsc;
 
-use super::AgentStream;
+use super::{AgentStream, ephemeral};
 use crate::access::ensure_own_node;
-use crate::api::ephemeral;
-use crate::api::maintenance::approval_required;
-use crate::api::references::ReferenceQueries;
+use crate::api::plugin::references::ReferenceQueries;
 
 pub(super) struct ConnectedAgent {
     pub identity: Identity,
@@ -49,14 +48,6 @@ pub(super) struct Identity {
     boot: u64,
 }
 
-/// An installation of the agent that may speak for its node.
-enum Installation {
-    /// The registered one, or that of a new permanent node.
-    Ordinary,
-    /// That of a new ephemeral node, with the command that records its arrival.
-    NewEphemeral(Box<Command>),
-}
-
 impl AgentStream {
     /// Runs the checks, registers the node and opens its session in the inventory.
     pub(super) async fn admit(&self, hello: pb::Hello) -> Result<ConnectedAgent, Fault> {
@@ -65,15 +56,15 @@ impl AgentStream {
         ensure_own_node(&self.caller, &hello.node)?;
         let certificate = self.caller.certificate();
         if let Some(certificate) = certificate {
-            self.api.consensus.with_state(|state| {
+            self.member.with_state(|state| {
                 check_agent(state, &certificate.holder, &group, &hello.install_nonce)
             })?;
         }
 
         let status: NodeStatus = hello.status.clone().unwrap_or_default().try_into()?;
         self.check_epoch(&node, &group, &hello)?;
-        let installation = self.check_installation(&node, &group, &hello, &status)?;
-        self.api.inventory.check_clone(
+        let arrival = self.check_installation(&node, &group, &hello, &status)?;
+        self.member.inventory.check_clone(
             &node,
             hello.boot_counter,
             hello.instance,
@@ -87,8 +78,8 @@ impl AgentStream {
             nonce: hello.install_nonce,
             boot: hello.boot_counter,
         };
-        if let Installation::NewEphemeral(arrival) = installation {
-            self.api.propose_as_control_plane(*arrival).await?;
+        if let Some(arrival) = arrival {
+            self.member.propose_as_control_plane(*arrival).await?;
         }
         self.register(&node, &identity, &status).await?;
 
@@ -117,13 +108,12 @@ impl AgentStream {
     ) -> Result<ConnectedAgent, Fault> {
         // To save memory, use the state's copy of the name: its clones share one allocation.
         let node = self
-            .api
-            .consensus
+            .member
             .with_state(|state| state.nodes.get_key_value(&node).map(|(id, _)| id.clone()))
             .unwrap_or(node);
 
         let now = Timestamp::now();
-        let inventory = &self.api.inventory;
+        let inventory = &self.member.inventory;
         let (handle, requests) = inventory.open(node, identity.boot, instance, build, now)?;
         let authority = self
             .caller
@@ -147,7 +137,7 @@ impl AgentStream {
         group: &GroupName,
         hello: &pb::Hello,
     ) -> Result<(), Fault> {
-        let (epoch, generation, is_approved) = self.api.consensus.with_state(|state| {
+        let (epoch, generation, is_approved) = self.member.with_state(|state| {
             let is_approved = state.approved.get(node) == Some(&hello.epoch);
             (state.epoch, state.generation, is_approved)
         });
@@ -156,7 +146,7 @@ impl AgentStream {
         let follows_other_cluster = hello.epoch != 0 && hello.epoch != epoch;
         if follows_other_cluster && !is_approved {
             let record = rejected_agent(RejectReason::Epoch, hello, group.clone());
-            self.api.inventory.record_rejection(node, record);
+            self.member.inventory.record_rejection(node, record);
             return Err(Fault::new(
                 Code::EPOCH_CHANGED,
                 format!(
@@ -180,24 +170,43 @@ impl AgentStream {
         Ok(())
     }
 
+    /// Returns why a connecting agent needs a user's approval; `None` if it may speak for the node.
+    fn reject_reason(&self, node: &NodeId, hello: &pb::Hello) -> Option<RejectReason> {
+        let connected = self.member.inventory.is_connected(node);
+        let last_reported_generation = self.member.inventory.observed_generation(node);
+        let nonce = &hello.install_nonce;
+        let boot = hello.boot_counter;
+        self.member.with_state(|state| {
+            find_reject_reason(
+                state,
+                node,
+                nonce,
+                boot,
+                hello.generation,
+                last_reported_generation,
+                connected,
+            )
+        })
+    }
+
     /// Rejects an agent that is not the registered one of its node, and records the rejection for
-    /// `kctl node approve`.
+    /// `kctl node approve`. Returns the command that adds a new ephemeral node.
     fn check_installation(
         &self,
         node: &NodeId,
         group: &GroupName,
         hello: &pb::Hello,
         status: &NodeStatus,
-    ) -> Result<Installation, Fault> {
-        let reject_reason = self.api.reject_reason(node, hello);
+    ) -> Result<Option<Box<Command>>, Fault> {
+        let reject_reason = self.reject_reason(node, hello);
         if let Some(arrival) = self.classify_arrival(node, group, hello, status, reject_reason)? {
             match arrival {
-                Arrival::New(command) => return Ok(Installation::NewEphemeral(command)),
+                Arrival::New(command) => return Ok(Some(command)),
                 // A former agent of this name may still write to Kong's database. This one retries.
                 Arrival::Early(fault) => return Err(fault),
                 // Another agent is connected under this name.
                 Arrival::Clone(fault) => {
-                    self.api.inventory.record_clone(node, Timestamp::now());
+                    self.member.inventory.record_clone(node, Timestamp::now());
                     return Err(fault);
                 }
                 // These follow the rule for permanent nodes below.
@@ -206,12 +215,12 @@ impl AgentStream {
         }
 
         if let Some(reason) = reject_reason {
-            self.api
+            self.member
                 .inventory
                 .record_rejection(node, rejected_agent(reason, hello, group.clone()));
             return Err(approval_required(node, reason));
         }
-        Ok(Installation::Ordinary)
+        Ok(None)
     }
 
     /// Decides how to treat the agent of an ephemeral node; `None` for any other node.
@@ -232,7 +241,7 @@ impl AgentStream {
         };
         let agent = ephemeral::parse_agent(group.clone(), start, settings)?;
 
-        let connected = self.api.inventory.is_connected(node);
+        let connected = self.member.inventory.is_connected(node);
         let newcomer = Newcomer {
             node,
             agent,
@@ -240,7 +249,7 @@ impl AgentStream {
             mismatch: reject_reason,
             connected,
         };
-        Ok(Some(self.api.publisher.view(|sources| {
+        Ok(Some(self.member.view(|sources| {
             decide_arrival(sources.state, sources.fleet, sources.now, newcomer)
         })))
     }
@@ -252,7 +261,7 @@ impl AgentStream {
         identity: &Identity,
         status: &NodeStatus,
     ) -> Result<(), Fault> {
-        let command = self.api.consensus.with_state(|state| {
+        let command = self.member.with_state(|state| {
             plan_registration(
                 state,
                 node,
@@ -262,11 +271,11 @@ impl AgentStream {
                 &status.kong,
             )
         });
-        match command {
+        if let Some(command) = command {
             // The session has checked its caller in `admit`.
-            Some(command) => self.api.propose_as_control_plane(command).await.map(drop),
-            None => Ok(()),
+            self.member.propose_as_control_plane(command).await?;
         }
+        Ok(())
     }
 }
 
@@ -280,4 +289,20 @@ fn rejected_agent(why: RejectReason, hello: &pb::Hello, group: GroupName) -> Rej
         group,
         last_attempt_at: Timestamp::now(),
     }
+}
+
+/// The answer to an agent that needs a person's approval.
+fn approval_required(node: &NodeId, reason: RejectReason) -> Fault {
+    let message = match reason {
+        RejectReason::Decommissioned => format!("node {node} was decommissioned"),
+        RejectReason::RolledBack => format!(
+            "the agent of node {node} has an older state than the control plane has seen: its \
+             disk was rolled back"
+        ),
+        RejectReason::Installation | RejectReason::Epoch => {
+            format!("node {node} is registered with another installation of its agent")
+        }
+    };
+    let hint = format!("to accept this agent: kctl node approve {node}");
+    Fault::new(reason.code(), format!("{message}; {hint}")).hint(hint)
 }

@@ -1,8 +1,8 @@
 //! Sends an agent what has changed for it, in the form for its feature level.
 //!
-//! An agent's *feature level* says which messages its version understands; the oldest agents report
-//! none. Its *spec* is the desired state of its node. A *watch* asks it to count the traffic of the
-//! routes that a change affects.
+//! That level says which messages its version understands; the oldest agents report none. An agent
+//! gets the desired state of its node (spec), and the routes whose traffic it must count while a
+//! change is watched.
 
 use std::sync::Arc;
 
@@ -100,7 +100,7 @@ impl AgentStream {
 
     /// Returns `None` if the node has left the cluster, or is ephemeral and presumed gone.
     fn spec_if_present(&self, node: &NodeId) -> Option<NodeSpec> {
-        self.api.consensus.with_state(|state| {
+        self.member.with_state(|state| {
             let is_present = state.nodes.get(node)?.silent_since().is_none();
             is_present.then(|| node_spec(state, node))
         })
@@ -113,8 +113,8 @@ impl AgentStream {
         level: Option<Level>,
         last_sent: &mut LastSent,
     ) -> Option<RouteWatches> {
-        let inventory = &self.api.inventory;
-        self.api.consensus.with_state(|state| {
+        let inventory = &self.member.inventory;
+        self.member.with_state(|state| {
             let changes = inventory.with_fleet(|fleet| {
                 let mut changes = route_watches::list_changes(state, fleet, node);
                 if level >= Some(Level::SIX) {

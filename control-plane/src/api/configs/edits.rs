@@ -5,14 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_admission::revision::{NAMED_EDITS, record_edits};
-use kctl_kong_config::Scope;
+use kctl_admission::configs::compared::ComparedRequest;
+use kctl_admission::configs::update::ConfigUpdate;
 use kctl_kong_config::compare::Action;
-use kctl_kong_config::edit::{ConfigEdit, Conflict};
+use kctl_kong_config::edit::ConfigEdit;
 use kctl_kong_config::exchange::ConfigSet;
 use kctl_kong_config::secret::mask_field_by_signs;
-use kctl_kong_config::{revert, variables};
-use kctl_protocol::codes::Code;
+use kctl_kong_config::{Scope, revert};
 use kctl_protocol::configs::SecretFields;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::level::Level;
@@ -24,9 +23,8 @@ use kctl_views::configs::{change_view, field_view};
 use kctl_views::secret_fields::mask_fields;
 use prost::Message as _;
 
-use super::ConfigUpdate;
-use super::compare::ComparedRequest;
-use crate::api::Api;
+use super::store::RevisionStore;
+use crate::api::internal_error;
 
 /// As many as the preview of a removal lists.
 const MAX_EDITS_OF_OPERATION: usize = 1_000;
@@ -35,7 +33,7 @@ fn sealing_context(group: &GroupName) -> String {
     format!("{group}/edits")
 }
 
-impl Api {
+impl RevisionStore {
     /// Returns `None` below feature level 6, where a revision cannot refer to its edits.
     pub(super) async fn store_edits(
         &self,
@@ -44,20 +42,12 @@ impl Api {
         compared: &ComparedRequest,
         completes: BTreeSet<u32>,
     ) -> Result<Option<Edits>, Fault> {
-        let answer = &compared.answer;
-        let changes = &answer.comparison.changes[..];
         if level < Level::SIX {
             return Ok(None);
         }
         let group = &update.group;
-        // A later edit shows a variable's value as its old one, so the recorded fields stay.
-        let mut variable_fields = self.copy_variable_fields(group);
-        variables::record_fields(
-            &mut variable_fields,
-            &update.variable_values,
-            &update.request.entries,
-            changes,
-        );
+        let variable_fields = self.copy_variable_fields(group);
+        let changes = &compared.answer.comparison.changes;
         let values = v1::ConfigComparison {
             changes: changes.iter().map(change_view).collect(),
             ..Default::default()
@@ -66,31 +56,13 @@ impl Api {
             .vault
             .seal_and_store(&sealing_context(group), &values.encode_to_vec())
             .await?;
-        let mut edits = Edits {
-            variable_fields,
-            ..record_edits(changes, values)
-        };
-        if level >= Level::SEVEN {
-            edits.is_repair = update.request.only_restores();
-            edits.completes = completes;
-            edits.meets_drift.clone_from(&answer.meets_drift);
-            edits.has_former_edits = !compared.stored.changed.is_empty();
-            edits.lists_deleted = !answer.set.deleted.is_empty();
-            if update.command.is_none() {
-                let conflicts = answer.conflicts.iter().take(NAMED_EDITS);
-                edits.kept = conflicts.map(Conflict::subject).collect();
-            }
-        }
+        let edits = update.record_edits(level, compared, values, variable_fields, completes);
         Ok(Some(edits))
     }
 
     /// Masks the secrets that no mark covers: the fields that had values from `DECK_` variables, and
     /// values with the signs of a secret.
-    pub(in crate::api) fn mask_unmarked(
-        &self,
-        group: &GroupName,
-        changes: &mut [v1::ConfigChange],
-    ) {
+    pub fn mask_unmarked(&self, group: &GroupName, changes: &mut [v1::ConfigChange]) {
         let fields = self.copy_variable_fields(group);
         for change in changes {
             mask_fields(change, &fields);
@@ -99,16 +71,12 @@ impl Api {
     }
 
     fn copy_variable_fields(&self, group: &GroupName) -> SecretFields {
-        self.consensus
-            .with_state(|state| {
-                let newest = state.groups.get(group)?.configs.newest()?;
-                Some(newest.edits.as_ref()?.variable_fields.clone())
-            })
-            .unwrap_or_default()
+        let edits = self.copy_newest(group).and_then(|newest| newest.edits);
+        edits.map(|edits| edits.variable_fields).unwrap_or_default()
     }
 
     /// The edits of revision `number`, with secrets masked. Empty if they are no longer known.
-    pub(in crate::api) async fn load_edits(
+    pub async fn load_edits(
         &self,
         group: &GroupName,
         number: u32,
@@ -129,8 +97,7 @@ impl Api {
             .vault
             .load_and_unseal(&sealing_context(group), &edits.values)
             .await?;
-        let mut values = v1::ConfigComparison::decode(&bytes[..])
-            .map_err(|error| Fault::new(Code::INTERNAL, error.to_string()))?;
+        let mut values = v1::ConfigComparison::decode(&bytes[..]).map_err(internal_error)?;
         for change in &mut values.changes {
             // The group may have declared a field secret after the revision.
             mask_fields(change, &configs.secrets);
@@ -149,7 +116,7 @@ impl Api {
         let Some(revision) = configs.revision(number) else {
             return Ok(None);
         };
-        let mut set = self.load_config_set(group, Some(revision.set)).await?;
+        let mut set = self.load_set(group, Some(revision.set)).await?;
         if let Some(edits) = set.edits.take() {
             return Ok(Some((edits, set)));
         }
@@ -183,9 +150,9 @@ impl Api {
         // Keep the former set's pending writes: Kong may have got them only after the comparison
         // for `revision`, whose set then lists them too.
         let mut before = self
-            .load_config_set(group, former.map(|former| former.set))
+            .load_set(group, former.map(|former| former.set))
             .await?;
-        self.consensus.with_state(|state| {
+        self.member.with_state(|state| {
             // A removal and a new install between the two have deleted the plugin's configurations.
             if let Some((record, former)) = state.groups.get(group).zip(former) {
                 before.forget(|entry| {
@@ -194,7 +161,7 @@ impl Api {
                 });
             }
         });
-        let after = self.load_config_set(group, Some(revision.set)).await?;
+        let after = self.load_set(group, Some(revision.set)).await?;
         Ok(Some((before, after)))
     }
 
@@ -221,7 +188,7 @@ impl Api {
 
     /// The configurations that a removal deletes, or that its undo restores. Their values are left
     /// out, because no schema says which are secret.
-    pub(in crate::api) async fn list_edits_of_operation(
+    pub async fn list_edits_of_operation(
         &self,
         operation: &Operation,
     ) -> Result<Vec<v1::ConfigChange>, Fault> {
@@ -234,7 +201,7 @@ impl Api {
             .iter()
             .rfind(|revision| revision.at <= operation.created_at);
         let set = self
-            .load_config_set(&operation.group, revision.map(|revision| revision.set))
+            .load_set(&operation.group, revision.map(|revision| revision.set))
             .await?;
         let scopes: BTreeMap<_, _> = set
             .entries
@@ -261,12 +228,6 @@ impl Api {
                 ..Default::default()
             });
         Ok(edits.collect())
-    }
-
-    pub(in crate::api) fn copy_configs(&self, group: &GroupName) -> Configs {
-        self.consensus
-            .with_state(|state| Some(state.groups.get(group)?.configs.clone()))
-            .unwrap_or_default()
     }
 }
 

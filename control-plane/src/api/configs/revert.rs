@@ -3,6 +3,9 @@
 use std::collections::BTreeSet;
 
 use kctl_admission::change::{conflict, repeat_undo};
+use kctl_admission::configs::step::{build_update, ensure_no_problem};
+use kctl_admission::configs::undo::{choose_revert_check, suggest_repeat};
+use kctl_admission::configs::update::ConfigUpdate;
 use kctl_admission::revision::list_lasting_revisions;
 use kctl_kong_config::edit::Conflict;
 use kctl_kong_config::exchange;
@@ -14,15 +17,11 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
 use kctl_protocol::suggestion::SuggestedCommand;
-use kctl_state::state::ClusterState;
 use kctl_state::state::changes::Change;
-use kctl_state::state::operation::TrafficCheck;
 
-use super::ConfigUpdate;
-use super::step::{build_update, ensure_no_problem};
-use crate::api::Api;
+use super::ConfigApi;
 
-impl Api {
+impl ConfigApi {
     /// Builds the request that takes back what revision `number` did to `plugins`.
     pub(super) async fn request_revert(
         &self,
@@ -31,17 +30,17 @@ impl Api {
         plugins: &BTreeSet<String>,
         overwrites: bool,
     ) -> Result<exchange::Request, Fault> {
-        let Some((edits, set)) = self.load_unmasked_edits(group, number).await? else {
+        let Some((edits, set)) = self.revisions.load_unmasked_edits(group, number).await? else {
             let message = format!("revision {number} of the configurations is no longer kept");
             return Err(Fault::new(Code::REVISION_NOT_FOUND, message)
                 .hint(SuggestedCommand::new("config history").group(group)));
         };
         let lasting = self
-            .publisher
+            .member
             .view(|sources| list_lasting_revisions(sources, group, number, plugins));
         let mut later = Vec::new();
         for revision in lasting {
-            later.extend(self.load_edits(group, revision).await?);
+            later.extend(self.revisions.load_edits(group, revision).await?);
         }
         let undone = Undone {
             edits: &edits,
@@ -52,7 +51,7 @@ impl Api {
     }
 
     /// What step `index` of `undo` would write; nothing if it reverts no revision.
-    pub(in crate::api) async fn preview_revert(
+    pub async fn preview_revert(
         &self,
         group: &GroupName,
         undo: &Change,
@@ -64,7 +63,7 @@ impl Api {
             return Ok(Vec::new());
         };
         let update = self.build_revert(group, undo, index, options).await?;
-        self.publisher
+        self.member
             .view(|sources| kctl_admission::configs::ensure_writable(sources, group))?;
 
         // Kong can compare only with the schemas that it runs.
@@ -72,7 +71,7 @@ impl Api {
             earlier.kind == ChangeStepKind::Return && !earlier.plugins.is_disjoint(&step.plugins)
         });
         if follows_other_release {
-            let mut written = self.load_edits(group, number).await?;
+            let mut written = self.revisions.load_edits(group, number).await?;
             written.retain(|edit| step.plugins.contains(&edit.plugin));
             return Ok(written.into_iter().map(revert::invert_view).collect());
         }
@@ -91,7 +90,7 @@ impl Api {
         Err(Fault::new(Code::parse(&problem.code), &problem.message).hint(hint))
     }
 
-    pub(in crate::api) async fn write_revert(
+    pub async fn write_revert(
         &self,
         group: &GroupName,
         undo: &Change,
@@ -113,10 +112,7 @@ impl Api {
     ) -> Result<ConfigUpdate, Fault> {
         let step = &undo.steps[index];
         let number = step.reverts.unwrap_or_default();
-        let base = self
-            .copy_configs(group)
-            .newest()
-            .map(|newest| newest.number);
+        let base = self.revisions.newest_number(group);
         let request = self
             .request_revert(group, number, &step.plugins, options.overwrite)
             .await?;
@@ -124,10 +120,10 @@ impl Api {
             reverts: Some(number),
             is_rescue: undo.is_rescue,
             base,
-            check: choose_check(undo, index),
+            check: choose_revert_check(undo, index),
             max_watch_ms: options.max_watch_ms,
             command: Some(
-                self.consensus
+                self.member
                     .with_state(|state| suggest_repeat(state, group, undo)),
             ),
             ..build_update(group, undo, index, request)
@@ -163,15 +159,13 @@ impl Api {
             own.find(|conflict| revert::explains(change, conflict))
         };
         let lasting = self
-            .publisher
+            .member
             .view(|sources| list_lasting_revisions(sources, name, number, &plugins));
-        let mut cause = self.find_edit(name, lasting, explains).await?;
+        let mut cause = self.revisions.find_edit(name, lasting, explains).await?;
         if cause.is_none() && conflicts.iter().any(|conflict| conflict.is_from_kctl) {
-            let newest = self
-                .copy_configs(name)
-                .newest()
-                .map_or(0, |newest| newest.number);
+            let newest = self.revisions.newest_number(name).unwrap_or(0);
             cause = self
+                .revisions
                 .find_edit(name, (number + 1..=newest).collect(), explains)
                 .await?;
         }
@@ -180,7 +174,7 @@ impl Api {
             None => join_names(&Vec::from_iter(conflicts.iter().map(Conflict::subject))),
         };
 
-        self.publisher.view(|sources| {
+        self.member.view(|sources| {
             let group = sources.state.groups.get(name);
             let Some((group, undone)) =
                 group.and_then(|group| Some((group, group.change_of_revision(number)?)))
@@ -200,30 +194,5 @@ impl Api {
                 command.clone(),
             ))
         })
-    }
-}
-
-fn suggest_repeat(state: &ClusterState, name: &GroupName, undo: &Change) -> SuggestedCommand {
-    let number = undo.undoes.unwrap_or_default();
-    let undone = state
-        .groups
-        .get(name)
-        .and_then(|group| group.change(number));
-    let plugins = undo.list_plugins();
-    if undone.is_none_or(|undone| undone.list_plugins().is_subset(&plugins)) {
-        repeat_undo(number, &[])
-    } else {
-        repeat_undo(number, &Vec::from_iter(plugins))
-    }
-}
-
-/// Never `Enforce`: a rollback would bring back what the user wants to get rid of.
-fn choose_check(undo: &Change, index: usize) -> TrafficCheck {
-    let is_last_step = index + 1 == undo.steps.len();
-    if undo.is_rescue && !is_last_step {
-        // The watch would blame this revision for the harm that a later step ends.
-        TrafficCheck::Off
-    } else {
-        TrafficCheck::Report
     }
 }

@@ -1,8 +1,7 @@
 //! The card of an operation, which several pages show: how far it is, why it waits, and the buttons
 //! to intervene.
 //!
-//! An operation is a list of *steps*, each with its nodes. A step of the kind `Enable` loads the
-//! plugin on one batch of nodes, a *wave*.
+//! Each step of the kind `Enable` loads the plugin on one wave of nodes.
 
 mod actions;
 
@@ -14,6 +13,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::evidence::describe_rollback;
 use kctl_protocol::operation::{NodeResult, StepKind, StepPhase};
 use kctl_protocol::proto::v1::{OperationView, PluginView, StepView, WaitingOn};
+use kctl_protocol::report::Mark;
 use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_protocol::{operation_log, plural};
 
@@ -163,11 +163,7 @@ impl<'a> OperationCard<'a> {
 /// a warning.
 pub(super) fn phase_badge(operation: &OperationView) -> StateBadge<'_> {
     if operation.succeeded_in_part() {
-        return StateBadge {
-            tone: Tone::Warn,
-            symbol: "▲",
-            text: "Succeeded in part",
-        };
+        return StateBadge::marked(Mark::Warning, "Succeeded in part");
     }
     StateBadge::new(&operation.phase)
 }
@@ -210,21 +206,11 @@ pub(super) fn verified_count(step: &StepView) -> usize {
     step.nodes_with(NodeResult::Verified).count() + forgotten
 }
 
-/// The order of the reasons on the card: obstacles by code, and then nodes that are just busy.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum WaitOrder<'a> {
-    Obstacle(&'a str),
-    InProgress,
-}
-
 fn group_waits(operation: &OperationView) -> Vec<Wait<'_>> {
     let mut reasons = BTreeMap::<_, Vec<_>>::new();
     for wait in &operation.waiting_on {
-        let order = if wait.reason == Code::IN_PROGRESS {
-            WaitOrder::InProgress
-        } else {
-            WaitOrder::Obstacle(&wait.reason)
-        };
+        // Obstacles come first.
+        let order = (wait.reason == Code::IN_PROGRESS, &wait.reason);
         reasons.entry(order).or_default().push(wait);
     }
 

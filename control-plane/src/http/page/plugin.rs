@@ -1,9 +1,8 @@
 //! The dashboard's page `/plugins/{name}`: a plugin in one group, with its versions, history,
 //! configurations and errors. A plugin that kctl only configures has no releases or revisions.
 //!
-//! A *release* is an uploaded version of the plugin. A *revision* is an entry in the group's
-//! history of it, such as an install, an upgrade or a removal. A revision is *pruned* once the
-//! files of its release were deleted, so it can be neither restored nor compared.
+//! The history has one revision for each install, upgrade or removal. If the files of its release
+//! were deleted, it can be neither restored nor compared.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,11 +15,12 @@ use kctl_protocol::proto::v1::{
     RevisionView,
 };
 use kctl_protocol::reach::{Reach, state_on};
+use kctl_protocol::report::Mark;
 use kctl_protocol::spelling::did_you_mean;
 
 use super::PageRequest;
 use super::attention::{Attention, find_group, is_about_plugin};
-use super::badge::{StateBadge, Tone, urgency};
+use super::badge::{StateBadge, urgency};
 use super::catalogue::{configured_badge, short_digest};
 use super::chart::Chart;
 use super::code::CodeLink;
@@ -219,11 +219,7 @@ impl Page for Plugin {
                 Some(reach) => StateBadge::new(reach.stage()),
                 None if subject.is_configured => configured_badge(name, group, &request.view),
                 None if has_releases => StateBadge::new("absent"),
-                None => StateBadge {
-                    tone: Tone::Idle,
-                    symbol: "–",
-                    text: "not managed",
-                },
+                None => StateBadge::marked(Mark::Gap, "not managed"),
             },
             has_releases,
             buttons: if may_change {

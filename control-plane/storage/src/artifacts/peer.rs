@@ -1,8 +1,5 @@
-//! Both ends of `PeerService`, with which members transfer artifacts and report their holdings.
+//! Both ends of `PeerService`, with which members transfer artifacts and report about themselves.
 //! The free functions are the client, and the trait implementation is the server.
-//!
-//! A member's *holdings* are its report about itself: applied index, missing artifacts, version,
-//! certificate and keys.
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
@@ -26,7 +23,6 @@ use tokio_stream::StreamExt as _;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::Artifacts;
-use super::reports::CountMissing;
 
 /// How long a peer may take to answer, or to send the next piece.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -235,14 +231,10 @@ impl PeerService for Artifacts {
             let caller = state.members.get(&request.member);
             caller.is_some_and(|member| member.standing == MemberState::Removed)
         });
-        let count_missing = if request.artifacts {
-            CountMissing::Yes
-        } else {
-            CountMissing::No
-        };
+
         Ok(Response::new(pb::HoldingsResponse {
             removed,
-            ..self.report(count_missing)
+            ..self.report(request.artifacts)
         }))
     }
 }

@@ -1,7 +1,7 @@
-//! Makes this member's report about itself, its [`Holdings`], and collects those of the others.
+//! Makes this member's [`MemberReport`], and collects those of the others.
 //!
-//! The leader needs them to promote a learner, and to raise the *feature level*, which says which
-//! formats all members can read. The reports use the same gRPC service as transfers of artifacts.
+//! The leader needs them to promote a learner, and to raise the feature level. The reports use the
+//! same gRPC service as transfers of artifacts.
 
 use std::collections::BTreeSet;
 
@@ -15,17 +15,10 @@ use kctl_protocol::spec::DiskSpace;
 use kctl_raft::MemberInfo;
 
 use super::{ASK_TIMEOUT, Artifacts, peer};
-use crate::holdings::{self, Holdings, HoldingsByMember};
+use crate::member_report::{self, MemberReport, MemberReports};
 
 /// How many missing artifacts a member names in its report.
 const MAX_NAMED_MISSING: usize = 100;
-
-/// Whether a member counts its missing artifacts for a report, which checks every file.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum CountMissing {
-    Yes,
-    No,
-}
 
 /// The keys that a member reports on to the leader.
 #[derive(Clone, Debug)]
@@ -38,7 +31,8 @@ pub struct MemberKeys {
 
 impl Artifacts {
     /// This member's report about itself.
-    pub(super) fn report(&self, count_missing: CountMissing) -> HoldingsResponse {
+    /// Counting the missing artifacts checks every file.
+    pub(super) fn report(&self, counts_missing: bool) -> HoldingsResponse {
         let (validity, renewal_failure) = self
             .member_keys
             .keys
@@ -48,9 +42,10 @@ impl Artifacts {
         // Read the index first, so that the check for missing artifacts covers at least the entries
         // up to that index.
         let applied_index = self.consensus.applied_index();
-        let missing = match count_missing {
-            CountMissing::Yes => self.store.list_missing(&self.consensus),
-            CountMissing::No => BTreeSet::new(),
+        let missing = if counts_missing {
+            self.store.list_missing(&self.consensus)
+        } else {
+            BTreeSet::new()
         };
         let disk = kctl_net::disk::measure(&self.data_dir).unwrap_or_default();
         HoldingsResponse {
@@ -78,35 +73,36 @@ impl Artifacts {
 
     /// Collects each member's report about itself, including this member's. Omits members that do
     /// not answer.
-    pub async fn holdings(&self) -> HoldingsByMember {
+    pub async fn collect_reports(&self) -> MemberReports {
         let members = &self.consensus.members();
-        let mut answers = self.ask_peers(CountMissing::Yes).await;
-        answers.push((self.consensus.id(), self.report(CountMissing::Yes)));
+        let counts_missing = true;
+        let mut answers = self.ask_peers(counts_missing).await;
+        answers.push((self.consensus.id(), self.report(counts_missing)));
 
         let conversions = answers.into_iter().map(|(id, answer)| async move {
-            let holdings = self.complete_holdings(answer, members.get(&id)).await;
-            holdings.map(|holdings| (id, holdings))
+            let report = self.complete_report(answer, members.get(&id)).await;
+            report.map(|report| (id, report))
         });
         join_all(conversions).await.into_iter().flatten().collect()
     }
 
     /// Converts a member's answer. If the member is too old to report its feature level, finds the
     /// level with another request, and returns `None` if that fails.
-    async fn complete_holdings(
+    async fn complete_report(
         &self,
         answer: HoldingsResponse,
         member: Option<&MemberInfo>,
-    ) -> Option<Holdings> {
+    ) -> Option<MemberReport> {
         let (version, level) = match Level::from_wire(answer.feature_level) {
             Some(level) => (answer.version, level),
             None => {
                 // A member that is not in the membership has no address to ask.
                 let member = member?;
                 let level = self.probe_level(member).await?;
-                (holdings::UNREPORTED_VERSION.to_owned(), level)
+                (member_report::UNREPORTED_VERSION.to_owned(), level)
             }
         };
-        Some(Holdings {
+        Some(MemberReport {
             applied_index: answer.applied_index,
             artifacts_missing: answer.artifacts_missing,
             first_missing: answer
@@ -127,7 +123,7 @@ impl Artifacts {
     }
 
     async fn probe_level(&self, member: &MemberInfo) -> Option<Level> {
-        let probe = holdings::probe_level(&self.dialer, &member.address.grpc);
+        let probe = member_report::probe_level(&self.dialer, &member.address.grpc);
         tokio::time::timeout(ASK_TIMEOUT, probe)
             .await
             .ok()
@@ -138,17 +134,18 @@ impl Artifacts {
     pub async fn is_removed(&self) -> bool {
         // An answer from another epoch comes from a restored copy of the cluster.
         let epoch = self.consensus.epoch();
-        self.ask_peers(CountMissing::No)
+        let counts_missing = false;
+        self.ask_peers(counts_missing)
             .await
             .iter()
             .any(|(_, answer)| answer.removed && answer.epoch == epoch)
     }
 
     /// The answers of the other members that come in time.
-    async fn ask_peers(&self, count_missing: CountMissing) -> Vec<(u64, HoldingsResponse)> {
+    async fn ask_peers(&self, counts_missing: bool) -> Vec<(u64, HoldingsResponse)> {
         let question = HoldingsRequest {
             member: self.consensus.id(),
-            artifacts: count_missing == CountMissing::Yes,
+            artifacts: counts_missing,
         };
         let answers = self.peers().into_iter().map(|(id, member)| async move {
             let call = peer::holdings(&member.address.raft, &self.dialer, question);

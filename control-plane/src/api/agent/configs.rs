@@ -1,0 +1,113 @@
+//! Serves the two calls that agents make about plugin configurations.
+//!
+//! With `FetchConfigs`, an agent downloads a change that the leader wants compared with Kong, or
+//! the set of configurations that it must write. With `AnswerConfigs`, it uploads the result of a
+//! comparison.
+
+use bytes::Bytes;
+use kctl_kong_config::exchange::{Answer, Json as _};
+use kctl_net::network::MAX_MESSAGE;
+use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
+use kctl_protocol::fault::Fault;
+use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::proto::agent as pb;
+use kctl_protocol::proto::agent::config_answer_message::Part;
+use kctl_state::state::ClusterState;
+use kctl_storage::vault::Vault;
+use parking_lot::Mutex;
+use tonic::{Response, Status, Streaming};
+
+use super::{NO_HEADER, bad_message};
+use crate::access::{caller, ensure_own_node};
+use crate::api::LocalMember;
+use crate::api::comparisons::OpenQuestions;
+use crate::api::configs::store::load_set_json;
+
+/// Serves `FetchConfigs`: the set to apply if the agent names a grant, otherwise its question.
+pub(super) async fn load(
+    member: &LocalMember,
+    vault: &Vault,
+    questions: &Mutex<OpenQuestions>,
+    work: pb::ConfigWork,
+) -> Result<Bytes, Fault> {
+    member.confirm_leadership().await?;
+    ensure_own_node(&caller()?, &work.node)?;
+    let bytes = match &work.grant {
+        None => questions.lock().find(work.question, &work.node),
+        Some(grant) => load_granted_set(member, vault, &work, *grant).await?,
+    };
+
+    bytes.ok_or_else(|| {
+        let message = format!(
+            "node {} is no longer asked to compare or apply plugin configurations",
+            work.node
+        );
+        Fault::new(Code::STALE_GRANT, message)
+    })
+}
+
+/// Loads the set that the node may apply under `grant`; `None` if the grant is out of date.
+async fn load_granted_set(
+    member: &LocalMember,
+    vault: &Vault,
+    work: &pb::ConfigWork,
+    grant: pb::Grant,
+) -> Result<Option<Bytes>, Fault> {
+    let granted = member.with_state(|state| granted_set(state, &work.node, grant));
+    let Some((group, digest)) = granted else {
+        return Ok(None);
+    };
+    if work.confirm {
+        // The agent only asks whether its grant is still current, so it needs no content.
+        return Ok(Some(Bytes::new()));
+    }
+    let set = load_set_json(vault, &group, &digest).await?;
+    Ok(Some(set.into()))
+}
+
+/// Serves `AnswerConfigs`, and passes the answer to the handler that waits for it.
+pub(super) async fn receive_answer(
+    questions: &Mutex<OpenQuestions>,
+    mut stream: Streaming<pb::ConfigAnswerMessage>,
+) -> Result<Response<pb::ConfigAnswered>, Status> {
+    let Some(Part::Header(header)) = stream.message().await?.and_then(|m| m.part) else {
+        return Err(bad_message(NO_HEADER));
+    };
+    ensure_own_node(&caller()?, &header.node)?;
+
+    let mut bytes = Vec::new();
+    while let Some(message) = stream.message().await? {
+        let Some(Part::Chunk(chunk)) = message.part else {
+            return Err(bad_message("the message stream has a second header"));
+        };
+        if bytes.len() + chunk.len() > MAX_MESSAGE {
+            return Err(bad_message("the answer is too large"));
+        }
+        bytes.extend_from_slice(&chunk);
+    }
+
+    let answer = match header.failure {
+        Some(failure) => Err(Fault::new(Code::parse(&failure.code), failure.message)),
+        None => Ok(Answer::from_json(&bytes).map_err(|e| bad_message(&e.to_string()))?),
+    };
+    if let Some(sender) = questions.lock().take(header.question, &header.node) {
+        let _gone = sender.send(answer);
+    }
+    Ok(Response::new(pb::ConfigAnswered {}))
+}
+
+/// The node's group and the digest of its newest set, if `grant` lets the node apply that set.
+fn granted_set(state: &ClusterState, node: &str, grant: pb::Grant) -> Option<(GroupName, Digest)> {
+    let node = NodeId::parse(node).ok()?;
+    let group = &state.nodes.get(&node)?.group;
+    let configs = &state.groups.get(group)?.configs;
+    let (applier, current_grant) = configs.applier.as_ref()?;
+    // One node, the applier, writes to a database. With declarative files, every node applies the
+    // set to its own file.
+    let may_apply = *applier == node || configs.in_files;
+    if !may_apply || grant != (*current_grant).into() {
+        return None;
+    }
+    Some((group.clone(), configs.newest()?.set))
+}

@@ -1,0 +1,142 @@
+//! Starts the operation of a single request, or tries it in a dry run.
+
+use kctl_admission::release::{fit_to_level, is_uploaded};
+use kctl_admission::{Decision, declared, hybrid};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1;
+use kctl_state::state::Command;
+use kctl_state::state::command::Event;
+use kctl_views::accepted::{planned_response, started_response};
+
+use super::follow_up::write_note;
+use super::{PluginApi, references};
+
+impl PluginApi {
+    pub async fn begin_install(
+        &self,
+        request: &v1::InstallRequest,
+    ) -> Result<v1::OperationAccepted, Fault> {
+        let mut decision = self
+            .member
+            .view(|sources| kctl_admission::install(sources, request))?;
+        let warnings = self.check_install(&mut decision, request).await?;
+
+        // A rehearsal sends test requests through the release on a node. That needs a real
+        // operation even in a dry run, though it installs nothing.
+        let only_plans = request.dry_run && !request.rehearse;
+        if only_plans && let Decision::Start(operation) = &decision {
+            let start = Command::StartOperation {
+                operation: operation.clone(),
+            };
+            self.try_after_uploads(std::slice::from_ref(request), start)
+                .await?;
+        }
+        let mut accepted = self.execute_decision(decision, only_plans).await?;
+        accepted.warnings.extend(warnings);
+        Ok(accepted)
+    }
+
+    /// Tries `start` after the uploads that the dry runs in `requests` leave out. Does nothing
+    /// unless each of them declares its release.
+    pub(super) async fn try_after_uploads(
+        &self,
+        requests: &[v1::InstallRequest],
+        start: Command,
+    ) -> Result<(), Fault> {
+        let level = self.member.with_state(|state| state.level());
+        let mut commands = Vec::new();
+        for request in requests {
+            let Some(mut release) = declared::read_release(request)? else {
+                return Ok(());
+            };
+            fit_to_level(&mut release, level)?;
+            commands.push(Command::RegisterRelease { release });
+        }
+        commands.push(start);
+        self.member.dry_run(commands, |_| ()).await
+    }
+
+    pub(super) async fn execute_decision(
+        &self,
+        mut decision: Decision,
+        only_plans: bool,
+    ) -> Result<v1::OperationAccepted, Fault> {
+        let note = self.write_note(&decision).await;
+        if let Decision::Start(operation) = &decision {
+            let start = Command::StartOperation {
+                operation: operation.clone(),
+            };
+            if only_plans {
+                self.try_if_uploaded(std::slice::from_ref(&decision), start)
+                    .await?;
+            } else {
+                // If the state machine recognizes a retry, the event has the id from the first try.
+                let events = self.member.propose(start).await?;
+                let started = events.into_iter().find_map(|event| match event {
+                    Event::OperationStarted { operation } => Some(Decision::Known(operation)),
+                    _ => None,
+                });
+                decision = started.unwrap_or(decision);
+            }
+        }
+        self.respond(&decision, note, only_plans)
+    }
+
+    /// A dry run uploads no release, and the state machine would reject an unknown one.
+    pub(super) async fn try_if_uploaded(
+        &self,
+        decisions: &[Decision],
+        start: Command,
+    ) -> Result<(), Fault> {
+        let mut plans = decisions.iter().filter_map(Decision::new_operation);
+        if self
+            .member
+            .with_state(|state| plans.all(|plan| is_uploaded(state, plan)))
+        {
+            self.member.dry_run(vec![start], |_| ()).await?;
+        }
+        Ok(())
+    }
+
+    /// What the user has to do after a new operation; may be empty.
+    pub(super) async fn write_note(&self, decision: &Decision) -> String {
+        match decision.new_operation() {
+            Some(operation) => write_note(&self.member, &self.artifacts, operation).await,
+            None => String::new(),
+        }
+    }
+
+    pub(super) fn respond(
+        &self,
+        decision: &Decision,
+        note: String,
+        only_plans: bool,
+    ) -> Result<v1::OperationAccepted, Fault> {
+        self.member.view(|sources| match decision {
+            // A response without an operation tells the client that there is nothing to do.
+            Decision::Satisfied => Ok(v1::OperationAccepted::default()),
+            Decision::Known(id) => started_response(sources, id, note),
+            Decision::Start(plan) if only_plans => Ok(planned_response(sources, plan, note)),
+            Decision::Start(operation) => started_response(sources, &operation.id, note),
+        })
+    }
+
+    /// Rejects a removal that could not delete the plugin's configurations in Kong. In a dry run,
+    /// also returns the preview of what the removal would delete.
+    pub(super) async fn check_removal(
+        &self,
+        decision: &Decision,
+        dry_run: bool,
+    ) -> Result<Option<v1::RemovePreview>, Fault> {
+        let Decision::Start(operation) = decision else {
+            return Ok(None);
+        };
+        self.member
+            .view(|sources| hybrid::ensure_can_detach(&sources, operation))?;
+        Ok(if dry_run {
+            Some(references::preview_removal(&self.member, operation).await)
+        } else {
+            None
+        })
+    }
+}

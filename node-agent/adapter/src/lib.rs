@@ -2,7 +2,7 @@
 //! interfaces, so it works the same with a real Kong and with our imitation for tests.
 //!
 //! May use: `kctl-protocol`, `kctl-kong-config`, `kctl-package`, `kctl-net`, `kctl-conf-editor`,
-//! `kctl-log-format`, `kctl-rehearsal`, `kctl-host`, `kctl-reconcile`, `kctl-kong`.
+//! `kctl-log-format`, `kctl-rehearsal`, `kctl-router`, `kctl-host`, `kctl-reconcile`, `kctl-kong`.
 //!
 //! `changes`, `entities`, `runtime` and `traffic` each implement the traits of one job, and
 //! `installation` tells them how to run Kong. Each of the five keeps its locks in its own

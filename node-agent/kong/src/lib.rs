@@ -2,7 +2,7 @@
 //! node's desired state, so the agent, the doctor and the command line can all use it.
 //!
 //! May use: `kctl-protocol`, `kctl-kong-config`, `kctl-package`, `kctl-net`, `kctl-conf-editor`,
-//! `kctl-log-format`, `kctl-rehearsal`, `kctl-host`, `kctl-reconcile`.
+//! `kctl-log-format`, `kctl-rehearsal`, `kctl-router`, `kctl-host`, `kctl-reconcile`.
 //!
 //! | Module | Job |
 //! |---|---|

@@ -11,7 +11,7 @@ use std::sync::LazyLock;
 use kctl_kong_config::secret::{KongText, MIN_DISTINCTIVE_BYTES, Masker, Secrets, signs};
 use kctl_protocol::configs::SecretFields;
 use kctl_protocol::spec::Failure;
-use kctl_rehearsal::entities::{Kind, Query, Source};
+use kctl_router::entities::{Kind, Query, Source};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 

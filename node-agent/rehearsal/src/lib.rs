@@ -4,8 +4,7 @@
 //!
 //! | Module | Job |
 //! |---|---|
-//! | [`entities`] | Reads Kong's routes, consumers and plugin configurations |
-//! | [`planner`] | Chooses routes and requests from these entities |
+//! | [`planner`] | Chooses routes and requests from Kong's [`entities`] |
 //! | [`plan`] | Its result: a declarative configuration, and the requests |
 //! | [`run`] | What one Kong did with these requests |
 //! | [`outputs`] | What plugins sent, wrote and logged besides |
@@ -13,20 +12,18 @@
 //! | [`explore`] | Varies the requests and these answers, guided by what the plugin read and ran |
 //! | [`compare`] | Turns the runs of both sides into a report |
 //! | [`behaviour`] | Saves a run as a file, and compares a later run with it |
-//! | [`route_table`] | Attributes real requests to routes, for the checks on traffic |
-//! | `matching` | The model of Kong's routers, for the planner and the route table |
 //!
-//! May use: `kctl-protocol`, `kctl-kong-config`, `kctl-package`.
+//! May use: `kctl-protocol`, `kctl-kong-config`, `kctl-package`, `kctl-router`.
 #![deny(clippy::disallowed_methods)]
 
 pub mod behaviour;
 pub mod compare;
-pub mod entities;
 pub mod explore;
-mod matching;
 pub mod outputs;
 pub mod plan;
 pub mod planner;
-pub mod route_table;
 pub mod run;
 pub mod stubs;
+
+// The planner takes these types.
+pub use kctl_router::entities;

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use kctl_kong::entities::config_cache;
 use kctl_protocol::routes::{RouteKey, RouteSelector, RouteWatches};
 use kctl_reconcile::gateway::RouteSets;
-use kctl_rehearsal::route_table::{LoggedRequest, Miss, PluginScopes, RouteTable, Selection};
+use kctl_router::route_table::{LoggedRequest, Miss, PluginScopes, RouteTable, Selection};
 use schedule::{Need, Outcome, Schedule};
 
 /// Kong's answer to a request that matches no route.

@@ -21,7 +21,7 @@ use kctl_log_format::{Fields, Response, split_request_line};
 use kctl_protocol::routes::RouteKey;
 use kctl_protocol::time::Timestamp;
 use kctl_reconcile::gateway::TrafficSample;
-use kctl_rehearsal::route_table::{LoggedRequest, MethodSource};
+use kctl_router::route_table::{LoggedRequest, MethodSource};
 use tokio::time::Instant;
 
 pub(crate) use self::lua_files::list_modules;

@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use kctl_protocol::spec::Failure;
-use kctl_rehearsal::entities::{Kind, Query, Source, Visitor};
+use kctl_router::entities::{Kind, Query, Source, Visitor};
 use serde_json::Value;
 
 use super::{AdminApi, IfMissing, PAGE_SIZE, percent_encode, workspace_path};

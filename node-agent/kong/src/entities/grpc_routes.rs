@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use kctl_rehearsal::entities::{Kind, Source};
-use kctl_rehearsal::route_table::{Inventory, Router};
+use kctl_router::entities::{Kind, Source};
+use kctl_router::route_table::{Inventory, Router};
 
 use super::stored;
 use crate::admin_api::AdminApi;

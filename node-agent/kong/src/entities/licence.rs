@@ -7,7 +7,7 @@ use std::path::Path;
 
 use kctl_kong_config::declarative;
 use kctl_protocol::spec::ConfigHome;
-use kctl_rehearsal::entities::{Kind, Query, read_all};
+use kctl_router::entities::{Kind, Query, read_all};
 use serde_json::Value;
 
 use super::config_cache;

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use kctl_kong_config::declarative;
-use kctl_rehearsal::entities::{Kind, Store};
+use kctl_router::entities::{Kind, Store};
 
 use super::{config_cache, declarative_plugins};
 use crate::conf::kong_env::KongEnv;

@@ -9,8 +9,8 @@ use super::noise::Noise;
 use super::selection::REPEATS;
 use super::stable::{Stabilizer, digest};
 use super::{Recording, details, effects, requests};
-use crate::entities::row::list_rows;
 use crate::run::{Call, Run};
+use kctl_router::entities::row::list_rows;
 
 /// The plan must come from [`super::select_requests`]. `rerun` is a second run with the plugins, at
 /// least a second after the first. It may have the requests of [`super::add_repeats`].

@@ -16,10 +16,10 @@ use serde_json::Value;
 
 use self::field::{Field, Secrecy, is_marked};
 use super::placeholders::{Spelling, list_spellings};
-use crate::entities::row::{list_rows, sort_fields};
 use crate::explore::list_derived_values;
 use crate::plan::{Plan, Request};
 use crate::planner::INVENTED_TAG;
+use kctl_router::entities::row::{list_rows, sort_fields};
 
 /// The attributes of a schema's fields, by paths such as `config.targets[].key`.
 pub type SchemaFields = BTreeMap<String, BTreeMap<String, Value>>;

@@ -8,13 +8,13 @@ use super::configured::Configured;
 use super::constants::is_printable;
 use super::fields::{find_header, read_name};
 use super::observation::Observation;
-use crate::entities::row::list_rows;
-use crate::matching::condition::Condition;
-use crate::matching::draft::is_same_header;
-use crate::matching::draft::{DEFAULT_HEADERS, Draft};
-use crate::matching::route::Route;
 use crate::plan::{Plan, Request};
 use crate::run::{Input, Run};
+use kctl_router::entities::row::list_rows;
+use kctl_router::matching::condition::Condition;
+use kctl_router::matching::draft::is_same_header;
+use kctl_router::matching::draft::{DEFAULT_HEADERS, Draft};
+use kctl_router::matching::route::Route;
 
 /// The start of the headers that pin a request to its route, or instruct the observer.
 pub const OWN_HEADERS: &str = "x-kctl";

@@ -13,9 +13,9 @@ use super::base::{OWN_HEADERS, has_default_header};
 use super::fields::{edit_json, find_header};
 use super::recipe::Edit;
 use super::text::{Core, Text, join_login};
-use crate::matching::draft::DEFAULT_HEADERS;
 use crate::plan::{Plan, Request};
 use crate::run::Input;
+use kctl_router::matching::draft::DEFAULT_HEADERS;
 
 const DEFAULT_HTTP_PORT: u16 = 8000;
 const DEFAULT_HTTPS_PORT: u16 = 8443;

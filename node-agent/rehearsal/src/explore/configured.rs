@@ -12,9 +12,9 @@ use super::inputs::find_name;
 use super::lua_pattern::invent_match;
 use super::sizes::Size;
 use super::text::{Core, Text, list_neighbours};
-use crate::entities::row::{for_each_leaf, list_rows, sort_fields};
 use crate::plan::{Plan, Request};
 use crate::run::{Input, Run};
+use kctl_router::entities::row::{for_each_leaf, list_rows, sort_fields};
 
 /// Longer values are certificates or templates, which no client sends.
 const MAX_VALUE_BYTES: usize = 1024;

@@ -1,6 +1,6 @@
 //! Invents a text that matches a Lua pattern or a regular expression.
 
-use crate::matching::pattern::Pattern;
+use kctl_router::matching::pattern::Pattern;
 
 /// `None` if `pattern` looks like a plain text, or is malformed.
 pub fn invent_match(pattern: &str) -> Option<String> {

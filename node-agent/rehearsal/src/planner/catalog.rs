@@ -22,8 +22,8 @@ use serde_json::{Value, json};
 pub use self::change::GatewayChange;
 pub use self::config::{Config, Role, Side};
 use super::{Tasks, bundled};
-use crate::entities::row;
-use crate::entities::{Kind, Partials, Query, Source, read_all, stop_if};
+use kctl_router::entities::row;
+use kctl_router::entities::{Kind, Partials, Query, Source, read_all, stop_if};
 
 /// Limits the memory of a catalog. About 100,000 ordinary configurations fit.
 const MAX_BYTES: usize = 64 << 20;

@@ -10,10 +10,10 @@ use serde_json::Value;
 
 use super::gaps::Reason;
 use super::lookup::Lookup;
-use crate::entities::row;
-use crate::entities::{Kind, Query, stop_if};
-use crate::matching::draft::{Draft, Field, Scheme};
-use crate::matching::route::Route;
+use kctl_router::entities::row;
+use kctl_router::entities::{Kind, Query, stop_if};
+use kctl_router::matching::draft::{Draft, Field, Scheme};
+use kctl_router::matching::route::Route;
 
 /// A lookup by key would write the key to the Admin API's access log. So the planner scans the
 /// keys, and gives up after so many.

@@ -16,10 +16,10 @@ use super::credentials::Credential;
 use super::login::Inventions;
 use super::lookup::{Lookup, concurrently};
 use super::{bundled, stand_ins};
-use crate::entities::row;
-use crate::entities::{Kind, Query, read_all};
-use crate::matching::route::Route;
 use crate::plan;
+use kctl_router::entities::row;
+use kctl_router::entities::{Kind, Query, read_all};
+use kctl_router::matching::route::Route;
 
 /// The document has no certificates and no workspaces. `ttl` is a duration in the Admin API, but a
 /// point in time in a declarative file.

@@ -13,8 +13,8 @@ use super::catalog::Config;
 use super::credentials::MAX_SCANNED_KEYS;
 use super::lookup::Lookup;
 use super::probes::MAX_ROUTES_OF_PROBE;
-use crate::entities::Kind;
-use crate::entities::row;
+use kctl_router::entities::Kind;
+use kctl_router::entities::row;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {

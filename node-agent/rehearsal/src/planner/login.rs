@@ -29,9 +29,9 @@ use self::guard::{Guard, GuardFinder, Mechanism};
 use super::catalog::Side;
 use super::lookup::Lookup;
 use super::samples::Choice;
-use crate::entities::{Kind, row};
-use crate::matching::draft::Draft;
 use crate::plan::{Holder, InventedCredential};
+use kctl_router::entities::{Kind, row};
+use kctl_router::matching::draft::Draft;
 
 /// A request, and the invented credentials in it.
 pub struct Attempt {

@@ -10,8 +10,8 @@ use kctl_protocol::spec::Failure;
 use serde_json::Value;
 
 use super::catalog::Catalog;
-use crate::entities::{Kind, Query, Source, stop_if};
-use crate::matching::route::Route;
+use kctl_router::entities::{Kind, Query, Source, stop_if};
+use kctl_router::matching::route::Route;
 
 /// The workers that answer lookups also serve clients.
 pub const CONCURRENT_LOOKUPS: usize = 8;

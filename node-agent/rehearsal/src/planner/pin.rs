@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, json};
 
-use crate::entities::row;
-use crate::matching::condition::Test;
-use crate::matching::draft::Draft;
-use crate::matching::expression::write_path_test;
-use crate::matching::route::{MATCHERS, Route};
+use kctl_router::entities::row;
+use kctl_router::matching::condition::Test;
+use kctl_router::matching::draft::Draft;
+use kctl_router::matching::expression::write_path_test;
+use kctl_router::matching::route::{MATCHERS, Route};
 
 const PIN_HEADER: &str = "x-kctl-route";
 /// The highest priority that Kong accepts for an expression.
@@ -47,7 +47,7 @@ impl Pin {
         match self {
             Self::Expression { priority } => rival.priority() >= Some(priority),
             // Kong's calculation overflows, so that a regular expression or its `regex_priority`
-            // can outweigh the headers. See `route_table/rank/priority.rs`.
+            // can outweigh the headers. See `kctl_router::route_table::rank`.
             Self::Matchers { .. } => rival.has_regex_path(),
         }
     }

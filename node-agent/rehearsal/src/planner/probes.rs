@@ -13,12 +13,12 @@ use super::document::Contents;
 use super::gaps::{Gaps, Reason};
 use super::lookup::{Lookup, concurrently};
 use super::route_search::find_obstacle;
-use crate::entities::{Kind, Query};
-use crate::matching::condition::Match;
-use crate::matching::draft::{Draft, Scheme};
-use crate::matching::route::Route;
 use crate::plan::{Origin, Request};
 use crate::stubs::StubAnswers;
+use kctl_router::entities::{Kind, Query};
+use kctl_router::matching::condition::Match;
+use kctl_router::matching::draft::{Draft, Scheme};
+use kctl_router::matching::route::Route;
 
 /// Keeps the rehearsal small. A route that kctl cannot evaluate may match any probe.
 pub const MAX_ROUTES_OF_PROBE: usize = 200;

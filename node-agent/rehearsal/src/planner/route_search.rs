@@ -10,8 +10,8 @@ use super::catalog::{Catalog, Config, Role};
 use super::gaps::Reason;
 use super::lookup::{Lookup, MAX_SCANNED_ROUTES};
 use super::places::Access;
-use crate::entities::{Kind, Query, row};
-use crate::matching::route::Route;
+use kctl_router::entities::{Kind, Query, row};
+use kctl_router::matching::route::Route;
 
 pub enum Found {
     /// At least one route. Those that need no credentials come first.

@@ -15,11 +15,11 @@ use serde_json::json;
 
 use super::pin::Pin;
 use super::samples::Choice;
-use crate::entities::row;
-use crate::matching::condition::{Condition, Match};
-use crate::matching::draft::{Draft, Scheme};
-use crate::matching::route::Route;
 use crate::plan::Request;
+use kctl_router::entities::row;
+use kctl_router::matching::condition::{Condition, Match};
+use kctl_router::matching::draft::{Draft, Scheme};
+use kctl_router::matching::route::Route;
 
 const USUAL_METHODS: [&str; 2] = ["GET", "POST"];
 const MAX_REQUESTS_OF_ROUTE: usize = 2;

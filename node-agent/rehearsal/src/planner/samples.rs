@@ -19,7 +19,7 @@ use super::lookup::{Lookup, concurrently};
 use super::places::{self, Access, Place};
 use super::route_search::{self, Found};
 use super::variety::{self, Group};
-use crate::matching::route::Route;
+use kctl_router::matching::route::Route;
 
 /// The most samples of one plugin. Each costs a few lookups, and a few requests in every run.
 pub const MAX_SAMPLES: usize = 50;

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::entities::Store;
+use kctl_router::entities::Store;
 
 fn plan_workspaces(files: &[Value], probes: &[Probe]) -> Plan {
     let task = RehearsalTask {

@@ -17,7 +17,7 @@ use kctl_kong_config::scope::ScopeKind;
 use serde_json::Value;
 
 use super::catalog::{Catalog, Config};
-use crate::entities::row;
+use kctl_router::entities::row;
 
 /// A field with more distinct values than this is no mode.
 const MAX_VALUES_OF_MODE: usize = 12;

@@ -19,7 +19,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::routes::RouteWatches;
 use kctl_protocol::spec::{ConfigHome, Failure};
 use kctl_rehearsal::entities::{Kind, Source};
-use kctl_rehearsal::route_table::{Inventory, PluginScopes, RouteTable, Router};
+use kctl_router::route_table::{Inventory, PluginScopes, RouteTable, Router};
 use tokio::time::Instant;
 
 use super::Version;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use kctl_rehearsal::entities::{Kind, Store};
+use kctl_router::entities::{Kind, Store};
 
 use super::{DATABASE, key_prefixes, lmdb_path, lua_value, read_consistently};
 use crate::conf::kong_env::KongEnv;

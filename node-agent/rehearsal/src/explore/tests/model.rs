@@ -7,13 +7,13 @@ use kctl_protocol::probe::Probe;
 use serde_json::{Value, json};
 
 use crate::explore::{Explorer, measure};
-use crate::matching::draft::DEFAULT_HEADERS;
 use crate::outputs::Outputs;
 use crate::plan::{Origin, Plan, Request, Sample};
 use crate::run::{
     Answer, Call, Constant, Exchange, Input, Message, Run, SourceFile, UpstreamRequest,
 };
 use crate::stubs::{Reply, StubAnswers};
+use kctl_router::matching::draft::DEFAULT_HEADERS;
 
 const FILE: &str = "handler.lua";
 /// The result of a plugin that lets the request reach the upstream.

@@ -8,8 +8,8 @@ use kctl_protocol::spec::Failure;
 use serde_json::Value;
 
 use super::{Catalog, Config, Role, Side};
-use crate::entities::{Source, row};
 use crate::planner::{bundled, stand_ins};
+use kctl_router::entities::{Source, row};
 
 /// Edited configurations, removed plugins and coming releases, in any mix.
 #[derive(Clone, Debug, Default)]

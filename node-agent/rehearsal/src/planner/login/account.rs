@@ -6,9 +6,9 @@ use serde_json::{Value, json};
 
 use super::guard::{Guard, Mechanism};
 use super::{present, signed_tokens};
-use crate::entities::{Kind, Source, row};
 use crate::planner::INVENTED_TAG;
 use crate::planner::credentials::read_key_claim;
+use kctl_router::entities::{Kind, Source, row};
 
 /// The start of 2024. Otherwise, each Kong of a rehearsal would fill in its own time.
 pub const CREATED_AT: u64 = 1_704_067_200;

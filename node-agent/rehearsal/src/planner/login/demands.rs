@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 
 use super::guard::Mechanism;
 use super::present::LIFETIME;
-use crate::entities::row;
 use crate::planner::stand_ins::open_fields;
+use kctl_router::entities::row;
 
 pub fn relax(mechanism: Mechanism, plugin_row: &mut Value) {
     let fields = open_fields(plugin_row);

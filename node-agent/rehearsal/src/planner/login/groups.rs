@@ -2,10 +2,10 @@
 
 use serde_json::Value;
 
-use crate::entities::row;
-use crate::matching::route::Route;
 use crate::plan::Holder;
 use crate::planner::catalog::{Catalog, Config};
+use kctl_router::entities::row;
+use kctl_router::matching::route::Route;
 
 /// Stands for all groups that a configuration does not name.
 const NEUTRAL_GROUP: &str = "kctl-rehearsal";

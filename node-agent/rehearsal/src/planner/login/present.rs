@@ -9,11 +9,11 @@ use sha2::{Sha256, Sha384, Sha512};
 use super::Attempt;
 use super::account::{Account, CREATED_AT};
 use super::guard::{Guard, Mechanism};
-use crate::entities::row;
-use crate::matching::draft::{Draft, Field};
 use crate::plan::{Holder, InventedCredential};
 use crate::planner::credentials::{DEFAULT_KEY_NAME, read_key_claim};
 use crate::run::Input;
+use kctl_router::entities::row;
+use kctl_router::matching::draft::{Draft, Field};
 
 const AUTHORIZATION: &str = "authorization";
 /// Both `basic-auth` and `hmac-auth` read either header.

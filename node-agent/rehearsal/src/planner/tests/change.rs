@@ -3,7 +3,7 @@ mod credentials;
 mod routes;
 
 use super::*;
-use crate::entities::Kind;
+use kctl_router::entities::Kind;
 
 /// The service `shop` has the routes `a` and `b`; `c` has no service. Ids serve as names.
 fn build_gateway(plugins: &[Value]) -> Store {

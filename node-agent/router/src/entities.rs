@@ -2,11 +2,10 @@
 //! API shows it.
 
 mod partials;
-pub(crate) mod row;
+pub mod row;
 mod source;
 pub(crate) mod store;
 
 pub use partials::Partials;
-pub(crate) use source::stop_if;
-pub use source::{Kind, Query, Source, Visitor, read_all};
+pub use source::{Kind, Query, Source, Visitor, read_all, stop_if};
 pub use store::Store;

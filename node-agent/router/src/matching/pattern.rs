@@ -13,7 +13,7 @@ const PREFERRED: &[u8] = b"a1bcdefghijklmnopqrstuvwxyz234567890ABCDEFGHIJKLMNOPQ
 
 /// The fixed texts that every match of a pattern contains. `^/v\d+/orders` has the start `/v` and
 /// the inner text `/orders`.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct Literals {
     pub start: Vec<u8>,
     pub inner: Vec<Vec<u8>>,

@@ -5,8 +5,8 @@ use std::fmt;
 
 use futures_util::FutureExt as _;
 use kctl_protocol::routes::RouteKey;
-use kctl_rehearsal::entities::Store;
-use kctl_rehearsal::route_table::{Inventory, LoggedRequest, MethodSource, RouteTable, Router};
+use kctl_router::entities::Store;
+use kctl_router::route_table::{Inventory, LoggedRequest, MethodSource, RouteTable, Router};
 use serde_json::{Value, json};
 
 #[derive(Default)]

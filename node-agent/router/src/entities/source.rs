@@ -122,7 +122,7 @@ pub async fn read_all(source: &dyn Source, query: Query<'_>) -> Result<Vec<Value
     Ok(rows)
 }
 
-pub(crate) fn stop_if(is_done: bool) -> ControlFlow<()> {
+pub fn stop_if(is_done: bool) -> ControlFlow<()> {
     if is_done {
         ControlFlow::Break(())
     } else {

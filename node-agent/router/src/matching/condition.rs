@@ -4,6 +4,7 @@
 use super::draft::{Draft, Field};
 use super::pattern::Pattern;
 
+#[derive(Debug)]
 pub enum Condition {
     All(Vec<Condition>),
     Any(Vec<Condition>),
@@ -14,7 +15,7 @@ pub enum Condition {
 }
 
 /// The form in which a test gets the request's value.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub enum Case {
     Original,
     Lower,

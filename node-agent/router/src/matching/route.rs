@@ -14,7 +14,7 @@ use crate::entities::row;
 /// The fields by which a route without an expression matches HTTP requests.
 pub const MATCHERS: [&str; 4] = ["methods", "hosts", "headers", "paths"];
 
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Route {
     /// Its JSON. The planner may edit it, even the id, before a rehearsal's Kong loads it.
     pub row: Value,

@@ -1,8 +1,7 @@
 //! A small client for Kong's Admin and Status API on this machine.
 //!
-//! This file has the client, the plugin entities and workspaces. `request` sends single requests,
-//! `paging` reads collections, and the other modules each add the calls for one topic. A *row* is
-//! the JSON of an entity.
+//! `request` sends single requests, `paging` reads collections, and the other modules each add the
+//! calls for one topic.
 
 mod configuration;
 mod consumers;
@@ -12,10 +11,9 @@ mod declarative;
 mod hybrid;
 pub mod listen;
 mod metrics;
-mod new_entities;
-mod ordering;
 mod page;
 mod paging;
+mod plugins;
 mod request;
 mod root;
 pub mod scrape;
@@ -23,23 +21,19 @@ pub mod secret;
 mod suggestable;
 mod workspace;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use kctl_kong_config::scope::ScopeKind;
-use kctl_kong_config::secret::Secrets;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
-use kctl_protocol::name::PluginName;
-use kctl_protocol::spec::{Entity, Failure};
+use kctl_protocol::spec::Failure;
+use kctl_protocol::time::Timestamp;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
 
 use self::secret::Secret;
 use crate::conf::kong_env::KongEnv;
-use crate::entities::ingress;
 use crate::phrases;
 pub use credentials::Credentials;
 pub use database::LastOutage;
@@ -47,13 +41,14 @@ use database::{Database, OutageKind};
 pub use hybrid::DataPlane;
 use listen::{Endpoint, Server};
 pub use metrics::{ServerGauges, requests_sent};
-use page::Page;
+pub(crate) use plugins::{entity_from_row, format_scope};
 use request::{
     bad_response, error_excerpt, error_message, parse_response, read_body, status_failure,
     to_printable_line,
 };
 pub use root::Root;
 pub use scrape::ResponseCounters;
+use workspace::{NO_WORKSPACE, workspace_path};
 
 /// Tells the agent's requests from those of clients in a log that has both. Clients cannot guess
 /// it, and it is the same for all agents and commands on this machine.
@@ -64,8 +59,6 @@ pub static USER_AGENT: LazyLock<String> = LazyLock::new(|| {
     )
 });
 const PAGE_SIZE: usize = 1000;
-/// An error quotes at most this much of an invalid id.
-const MAX_QUOTED_ID_CHARS: usize = 80;
 /// The ways in which a request fails because of Kong.
 pub const FAILURES: [Code; 5] = [
     Code::ADMIN_API_UNREACHABLE,
@@ -74,10 +67,6 @@ pub const FAILURES: [Code; 5] = [
     Code::ADMIN_API_BROKEN,
     Code::ADMIN_API_BAD_ANSWER,
 ];
-/// The workspace that every Kong with workspaces has.
-const DEFAULT_WORKSPACE: &str = "default";
-/// Stands for the workspace in a Kong whose URLs have no `/WORKSPACE` prefix.
-const NO_WORKSPACE: &str = "";
 /// The default of Kong Enterprise's setting `rbac_auth_header`.
 const TOKEN_HEADER: &str = "Kong-Admin-Token";
 
@@ -181,6 +170,28 @@ impl AdminApi {
         })
     }
 
+    /// Checks that kctl and an API with TLS accept each other's certificates. Other failures do not
+    /// count.
+    ///
+    /// # Errors
+    /// `ADMIN_API_UNTRUSTED`, `ADMIN_API_REFUSED`, `CERTIFICATE_INVALID`.
+    pub async fn check_certificates(&self) -> Result<(), Failure> {
+        const CODES: [Code; 3] = [
+            Code::ADMIN_API_UNTRUSTED,
+            Code::ADMIN_API_REFUSED,
+            Code::CERTIFICATE_INVALID,
+        ];
+        if !self.endpoint.is_encrypted() {
+            return Ok(());
+        }
+
+        // nginx answers this path itself, without Lua or the database.
+        match self.request(Method::GET, "/robots.txt").await {
+            Err(failure) if CODES.contains(&failure.code) => Err(failure),
+            _ => Ok(()),
+        }
+    }
+
     /// Asks `/status/ready` whether Kong can serve requests.
     ///
     /// # Errors
@@ -202,6 +213,28 @@ impl AdminApi {
         })
     }
 
+    /// How many plugin configurations and routes were created since `since`. Each of Kong's workers
+    /// keeps these in its own memory.
+    ///
+    /// # Errors
+    /// As [`Self::root`].
+    pub async fn count_new_entities(&self, since: Timestamp) -> Result<u64, Failure> {
+        let since_seconds = since.0 / 1000;
+        let mut count = 0;
+        for workspace in self.workspaces().await? {
+            for kind in ["plugins", "routes"] {
+                let path = format!("{}/{kind}", workspace_path(&workspace));
+                self.for_each_row(&path, |_, row| {
+                    if row["created_at"].as_u64() >= Some(since_seconds) {
+                        count += 1;
+                    }
+                })
+                .await?;
+            }
+        }
+        Ok(count)
+    }
+
     /// Asks for one entity, as a cheap test of Kong's database and the agent's credentials.
     ///
     /// # Errors
@@ -210,251 +243,6 @@ impl AdminApi {
         let (status, _) = self.request(Method::GET, "/plugins?size=1").await?;
         Ok(status == StatusCode::OK)
     }
-
-    /// All entities of `plugin`, from every page of every workspace.
-    ///
-    /// # Errors
-    /// As [`Self::root`]; pages that repeat themselves are `ADMIN_API_BAD_ANSWER`.
-    pub async fn entities(&self, plugin: &PluginName) -> Result<Vec<Entity>, Failure> {
-        Ok(self.entities_of(&[plugin]).await?.pop().unwrap_or_default())
-    }
-
-    /// The entities of each of `plugins`, in one pass over the pages.
-    ///
-    /// # Errors
-    /// As [`Self::entities`].
-    pub async fn entities_of(&self, plugins: &[&PluginName]) -> Result<Vec<Vec<Entity>>, Failure> {
-        let mut entities_by_plugin = vec![Vec::new(); plugins.len()];
-        self.for_each_entity(|workspace, id, row| {
-            if let Some(at) = plugins
-                .iter()
-                .position(|plugin| row["name"] == plugin.as_str())
-            {
-                entities_by_plugin[at].push(entity_from_row(id, row, workspace));
-            }
-        })
-        .await?;
-        entities_by_plugin
-            .iter_mut()
-            .for_each(|entities| entities.sort());
-        Ok(entities_by_plugin)
-    }
-
-    /// Those of `plugins` that have entities, each with the Kubernetes objects behind them.
-    ///
-    /// # Errors
-    /// As [`Self::entities`].
-    pub async fn find_uses(
-        &self,
-        plugins: &BTreeSet<String>,
-    ) -> Result<BTreeMap<String, ingress::Objects>, Failure> {
-        let mut uses = BTreeMap::<String, ingress::Objects>::new();
-        self.for_each_entity(|_, _, row| {
-            if let Some(plugin) = row["name"].as_str().filter(|name| plugins.contains(*name)) {
-                uses.entry(plugin.to_owned()).or_default().add(row);
-            }
-        })
-        .await?;
-        Ok(uses)
-    }
-
-    /// Calls `visit` with the workspace, the id and the row of every entity.
-    async fn for_each_entity(
-        &self,
-        mut visit: impl FnMut(&str, &str, &Value) + Send,
-    ) -> Result<(), Failure> {
-        for workspace in self.workspaces().await? {
-            self.for_each_row(
-                &format!("{}/plugins", workspace_path(&workspace)),
-                |id, row| visit(&workspace, id, row),
-            )
-            .await?;
-        }
-        Ok(())
-    }
-
-    /// The name of the service, route, consumer or consumer group with this `id`. `kind` says which
-    /// of these it is, in the singular.
-    ///
-    /// # Errors
-    /// As [`Self::root`].
-    pub async fn name_of(
-        &self,
-        workspace: &str,
-        kind: &str,
-        id: &str,
-    ) -> Result<Option<String>, Failure> {
-        check_id(id)?;
-        let object = self
-            .get_json(&format!("{}/{kind}s/{id}", workspace_path(workspace)))
-            .await?;
-        let text = |key: &str| {
-            object
-                .get(key)
-                .and_then(Value::as_str)
-                .filter(|name| !name.is_empty())
-        };
-        Ok(["name", "username", "custom_id"]
-            .into_iter()
-            .find_map(text)
-            .map(to_printable_line))
-    }
-
-    /// The plugin entity with this id in the default workspace.
-    ///
-    /// # Errors
-    /// As [`Self::delete`].
-    pub async fn entity(&self, id: &str) -> Result<Option<Value>, Failure> {
-        check_id(id)?;
-        self.get_optional(&format!("/plugins/{id}")).await
-    }
-
-    /// Deletes by id, in every workspace. A missing entity counts as success.
-    ///
-    /// # Errors
-    /// As [`Self::root`]; `BAD_ENTITY_ID` when `id` is not a UUID.
-    pub async fn delete(&self, id: &str) -> Result<(), Failure> {
-        check_id(id)?;
-        for workspace in self.workspaces().await? {
-            let path = format!("{}/plugins/{id}", workspace_path(&workspace));
-            let (status, body) = self.request(Method::DELETE, &path).await?;
-            if !matches!(
-                status,
-                StatusCode::NO_CONTENT | StatusCode::OK | StatusCode::NOT_FOUND
-            ) {
-                return Err(status_failure(&format!("DELETE {path}"), status, &body));
-            }
-        }
-        Ok(())
-    }
-
-    /// Creates or replaces the entity with its id and body, in its workspace.
-    ///
-    /// # Errors
-    /// `ENTITY_REFUSED` with Kong's message, values masked, when Kong rejects the entity for good:
-    /// an entity that it refers to is gone, another entity is in its place, or it no longer fits
-    /// the schema. Otherwise as [`Self::delete`].
-    pub async fn put(&self, entity: &Entity) -> Result<(), Failure> {
-        check_id(&entity.id)?;
-        let path = format!(
-            "{}/plugins/{}",
-            workspace_path(&entity.workspace),
-            entity.id
-        );
-        let (status, body) = self.send(Method::PUT, &path, Some(&entity.body)).await?;
-        let message = error_message(&body);
-        match status {
-            StatusCode::OK | StatusCode::CREATED => Ok(()),
-            // "not enabled" is temporary: the worker that answered has not loaded the plugin yet.
-            _ if is_refusal(status) && !message.contains(phrases::NOT_ENABLED) => {
-                // The viewers of all groups see the message, so no value may stay in it.
-                let sent = serde_json::from_str(&entity.body).unwrap_or_default();
-                let message = to_printable_line(&Secrets::all().scrub(&sent, &message));
-                Err(Failure::new(Code::ENTITY_REFUSED, message))
-            }
-            _ => Err(status_failure(&format!("PUT {path}"), status, &body)),
-        }
-    }
-
-    /// The names of Kong's workspaces, or only [`NO_WORKSPACE`] if its URLs have no workspace
-    /// prefix.
-    ///
-    /// Only Kong Enterprise has such URLs. Open-source Kong 2.1 to 3.6 lists a workspace `default`,
-    /// but serves nothing below `/default`.
-    async fn workspaces(&self) -> Result<Vec<String>, Failure> {
-        let (status, body) = self
-            .request(Method::GET, &format!("/workspaces?size={PAGE_SIZE}"))
-            .await?;
-        if status == StatusCode::NOT_FOUND {
-            return Ok(vec![NO_WORKSPACE.to_owned()]);
-        }
-
-        let page: Page = parse_response("/workspaces", status, &body)?;
-        let rows = page.rows("/workspaces")?;
-        if !page.next.is_null() {
-            return Err(bad_response(
-                "there are more workspaces than one page holds",
-            ));
-        }
-        let names: Option<Vec<String>> = rows
-            .map(|row| row["name"].as_str().map(str::to_owned))
-            .collect();
-        let names = names.ok_or_else(|| bad_response("a workspace has no name"))?;
-        let lists_default = names.iter().any(|name| name == DEFAULT_WORKSPACE);
-        if lists_default && !self.has_workspace_urls().await? {
-            return Ok(vec![NO_WORKSPACE.to_owned()]);
-        }
-        Ok(names)
-    }
-
-    /// Tests a URL below `/default`. That workspace cannot be deleted, so a 404 means that this
-    /// Kong has no such URLs.
-    async fn has_workspace_urls(&self) -> Result<bool, Failure> {
-        let path = format!("{}/plugins?size=1", workspace_path(DEFAULT_WORKSPACE));
-        Ok(self.get_optional(&path).await?.is_some())
-    }
-}
-
-/// Whether this status of `PUT /plugins/ID` means that Kong rejects the entity. Kong before 1.0 has
-/// no such request, and answers 405.
-fn is_refusal(status: StatusCode) -> bool {
-    matches!(
-        status,
-        StatusCode::BAD_REQUEST
-            | StatusCode::CONFLICT
-            | StatusCode::NOT_FOUND
-            | StatusCode::METHOD_NOT_ALLOWED
-    )
-}
-
-/// Path prefix of a workspace.
-fn workspace_path(workspace: &str) -> String {
-    if workspace == NO_WORKSPACE {
-        String::new()
-    } else {
-        format!("/{}", percent_encode(workspace))
-    }
-}
-
-fn check_id(id: &str) -> Result<(), Failure> {
-    if uuid::Uuid::parse_str(id).is_ok() {
-        return Ok(());
-    }
-    let excerpt: String = id.chars().take(MAX_QUOTED_ID_CHARS).collect();
-    Err(Failure::new(
-        Code::BAD_ENTITY_ID,
-        format!("{excerpt:?} is not the id of a plugin entity"),
-    ))
-}
-
-pub(crate) fn entity_from_row(id: &str, row: &Value, workspace: &str) -> Entity {
-    let (scope, target) = format_scope(|kind| row[kind.as_str()]["id"].as_str());
-    Entity {
-        id: id.to_owned(),
-        scope,
-        target,
-        body: row.to_string(),
-        workspace: workspace.to_owned(),
-    }
-}
-
-/// Formats the [`Entity::scope`] (`route+consumer`) and [`Entity::target`] (`route=r,consumer=c`)
-/// of a plugin entity. `target` gives the object of each kind that it is attached to.
-pub(crate) fn format_scope<'a>(target: impl Fn(ScopeKind) -> Option<&'a str>) -> (String, String) {
-    let mut kinds = Vec::new();
-    let mut targets = Vec::new();
-    for kind in ScopeKind::ALL {
-        if let Some(name) = target(kind) {
-            kinds.push(kind.as_str());
-            targets.push(format!("{}={name}", kind.as_str()));
-        }
-    }
-    let scope = if kinds.is_empty() {
-        "global".to_owned()
-    } else {
-        kinds.join("+")
-    };
-    (scope, targets.join(","))
 }
 
 fn percent_encode(text: &str) -> String {

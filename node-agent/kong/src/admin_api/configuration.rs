@@ -17,10 +17,7 @@ use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::{
-    AdminApi, DEFAULT_WORKSPACE, NO_WORKSPACE, bad_response, error_message, parse_response,
-    percent_encode, workspace_path,
-};
+use super::{AdminApi, NO_WORKSPACE, bad_response, error_message, parse_response, percent_encode};
 
 impl AdminApi {
     /// All plugin entities of the default workspace, the schemas of the needed and the configured
@@ -139,18 +136,6 @@ impl AdminApi {
         })
         .await?;
         Ok(sum)
-    }
-
-    /// The URL prefix of the workspace `default`, or of the first one if Kong does not list that.
-    pub(super) async fn default_base(&self) -> Result<String, Failure> {
-        let workspaces = self.workspaces().await?;
-        let workspace = workspaces
-            .iter()
-            .find(|name| *name == DEFAULT_WORKSPACE)
-            .or(workspaces.first());
-        Ok(workspace_path(
-            workspace.map(String::as_str).unwrap_or_default(),
-        ))
     }
 
     /// Like [`Self::objects`], but a 403 also counts as no rows. Kong Enterprise answers that

@@ -8,10 +8,9 @@ use kctl_host::guarded;
 use kctl_net::file;
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
+use reqwest::StatusCode;
 use reqwest::header::HeaderValue;
-use reqwest::{Method, StatusCode};
 
-use super::AdminApi;
 use super::listen::ClientCertificate;
 
 #[derive(Clone, Debug, Default)]
@@ -80,29 +79,5 @@ impl Credentials {
             ),
         };
         Some(Failure::new(Code::ADMIN_API_REFUSED, message))
-    }
-}
-
-impl AdminApi {
-    /// Checks that kctl and an API with TLS accept each other's certificates. Other failures do not
-    /// count.
-    ///
-    /// # Errors
-    /// `ADMIN_API_UNTRUSTED`, `ADMIN_API_REFUSED`, `CERTIFICATE_INVALID`.
-    pub async fn check_certificates(&self) -> Result<(), Failure> {
-        const CODES: [Code; 3] = [
-            Code::ADMIN_API_UNTRUSTED,
-            Code::ADMIN_API_REFUSED,
-            Code::CERTIFICATE_INVALID,
-        ];
-        if !self.endpoint.is_encrypted() {
-            return Ok(());
-        }
-
-        // nginx answers this path itself, without Lua or the database.
-        match self.request(Method::GET, "/robots.txt").await {
-            Err(failure) if CODES.contains(&failure.code) => Err(failure),
-            _ => Ok(()),
-        }
     }
 }

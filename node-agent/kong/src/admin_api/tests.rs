@@ -1,7 +1,10 @@
 //! Tests the client against a fake server that gives broken and unusual answers.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use kctl_protocol::name::PluginName;
+use kctl_protocol::spec::Entity;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 

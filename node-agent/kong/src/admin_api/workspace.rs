@@ -1,12 +1,18 @@
-//! Lets the planner of a rehearsal read the entities of one workspace.
+//! Finds Kong's workspaces, and reads the entities of one.
 
 use async_trait::async_trait;
 use kctl_protocol::spec::Failure;
 use kctl_router::entities::{Kind, Query, Source, Visitor};
+use reqwest::{Method, StatusCode};
 use serde_json::Value;
 
-use super::{AdminApi, IfMissing, PAGE_SIZE, percent_encode, workspace_path};
+use super::page::Page;
+use super::{AdminApi, IfMissing, PAGE_SIZE, bad_response, parse_response, percent_encode};
 
+/// The workspace that every Kong with workspaces has.
+const DEFAULT_WORKSPACE: &str = "default";
+/// Stands for the workspace in a Kong whose URLs have no `/WORKSPACE` prefix.
+pub(super) const NO_WORKSPACE: &str = "";
 /// For scans that usually end within their first rows.
 const SMALL_PAGE_SIZE: usize = 100;
 
@@ -43,6 +49,56 @@ impl AdminApi {
                 path: workspace_path(name),
             })
             .collect())
+    }
+
+    /// The URL prefix of the workspace `default`, or of the first one if Kong does not list that.
+    pub(super) async fn default_base(&self) -> Result<String, Failure> {
+        let workspaces = self.workspaces().await?;
+        let workspace = workspaces
+            .iter()
+            .find(|name| *name == DEFAULT_WORKSPACE)
+            .or(workspaces.first());
+        Ok(workspace_path(
+            workspace.map(String::as_str).unwrap_or_default(),
+        ))
+    }
+
+    /// The names of Kong's workspaces, or only [`NO_WORKSPACE`] if its URLs have no workspace
+    /// prefix.
+    ///
+    /// Only Kong Enterprise has such URLs. Open-source Kong 2.1 to 3.6 lists a workspace `default`,
+    /// but serves nothing below `/default`.
+    pub(super) async fn workspaces(&self) -> Result<Vec<String>, Failure> {
+        let (status, body) = self
+            .request(Method::GET, &format!("/workspaces?size={PAGE_SIZE}"))
+            .await?;
+        if status == StatusCode::NOT_FOUND {
+            return Ok(vec![NO_WORKSPACE.to_owned()]);
+        }
+
+        let page: Page = parse_response("/workspaces", status, &body)?;
+        let rows = page.rows("/workspaces")?;
+        if !page.next.is_null() {
+            return Err(bad_response(
+                "there are more workspaces than one page holds",
+            ));
+        }
+        let names: Option<Vec<String>> = rows
+            .map(|row| row["name"].as_str().map(str::to_owned))
+            .collect();
+        let names = names.ok_or_else(|| bad_response("a workspace has no name"))?;
+        let lists_default = names.iter().any(|name| name == DEFAULT_WORKSPACE);
+        if lists_default && !self.has_workspace_urls().await? {
+            return Ok(vec![NO_WORKSPACE.to_owned()]);
+        }
+        Ok(names)
+    }
+
+    /// Tests a URL below `/default`. That workspace cannot be deleted, so a 404 means that this
+    /// Kong has no such URLs.
+    async fn has_workspace_urls(&self) -> Result<bool, Failure> {
+        let path = format!("{}/plugins?size=1", workspace_path(DEFAULT_WORKSPACE));
+        Ok(self.get_optional(&path).await?.is_some())
     }
 }
 
@@ -81,5 +137,14 @@ impl Source for Workspace<'_> {
             .get_optional(&path)
             .await?
             .filter(|row| row["id"].is_string()))
+    }
+}
+
+/// Path prefix of a workspace.
+pub(super) fn workspace_path(workspace: &str) -> String {
+    if workspace == NO_WORKSPACE {
+        String::new()
+    } else {
+        format!("/{}", percent_encode(workspace))
     }
 }

@@ -48,7 +48,7 @@ use request::{
 };
 pub use root::Root;
 pub use scrape::ResponseCounters;
-use workspace::{NO_WORKSPACE, workspace_path};
+use workspace::Workspace;
 
 /// Tells the agent's requests from those of clients in a log that has both. Clients cannot guess
 /// it, and it is the same for all agents and commands on this machine.
@@ -78,7 +78,7 @@ pub struct AdminApi {
     timeout: Duration,
     credentials: Credentials,
     token_header: String,
-    /// The header value that a *scratch Kong* demands: a temporary Kong that tests a change.
+    /// The header value that a scratch Kong demands.
     secret: Option<Secret>,
     /// Set if `GET /` may fail on this node because of a bug in Kong.
     root_workaround: Option<root::RootWorkaround>,
@@ -221,15 +221,15 @@ impl AdminApi {
     pub async fn count_new_entities(&self, since: Timestamp) -> Result<u64, Failure> {
         let since_seconds = since.0 / 1000;
         let mut count = 0;
-        for workspace in self.workspaces().await? {
+        for workspace in self.open_workspaces().await? {
             for kind in ["plugins", "routes"] {
-                let path = format!("{}/{kind}", workspace_path(&workspace));
-                self.for_each_row(&path, |_, row| {
-                    if row["created_at"].as_u64() >= Some(since_seconds) {
-                        count += 1;
-                    }
-                })
-                .await?;
+                workspace
+                    .for_each_row(kind, |_, row| {
+                        if row["created_at"].as_u64() >= Some(since_seconds) {
+                            count += 1;
+                        }
+                    })
+                    .await?;
             }
         }
         Ok(count)

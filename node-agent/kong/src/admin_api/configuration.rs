@@ -1,8 +1,5 @@
-//! Reads what a comparison of plugin configurations needs, and asks Kong's validator.
-//!
-//! kctl compares the configurations that a user wants with the plugin *entities* that Kong has
-//! stored. An entity may be limited to *objects*: a service, route, consumer or consumer group.
-//! `base` is the URL prefix of the workspace, which is empty in open-source Kong.
+//! Reads the snapshot with which kctl compares the plugin configurations that a user wants, and
+//! asks Kong's validator.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +14,11 @@ use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::{AdminApi, NO_WORKSPACE, bad_response, error_message, parse_response, percent_encode};
+use super::workspace::NO_WORKSPACE;
+use super::{
+    AdminApi, Workspace, bad_response, consumers, error_message, parse_response, percent_encode,
+    suggestable,
+};
 
 impl AdminApi {
     /// All plugin entities of the default workspace, the schemas of the needed and the configured
@@ -27,32 +28,27 @@ impl AdminApi {
     /// # Errors
     /// As [`Self::root`].
     pub async fn configuration(&self, needs: &RequiredData) -> Result<KongSnapshot, Failure> {
-        let base = self.default_base().await?;
+        let workspace = self.open_default_workspace().await?;
         let mut snapshot = KongSnapshot::default();
-        self.add_schemas(&base, &mut snapshot, needs.plugins.clone())
-            .await?;
+        add_schemas(&workspace, &mut snapshot, needs.plugins.clone()).await?;
 
         // Read the collections concurrently, so that Kong's workers and its database share the
         // work.
-        let plugins_path = format!("{base}/plugins");
-        let services_path = format!("{base}/services");
-        let routes_path = format!("{base}/routes");
-        let groups_path = format!("{base}/consumer_groups");
         let ((), services, routes, consumer_groups) = tokio::try_join!(
-            self.for_each_row(&plugins_path, |_, row| snapshot.add_row(row)),
-            self.objects(&services_path),
-            self.objects(&routes_path),
-            self.consumer_groups(&groups_path),
+            workspace.for_each_row("plugins", |_, row| snapshot.add_row(row)),
+            read_objects(&workspace, "services"),
+            read_objects(&workspace, "routes"),
+            read_consumer_groups(&workspace),
         )?;
 
         snapshot.objects = Objects {
             services,
             routes,
-            // `complete_in` looks them up.
+            // `complete` looks them up.
             consumers: Vec::new(),
             consumer_groups,
         };
-        self.complete_in(&base, &mut snapshot, needs).await?;
+        complete(&workspace, &mut snapshot, needs).await?;
         Ok(snapshot)
     }
 
@@ -65,35 +61,7 @@ impl AdminApi {
         snapshot: &mut KongSnapshot,
         needs: &RequiredData,
     ) -> Result<(), Failure> {
-        self.complete_in(&self.default_base().await?, snapshot, needs)
-            .await
-    }
-
-    /// Looks up the consumers anew, and adds the schemas that `snapshot` still lacks.
-    async fn complete_in(
-        &self,
-        base: &str,
-        snapshot: &mut KongSnapshot,
-        needs: &RequiredData,
-    ) -> Result<(), Failure> {
-        // Of the consumers, look up only those that an entity or the request refers to.
-        let attached = snapshot.rows.iter().flat_map(|row| &row.scope.consumer);
-        let references = attached.chain(&needs.consumers).cloned().collect();
-        snapshot.objects.consumers = self.consumers(base, references).await?;
-
-        // Only the entities tell which other plugins need a schema.
-        let configured = snapshot.rows.iter().map(|row| &row.plugin);
-        let other_plugins = configured
-            .chain(&needs.plugins)
-            .filter(|plugin| !snapshot.schemas.contains_key(*plugin))
-            .cloned()
-            .collect();
-        self.add_schemas(base, snapshot, other_plugins).await?;
-
-        // Boxed, because the futures of all callers would grow with it.
-        let suggestable = Box::pin(self.read_suggestable(base, snapshot, needs)).await;
-        snapshot.suggestable = suggestable;
-        Ok(())
+        complete(&self.open_default_workspace().await?, snapshot, needs).await
     }
 
     /// The service, route and consumer that a plugin entity applies to, by name where they have
@@ -110,76 +78,23 @@ impl AdminApi {
         scope
     }
 
-    async fn add_schemas(
-        &self,
-        base: &str,
-        snapshot: &mut KongSnapshot,
-        plugins: BTreeSet<String>,
-    ) -> Result<(), Failure> {
-        for plugin in plugins {
-            if let Some(schema) = self.schema(base, &plugin).await? {
-                snapshot.schemas.insert(plugin, schema);
-            }
-        }
-        Ok(())
-    }
-
     /// A sum over the hashes of all plugin entities of the default workspace.
     ///
     /// # Errors
     /// As [`Self::root`].
     pub async fn configuration_digest(&self) -> Result<u64, Failure> {
         let mut sum = 0_u64;
-        let base = self.default_base().await?;
-        self.for_each_row(&format!("{base}/plugins"), |_, row| {
-            sum = sum.wrapping_add(row_digest(row))
-        })
-        .await?;
+        let workspace = self.open_default_workspace().await?;
+        workspace
+            .for_each_row("plugins", |_, row| sum = sum.wrapping_add(row_digest(row)))
+            .await?;
         Ok(sum)
     }
 
-    /// Like [`Self::objects`], but a 403 also counts as no rows. Kong Enterprise answers that
-    /// without a licence for consumer groups, or without the right to read them.
-    async fn consumer_groups(&self, path: &str) -> Result<Vec<Object>, Failure> {
-        match self.probe_collection(path).await? {
-            StatusCode::FORBIDDEN | StatusCode::NOT_FOUND => Ok(Vec::new()),
-            _ => self.objects(path).await,
-        }
-    }
-
-    /// Asks for a single row, only to learn the status that Kong answers for the collection.
-    async fn probe_collection(&self, path: &str) -> Result<StatusCode, Failure> {
-        let (status, _) = self.request(Method::GET, &format!("{path}?size=1")).await?;
-        Ok(status)
-    }
-
-    /// All rows of a collection; none where this Kong does not have it.
-    async fn objects<T: DeserializeOwned + Send>(&self, path: &str) -> Result<Vec<T>, Failure> {
-        let status = self.probe_collection(path).await?;
-        let mut objects = Vec::new();
-        if status == StatusCode::NOT_FOUND {
-            return Ok(objects);
-        }
-        let mut unreadable = None;
-        self.for_each_row(path, |id, row| match T::deserialize(row) {
-            Ok(object) => objects.push(object),
-            Err(error) => {
-                unreadable = Some(bad_response(&format!(
-                    "{path} has an unreadable row {id}: {error}"
-                )))
-            }
-        })
-        .await?;
-        match unreadable {
-            Some(failure) => Err(failure),
-            None => Ok(objects),
-        }
-    }
-
-    /// The plugin's schema in the workspace with the path `base`; `None` if the plugin is not
-    /// enabled.
-    pub async fn schema(&self, base: &str, plugin: &str) -> Result<Option<Schema>, Failure> {
-        let path = format!("{base}/schemas/plugins/{}", percent_encode(plugin));
+    /// The plugin's schema in the workspace with this name; `None` if the plugin is not enabled.
+    pub async fn schema(&self, workspace: &str, plugin: &str) -> Result<Option<Schema>, Failure> {
+        let workspace = self.open(workspace);
+        let path = workspace.path(&format!("schemas/plugins/{}", percent_encode(plugin)));
         let Some(value) = self.get_optional(&path).await? else {
             return Ok(None);
         };
@@ -214,6 +129,91 @@ impl AdminApi {
             // 200 means that the body is valid. Any other status is a failure.
             _ => parse_response::<Value>(PATH, status, &response_body).map(|_| BTreeMap::new()),
         }
+    }
+}
+
+/// Looks up the consumers anew, and adds the schemas that `snapshot` still lacks.
+async fn complete(
+    workspace: &Workspace<'_>,
+    snapshot: &mut KongSnapshot,
+    needs: &RequiredData,
+) -> Result<(), Failure> {
+    // Of the consumers, look up only those that an entity or the request refers to.
+    let attached = snapshot.rows.iter().flat_map(|row| &row.scope.consumer);
+    let references = attached.chain(&needs.consumers).cloned().collect();
+    snapshot.objects.consumers = consumers::find(workspace, references).await?;
+
+    // Only the entities tell which other plugins need a schema.
+    let configured = snapshot.rows.iter().map(|row| &row.plugin);
+    let other_plugins = configured
+        .chain(&needs.plugins)
+        .filter(|plugin| !snapshot.schemas.contains_key(*plugin))
+        .cloned()
+        .collect();
+    add_schemas(workspace, snapshot, other_plugins).await?;
+
+    // Boxed, because the futures of all callers would grow with it.
+    snapshot.suggestable = Box::pin(suggestable::read(workspace, snapshot, needs)).await;
+    Ok(())
+}
+
+async fn add_schemas(
+    workspace: &Workspace<'_>,
+    snapshot: &mut KongSnapshot,
+    plugins: BTreeSet<String>,
+) -> Result<(), Failure> {
+    for plugin in plugins {
+        if let Some(schema) = workspace.api.schema(&workspace.name, &plugin).await? {
+            snapshot.schemas.insert(plugin, schema);
+        }
+    }
+    Ok(())
+}
+
+/// Like [`read_objects`], but a 403 also counts as no rows. Kong Enterprise answers that
+/// without a licence for consumer groups, or without the right to read them.
+async fn read_consumer_groups(workspace: &Workspace<'_>) -> Result<Vec<Object>, Failure> {
+    match probe_collection(workspace, "consumer_groups").await? {
+        StatusCode::FORBIDDEN | StatusCode::NOT_FOUND => Ok(Vec::new()),
+        _ => read_objects(workspace, "consumer_groups").await,
+    }
+}
+
+/// Asks for a single row, only to learn the status that Kong answers for the collection.
+async fn probe_collection(
+    workspace: &Workspace<'_>,
+    collection: &str,
+) -> Result<StatusCode, Failure> {
+    let path = workspace.path(&format!("{collection}?size=1"));
+    let (status, _) = workspace.api.request(Method::GET, &path).await?;
+    Ok(status)
+}
+
+/// All rows of a collection; none where this Kong does not have it.
+async fn read_objects<T: DeserializeOwned + Send>(
+    workspace: &Workspace<'_>,
+    collection: &str,
+) -> Result<Vec<T>, Failure> {
+    let status = probe_collection(workspace, collection).await?;
+    let mut objects = Vec::new();
+    if status == StatusCode::NOT_FOUND {
+        return Ok(objects);
+    }
+    let mut unreadable = None;
+    let path = workspace.path(collection);
+    workspace
+        .for_each_row(collection, |id, row| match T::deserialize(row) {
+            Ok(object) => objects.push(object),
+            Err(error) => {
+                unreadable = Some(bad_response(&format!(
+                    "{path} has an unreadable row {id}: {error}"
+                )))
+            }
+        })
+        .await?;
+    match unreadable {
+        Some(failure) => Err(failure),
+        None => Ok(objects),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Reads the consumers that plugin configurations refer to. A Kong can have millions of others.
 //!
-//! A *reference* is an id, a username or a custom id. The search has three stages: read pages while
+//! They refer to one by its id, username or custom id. The search has three stages: read pages while
 //! that is cheaper, look up the remaining references one by one, and scan all consumers only for a
 //! reference that a lookup cannot express.
 //!
@@ -15,18 +15,11 @@ use kctl_protocol::spec::Failure;
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::{AdminApi, PAGE_SIZE, percent_encode};
+use super::{AdminApi, PAGE_SIZE, Workspace, percent_encode};
 
 /// A page takes Kong about as long as this many single consumers.
 const LOOKUPS_PER_PAGE: usize = 50;
 const LOOKUPS_AT_ONCE: usize = 8;
-
-#[derive(PartialEq, Eq)]
-enum PagesRead {
-    /// The search has seen every consumer, so no lookup can find more.
-    All,
-    Part,
-}
 
 struct Search {
     /// References whose consumer is not certain yet.
@@ -65,88 +58,71 @@ impl Search {
     }
 }
 
-impl AdminApi {
-    /// The consumers with these ids, usernames or custom ids. The effort depends on the number of
-    /// references.
-    pub(super) async fn consumers(
-        &self,
-        base: &str,
-        references: BTreeSet<String>,
-    ) -> Result<Vec<Object>, Failure> {
-        let path = &format!("{base}/consumers");
-        let mut search = Search {
-            unresolved: references,
-            consumers: BTreeMap::new(),
+/// The consumers with these ids, usernames or custom ids. The effort depends on the number of
+/// references.
+pub(super) async fn find(
+    workspace: &Workspace<'_>,
+    references: BTreeSet<String>,
+) -> Result<Vec<Object>, Failure> {
+    let api = workspace.api;
+    let path = &workspace.path("consumers");
+    let mut search = Search {
+        unresolved: references,
+        consumers: BTreeMap::new(),
+    };
+
+    // Read the next page as long as all pages, including that one, cost less than looking up the
+    // remaining references.
+    let mut page_number = 1;
+    let mut offset = String::new();
+    while page_number * LOOKUPS_PER_PAGE < search.unresolved.len() {
+        let page = api
+            .get_json(&format!("{path}?size={PAGE_SIZE}{offset}"))
+            .await?;
+        for row in page["data"].as_array().into_iter().flatten() {
+            search.consider(row);
+        }
+        let Some(next) = page["offset"].as_str() else {
+            // That was the last page, so no lookup can find more.
+            return Ok(search.consumers.into_values().collect());
         };
-
-        if self.read_first_pages(path, &mut search).await? == PagesRead::Part {
-            self.look_up_unresolved(path, &mut search).await?;
-            if search.unresolved.iter().any(|name| needs_full_scan(name)) {
-                self.for_each_row(path, |_, row| search.consider(row))
-                    .await?;
-            }
-        }
-        Ok(search.consumers.into_values().collect())
+        page_number += 1;
+        offset = format!("&offset={}", percent_encode(next));
     }
 
-    /// Reads the next page as long as all pages, including that one, cost less than looking up the
-    /// remaining references. So it reads none for up to [`LOOKUPS_PER_PAGE`] references.
-    async fn read_first_pages(
-        &self,
-        path: &str,
-        search: &mut Search,
-    ) -> Result<PagesRead, Failure> {
-        let mut page_number = 1;
-        let mut offset = String::new();
-        while page_number * LOOKUPS_PER_PAGE < search.unresolved.len() {
-            let page = self
-                .get_json(&format!("{path}?size={PAGE_SIZE}{offset}"))
-                .await?;
-            for row in page["data"].as_array().into_iter().flatten() {
-                search.consider(row);
-            }
-            let Some(next) = page["offset"].as_str() else {
-                return Ok(PagesRead::All);
-            };
-            page_number += 1;
-            offset = format!("&offset={}", percent_encode(next));
-        }
-        Ok(PagesRead::Part)
-    }
+    let unresolved = search.unresolved.clone().into_iter();
+    let lookups = unresolved.map(|reference| async move { look_up(api, path, &reference).await });
+    let rows: Vec<Value> = stream::iter(lookups)
+        .buffer_unordered(LOOKUPS_AT_ONCE)
+        .try_collect()
+        .await?;
+    rows.iter().for_each(|row| search.consider(row));
 
-    async fn look_up_unresolved(&self, path: &str, search: &mut Search) -> Result<(), Failure> {
-        let lookups = search
-            .unresolved
-            .clone()
-            .into_iter()
-            .map(|reference| async move { self.look_up_consumer(path, &reference).await });
-        let rows: Vec<Value> = stream::iter(lookups)
-            .buffer_unordered(LOOKUPS_AT_ONCE)
-            .try_collect()
+    if search.unresolved.iter().any(|name| needs_full_scan(name)) {
+        api.for_each_row(path, |_, row| search.consider(row))
             .await?;
-        rows.iter().for_each(|row| search.consider(row));
-        Ok(())
     }
+    Ok(search.consumers.into_values().collect())
+}
 
-    /// Looks one consumer up by id or username, and then by custom id. Returns null if there is
-    /// none.
-    async fn look_up_consumer(&self, path: &str, reference: &str) -> Result<Value, Failure> {
-        if is_safe_in_path(reference)
-            && let Some(row) = self
-                .get_optional(&format!("{path}/{}", percent_encode(reference)))
-                .await?
-        {
-            return Ok(row);
-        }
-        let custom_id = reference
-            .strip_prefix(CUSTOM_ID)
-            .filter(|id| !id.is_empty())
-            .unwrap_or(reference);
-        let page = self
-            .get_json(&format!("{path}?custom_id={}", percent_encode(custom_id)))
-            .await?;
-        Ok(page["data"][0].clone())
+/// Looks one consumer up by id or username, and then by custom id. Returns null if there is
+/// none.
+async fn look_up(api: &AdminApi, path: &str, reference: &str) -> Result<Value, Failure> {
+    if is_safe_in_path(reference)
+        && let Some(row) = api
+            .get_optional(&format!("{path}/{}", percent_encode(reference)))
+            .await?
+    {
+        return Ok(row);
     }
+    let custom_id = reference
+        .strip_prefix(CUSTOM_ID)
+        .filter(|id| !id.is_empty())
+        .unwrap_or(reference);
+    let page = api
+        .get_json(&format!("{path}?custom_id={}", percent_encode(custom_id)))
+        .await?;
+    Ok(page["data"][0].clone())
 }
 
 /// Whether a lookup may have missed this username. In a path, Kong takes any UUID for an id.

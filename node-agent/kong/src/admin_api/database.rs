@@ -4,8 +4,8 @@
 //! Every request passes here, so all callers get the same `DATABASE_UNREACHABLE`. A check decides,
 //! never the words of an error:
 //!
-//! - The database *refuses* if `/status` says that it is not reachable.
-//! - It *hangs* if `/status` gets no answer, while the workers answer a request that needs no
+//! - The database is down if `/status` says that it is not reachable.
+//! - It hangs if `/status` gets no answer, while the workers answer a request that needs no
 //!   database.
 
 use std::sync::Arc;

@@ -10,6 +10,7 @@ use kctl_protocol::spec::Failure;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
+use super::workspace::NO_WORKSPACE;
 use super::{AdminApi, bad_response, error_excerpt, percent_encode, status_failure};
 use crate::secrets::mask_answer;
 
@@ -47,9 +48,8 @@ impl AdminApi {
                     .insert(kind.to_owned(), Schema::of_entity(&json));
             }
         }
-        let no_workspace = "";
         for plugin in plugins {
-            if let Some(schema) = self.schema(no_workspace, plugin).await? {
+            if let Some(schema) = self.schema(NO_WORKSPACE, plugin).await? {
                 schemas.plugins.insert(plugin.to_owned(), schema);
             }
         }

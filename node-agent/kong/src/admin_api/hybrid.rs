@@ -9,7 +9,7 @@ use reqwest::{Method, StatusCode};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-use super::{AdminApi, to_printable_line, workspace_path};
+use super::{AdminApi, to_printable_line};
 
 /// A data plane is connected if it reported within this time. It reports its configuration every 30
 /// seconds, and at once after a change.
@@ -66,22 +66,22 @@ impl AdminApi {
     pub async fn exported_digest(&self) -> Result<String, Failure> {
         let mut excluded_ids = BTreeSet::<String>::new();
         let mut hashes = BTreeSet::<[u8; 32]>::new();
-        for workspace in self.workspaces().await? {
+        for workspace in self.open_workspaces().await? {
             // Parents come first, so that their children can be left out with them.
             for kind in ["services", "routes", "plugins"] {
                 // A route matters only as the child of a disabled service.
                 if kind == "routes" && excluded_ids.is_empty() {
                     continue;
                 }
-                let path = format!("{}/{kind}", workspace_path(&workspace));
-                self.for_each_row(&path, |id, row| {
-                    if is_excluded(row, &excluded_ids) {
-                        excluded_ids.insert(id.to_owned());
-                    } else if kind == "plugins" {
-                        hashes.insert(hash_row(row));
-                    }
-                })
-                .await?;
+                workspace
+                    .for_each_row(kind, |id, row| {
+                        if is_excluded(row, &excluded_ids) {
+                            excluded_ids.insert(id.to_owned());
+                        } else if kind == "plugins" {
+                            hashes.insert(hash_row(row));
+                        }
+                    })
+                    .await?;
             }
         }
 

@@ -1,4 +1,4 @@
-//! Reads a collection of the Admin API page by page. A *row* is the JSON of one entity in it.
+//! Reads a collection of the Admin API page by page.
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;

@@ -11,8 +11,7 @@ use kctl_protocol::spec::{Entity, Failure};
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
 
-use super::workspace::workspace_path;
-use super::{AdminApi, error_message, status_failure, to_printable_line};
+use super::{AdminApi, Workspace, error_message, status_failure, to_printable_line};
 use crate::entities::ingress;
 use crate::phrases;
 
@@ -39,7 +38,7 @@ impl AdminApi {
                 .iter()
                 .position(|plugin| row["name"] == plugin.as_str())
             {
-                entities_by_plugin[at].push(entity_from_row(id, row, workspace));
+                entities_by_plugin[at].push(entity_from_row(id, row, &workspace.name));
             }
         })
         .await?;
@@ -70,14 +69,12 @@ impl AdminApi {
     /// Calls `visit` with the workspace, the id and the row of every entity.
     pub(super) async fn for_each_entity(
         &self,
-        mut visit: impl FnMut(&str, &str, &Value) + Send,
+        mut visit: impl FnMut(&Workspace<'_>, &str, &Value) + Send,
     ) -> Result<(), Failure> {
-        for workspace in self.workspaces().await? {
-            self.for_each_row(
-                &format!("{}/plugins", workspace_path(&workspace)),
-                |id, row| visit(&workspace, id, row),
-            )
-            .await?;
+        for workspace in self.open_workspaces().await? {
+            workspace
+                .for_each_row("plugins", |id, row| visit(&workspace, id, row))
+                .await?;
         }
         Ok(())
     }
@@ -94,9 +91,8 @@ impl AdminApi {
         id: &str,
     ) -> Result<Option<String>, Failure> {
         check_id(id)?;
-        let object = self
-            .get_json(&format!("{}/{kind}s/{id}", workspace_path(workspace)))
-            .await?;
+        let path = self.open(workspace).path(&format!("{kind}s/{id}"));
+        let object = self.get_json(&path).await?;
         let text = |key: &str| {
             object
                 .get(key)
@@ -124,8 +120,8 @@ impl AdminApi {
     /// As [`Self::root`]; `BAD_ENTITY_ID` when `id` is not a UUID.
     pub async fn delete(&self, id: &str) -> Result<(), Failure> {
         check_id(id)?;
-        for workspace in self.workspaces().await? {
-            let path = format!("{}/plugins/{id}", workspace_path(&workspace));
+        for workspace in self.open_workspaces().await? {
+            let path = workspace.path(&format!("plugins/{id}"));
             let (status, body) = self.request(Method::DELETE, &path).await?;
             if !matches!(
                 status,
@@ -145,11 +141,8 @@ impl AdminApi {
     /// the schema. Otherwise as [`Self::delete`].
     pub async fn put(&self, entity: &Entity) -> Result<(), Failure> {
         check_id(&entity.id)?;
-        let path = format!(
-            "{}/plugins/{}",
-            workspace_path(&entity.workspace),
-            entity.id
-        );
+        let workspace = self.open(&entity.workspace);
+        let path = workspace.path(&format!("plugins/{}", entity.id));
         let (status, body) = self.send(Method::PUT, &path, Some(&entity.body)).await?;
         let message = error_message(&body);
         match status {
@@ -174,9 +167,10 @@ impl AdminApi {
         self.for_each_entity(|workspace, id, row| {
             if depends_on(row, plugin) {
                 let name = row["name"].as_str().unwrap_or_default();
+                let path = workspace.path(&format!("plugins/{id}"));
                 found.push(Dependent {
                     plugin: name.to_owned(),
-                    description: format!("{name} ({}/plugins/{id})", workspace_path(workspace)),
+                    description: format!("{name} ({path})"),
                 });
             }
         })

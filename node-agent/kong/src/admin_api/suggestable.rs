@@ -1,51 +1,48 @@
 //! Reads the names to suggest for a misspelt plugin or consumer. A failure only loses the
 //! suggestion.
 
-use std::ops::ControlFlow;
-
 use kctl_kong_config::exchange::{KongSnapshot, RequiredData, SuggestableNames};
 use kctl_kong_config::scope::{Index, ScopeKind};
+use kctl_router::entities::stop_if;
 use serde::Deserialize as _;
 
-use super::{AdminApi, IfMissing, PAGE_SIZE};
+use super::{IfMissing, PAGE_SIZE, Workspace};
 
 /// A Kong can have millions of consumers.
 const MAX_CONSUMERS: usize = 5_000;
 
-impl AdminApi {
-    pub(super) async fn read_suggestable(
-        &self,
-        base: &str,
-        snapshot: &KongSnapshot,
-        needs: &RequiredData,
-    ) -> SuggestableNames {
-        let mut names = SuggestableNames::default();
-        if needs.wants_suggestions && lacks_plugin(snapshot, needs) {
-            let loaded = self.get_json("/plugins/enabled").await.unwrap_or_default();
-            names.plugins = Vec::deserialize(&loaded["enabled_plugins"]).unwrap_or_default();
-        }
-        if needs.wants_suggestions && lacks_consumer(snapshot, needs) {
-            names.consumers = self.read_consumer_names(base).await;
-        }
-        names
+pub(super) async fn read(
+    workspace: &Workspace<'_>,
+    snapshot: &KongSnapshot,
+    needs: &RequiredData,
+) -> SuggestableNames {
+    let mut names = SuggestableNames::default();
+    if needs.wants_suggestions && lacks_plugin(snapshot, needs) {
+        let loaded = workspace
+            .api
+            .get_json("/plugins/enabled")
+            .await
+            .unwrap_or_default();
+        names.plugins = Vec::deserialize(&loaded["enabled_plugins"]).unwrap_or_default();
     }
+    if needs.wants_suggestions && lacks_consumer(snapshot, needs) {
+        names.consumers = read_consumer_names(workspace).await;
+    }
+    names
+}
 
-    async fn read_consumer_names(&self, base: &str) -> Vec<String> {
-        let path = format!("{base}/consumers");
-        let mut names = Vec::new();
-        let _best_effort = self
-            .scan_rows(&path, PAGE_SIZE, IfMissing::NoRows, |id, row| {
-                let name = row["username"].as_str().or(row["custom_id"].as_str());
-                names.push(name.unwrap_or(id).to_owned());
-                if names.len() < MAX_CONSUMERS {
-                    ControlFlow::Continue(())
-                } else {
-                    ControlFlow::Break(())
-                }
-            })
-            .await;
-        names
-    }
+async fn read_consumer_names(workspace: &Workspace<'_>) -> Vec<String> {
+    let path = workspace.path("consumers");
+    let mut names = Vec::new();
+    let _best_effort = workspace
+        .api
+        .scan_rows(&path, PAGE_SIZE, IfMissing::NoRows, |id, row| {
+            let name = row["username"].as_str().or(row["custom_id"].as_str());
+            names.push(name.unwrap_or(id).to_owned());
+            stop_if(names.len() >= MAX_CONSUMERS)
+        })
+        .await;
+    names
 }
 
 fn lacks_plugin(snapshot: &KongSnapshot, needs: &RequiredData) -> bool {

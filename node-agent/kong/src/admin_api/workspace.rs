@@ -18,49 +18,55 @@ const SMALL_PAGE_SIZE: usize = 100;
 
 #[derive(Debug)]
 pub struct Workspace<'a> {
-    api: &'a AdminApi,
-    /// The prefix of its paths.
-    path: String,
+    pub(super) api: &'a AdminApi,
+    pub(super) name: String,
+}
+
+impl Workspace<'_> {
+    /// The path in the Admin API of a collection or entity, such as `plugins/ID`.
+    pub(super) fn path(&self, rest: &str) -> String {
+        if self.name == NO_WORKSPACE {
+            format!("/{rest}")
+        } else {
+            format!("/{}/{rest}", percent_encode(&self.name))
+        }
+    }
+
+    /// Calls `visit` with the id and the JSON of every entity in a collection.
+    pub(super) async fn for_each_row(
+        &self,
+        collection: &str,
+        visit: impl FnMut(&str, &Value) + Send,
+    ) -> Result<(), Failure> {
+        self.api.for_each_row(&self.path(collection), visit).await
+    }
 }
 
 impl AdminApi {
-    /// The workspace whose configurations kctl manages.
-    pub async fn open_default_workspace(&self) -> Result<Workspace<'_>, Failure> {
-        Ok(Workspace {
+    pub(super) fn open(&self, name: &str) -> Workspace<'_> {
+        Workspace {
             api: self,
-            path: self.default_base().await?,
-        })
+            name: name.to_owned(),
+        }
     }
 
     /// For the entities that belong to no workspace.
     pub(crate) fn open_root(&self) -> Workspace<'_> {
-        Workspace {
-            api: self,
-            path: String::new(),
-        }
+        self.open(NO_WORKSPACE)
+    }
+
+    /// The workspace whose configurations kctl manages: `default`, or the first one if Kong does not
+    /// list that.
+    pub async fn open_default_workspace(&self) -> Result<Workspace<'_>, Failure> {
+        let names = self.list_workspaces().await?;
+        let default = names.iter().find(|name| *name == DEFAULT_WORKSPACE);
+        let name = default.or(names.first());
+        Ok(self.open(name.map_or(NO_WORKSPACE, String::as_str)))
     }
 
     pub async fn open_workspaces(&self) -> Result<Vec<Workspace<'_>>, Failure> {
-        let names = self.workspaces().await?;
-        Ok(names
-            .iter()
-            .map(|name| Workspace {
-                api: self,
-                path: workspace_path(name),
-            })
-            .collect())
-    }
-
-    /// The URL prefix of the workspace `default`, or of the first one if Kong does not list that.
-    pub(super) async fn default_base(&self) -> Result<String, Failure> {
-        let workspaces = self.workspaces().await?;
-        let workspace = workspaces
-            .iter()
-            .find(|name| *name == DEFAULT_WORKSPACE)
-            .or(workspaces.first());
-        Ok(workspace_path(
-            workspace.map(String::as_str).unwrap_or_default(),
-        ))
+        let names = self.list_workspaces().await?;
+        Ok(names.iter().map(|name| self.open(name)).collect())
     }
 
     /// The names of Kong's workspaces, or only [`NO_WORKSPACE`] if its URLs have no workspace
@@ -68,7 +74,7 @@ impl AdminApi {
     ///
     /// Only Kong Enterprise has such URLs. Open-source Kong 2.1 to 3.6 lists a workspace `default`,
     /// but serves nothing below `/default`.
-    pub(super) async fn workspaces(&self) -> Result<Vec<String>, Failure> {
+    async fn list_workspaces(&self) -> Result<Vec<String>, Failure> {
         let (status, body) = self
             .request(Method::GET, &format!("/workspaces?size={PAGE_SIZE}"))
             .await?;
@@ -97,7 +103,7 @@ impl AdminApi {
     /// Tests a URL below `/default`. That workspace cannot be deleted, so a 404 means that this
     /// Kong has no such URLs.
     async fn has_workspace_urls(&self) -> Result<bool, Failure> {
-        let path = format!("{}/plugins?size=1", workspace_path(DEFAULT_WORKSPACE));
+        let path = self.open(DEFAULT_WORKSPACE).path("plugins?size=1");
         Ok(self.get_optional(&path).await?.is_some())
     }
 }
@@ -120,7 +126,7 @@ impl Source for Workspace<'_> {
             Query::All(Kind::Plugins | Kind::Routes) | Query::FirstRoutes => IfMissing::Fail,
             _ => IfMissing::NoRows,
         };
-        let path = format!("{}/{collection}", self.path);
+        let path = self.path(&collection);
         self.api
             .scan_rows(&path, page_size, if_missing, |_, row| visit(row))
             .await
@@ -131,20 +137,11 @@ impl Source for Workspace<'_> {
         if matches!(key, "" | "." | "..") {
             return Ok(None);
         }
-        let path = format!("{}/{}/{}", self.path, kind.endpoint(), percent_encode(key));
+        let path = self.path(&format!("{}/{}", kind.endpoint(), percent_encode(key)));
         Ok(self
             .api
             .get_optional(&path)
             .await?
             .filter(|row| row["id"].is_string()))
-    }
-}
-
-/// Path prefix of a workspace.
-pub(super) fn workspace_path(workspace: &str) -> String {
-    if workspace == NO_WORKSPACE {
-        String::new()
-    } else {
-        format!("/{}", percent_encode(workspace))
     }
 }

@@ -141,11 +141,7 @@ impl Identity {
     /// read, those of this process fill the gaps.
     pub fn likely_variables(&self) -> Variables {
         let kong_variables = self.variables.clone();
-        if self.source == Source::Master {
-            return kong_variables;
-        }
-        if self.rights.drops_root() {
-            // This process is root and Kong is not. Kong's user must not see root's variables.
+        if !self.borrows_own_variables() {
             return kong_variables;
         }
 
@@ -158,6 +154,12 @@ impl Identity {
             // Kong's values override those of this process.
             own_variables.chain(kong_variables).collect()
         }
+    }
+
+    /// Whether this process's variables stand in for those of Kong that are unknown.
+    pub(crate) fn borrows_own_variables(&self) -> bool {
+        // Kong's user must not see root's variables.
+        self.source != Source::Master && !self.rights.drops_root()
     }
 
     /// Filters this process's `variables` for a command that runs as Kong's user, who can then read

@@ -1,10 +1,8 @@
-//! Builds the settings of a *scratch Kong*, a temporary second Kong that tests a list of plugins
-//! before the node's own Kong gets it. That test (the *preflight*) has two checks:
+//! Builds the settings of a scratch Kong for each of its uses:
 //!
-//! - The *parse check* runs `kong config parse`, which starts no nginx: [`Settings::for_parse`].
-//! - The *boot check* really starts the scratch Kong: [`Settings::for_boot`].
-//!
-//! A *rehearsal* also sends requests through it: [`Settings::for_rehearsal`].
+//! - `kong config parse`, which starts no nginx: [`Settings::for_parse`].
+//! - A start, to see that the plugins load: [`Settings::for_boot`].
+//! - A rehearsal: [`Settings::for_rehearsal`].
 //!
 //! All begin with the node's settings, which are its kong.conf overridden by `KONG_*` variables.
 //! They inherit only those that cannot disturb the running Kong, and add their own listeners.
@@ -19,7 +17,6 @@ use kctl_conf_editor::node_conf::NodeConf;
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
 
-use self::variables::{collect_variables, list_dropped_variables, uses_agents_environment};
 use super::isolation;
 use super::launcher::Launcher;
 use super::listeners::{Entrance, Listeners};
@@ -27,6 +24,7 @@ use crate::conf::inheritance::{self, Datastore, ScratchConfig};
 use crate::environment::Environment;
 use crate::installation::resolve;
 use crate::process::plugin_servers::{self, PluginServer};
+use crate::process::supervised;
 use crate::servers::dump::has_shell;
 
 /// Settings whose defaults would open a port, write outside the prefix or contact a peer. The last
@@ -68,8 +66,10 @@ const PROCESS_SETTINGS: [(&str, &str); 10] = [
 pub(super) struct Settings {
     /// The part of the node's settings that is safe for a scratch Kong.
     inherited: ScratchConfig,
-    /// The `KONG_*` variables of the node's Kong that `inherited` lacks or replaces.
-    dropped_variables: Environment,
+    /// The node's variables that only plugins read.
+    plugin_variables: Environment,
+    /// The node's other `KONG_*` variables, if `inherited` lacks them or has other values.
+    pub withheld_variables: BTreeSet<String>,
     datastore: Datastore,
     /// The node has a database, and the scratch Kong runs without it.
     pub lacks_database: bool,
@@ -81,7 +81,7 @@ pub(super) struct Settings {
     pub nginx_needs_isolation: bool,
     /// Plugins get the agent's variables, because those of the node's Kong could not be read.
     uses_agents_environment: bool,
-    /// The node has *plugin servers*, programs beside Kong that run plugins in other languages.
+    /// The node runs plugins in other languages than Lua.
     has_plugin_servers: bool,
     files: LuaFiles,
     /// Those of `plugins` that are written in Lua.
@@ -99,7 +99,7 @@ impl Settings {
     pub fn new(launcher: &Launcher<'_>, conf: &[u8]) -> Result<Self, Failure> {
         let dialect = &launcher.dialect;
         let directory = launcher.working_dir;
-        let variables = collect_variables(launcher, conf);
+        let variables = variables::collect(launcher, conf);
         let NodeConf::Conf(conf) = NodeConf::parse(conf, dialect.grammar)? else {
             return Err(Failure::new(
                 Code::NO_PREFLIGHT,
@@ -144,8 +144,12 @@ impl Settings {
         if has_plugin_servers {
             lua_plugins.retain(|name| files.has_plugin(name));
         }
+        let identity = &launcher.cli.identity;
+        let mut on_node = identity.likely_variables();
+        on_node.extend(variables.clone());
         Ok(Self {
-            dropped_variables: list_dropped_variables(launcher, variables, &inherited),
+            plugin_variables: variables::keep_for_plugins(variables),
+            withheld_variables: variables::list_withheld(on_node, &inherited.environment),
             inherited,
             lacks_database: datastore == Datastore::DbLess && setting("database") != "off",
             datastore,
@@ -157,7 +161,8 @@ impl Settings {
                 .get("nginx_main_user")
                 .or(node_settings.get("nginx_user"))
                 .cloned(),
-            uses_agents_environment: uses_agents_environment(&launcher.cli.identity),
+            uses_agents_environment: identity.borrows_own_variables()
+                && !supervised::is_supervised(),
             has_plugin_servers,
             files,
             lua_plugins,
@@ -165,15 +170,6 @@ impl Settings {
             has_default_authorities: matches!(setting(AUTHORITIES_KEY), "" | "system"),
             lua_path: setting("lua_package_path").to_owned(),
         })
-    }
-
-    /// The variables that the node's Kong has, and that a rehearsal lacks or has with other values.
-    pub fn withheld_variables(&self) -> BTreeSet<String> {
-        self.dropped_variables
-            .keys()
-            .filter(|name| !inheritance::is_for_plugins(name))
-            .cloned()
-            .collect()
     }
 
     /// Makes Lua search `first_lua_path` before the node's path.
@@ -189,8 +185,7 @@ impl Settings {
             failure.code,
             Code::PREFLIGHT_FAILED | Code::INIT_WORKER_FAILED
         );
-        let needs_hint = self.uses_agents_environment && may_come_from_plugin;
-        if !needs_hint {
+        if !self.uses_agents_environment || !may_come_from_plugin {
             return failure;
         }
         let message = format!(
@@ -272,9 +267,7 @@ impl Settings {
         let mut settings = self.for_start();
         // A preflight drops `KONG_REDIS_HOST`, which could be a setting of a later Kong. Here,
         // configurations may refer to it, and the seal would contain such a setting.
-        let mut for_plugins = self.dropped_variables.clone();
-        for_plugins.retain(|name, _| inheritance::is_for_plugins(name));
-        settings.environment.extend(for_plugins);
+        settings.environment.extend(self.plugin_variables.clone());
         settings.set("proxy_listen", Entrance::ProxySocket.address());
         settings.set("admin_listen", "off");
         settings.set("status_listen", "off");

@@ -39,7 +39,7 @@ fn a_rehearsal_inherits_a_variable_or_names_it() {
             "{name}"
         );
         assert_eq!(
-            settings.withheld_variables().contains(name),
+            settings.withheld_variables.contains(name),
             !is_inherited,
             "{name}"
         );

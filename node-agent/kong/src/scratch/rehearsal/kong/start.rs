@@ -190,7 +190,7 @@ impl Launch<'_> {
             temporary: &self.path(WORKERS_DIR),
             tested: &self.setup.tested,
             measured: &self.list_measured_plugins(),
-            withheld_variables: &settings.withheld_variables(),
+            withheld_variables: &settings.withheld_variables,
         };
         // Under this name, nginx loads the observer in place of Kong's main module.
         self.scratch

@@ -35,6 +35,8 @@ use std::collections::BTreeMap;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::rehearsal::RehearsalTask;
 use kctl_protocol::spec::Failure;
+use kctl_router::entities::Source;
+use kctl_router::matching::draft::Scheme;
 
 use crate::plan::{ChangedConfigs, Coverage, Origin, Plan, Request, Sample, Subject};
 use crate::stubs::StubAnswers;
@@ -42,8 +44,6 @@ use catalog::Catalog;
 use document::Contents;
 pub use document::id_of_copy;
 use gaps::{Gaps, Reason};
-use kctl_router::entities::Source;
-use kctl_router::matching::draft::Scheme;
 use login::{Attempt, Logins};
 use lookup::Lookup;
 use samples::{Choice, Methods};

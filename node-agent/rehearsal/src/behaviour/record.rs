@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_protocol::name::PluginName;
+use kctl_router::entities::row::list_rows;
 
 use super::format::{Arguments, Behaviour, Effect, Group, VERSION};
 use super::noise::Noise;
@@ -10,7 +11,6 @@ use super::selection::REPEATS;
 use super::stable::{Stabilizer, digest};
 use super::{Recording, details, effects, requests};
 use crate::run::{Call, Run};
-use kctl_router::entities::row::list_rows;
 
 /// The plan must come from [`super::select_requests`]. `rerun` is a second run with the plugins, at
 /// least a second after the first. It may have the requests of [`super::add_repeats`].

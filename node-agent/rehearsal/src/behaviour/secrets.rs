@@ -11,6 +11,7 @@ use std::sync::LazyLock;
 use kctl_kong_config::secret::signs::{self, CREDENTIAL_FIELDS, compile};
 use kctl_kong_config::secret::{Finder, is_vault_reference};
 use kctl_kong_config::variables::occurs_in;
+use kctl_router::entities::row::{list_rows, sort_fields};
 use regex::Regex;
 use serde_json::Value;
 
@@ -19,7 +20,6 @@ use super::placeholders::{Spelling, list_spellings};
 use crate::explore::list_derived_values;
 use crate::plan::{Plan, Request};
 use crate::planner::INVENTED_TAG;
-use kctl_router::entities::row::{list_rows, sort_fields};
 
 /// The attributes of a schema's fields, by paths such as `config.targets[].key`.
 pub type SchemaFields = BTreeMap<String, BTreeMap<String, Value>>;

@@ -1,6 +1,10 @@
 //! A *base* is a request of the planner. Its variants must be valid HTTP, and keep its route and
 //! its invented credentials.
 
+use kctl_router::entities::row::list_rows;
+use kctl_router::matching::condition::Condition;
+use kctl_router::matching::draft::{DEFAULT_HEADERS, Draft, is_same_header};
+use kctl_router::matching::route::Route;
 use serde_json::Value;
 
 use super::assemble::split_target;
@@ -10,11 +14,6 @@ use super::fields::{find_header, read_name};
 use super::observation::Observation;
 use crate::plan::{Plan, Request};
 use crate::run::{Input, Run};
-use kctl_router::entities::row::list_rows;
-use kctl_router::matching::condition::Condition;
-use kctl_router::matching::draft::is_same_header;
-use kctl_router::matching::draft::{DEFAULT_HEADERS, Draft};
-use kctl_router::matching::route::Route;
 
 /// The start of the headers that pin a request to its route, or instruct the observer.
 pub const OWN_HEADERS: &str = "x-kctl";

@@ -7,6 +7,8 @@ mod shell;
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use kctl_router::matching::draft::DEFAULT_HEADERS;
+
 use self::shell::Shell;
 use super::assemble::{self, join_target, split_target};
 use super::base::{OWN_HEADERS, has_default_header};
@@ -15,7 +17,6 @@ use super::recipe::Edit;
 use super::text::{Core, Text, join_login};
 use crate::plan::{Plan, Request};
 use crate::run::Input;
-use kctl_router::matching::draft::DEFAULT_HEADERS;
 
 const DEFAULT_HTTP_PORT: u16 = 8000;
 const DEFAULT_HTTPS_PORT: u16 = 8443;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use kctl_protocol::name::PluginName;
+use kctl_router::entities::row::{for_each_leaf, list_rows, sort_fields};
 use serde_json::{Value, json};
 
 use super::constants::extend_distinct;
@@ -14,7 +15,6 @@ use super::sizes::Size;
 use super::text::{Core, Text, list_neighbours};
 use crate::plan::{Plan, Request};
 use crate::run::{Input, Run};
-use kctl_router::entities::row::{for_each_leaf, list_rows, sort_fields};
 
 /// Longer values are certificates or templates, which no client sends.
 const MAX_VALUE_BYTES: usize = 1024;

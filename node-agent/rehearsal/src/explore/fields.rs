@@ -1,10 +1,10 @@
 //! Edits one named value among headers, arguments, cookies or the fields of JSON.
 
+use kctl_router::matching::draft::is_same_header;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use super::recipe::Edit;
-use kctl_router::matching::draft::is_same_header;
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')

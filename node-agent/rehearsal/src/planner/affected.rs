@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::Failure;
+use kctl_router::entities::Kind;
 
 use super::catalog::Config;
 use super::gaps::{Gaps, Reason};
 use super::lookup::{CONCURRENT_LOOKUPS, Lookup, MAX_SCANNED_ROUTES, concurrently};
 use super::samples::{self, Choice, Methods};
 use super::{bundled, route_search};
-use kctl_router::entities::Kind;
 
 /// A person waits for this rehearsal. A route counts again for each consumer's configuration.
 pub const MAX_ROUTES: usize = 30;

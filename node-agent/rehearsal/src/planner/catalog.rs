@@ -17,13 +17,12 @@ use kctl_kong_config::{Scope, unknown_fields};
 use kctl_protocol::codes::Code;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::Failure;
+use kctl_router::entities::{Kind, Partials, Query, Source, read_all, row, stop_if};
 use serde_json::{Value, json};
 
 pub use self::change::GatewayChange;
 pub use self::config::{Config, Role, Side};
 use super::{Tasks, bundled};
-use kctl_router::entities::row;
-use kctl_router::entities::{Kind, Partials, Query, Source, read_all, stop_if};
 
 /// Limits the memory of a catalog. About 100,000 ordinary configurations fit.
 const MAX_BYTES: usize = 64 << 20;

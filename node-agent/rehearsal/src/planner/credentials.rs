@@ -6,14 +6,13 @@ use std::collections::BTreeSet;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD};
 use kctl_protocol::probe::Probe;
+use kctl_router::entities::{Kind, Query, row, stop_if};
+use kctl_router::matching::draft::{Draft, Field, Scheme};
+use kctl_router::matching::route::Route;
 use serde_json::Value;
 
 use super::gaps::Reason;
 use super::lookup::Lookup;
-use kctl_router::entities::row;
-use kctl_router::entities::{Kind, Query, stop_if};
-use kctl_router::matching::draft::{Draft, Field, Scheme};
-use kctl_router::matching::route::Route;
 
 /// A lookup by key would write the key to the Admin API's access log. So the planner scans the
 /// keys, and gives up after so many.

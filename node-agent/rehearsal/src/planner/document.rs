@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_kong_config::Scope;
 use kctl_kong_config::compare::named_id;
 use kctl_protocol::spec::Failure;
+use kctl_router::entities::{Kind, Query, read_all, row};
+use kctl_router::matching::route::Route;
 use serde_json::{Value, json};
 
 use super::catalog::{Catalog, Config, Side};
@@ -17,9 +19,6 @@ use super::login::Inventions;
 use super::lookup::{Lookup, concurrently};
 use super::{bundled, stand_ins};
 use crate::plan;
-use kctl_router::entities::row;
-use kctl_router::entities::{Kind, Query, read_all};
-use kctl_router::matching::route::Route;
 
 /// The document has no certificates and no workspaces. `ttl` is a duration in the Admin API, but a
 /// point in time in a declarative file.

@@ -7,14 +7,13 @@ use kctl_kong_config::Scope;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::rehearsal::Gap;
 use kctl_protocol::spec::Failure;
+use kctl_router::entities::{Kind, row};
 
 use super::affected::MAX_ROUTES;
 use super::catalog::Config;
 use super::credentials::MAX_SCANNED_KEYS;
 use super::lookup::Lookup;
 use super::probes::MAX_ROUTES_OF_PROBE;
-use kctl_router::entities::Kind;
-use kctl_router::entities::row;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {

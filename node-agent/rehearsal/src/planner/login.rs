@@ -20,6 +20,8 @@ mod signed_tokens;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_protocol::name::PluginName;
+use kctl_router::entities::{Kind, row};
+use kctl_router::matching::draft::Draft;
 use serde_json::Value;
 
 use self::account::Account;
@@ -30,8 +32,6 @@ use super::catalog::Side;
 use super::lookup::Lookup;
 use super::samples::Choice;
 use crate::plan::{Holder, InventedCredential};
-use kctl_router::entities::{Kind, row};
-use kctl_router::matching::draft::Draft;
 
 /// A request, and the invented credentials in it.
 pub struct Attempt {

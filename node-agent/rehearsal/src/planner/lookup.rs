@@ -7,11 +7,11 @@ use std::sync::Arc;
 use futures_util::lock::Mutex;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use kctl_protocol::spec::Failure;
+use kctl_router::entities::{Kind, Query, Source, stop_if};
+use kctl_router::matching::route::Route;
 use serde_json::Value;
 
 use super::catalog::Catalog;
-use kctl_router::entities::{Kind, Query, Source, stop_if};
-use kctl_router::matching::route::Route;
 
 /// The workers that answer lookups also serve clients.
 pub const CONCURRENT_LOOKUPS: usize = 8;

@@ -7,6 +7,10 @@ use std::ops::ControlFlow;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::probe::Probe;
 use kctl_protocol::spec::Failure;
+use kctl_router::entities::{Kind, Query};
+use kctl_router::matching::condition::Match;
+use kctl_router::matching::draft::{Draft, Scheme};
+use kctl_router::matching::route::Route;
 
 use super::credentials;
 use super::document::Contents;
@@ -15,10 +19,6 @@ use super::lookup::{Lookup, concurrently};
 use super::route_search::find_obstacle;
 use crate::plan::{Origin, Request};
 use crate::stubs::StubAnswers;
-use kctl_router::entities::{Kind, Query};
-use kctl_router::matching::condition::Match;
-use kctl_router::matching::draft::{Draft, Scheme};
-use kctl_router::matching::route::Route;
 
 /// Keeps the rehearsal small. A route that kctl cannot evaluate may match any probe.
 pub const MAX_ROUTES_OF_PROBE: usize = 200;

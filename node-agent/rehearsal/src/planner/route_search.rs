@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 
 use kctl_kong_config::Scope;
 use kctl_protocol::spec::Failure;
+use kctl_router::entities::{Kind, Query, row};
+use kctl_router::matching::route::Route;
 
 use super::catalog::{Catalog, Config, Role};
 use super::gaps::Reason;
 use super::lookup::{Lookup, MAX_SCANNED_ROUTES};
 use super::places::Access;
-use kctl_router::entities::{Kind, Query, row};
-use kctl_router::matching::route::Route;
 
 pub enum Found {
     /// At least one route. Those that need no credentials come first.

@@ -11,15 +11,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::compare::named_id;
+use kctl_router::entities::row;
+use kctl_router::matching::condition::{Condition, Match};
+use kctl_router::matching::draft::{Draft, Scheme};
+use kctl_router::matching::route::Route;
 use serde_json::json;
 
 use super::pin::Pin;
 use super::samples::Choice;
 use crate::plan::Request;
-use kctl_router::entities::row;
-use kctl_router::matching::condition::{Condition, Match};
-use kctl_router::matching::draft::{Draft, Scheme};
-use kctl_router::matching::route::Route;
 
 const USUAL_METHODS: [&str; 2] = ["GET", "POST"];
 const MAX_REQUESTS_OF_ROUTE: usize = 2;

@@ -12,6 +12,7 @@ use std::collections::{BTreeSet, VecDeque};
 use kctl_kong_config::Scope;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::Failure;
+use kctl_router::matching::route::Route;
 
 use super::catalog::{Catalog, Config};
 use super::gaps::{Gaps, Reason};
@@ -19,7 +20,6 @@ use super::lookup::{Lookup, concurrently};
 use super::places::{self, Access, Place};
 use super::route_search::{self, Found};
 use super::variety::{self, Group};
-use kctl_router::matching::route::Route;
 
 /// The most samples of one plugin. Each costs a few lookups, and a few requests in every run.
 pub const MAX_SAMPLES: usize = 50;

@@ -5,11 +5,11 @@ mod pin;
 
 use futures_util::FutureExt as _;
 use kctl_protocol::probe::Probe;
+use kctl_router::entities::Store;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::*;
-use kctl_router::entities::Store;
 
 fn plan_workspaces(files: &[Value], probes: &[Probe]) -> Plan {
     let task = RehearsalTask {

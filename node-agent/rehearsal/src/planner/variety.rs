@@ -14,10 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 
 use kctl_kong_config::scope::ScopeKind;
+use kctl_router::entities::row;
 use serde_json::Value;
 
 use super::catalog::{Catalog, Config};
-use kctl_router::entities::row;
 
 /// A field with more distinct values than this is no mode.
 const MAX_VALUES_OF_MODE: usize = 12;

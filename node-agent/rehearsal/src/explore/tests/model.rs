@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_protocol::name::PluginName;
 use kctl_protocol::probe::Probe;
+use kctl_router::matching::draft::DEFAULT_HEADERS;
 use serde_json::{Value, json};
 
 use crate::explore::{Explorer, measure};
@@ -13,7 +14,6 @@ use crate::run::{
     Answer, Call, Constant, Exchange, Input, Message, Run, SourceFile, UpstreamRequest,
 };
 use crate::stubs::{Reply, StubAnswers};
-use kctl_router::matching::draft::DEFAULT_HEADERS;
 
 const FILE: &str = "handler.lua";
 /// The result of a plugin that lets the request reach the upstream.

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_kong_config::Scope;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::Failure;
+use kctl_router::entities::{Source, row};
 use serde_json::Value;
 
 use super::{Catalog, Config, Role, Side};
 use crate::planner::{bundled, stand_ins};
-use kctl_router::entities::{Source, row};
 
 /// Edited configurations, removed plugins and coming releases, in any mix.
 #[derive(Clone, Debug, Default)]

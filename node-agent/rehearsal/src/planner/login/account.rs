@@ -2,13 +2,13 @@
 //! so equal gateways give equal plans. The rows have only fields that every Kong since 3.0 knows.
 
 use kctl_kong_config::compare::named_id;
+use kctl_router::entities::{Kind, Source, row};
 use serde_json::{Value, json};
 
 use super::guard::{Guard, Mechanism};
 use super::{present, signed_tokens};
 use crate::planner::INVENTED_TAG;
 use crate::planner::credentials::read_key_claim;
-use kctl_router::entities::{Kind, Source, row};
 
 /// The start of 2024. Otherwise, each Kong of a rehearsal would fill in its own time.
 pub const CREATED_AT: u64 = 1_704_067_200;

@@ -1,12 +1,12 @@
 //! An invented credential must stay valid at any time, and with any method, path and body. So the
 //! rehearsal's copy of a configuration drops the *demands* that depend on these.
 
+use kctl_router::entities::row;
 use serde_json::{Value, json};
 
 use super::guard::Mechanism;
 use super::present::LIFETIME;
 use crate::planner::stand_ins::open_fields;
-use kctl_router::entities::row;
 
 pub fn relax(mechanism: Mechanism, plugin_row: &mut Value) {
     let fields = open_fields(plugin_row);

@@ -1,11 +1,11 @@
 //! Chooses the ACL groups of the invented consumers on one route.
 
+use kctl_router::entities::row;
+use kctl_router::matching::route::Route;
 use serde_json::Value;
 
 use crate::plan::Holder;
 use crate::planner::catalog::{Catalog, Config};
-use kctl_router::entities::row;
-use kctl_router::matching::route::Route;
 
 /// Stands for all groups that a configuration does not name.
 const NEUTRAL_GROUP: &str = "kctl-rehearsal";

@@ -3,14 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_router::entities::{Kind, Query, stop_if};
+use kctl_router::matching::route::Route;
 use serde_json::Value;
 
 use super::signed_tokens;
 use crate::planner::catalog::{Config, Side};
 use crate::planner::credentials::guess_kind;
 use crate::planner::lookup::Lookup;
-use kctl_router::entities::{Kind, Query, stop_if};
-use kctl_router::matching::route::Route;
 
 /// One page of the Admin API shows which algorithms are in use.
 const MAX_SCANNED_TOKENS: usize = 1000;

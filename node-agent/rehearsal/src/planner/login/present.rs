@@ -3,6 +3,8 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use hmac::{Hmac, KeyInit, Mac};
+use kctl_router::entities::row;
+use kctl_router::matching::draft::{Draft, Field};
 use serde_json::{Value, json};
 use sha2::{Sha256, Sha384, Sha512};
 
@@ -12,8 +14,6 @@ use super::guard::{Guard, Mechanism};
 use crate::plan::{Holder, InventedCredential};
 use crate::planner::credentials::{DEFAULT_KEY_NAME, read_key_claim};
 use crate::run::Input;
-use kctl_router::entities::row;
-use kctl_router::matching::draft::{Draft, Field};
 
 const AUTHORIZATION: &str = "authorization";
 /// Both `basic-auth` and `hmac-auth` read either header.

@@ -2,8 +2,9 @@ mod bundled;
 mod credentials;
 mod routes;
 
-use super::*;
 use kctl_router::entities::Kind;
+
+use super::*;
 
 /// The service `shop` has the routes `a` and `b`; `c` has no service. Ids serve as names.
 fn build_gateway(plugins: &[Value]) -> Store {

@@ -1,7 +1,7 @@
 use async_trait::async_trait;
+use kctl_router::entities::{Query, Visitor};
 
 use super::*;
-use kctl_router::entities::{Query, Visitor};
 
 #[test]
 fn a_global_change_skips_a_route_with_its_own_configuration() {

@@ -13,16 +13,16 @@
 //! | Put the file together | `record` |
 //! | Rebuild two runs for [`crate::compare`] | `alignment`, `comparison` |
 
-mod alignment;
 mod comparison;
-mod details;
 mod effects;
 mod file;
 pub mod format;
-mod noise;
+mod markers;
+mod names;
 mod placeholders;
 mod record;
 mod requests;
+mod saved_run;
 mod secrets;
 mod selection;
 mod stable;
@@ -33,11 +33,11 @@ use kctl_kong_config::secret::signs::compile;
 use kctl_protocol::name::PluginName;
 use serde_json::Value;
 
-pub use self::alignment::{ChangedValue, ChangedValues};
 pub use self::comparison::{Comparison, compare};
 pub use self::file::{FileError, is_behaviour_file};
 pub use self::record::record;
 pub use self::requests::{Missing, Restored, restore_plan};
+pub use self::saved_run::{ChangedValue, ChangedValues};
 pub use self::secrets::{SchemaFields, Secrets};
 pub use self::selection::{add_repeats, select_requests};
 use crate::plan::Plan;

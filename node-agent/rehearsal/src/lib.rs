@@ -10,6 +10,7 @@
 //! | [`outputs`] | What plugins sent, wrote and logged besides |
 //! | [`stubs`] | What the upstream and the services of plugins answer |
 //! | [`explore`] | Varies the requests and these answers, guided by what the plugin read and ran |
+//! | `details` | Splits these results into values that can be compared one by one |
 //! | [`compare`] | Turns the runs of both sides into a report |
 //! | [`behaviour`] | Saves a run as a file, and compares a later run with it |
 //!
@@ -18,6 +19,7 @@
 
 pub mod behaviour;
 pub mod compare;
+mod details;
 pub mod explore;
 pub mod outputs;
 pub mod plan;

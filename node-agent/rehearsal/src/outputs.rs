@@ -4,7 +4,7 @@
 use kctl_kong_config::secret::KongText;
 use serde::{Deserialize, Serialize};
 
-use crate::compare::parts::Details;
+use crate::details::Details;
 use crate::run::UpstreamRequest;
 
 /// People notice a shorter wait only in their statistics.

@@ -10,10 +10,10 @@ use kctl_protocol::rehearsal::{
 use serde::Serialize;
 
 use super::Recording;
-use super::alignment::{Aligner, ChangedValues};
 use super::format::Behaviour;
 use super::record::{digest_configurations, list_versions};
 use super::requests::Restored;
+use super::saved_run::{Aligner, ChangedValues};
 use crate::run::{LoadedPlugin, Run};
 
 #[derive(Clone, Debug, Default, Serialize)]

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::details::{self, CLIENT_HEADER};
 use super::format::{Details, Effect, REMOVED, SavedBypass, Status, UncaughtError};
+use super::names::{self, CLIENT_HEADER};
 use super::stable::Stabilizer;
 use crate::run::{Answer, Call, Exchange};
 
@@ -67,21 +67,19 @@ pub(super) fn describe(
     let ending = Ending::of(exchange);
     let control_ending = Ending::of(control);
     let usual = list_usual_details(exchange, control, stabilizer);
-    let (from_kong, mut from_plugins): (Details, Details) = details::list(exchange, stabilizer)
+    let (from_kong, mut from_plugins): (Details, Details) = names::list(exchange, stabilizer)
         .into_iter()
-        .partition(|(name, value)| {
-            usual.get(name) == Some(value) || details::is_stamp(name, value)
-        });
+        .partition(|(name, value)| usual.get(name) == Some(value) || names::is_stamp(name, value));
     if has_same_sender(exchange, control) {
         for (name, value) in usual {
-            if !from_kong.contains_key(&name) && value != details::REQUEST_ID {
+            if !from_kong.contains_key(&name) && value != names::REQUEST_ID {
                 from_plugins
                     .entry(name)
                     .or_insert_with(|| REMOVED.to_owned());
             }
         }
     }
-    from_plugins.extend(details::list_outputs(&exchange.outputs, stabilizer));
+    from_plugins.extend(names::list_outputs(&exchange.outputs, stabilizer));
     Effect {
         status: ending.status,
         repeats: 0,
@@ -107,7 +105,7 @@ pub(super) fn list_usual_details(
     control: &Exchange,
     stabilizer: &Stabilizer<'_>,
 ) -> Details {
-    let mut usual = details::list(control, stabilizer);
+    let mut usual = names::list(control, stabilizer);
     if exchange.upstream.is_none() && !has_same_sender(exchange, control) {
         // Plugins such as `cors` add their headers to any answer.
         usual.retain(|name, _| name.starts_with(CLIENT_HEADER));

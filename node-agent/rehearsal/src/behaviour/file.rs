@@ -7,7 +7,7 @@ use regex::Regex;
 
 use super::compile;
 use super::format::{Behaviour, Group, SavedRequest, VERSION};
-use super::noise::spread_markers;
+use super::markers::spread_markers;
 use super::placeholders::count_padding_bytes;
 use crate::plan::InventedCredential;
 

@@ -6,10 +6,10 @@ use kctl_protocol::name::PluginName;
 use kctl_router::entities::row::list_rows;
 
 use super::format::{Arguments, Behaviour, Effect, Group, VERSION};
-use super::noise::Noise;
+use super::markers::Noise;
 use super::selection::REPEATS;
 use super::stable::{Stabilizer, digest};
-use super::{Recording, details, effects, requests};
+use super::{Recording, effects, names, requests};
 use crate::run::{Call, Run};
 
 /// The plan must come from [`super::select_requests`]. `rerun` is a second run with the plugins, at
@@ -44,8 +44,8 @@ pub fn record(
         configurations: digest_configurations(recording),
         background_errors: effects::list_errors(background, &stabilizer),
         background_outputs: noise.mark_background(
-            &details::list_outputs(&recording.run.background_outputs, &stabilizer),
-            &details::list_outputs(&rerun.background_outputs, &stabilizer),
+            &names::list_outputs(&recording.run.background_outputs, &stabilizer),
+            &names::list_outputs(&rerun.background_outputs, &stabilizer),
         ),
         groups: build_groups(recording, results, &noise),
         complete: true,

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_protocol::rehearsal::Difference;
 
 use super::findings::{Cause, Finding, Quote};
-use super::parts::Part;
 use super::report::{count, shorten};
 use super::secrets::Mask;
+use crate::details::Part;
 use crate::explore;
 use crate::plan::Plan;
 use crate::stubs::StubAnswers;

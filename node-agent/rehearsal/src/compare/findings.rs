@@ -8,9 +8,9 @@ use kctl_protocol::rehearsal::{DifferenceKind, Gap, Severity};
 
 use super::assumptions::Assumptions;
 use super::outcome::{End, Outcome};
-use super::parts::Detail;
 use super::upgrade::Case;
 use super::{errors, severity};
+use crate::details::Detail;
 use crate::plan::{Plan, Request};
 use crate::run::Call;
 

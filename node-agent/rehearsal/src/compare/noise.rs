@@ -12,9 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::errors::KnownErrors;
 use super::outcome::{End, Outcome};
-use super::parts::{self, Detail, Details, Receiver, split_outputs};
 use super::upgrade::Case;
 use super::{ROUNDS, list_exchanges};
+use crate::details::{self, Detail, Details, Receiver, split_outputs};
 use crate::outputs::{Channel, Outputs};
 use crate::plan::{Plan, Request};
 use crate::run::{Exchange, Input, Run};
@@ -203,7 +203,7 @@ impl Noise {
 
 /// `None` has the details of the client and the upstream.
 fn split_by_channel(exchange: &Exchange) -> BTreeMap<Option<Channel>, Details> {
-    let mut by_channel = BTreeMap::from([(None, parts::split(exchange))]);
+    let mut by_channel = BTreeMap::from([(None, details::split(exchange))]);
     for (detail, value) in split_outputs(&exchange.outputs).into_owned() {
         if let Receiver::Output(channel) = detail.receiver {
             by_channel

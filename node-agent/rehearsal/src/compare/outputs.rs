@@ -4,10 +4,10 @@
 use kctl_protocol::plural;
 use kctl_protocol::rehearsal::DifferenceKind;
 
-use super::details::{self, Edit};
 use super::findings::{Cause, Change, Quote};
-use super::parts::{Detail, Details, Part, Receiver, find_message, split_outputs};
+use super::messages::{self, Edit};
 use super::upgrade::Upgrade;
+use crate::details::{Detail, Details, Part, Receiver, find_message, split_outputs};
 use crate::outputs::{Channel, LONG_WAIT_SECONDS, Outputs};
 use crate::run::Call;
 
@@ -68,7 +68,7 @@ impl Comparison<'_> {
         }
 
         let mut changes = Vec::new();
-        for detail in details::list_all(self.former_details, self.new_details) {
+        for detail in messages::list_all(self.former_details, self.new_details) {
             if detail.receiver == count.receiver && *detail != count {
                 let edit = self.find_edit(detail);
                 changes.extend(edit.and_then(|edit| self.describe_content(channel, detail, edit)));
@@ -81,7 +81,7 @@ impl Comparison<'_> {
     }
 
     fn find_edit(&self, detail: &Detail) -> Option<Edit> {
-        details::find_edit(self.upgrade, detail, self.former_details, self.new_details)
+        messages::find_edit(self.upgrade, detail, self.former_details, self.new_details)
     }
 
     fn compare_waits(&self, count_edit: Option<Edit>) -> Option<Change> {
@@ -151,7 +151,7 @@ impl Comparison<'_> {
             }
             _ => Change {
                 kind: DifferenceKind::Output,
-                ..details::describe(detail, edit, self.new_details)
+                ..messages::describe(detail, edit, self.new_details)
             },
         };
         Some(Change {

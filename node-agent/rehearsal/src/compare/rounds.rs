@@ -13,7 +13,7 @@ use super::history::{History, has_need};
 use super::outcome::{End, Outcome};
 use super::outputs::{self, Side};
 use super::upgrade::{Case, Round};
-use super::{configs, details, errors, severity};
+use super::{configs, errors, messages, severity};
 use crate::run::{Answer, Exchange, Need};
 
 /// The words of LuaJIT, nginx and Go for an allocation that has failed.
@@ -48,7 +48,7 @@ pub(super) fn compare(case: &Case<'_>, history: &mut History) -> Vec<Change> {
     if changes.is_empty()
         && let Some(&round) = case.rounds.first()
     {
-        changes = details::compare(case);
+        changes = messages::compare(case);
         changes.extend(compare_outputs(case));
         for change in &mut changes {
             change

@@ -2,10 +2,10 @@
 
 use kctl_protocol::probe::Probe;
 
+use super::edit::{Edit, Edits, FORM, Framing, JSON};
 use super::fields::{
     edit_arguments, edit_cookies, edit_json, escape, find_header, list_values, set_header,
 };
-use super::recipe::{Edit, Edits, FORM, Framing, JSON};
 use crate::plan::Request;
 use crate::run::Input;
 

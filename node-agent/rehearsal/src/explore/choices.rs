@@ -1,8 +1,8 @@
 //! Lists the edits for one input, the most telling first.
 
 use super::constants::{Ranked, extend_distinct};
+use super::edit::{Edit, FORM, Framing, JSON, OBJECT, Payload};
 use super::inputs::is_named_by_client;
-use super::recipe::{Edit, FORM, Framing, JSON, OBJECT, Payload};
 use super::service::Stance;
 use super::sizes::{Size, wrap_in_json};
 use super::text::{Claims, Core, Text};

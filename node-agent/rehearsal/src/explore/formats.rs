@@ -2,8 +2,8 @@
 //! two halves. No other value gets past such a parser.
 
 use super::choices::{Choices, is_authorization};
+use super::edit::Edit;
 use super::inputs::{find_name, is_named_by_client};
-use super::recipe::Edit;
 use super::text::{Core, Text};
 use crate::run::Input;
 

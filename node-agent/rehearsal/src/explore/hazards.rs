@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::recipe::{Edit, Edits};
+use super::edit::{Edit, Edits};
 use super::text::Text;
 use crate::run::Input;
 

@@ -1,8 +1,8 @@
 //! Names a request for a report, and tells which of two requests is simpler. A name has no values
 //! of configurations, probes or credentials.
 
+use super::edit::Edit;
 use super::inputs::{find_name, is_of_client};
-use super::recipe::Edit;
 use super::text::{Claims, Core, Text};
 use crate::plan::{Holder, InventedCredential, Request};
 use crate::run::Input;

@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::edit::Recipe;
 use super::observation::{Divergence, Ending, Line, Observation};
 use super::queue::Cost;
-use super::recipe::Recipe;
 use crate::plan::{Plan, Request};
 use crate::run::Input;
 use crate::stubs::Stage;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::recipe::Recipe;
+use super::edit::Recipe;
 use crate::stubs::Stage;
 
 /// How little a variant promises. The n-th edit of an input costs about n, so that all inputs and

@@ -7,12 +7,12 @@ use kctl_protocol::name::{PluginName, is_bundled};
 
 use super::base::Base;
 use super::constants::Constants;
+use super::edit::{Edit, Recipe};
 use super::hazards::Hazards;
 use super::novelty::{Discovery, Footing, Novelty};
 use super::observation::Observation;
 use super::offspring::Parent;
 use super::queue::{Cost, DECISIVE, Queue, SHRINKING};
-use super::recipe::{Edit, Recipe};
 use super::series::Repeater;
 use super::service::{ServiceFields, Stance};
 use super::{Variant, assemble, inputs, upstream};

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
+use super::edit::{JSON, Recipe};
 use super::fields::set_field;
-use super::recipe::{JSON, Recipe};
 use super::text::{FAR_FUTURE, INVENTED};
 use super::upstream::{ERROR, HTML, edit_reply, reply_with_status};
 use crate::run::Input;

@@ -3,7 +3,7 @@
 
 use std::ops::RangeInclusive;
 
-use super::recipe::{Edit, Framing, JSON, Payload};
+use super::edit::{Edit, Framing, JSON, Payload};
 use super::text::{Core, Text};
 
 /// A smaller body has no room for JSON, and a larger one takes too much time and memory.

@@ -1,8 +1,8 @@
 //! Invents the replies of the upstream.
 
+use super::edit::{Edit, Edits, JSON};
 use super::fields::{edit_json, list_values, set_header};
 use super::naming::describe_edit;
-use super::recipe::{Edit, Edits, JSON};
 use crate::run::Input;
 use crate::stubs::Reply;
 

@@ -85,7 +85,7 @@ pub(crate) fn split(exchange: &Exchange) -> Details {
 }
 
 /// The numbers in the headers that tell the client what is left of its limit.
-pub(super) fn list_remaining(exchange: &Exchange) -> BTreeMap<&str, i64> {
+pub(crate) fn list_remaining(exchange: &Exchange) -> BTreeMap<&str, i64> {
     let Answer::Response { message, .. } = &exchange.answer else {
         return BTreeMap::new();
     };
@@ -97,7 +97,7 @@ pub(super) fn list_remaining(exchange: &Exchange) -> BTreeMap<&str, i64> {
 }
 
 /// A quick test that spares most exchanges the split. False says nothing.
-pub(super) fn are_identical(one: &Exchange, other: &Exchange) -> bool {
+pub(crate) fn are_identical(one: &Exchange, other: &Exchange) -> bool {
     list_raw_parts(one) == list_raw_parts(other)
 }
 

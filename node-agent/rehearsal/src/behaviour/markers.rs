@@ -10,9 +10,9 @@ use std::sync::LazyLock;
 use regex::Regex;
 
 use super::compile;
-use super::details::{find_channel, name_count};
 use super::effects::Ending;
 use super::format::{Behaviour, Details, Effect, OPTIONAL, REMOVED, Status, VARIES};
+use super::names::{find_channel, name_count};
 use crate::compare::switches_often;
 use crate::outputs::Channel;
 use crate::run::Run;

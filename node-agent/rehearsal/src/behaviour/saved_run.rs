@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_protocol::name::is_bundled;
 use serde::Serialize;
 
-use super::details::{self, CLIENT_BODY};
 use super::format::{Behaviour, Details, Effect, OPTIONAL, REMOVED, Status, VARIES};
+use super::names::{self, CLIENT_BODY};
 use super::stable::Stabilizer;
 use super::{Recording, effects};
 use crate::explore;
@@ -103,13 +103,12 @@ impl<'a> Aligner<'a> {
         let saved = &self.behaviour.background_outputs;
         let mut details = saved.clone();
         if !self.recording.plan.omits_outputs {
-            let now =
-                details::list_outputs(&self.recording.run.background_outputs, &self.stabilizer);
+            let now = names::list_outputs(&self.recording.run.background_outputs, &self.stabilizer);
             for name in BTreeSet::from_iter(saved.keys().chain(now.keys())) {
                 self.apply_change(name, now.get(name).map(String::as_str), false, &mut details);
             }
         }
-        [saved, &details].map(details::build_outputs)
+        [saved, &details].map(names::build_outputs)
     }
 
     /// Whether the call has thrown, and the file has an error for its plugin and phase too.
@@ -163,13 +162,13 @@ impl<'a> Aligner<'a> {
         details: &mut Details,
     ) {
         let former = details.get(name).map(String::as_str);
-        let channel = details::find_channel(name);
+        let channel = names::find_channel(name);
         if self.is_match(former, new) || channel.is_some_and(|channel| is_sampled(channel, details))
         {
             return;
         }
         // Plugins send and log what Kong tells them, and no control shows that.
-        let may_quote_kong = channel.is_some() && !details::is_count_of_sending(name);
+        let may_quote_kong = channel.is_some() && !names::is_count_of_sending(name);
         if self.is_other_kong()
             && (is_kongs || may_quote_kong || self.differs_by_version(former, new))
         {
@@ -211,7 +210,7 @@ impl<'a> Aligner<'a> {
         let former = former.unwrap_or_default();
         let new = new.unwrap_or_default();
         let updated = former.replace(&self.behaviour.kong.version, &self.recording.kong.version);
-        former != new && details::remove_product(&updated) == details::remove_product(new)
+        former != new && names::remove_product(&updated) == names::remove_product(new)
     }
 }
 
@@ -219,7 +218,7 @@ impl<'a> Aligner<'a> {
 fn is_sampled(channel: Channel, details: &Details) -> bool {
     let on_channel = details
         .iter()
-        .filter(|(name, _)| details::find_channel(name) == Some(channel));
+        .filter(|(name, _)| names::find_channel(name) == Some(channel));
     on_channel.map(|(_, value)| value).eq([OPTIONAL])
 }
 
@@ -262,7 +261,7 @@ fn build_exchange(effect: &Effect, details: &Details) -> Exchange {
         answer: match effect.status {
             Status::Code(status) => Answer::Response {
                 status,
-                message: details::build_response(details),
+                message: names::build_response(details),
             },
             Status::Incomplete => Answer::Broken,
             Status::Timeout => Answer::TimedOut,
@@ -270,8 +269,8 @@ fn build_exchange(effect: &Effect, details: &Details) -> Exchange {
         },
         upstream: effect
             .reaches_upstream
-            .then(|| details::build_upstream_request(details)),
-        outputs: details::build_outputs(details),
+            .then(|| names::build_upstream_request(details)),
+        outputs: names::build_outputs(details),
         route_id: None,
         calls: errors.chain(answers).collect(),
         inputs: Vec::new(),

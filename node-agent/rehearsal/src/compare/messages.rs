@@ -10,8 +10,8 @@ use kctl_protocol::rehearsal::DifferenceKind;
 use super::findings::Change;
 use super::outcome::Outcome;
 use super::outputs::name_receiver;
-use super::parts::{self, Detail, Details, Part, Receiver};
 use super::upgrade::{Case, Round, Upgrade};
+use crate::details::{self, Detail, Details, Part, Receiver};
 
 /// The years 2023 to 2100, in seconds.
 const UNIX_TIMES: Range<u64> = 1_700_000_000..4_100_000_000;
@@ -65,14 +65,14 @@ fn compare_remaining(case: &Case<'_>) -> Option<Change> {
     let runs = case.upgrade.all_former_runs.iter();
     let distinct = BTreeSet::from_iter(runs.map(|run| {
         let exchanges = run.exchanges_of(case.position).iter();
-        Vec::from_iter(exchanges.map(parts::list_remaining))
+        Vec::from_iter(exchanges.map(details::list_remaining))
     }));
     if distinct.len() > 1 {
         return None;
     }
     case.rounds.iter().find_map(|round| {
-        let new = parts::list_remaining(round.new);
-        let (name, _) = parts::list_remaining(round.former)
+        let new = details::list_remaining(round.new);
+        let (name, _) = details::list_remaining(round.former)
             .into_iter()
             .find(|(name, number)| new.get(name).is_some_and(|other| other != number))?;
         let detail = Detail {
@@ -92,11 +92,11 @@ pub(super) fn list_all<'a>(
 }
 
 fn compare_round(upgrade: &Upgrade<'_>, round: Round<'_>) -> Vec<Change> {
-    if parts::are_identical(round.former, round.new) {
+    if details::are_identical(round.former, round.new) {
         return Vec::new();
     }
-    let former = parts::split(round.former);
-    let new = parts::split(round.new);
+    let former = details::split(round.former);
+    let new = details::split(round.new);
     let mut changes = Vec::new();
     for detail in list_all(&former, &new) {
         if let Some(edit) = find_edit(upgrade, detail, &former, &new) {

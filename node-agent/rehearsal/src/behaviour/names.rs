@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 use super::compile;
 use super::format::Details;
 use super::stable::Stabilizer;
-use crate::compare::parts::{self, Detail, Part, Receiver};
+use crate::details::{self, Detail, Part, Receiver};
 use crate::outputs::{Channel, Output, Outputs};
 use crate::run::{Answer, Exchange, Message, UpstreamRequest};
 
@@ -31,7 +31,7 @@ static PRODUCT: LazyLock<Regex> =
 pub(super) fn list(exchange: &Exchange, stabilizer: &Stabilizer<'_>) -> Details {
     let mut exchange = exchange.clone();
     let mut details = take_request_ids(&mut exchange);
-    for (detail, value) in parts::split(&exchange) {
+    for (detail, value) in details::split(&exchange) {
         let name = name(&detail, |text| stabilizer.convert_text(text));
         details.insert(name, stabilizer.convert_value(&value));
     }
@@ -46,7 +46,7 @@ pub(super) fn list_outputs(outputs: &Outputs, stabilizer: &Stabilizer<'_>) -> De
         ..output.clone()
     });
     let mut details = Details::new();
-    for (detail, value) in parts::split_outputs(&Outputs::Recorded(hidden.collect())).iter() {
+    for (detail, value) in details::split_outputs(&Outputs::Recorded(hidden.collect())).iter() {
         let name = name(detail, |text| stabilizer.stabilize_text(text));
         details.insert(name, stabilizer.stabilize_value(value));
     }

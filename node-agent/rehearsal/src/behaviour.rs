@@ -1,4 +1,5 @@
-//! Saves what plugins did with the requests of a trial, and compares a later run with that file.
+//! Saves what plugins did with the requests of a trial as a file. To check a later run, it reads the
+//! file as a run too, and [`crate::compare`] compares the two.
 //!
 //! Each side also has a *control*: a run of the same requests without the tried plugins. What the
 //! control shows too is Kong's own work, so it may change with Kong's version.
@@ -8,10 +9,10 @@
 //! | Define, write and read the file | `format`, `file` |
 //! | Choose the variants to keep | `selection` |
 //! | Keep secrets out | `secrets`, `placeholders` |
-//! | Convert requests and their results | `requests`, `effects`, `details` |
-//! | Remove what depends on the day, the machine or chance | `stable`, `noise` |
+//! | Convert requests and their results | `requests`, `effects`, `names` |
+//! | Remove what depends on the day, the machine or chance | `stable`, `markers` |
 //! | Put the file together | `record` |
-//! | Rebuild two runs for [`crate::compare`] | `alignment`, `comparison` |
+//! | Read it as a run, and compare | `saved_run`, `comparison` |
 
 mod comparison;
 mod effects;

@@ -3,10 +3,10 @@
 //!
 //! | Step | Module |
 //! |---|---|
-//! | Find the *noise*: results that vary even with the former release | `noise` |
+//! | Find the results that vary even with the former release | `noise` |
 //! | Look for new errors outside of requests | `background` |
-//! | Compare each request | `requests`, `rounds`, `details`, `outputs`, `gaps` |
-//! | Find the *assumptions*: invented parts on which a change may depend | `evidence`, `history`, `blame` |
+//! | Compare each request | `requests`, `rounds`, `messages`, `outputs`, `gaps` |
+//! | Find the invented parts on which a change may depend | `evidence`, `history`, `blame` |
 //! | Decide whether the change stops the upgrade | `severity` |
 //! | Compare the order in which Kong calls the plugins | `order` |
 //! | Count the changed lines that ran | `lines` |
@@ -52,7 +52,6 @@ pub use self::configs::{ChangeVerdict, compare_change, report_unrun_change};
 use self::findings::Findings;
 pub use self::lines::{find_changed_lines, list_lines_that_ran};
 use self::noise::Noise;
-pub(crate) use self::noise::switches_often;
 pub use self::secrets::add_documents;
 pub use self::single_run::find_errors;
 use self::upgrade::Upgrade;
@@ -166,14 +165,6 @@ fn examine(upgrade: &Upgrade<'_>) -> Findings {
     requests::compare(upgrade, &mut findings);
     order::compare(upgrade, &mut findings);
     findings
-}
-
-/// All exchanges of a run, including the bypasses.
-fn list_exchanges(run: &Run) -> impl Iterator<Item = &Exchange> {
-    run.exchanges.values().flatten().flat_map(|exchange| {
-        let bypassed = exchange.bypass.as_ref().map(|bypass| &bypass.exchange);
-        std::iter::once(exchange).chain(bypassed)
-    })
 }
 
 #[cfg(test)]

@@ -3,12 +3,15 @@
 //! other changes.
 
 mod outputs;
+mod variations;
 
 use std::collections::BTreeMap;
 
+use kctl_router::matching::url::split_target;
 use serde_json::Value;
 
 pub(crate) use self::outputs::{find_message, split_outputs};
+pub(crate) use self::variations::{Variations, list_all, switches_often};
 use crate::outputs::Channel;
 use crate::run::{Answer, Exchange, Message, UpstreamRequest};
 
@@ -57,9 +60,9 @@ pub enum Part {
     Body(String),
     /// The number of outputs on a channel. It is absent without any.
     Count,
-    /// A line of text, by its *shape*: its words, with `N` for those that have digits. It has no value.
+    /// A line of text, with `N` for each word that has digits. It has no value.
     Message(String),
-    /// A word with digits, by the shape of its line and the word before it.
+    /// A word with digits, by its line and the word before it.
     Number(String),
 }
 
@@ -134,7 +137,7 @@ impl<'a> Splitter<'a> {
     }
 
     fn add_request(&mut self, request: &UpstreamRequest) {
-        let (path, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
+        let (path, query) = split_target(&request.path);
         self.add(Part::Address, &request.address);
         self.add(Part::Method, &request.method);
         self.add(Part::Path, path);

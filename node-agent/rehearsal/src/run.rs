@@ -261,6 +261,18 @@ impl Run {
     pub fn exchanges_of(&self, index: usize) -> &[Exchange] {
         self.exchanges.get(&index).map_or(&[], Vec::as_slice)
     }
+
+    /// All exchanges, including the bypasses.
+    pub(crate) fn list_exchanges(&self) -> impl Iterator<Item = &Exchange> {
+        self.exchanges.values().flatten().flat_map(|exchange| {
+            let bypassed = exchange.bypass.as_ref().map(|bypass| &bypass.exchange);
+            std::iter::once(exchange).chain(bypassed)
+        })
+    }
+
+    pub(crate) fn find_plugin(&self, name: &str) -> Option<&LoadedPlugin> {
+        self.plugins.iter().find(|loaded| loaded.name == name)
+    }
 }
 
 impl Exchange {
@@ -274,6 +286,11 @@ impl Exchange {
         self.bypass.is_none() && self.answered_by().is_some_and(|name| name != plugin)
     }
 
+    /// Leaves out the timers, which may or may not have run by the end of the request.
+    pub(crate) fn handler_calls(&self) -> impl Iterator<Item = &Call> {
+        self.calls.iter().filter(|call| !call.is_timer)
+    }
+
     pub fn status(&self) -> Option<u16> {
         match self.answer {
             Answer::Response { status, .. } => Some(status),
@@ -284,8 +301,8 @@ impl Exchange {
     /// The consumer that the node lacks, if the plugin that needs it has failed the request.
     pub fn find_absent_consumer(&self) -> Option<&str> {
         let call = self.calls.iter().find(|call| call.has_answered)?;
-        let has_failed = self.status() == Some(500);
-        call.absent_consumer.as_deref().filter(|_| has_failed)
+        let consumer = call.absent_consumer.as_deref()?;
+        (self.status() == Some(500)).then_some(consumer)
     }
 
     /// The plugin that answered in place of the upstream.

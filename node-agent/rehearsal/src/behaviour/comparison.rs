@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_protocol::name::PluginName;
 use kctl_protocol::rehearsal::{
     Difference, DifferenceKind, IntendedEffects, RehearsalReport, RehearsalTask, Severity,
 };
@@ -11,10 +10,9 @@ use serde::Serialize;
 
 use super::Recording;
 use super::format::Behaviour;
-use super::record::{digest_configurations, list_versions};
+use super::record::digest_configurations;
 use super::requests::Restored;
-use super::saved_run::{Aligner, ChangedValues};
-use crate::run::{LoadedPlugin, Run};
+use super::saved_run::{ChangedValues, RunReader};
 
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Comparison {
@@ -71,15 +69,15 @@ pub fn compare(
     intended: IntendedEffects,
 ) -> Comparison {
     let behaviour = restored.behaviour;
-    let mut aligner = Aligner::new(behaviour, recording);
-    let (former, new) = rebuild_runs(restored, recording, &mut aligner);
+    let mut reader = RunReader::new(behaviour, recording);
+    let [former, new] = reader.read_runs(&restored.expectations);
     let with_results = behaviour
         .requests()
         .filter(|request| !request.results.is_empty());
     let mut comparison = Comparison {
         requests: new.exchanges.len(),
         unsent: with_results.count() - new.exchanges.len(),
-        kong_differences: aligner.by_kong,
+        kong_differences: reader.by_kong,
         reconfigured: list_reconfigured(behaviour, recording),
         ..Comparison::default()
     };
@@ -91,60 +89,9 @@ pub fn compare(
         comparison.add_report(report, intended);
     }
     if !comparison.differences.is_empty() {
-        comparison.values = aligner.by_plugins;
+        comparison.values = reader.by_plugins;
     }
     comparison
-}
-
-fn rebuild_runs(
-    restored: &Restored<'_>,
-    recording: &Recording<'_>,
-    aligner: &mut Aligner<'_>,
-) -> (Run, Run) {
-    let mut former = start_run(&restored.behaviour.plugins);
-    let mut versions = list_versions(recording);
-    versions.retain(|plugin, _| restored.behaviour.plugins.contains_key(plugin));
-    let mut new = start_run(&versions);
-    new.background.clone_from(&recording.run.background);
-    new.background
-        .retain(|call| !aligner.is_known_in_background(call));
-    [former.background_outputs, new.background_outputs] = aligner.align_background();
-
-    for (position, expected) in restored.expectations.iter().enumerate() {
-        let request = &recording.plan.requests[position];
-        let results = expected
-            .results
-            .iter()
-            .flat_map(|result| std::iter::repeat_n(result, usize::from(result.repeats) + 1))
-            .chain(expected.results.last().into_iter().cycle());
-        let sent = std::iter::zip(
-            recording.run.exchanges_of(position),
-            recording.control.exchanges_of(position),
-        );
-        for (saved, (exchange, control)) in results.zip(sent) {
-            let (mut before, after) = aligner.align(request, saved, exchange, control);
-            if before.route_id.is_none() {
-                before.route_id.clone_from(&expected.route_id);
-            }
-            former.exchanges.entry(position).or_default().push(before);
-            new.exchanges.entry(position).or_default().push(after);
-        }
-    }
-    (former, new)
-}
-
-/// Both runs list the same plugins in the same order, because Kong may change the priorities of its
-/// own. A new order counts by its effects.
-fn start_run(versions: &BTreeMap<PluginName, String>) -> Run {
-    let plugins = versions.iter().map(|(name, version)| LoadedPlugin {
-        name: name.to_string(),
-        version: version.clone(),
-        ..LoadedPlugin::default()
-    });
-    Run {
-        plugins: plugins.collect(),
-        ..Run::default()
-    }
 }
 
 fn list_reconfigured(behaviour: &Behaviour, recording: &Recording<'_>) -> BTreeSet<String> {

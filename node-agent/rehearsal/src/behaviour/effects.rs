@@ -26,7 +26,7 @@ impl Ending {
                 Answer::Crashed => Status::Crash,
             },
             reaches_upstream: exchange.upstream.is_some(),
-            has_thrown: list_handler_calls(exchange).any(|call| call.error.is_some()),
+            has_thrown: exchange.handler_calls().any(|call| call.error.is_some()),
         }
     }
 }
@@ -87,7 +87,7 @@ pub(super) fn describe(
         random_statuses: BTreeSet::new(),
         reaches_upstream: ending.reaches_upstream,
         answered_by: exchange.answered_by().map(str::to_owned),
-        errors: list_errors(list_handler_calls(exchange), stabilizer),
+        errors: list_errors(exchange.handler_calls(), stabilizer),
         from_plugins,
         from_kong,
         bypass: exchange.bypass.as_ref().map(|bypass| {
@@ -118,11 +118,6 @@ fn has_same_sender(one: &Exchange, other: &Exchange) -> bool {
     one.status().is_some()
         && one.upstream.is_some() == other.upstream.is_some()
         && one.answered_by() == other.answered_by()
-}
-
-/// A timer may or may not have run by the end of its request, so it does not count.
-fn list_handler_calls(exchange: &Exchange) -> impl Iterator<Item = &Call> {
-    exchange.calls.iter().filter(|call| !call.is_timer)
 }
 
 pub(super) fn list_errors<'a>(

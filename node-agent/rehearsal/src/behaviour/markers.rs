@@ -13,7 +13,7 @@ use super::compile;
 use super::effects::Ending;
 use super::format::{Behaviour, Details, Effect, OPTIONAL, REMOVED, Status, VARIES};
 use super::names::{find_channel, name_count};
-use crate::compare::switches_often;
+use crate::details::{Variations, switches_often};
 use crate::outputs::Channel;
 use crate::run::Run;
 
@@ -35,38 +35,29 @@ static MEASURED_NAME: LazyLock<Regex> = LazyLock::new(|| {
     compile(r"latenc|duration|elapsed|time|_at\b|\bms\b|size|bandwidth|bytes|free|memory|pid")
 });
 
-/// The requests that share their noise. A rare status of the upstream has too few answers of its own
-/// to show a header that a plugin sets by chance.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Likeness {
-    Proxied,
-    Ended(Ending),
-}
-
-impl Likeness {
-    fn of(effect: &Effect) -> Self {
-        let ending = effect.ending();
-        match ending.status {
-            Status::Code(_) if ending.reaches_upstream && !ending.has_thrown => Self::Proxied,
-            _ => Self::Ended(ending),
-        }
+/// Requests that end alike share their markers. A rare status of the upstream has too few answers
+/// of its own to show a header that a plugin sets by chance, so all its statuses count as one.
+fn generalize(effect: &Effect) -> Ending {
+    let mut ending = effect.ending();
+    if matches!(ending.status, Status::Code(_)) && ending.reaches_upstream && !ending.has_thrown {
+        ending.status = Status::Code(200);
     }
+    ending
 }
 
 #[derive(Default)]
-pub(super) struct Noise {
+pub(super) struct Markers {
     reads_clock: bool,
     /// A text that only this machine has.
     hostname: Option<String>,
-    /// The marker of each detail.
-    details: BTreeMap<(Likeness, String), &'static str>,
+    details: BTreeMap<Ending, Variations<String>>,
     /// By the id of the route.
     statuses: BTreeMap<Option<String>, BTreeSet<Status>>,
     /// The channels that the plugins use only for a random share of the requests.
     sampled: BTreeSet<Channel>,
 }
 
-impl Noise {
+impl Markers {
     pub fn new(run: &Run, hostname: Option<String>) -> Self {
         let mut files = run.sources.values().flat_map(BTreeMap::values);
         Self {
@@ -82,10 +73,8 @@ impl Noise {
     pub fn learn(&mut self, route_id: Option<&str>, first: &[Effect], second: &[Effect]) {
         for (one, other) in first.iter().zip(second) {
             if one.ending() != other.ending() {
-                let statuses = self
-                    .statuses
-                    .entry(route_id.map(str::to_owned))
-                    .or_default();
+                let route_id = route_id.map(str::to_owned);
+                let statuses = self.statuses.entry(route_id).or_default();
                 statuses.extend([one.status, other.status]);
             }
         }
@@ -117,26 +106,20 @@ impl Noise {
         if one.ending() != other.ending() {
             return;
         }
-        for name in one.from_plugins.keys().chain(other.from_plugins.keys()) {
-            let key = (Likeness::of(one), name.clone());
-            if one.from_plugins.contains_key(name) != other.from_plugins.contains_key(name) {
-                self.details.insert(key, OPTIONAL);
-            } else if one.from_plugins.get(name) != other.from_plugins.get(name) {
-                self.details.entry(key).or_insert(VARIES);
-            }
-        }
+        let variations = self.details.entry(generalize(one)).or_default();
+        variations.learn(&one.from_plugins, &other.from_plugins);
         if let (Some(one), Some(other)) = (&one.bypass, &other.bypass) {
             self.learn_details(&one.result, &other.result);
         }
     }
 
     fn learn_from_markers(&mut self, effect: &Effect) {
+        let variations = self.details.entry(generalize(effect)).or_default();
         for (name, value) in &effect.from_plugins {
-            let key = (Likeness::of(effect), name.clone());
             if value == OPTIONAL {
-                self.details.insert(key, OPTIONAL);
+                variations.optional.insert(name.clone());
             } else if value == VARIES {
-                self.details.entry(key).or_insert(VARIES);
+                variations.in_value.insert(name.clone());
             }
         }
         if let Some(bypass) = &effect.bypass {
@@ -150,21 +133,12 @@ impl Noise {
         {
             effect.random_statuses.clone_from(statuses);
         }
-        let own_likeness = Likeness::of(effect);
-        for (name, value) in &mut effect.from_plugins {
-            let varies = self.details.contains_key(&(own_likeness, name.clone()));
-            if value.as_str() != REMOVED && (varies || self.may_vary_later(name, value)) {
-                *value = VARIES.to_owned();
-            }
-        }
-        for ((likeness, name), marker) in &self.details {
-            if *likeness == own_likeness && *marker == OPTIONAL {
-                effect.from_kong.remove(name);
-                effect
-                    .from_plugins
-                    .insert(name.clone(), OPTIONAL.to_owned());
-            }
-        }
+        let none = Variations::default();
+        let variations = self.details.get(&generalize(effect)).unwrap_or(&none);
+        self.mark_details(variations, &mut effect.from_plugins);
+        effect
+            .from_kong
+            .retain(|name, _| !variations.optional.contains(name));
         for channel in &self.sampled {
             let details = &mut effect.from_plugins;
             details.retain(|name, _| find_channel(name) != Some(*channel));
@@ -177,17 +151,23 @@ impl Noise {
 
     /// Joins the outputs that two runs had outside of requests.
     pub fn mark_background(&self, first: &Details, second: &Details) -> Details {
-        let names = first.keys().chain(second.keys());
-        let mark = |name: &str| match (first.get(name), second.get(name)) {
-            (Some(one), Some(other)) if one == other && !self.may_vary_later(name, one) => {
-                one.as_str()
+        let mut variations = Variations::default();
+        variations.learn(first, second);
+        let mut details = first.clone();
+        self.mark_details(&variations, &mut details);
+        details
+    }
+
+    fn mark_details(&self, variations: &Variations<String>, details: &mut Details) {
+        for (name, value) in details.iter_mut() {
+            let varies = variations.in_value.contains(name) || self.may_vary_later(name, value);
+            if varies && value.as_str() != REMOVED {
+                *value = VARIES.to_owned();
             }
-            (Some(_), Some(_)) => VARIES,
-            _ => OPTIONAL,
-        };
-        names
-            .map(|name| (name.clone(), mark(name).to_owned()))
-            .collect()
+        }
+        for name in &variations.optional {
+            details.insert(name.clone(), OPTIONAL.to_owned());
+        }
     }
 
     /// An hour, a duration of 0 ms and the machine's name are the same in two quick runs.
@@ -206,14 +186,14 @@ impl Noise {
 
 /// Version 1 has marked each status of the upstream apart.
 pub(super) fn spread_markers(behaviour: &mut Behaviour) {
-    let mut noise = Noise::default();
+    let mut markers = Markers::default();
     for effect in behaviour.requests().flat_map(|request| &request.results) {
-        noise.learn_from_markers(effect);
+        markers.learn_from_markers(effect);
     }
     for group in &mut behaviour.groups {
         for request in &mut group.requests {
             for effect in &mut request.results {
-                noise.mark(None, effect);
+                markers.mark(None, effect);
             }
         }
     }

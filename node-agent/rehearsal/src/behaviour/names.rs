@@ -82,20 +82,17 @@ pub(super) fn build_outputs(details: &Details) -> Outputs {
 fn parse_output(name: &str) -> Option<Detail> {
     let channel = find_channel(name)?;
     let (_, rest) = name.split_once(' ')?;
-    let part = match (
-        rest.strip_prefix("body"),
-        rest.split_once(' ').unwrap_or((rest, "")),
-    ) {
-        (Some(""), _) => Part::Body(String::new()),
-        (Some(path), _) => Part::Body(format!("${path}")),
-        (_, ("address", _)) => Part::Address,
-        (_, ("method", _)) => Part::Method,
-        (_, ("path", _)) => Part::Path,
-        (_, ("count", _)) => Part::Count,
-        (_, ("argument", name)) => Part::QueryArgument(name.to_owned()),
-        (_, ("header", name)) => Part::Header(name.to_owned()),
-        (_, ("line", shape)) => Part::Message(shape.to_owned()),
-        (_, ("number", place)) => Part::Number(place.to_owned()),
+    let part = match rest.split_once(' ').unwrap_or((rest, "")) {
+        _ if rest == "body" => Part::Body(String::new()),
+        _ if rest.starts_with("body") => Part::Body(rest.replacen("body", "$", 1)),
+        ("address", _) => Part::Address,
+        ("method", _) => Part::Method,
+        ("path", _) => Part::Path,
+        ("count", _) => Part::Count,
+        ("argument", name) => Part::QueryArgument(name.to_owned()),
+        ("header", name) => Part::Header(name.to_owned()),
+        ("line", line) => Part::Message(line.to_owned()),
+        ("number", place) => Part::Number(place.to_owned()),
         _ => return None,
     };
     let receiver = Receiver::Output(channel);
@@ -116,34 +113,28 @@ pub(super) fn remove_product(value: &str) -> String {
 }
 
 fn take_request_ids(exchange: &mut Exchange) -> Details {
-    let has_id = |message: &Message| {
-        message
-            .headers
-            .iter()
-            .any(|(name, _)| name == REQUEST_ID_HEADER)
-    };
-    let mut names = Vec::new();
-    if exchange
-        .upstream
-        .as_ref()
-        .is_some_and(|request| has_id(&request.message))
-    {
-        names.push(format!("upstream header {REQUEST_ID_HEADER}"));
+    let mut ids = Details::new();
+    let mut add = |name: String| ids.insert(name, REQUEST_ID.to_owned());
+    let upstream = exchange.upstream.as_ref();
+    if upstream.is_some_and(|request| has_request_id(&request.message)) {
+        add(format!("upstream header {REQUEST_ID_HEADER}"));
     }
     if let Answer::Response { message, .. } = &mut exchange.answer {
-        if has_id(message) {
-            names.push(format!("{CLIENT_HEADER}{REQUEST_ID_HEADER}"));
+        if has_request_id(message) {
+            add(format!("{CLIENT_HEADER}{REQUEST_ID_HEADER}"));
         }
         let body = String::from_utf8_lossy(&message.body).into_owned();
         if ID_IN_ERROR.is_match(&body) {
             message.body = ID_IN_ERROR.replace(&body, "").into_owned().into_bytes();
-            names.push(format!("{CLIENT_BODY}.request_id"));
+            add(format!("{CLIENT_BODY}.request_id"));
         }
     }
-    names
-        .into_iter()
-        .map(|name| (name, REQUEST_ID.to_owned()))
-        .collect()
+    ids
+}
+
+fn has_request_id(message: &Message) -> bool {
+    let mut headers = message.headers.iter();
+    headers.any(|(name, _)| name == REQUEST_ID_HEADER)
 }
 
 fn name(detail: &Detail, convert: impl Fn(&str) -> String) -> String {
@@ -160,7 +151,7 @@ fn name(detail: &Detail, convert: impl Fn(&str) -> String) -> String {
         Part::Header(name) => ("header ", name.as_str()),
         Part::Body(path) => ("body", path.trim_start_matches('$')),
         Part::Count => ("count", ""),
-        Part::Message(shape) => ("line ", shape.as_str()),
+        Part::Message(line) => ("line ", line.as_str()),
         Part::Number(place) => ("number ", place.as_str()),
     };
     format!("{receiver} {kind}{}", convert(name))

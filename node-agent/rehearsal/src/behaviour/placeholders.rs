@@ -55,7 +55,6 @@ pub(super) fn list_spellings(name: &str, value: &str) -> Vec<Spelling> {
     let url = utf8_percent_encode(value, ESCAPED_IN_URL).to_string();
     let quoted = Value::from(value).to_string();
     let json = &quoted[1..quoted.len() - 1];
-    let digits = Vec::from_iter(value.bytes().map(|byte| format!("{byte:02x}")));
     let forms = [
         ("", value.to_owned()),
         ("|path", url.replace("%2F", "/")),
@@ -64,7 +63,7 @@ pub(super) fn list_spellings(name: &str, value: &str) -> Vec<Spelling> {
         ("|cjson", json.replace('/', r"\/")),
         ("|lower", value.to_lowercase()),
         ("|upper", value.to_uppercase()),
-        ("|hex", digits.concat()),
+        ("|hex", hex::encode(value)),
         ("|base64", BASE64_STANDARD.encode(value)),
         ("|base64url", BASE64_URL_SAFE_NO_PAD.encode(value)),
     ];

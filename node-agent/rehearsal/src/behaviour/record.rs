@@ -6,7 +6,7 @@ use kctl_protocol::name::PluginName;
 use kctl_router::entities::row::list_rows;
 
 use super::format::{Arguments, Behaviour, Effect, Group, VERSION};
-use super::markers::Noise;
+use super::markers::Markers;
 use super::selection::REPEATS;
 use super::stable::{Stabilizer, digest};
 use super::{Recording, effects, names, requests};
@@ -22,14 +22,14 @@ pub fn record(
 ) -> Behaviour {
     let stabilizer = Stabilizer::new(recording);
     let is_distinctive = hostname != "localhost" && !stabilizer.is_given(hostname);
-    let mut noise = Noise::new(recording.run, is_distinctive.then(|| hostname.to_owned()));
+    let mut markers = Markers::new(recording.run, is_distinctive.then(|| hostname.to_owned()));
     let mut results = Vec::new();
     for position in 0..recording.plan.requests.len() {
         let first = list_effects(recording.run, recording.control, position, &stabilizer);
         let second = list_effects(rerun, recording.control, position, &stabilizer);
         let route_id = find_route_id(recording, position);
-        noise.learn(route_id, &first, &second);
-        noise.learn_from_repeats(
+        markers.learn(route_id, &first, &second);
+        markers.learn_from_repeats(
             route_id,
             &list_repeats(recording, rerun, position, &stabilizer),
         );
@@ -43,11 +43,11 @@ pub fn record(
         arguments,
         configurations: digest_configurations(recording),
         background_errors: effects::list_errors(background, &stabilizer),
-        background_outputs: noise.mark_background(
+        background_outputs: markers.mark_background(
             &names::list_outputs(&recording.run.background_outputs, &stabilizer),
             &names::list_outputs(&rerun.background_outputs, &stabilizer),
         ),
-        groups: build_groups(recording, results, &noise),
+        groups: build_groups(recording, results, &markers),
         complete: true,
     }
 }
@@ -82,14 +82,14 @@ fn list_repeats(
 fn build_groups(
     recording: &Recording<'_>,
     all_results: Vec<Vec<Effect>>,
-    noise: &Noise,
+    markers: &Markers,
 ) -> Vec<Group> {
     let mut groups = Vec::<Group>::new();
     for (position, mut results) in all_results.into_iter().enumerate() {
         let request = &recording.plan.requests[position];
         let route_id = find_route_id(recording, position);
         for effect in &mut results {
-            noise.mark(route_id, effect);
+            markers.mark(route_id, effect);
         }
         merge_equal_results(&mut results);
         let base = if let Some(variant) = &request.variant {
@@ -129,40 +129,25 @@ fn drop_kongs_details(effect: &mut Effect) {
 }
 
 fn find_route_id<'a>(recording: &Recording<'a>, position: usize) -> Option<&'a str> {
-    match recording.plan.requests[position].sample() {
-        Some(sample) => Some(&sample.route_id),
-        None => recording
-            .control
-            .exchanges_of(position)
-            .first()?
-            .route_id
-            .as_deref(),
+    if let Some(sample) = recording.plan.requests[position].sample() {
+        return Some(&sample.route_id);
     }
+    let exchange = recording.control.exchanges_of(position).first()?;
+    exchange.route_id.as_deref()
 }
 
 fn list_background_calls(run: &Run) -> impl Iterator<Item = &Call> {
-    let exchanges = run.exchanges.values().flatten();
-    let calls =
-        exchanges.flat_map(|exchange| exchange.calls.iter().chain(&exchange.bypassed().calls));
+    let calls = run.list_exchanges().flat_map(|exchange| &exchange.calls);
     calls.filter(|call| call.is_timer).chain(&run.background)
 }
 
 pub(super) fn list_versions(recording: &Recording<'_>) -> BTreeMap<PluginName, String> {
-    let mut versions = BTreeMap::new();
-    for plugin in recording.plugins {
-        let loaded = recording
-            .run
-            .plugins
-            .iter()
-            .find(|loaded| loaded.name == plugin.as_str());
-        versions.insert(
-            plugin.clone(),
-            loaded
-                .map(|loaded| loaded.version.clone())
-                .unwrap_or_default(),
-        );
-    }
-    versions
+    let with_version = |plugin: &PluginName| {
+        let loaded = recording.run.find_plugin(plugin.as_str());
+        let version = loaded.map(|loaded| loaded.version.clone());
+        (plugin.clone(), version.unwrap_or_default())
+    };
+    recording.plugins.iter().map(with_version).collect()
 }
 
 pub(super) fn digest_configurations(recording: &Recording<'_>) -> BTreeMap<String, String> {

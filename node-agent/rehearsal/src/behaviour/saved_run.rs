@@ -1,19 +1,22 @@
-//! Turns a saved result and a new exchange into two exchanges that differ only in the work of the
-//! plugins. It lists Kong's own differences apart.
+//! Reads a behaviour file as a run, and pairs it with the new run. The two differ only in the work
+//! of the plugins; Kong's own differences are listed apart.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_protocol::name::is_bundled;
+use kctl_protocol::name::{PluginName, is_bundled};
 use serde::Serialize;
 
 use super::format::{Behaviour, Details, Effect, OPTIONAL, REMOVED, Status, VARIES};
 use super::names::{self, CLIENT_BODY};
+use super::record::list_versions;
+use super::requests::Expectation;
 use super::stable::Stabilizer;
 use super::{Recording, effects};
+use crate::details::list_all;
 use crate::explore;
 use crate::outputs::{Channel, Outputs};
 use crate::plan::Request;
-use crate::run::{Answer, Bypass, Call, Exchange, Lines};
+use crate::run::{Answer, Bypass, Call, Exchange, Lines, LoadedPlugin, Run};
 
 /// Secrets appear as their placeholders. `None` stands for an absent detail.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -25,7 +28,7 @@ pub struct ChangedValue {
 /// The first change of each detail, by its name.
 pub type ChangedValues = BTreeMap<String, ChangedValue>;
 
-pub(super) struct Aligner<'a> {
+pub(super) struct RunReader<'a> {
     behaviour: &'a Behaviour,
     recording: Recording<'a>,
     stabilizer: Stabilizer<'a>,
@@ -33,7 +36,7 @@ pub(super) struct Aligner<'a> {
     pub by_kong: ChangedValues,
 }
 
-impl<'a> Aligner<'a> {
+impl<'a> RunReader<'a> {
     pub fn new(behaviour: &'a Behaviour, recording: &Recording<'a>) -> Self {
         Self {
             behaviour,
@@ -44,8 +47,37 @@ impl<'a> Aligner<'a> {
         }
     }
 
+    /// Returns the saved run and the new one.
+    pub fn read_runs(&mut self, expectations: &[Expectation<'_>]) -> [Run; 2] {
+        let Recording {
+            plan, run, control, ..
+        } = self.recording;
+        let mut former = start_run(&self.behaviour.plugins);
+        let mut versions = list_versions(&self.recording);
+        versions.retain(|plugin, _| self.behaviour.plugins.contains_key(plugin));
+        let mut new = start_run(&versions);
+        new.background.clone_from(&run.background);
+        new.background
+            .retain(|call| !self.is_known_in_background(call));
+        [former.background_outputs, new.background_outputs] = self.read_background();
+
+        for (position, expected) in expectations.iter().enumerate() {
+            let request = &plan.requests[position];
+            let sent = std::iter::zip(run.exchanges_of(position), control.exchanges_of(position));
+            for (saved, (exchange, control)) in expand_repeats(expected.results).zip(sent) {
+                let (mut before, after) = self.read_exchange(request, saved, exchange, control);
+                if before.route_id.is_none() {
+                    before.route_id.clone_from(&expected.route_id);
+                }
+                former.exchanges.entry(position).or_default().push(before);
+                new.exchanges.entry(position).or_default().push(after);
+            }
+        }
+        [former, new]
+    }
+
     /// Returns the former exchange and the new one.
-    pub fn align(
+    fn read_exchange(
         &mut self,
         request: &Request,
         saved: &Effect,
@@ -85,7 +117,7 @@ impl<'a> Aligner<'a> {
             .retain(|call| !(call.is_timer && self.is_known_in_background(call)));
         if let (Some(saved), Some(bypass)) = (&saved.bypass, &exchange.bypass) {
             let (former_inner, new_inner) =
-                self.align(request, &saved.result, &bypass.exchange, control.bypassed());
+                self.read_exchange(request, &saved.result, &bypass.exchange, control.bypassed());
             former.bypass = Some(Box::new(Bypass {
                 skipped: saved.skipped.clone(),
                 exchange: former_inner,
@@ -99,7 +131,7 @@ impl<'a> Aligner<'a> {
     }
 
     /// Returns the former and the new outputs outside of requests.
-    pub fn align_background(&mut self) -> [Outputs; 2] {
+    fn read_background(&mut self) -> [Outputs; 2] {
         let saved = &self.behaviour.background_outputs;
         let mut details = saved.clone();
         if !self.recording.plan.omits_outputs {
@@ -112,7 +144,7 @@ impl<'a> Aligner<'a> {
     }
 
     /// Whether the call has thrown, and the file has an error for its plugin and phase too.
-    pub fn is_known_in_background(&self, call: &Call) -> bool {
+    fn is_known_in_background(&self, call: &Call) -> bool {
         let mut known = self.behaviour.background_errors.iter();
         call.error.is_some()
             && known.any(|error| error.plugin == call.plugin && error.phase == call.phase)
@@ -182,7 +214,7 @@ impl<'a> Aligner<'a> {
     }
 
     fn note_kongs_details(&mut self, saved: &Effect, now: &Effect) {
-        for name in saved.from_kong.keys().chain(now.from_kong.keys()) {
+        for name in list_all(&saved.from_kong, &now.from_kong) {
             let is_of_plugins =
                 saved.from_plugins.contains_key(name) || now.from_plugins.contains_key(name);
             let former = saved.find_detail(name);
@@ -212,6 +244,28 @@ impl<'a> Aligner<'a> {
         let updated = former.replace(&self.behaviour.kong.version, &self.recording.kong.version);
         former != new && names::remove_product(&updated) == names::remove_product(new)
     }
+}
+
+/// Both runs list the same plugins in the same order, because Kong may change the priorities of its
+/// own. A new order counts by its effects.
+fn start_run(versions: &BTreeMap<PluginName, String>) -> Run {
+    let plugins = versions.iter().map(|(name, version)| LoadedPlugin {
+        name: name.to_string(),
+        version: version.clone(),
+        ..LoadedPlugin::default()
+    });
+    Run {
+        plugins: plugins.collect(),
+        ..Run::default()
+    }
+}
+
+/// The result for each time that a request is sent. The last one repeats endlessly.
+fn expand_repeats(results: &[Effect]) -> impl Iterator<Item = &Effect> {
+    results
+        .iter()
+        .flat_map(|result| std::iter::repeat_n(result, usize::from(result.repeats) + 1))
+        .chain(results.last().into_iter().cycle())
 }
 
 /// Of an output that depends on chance, a file has nothing but an optional count.

@@ -1,6 +1,7 @@
 //! Writes a value so that it is the same on any day and in any directory. Two quick runs cannot
 //! show that a date changes, so this goes by the form of the value.
 
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use regex::{Captures, Regex};
@@ -55,12 +56,7 @@ impl<'a> Stabilizer<'a> {
             texts.extend([request.head.path.as_str(), request.body.as_str()]);
             texts.extend(request.head.headers.iter().map(|(_, value)| value.as_str()));
         }
-        for file in recording
-            .run
-            .sources
-            .values()
-            .flat_map(|files| files.values())
-        {
+        for file in recording.run.sources.values().flat_map(BTreeMap::values) {
             texts.extend(file.constants.iter().map(|constant| constant.text.as_str()));
         }
         Self {
@@ -123,14 +119,7 @@ impl<'a> Stabilizer<'a> {
 }
 
 pub(super) fn digest(text: &str) -> String {
-    let bytes = Sha256::digest(text.as_bytes());
-    Vec::from_iter(
-        bytes
-            .iter()
-            .take(DIGEST_BYTES)
-            .map(|byte| format!("{byte:02x}")),
-    )
-    .concat()
+    hex::encode(&Sha256::digest(text.as_bytes())[..DIGEST_BYTES])
 }
 
 /// Sorts a JSON object or a plain list. Lua walks a table in another order in each process, and the

@@ -16,15 +16,13 @@ pub(super) static CHUNK_POSITION: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(r#"\[string "(.*?)(?:\.\.\.)?"\]:([0-9]+): "#).expect("the pattern is valid")
 });
 
-/// Finds the first handler with an uncaught error that may be due to the tested plugin. Timers do
-/// not count, because they may or may not end before the exchange is recorded.
+/// Finds the first handler with an uncaught error that may be due to the tested plugin.
 pub(super) fn find<'a>(
     exchange: &'a Exchange,
     plan: &Plan,
     tested_plugin: &str,
 ) -> Option<&'a Call> {
-    let calls = exchange.calls.iter();
-    let mut errors = calls.filter(|call| call.error.is_some() && !call.is_timer);
+    let mut errors = exchange.handler_calls().filter(|call| call.error.is_some());
     // Another plugin may throw because of what the tested one did to the request. In an upgrade,
     // that counts only if the client can notice it.
     errors.find(|call| {
@@ -112,7 +110,7 @@ impl RouteError {
 
 impl KnownErrors {
     pub fn collect(plan: &Plan, runs: &[Run]) -> Self {
-        let exchanges = runs.iter().flat_map(super::list_exchanges);
+        let exchanges = runs.iter().flat_map(Run::list_exchanges);
         let background = runs.iter().flat_map(|run| &run.background);
         let calls = exchanges
             .flat_map(|exchange| &exchange.calls)
@@ -127,12 +125,8 @@ impl KnownErrors {
                 None => &mut known.of_bases,
             };
             for exchange in runs.iter().flat_map(|run| run.exchanges_of(position)) {
-                errors.extend(
-                    exchange
-                        .calls
-                        .iter()
-                        .filter_map(|call| RouteError::of(exchange, call)),
-                );
+                let calls = exchange.calls.iter();
+                errors.extend(calls.filter_map(|call| RouteError::of(exchange, call)));
             }
         }
         known
@@ -141,11 +135,8 @@ impl KnownErrors {
     /// Whether the route of `case` had the error before. An error that spreads from variants to
     /// ordinary requests is new.
     pub fn contains_on_route(&self, case: &Case<'_>, call: &Call) -> bool {
-        let Some(error) = case
-            .rounds
-            .first()
-            .and_then(|round| RouteError::of(round.new, call))
-        else {
+        let first = case.rounds.first();
+        let Some(error) = first.and_then(|round| RouteError::of(round.new, call)) else {
             return false;
         };
         self.of_bases.contains(&error)

@@ -1,6 +1,6 @@
 //! Derives the assumptions of one exchange from the needs of its calls, and from the plan.
 //!
-//! Only the calls up to the *deciding* one count: the call that threw, or answered the client.
+//! Only the calls up to the one that threw, or answered the client, count.
 
 use kctl_protocol::name::is_bundled;
 
@@ -240,11 +240,7 @@ impl Evidence<'_> {
 
     /// The plugins that might have left a value for `call` on the real gateway.
     fn list_left_out_before(&self, call: &Call) -> Vec<Assumption> {
-        let loaded = self
-            .run
-            .plugins
-            .iter()
-            .find(|loaded| loaded.name == call.plugin);
+        let loaded = self.run.find_plugin(&call.plugin);
         let own_priority = loaded.and_then(|loaded| loaded.priority);
         let mut assumptions = Vec::new();
         for (name, priority) in self.case.route.iter().flat_map(|route| &route.left_out) {

@@ -180,7 +180,7 @@ fn has_run(ran: &LinesByFile, file: &str, lines: &BTreeSet<u32>) -> bool {
 /// Whether the plugin decides by a service or another part that a rehearsal invents or lacks. A
 /// probe then meets the same stubs. It does bring its credential into the database.
 fn asks_for_resource(run: &Run, plugin: &str) -> bool {
-    super::list_exchanges(run)
+    run.list_exchanges()
         .flat_map(|exchange| &exchange.calls)
         .filter(|call| call.plugin == plugin)
         .flat_map(|call| &call.needs)
@@ -189,7 +189,7 @@ fn asks_for_resource(run: &Run, plugin: &str) -> bool {
 
 /// The lines that ran in any request or outside of requests. `file` is a name in [`Run::sources`].
 pub fn list_lines_that_ran(run: &Run, plugin: &str, file: &str) -> BTreeSet<u32> {
-    super::list_exchanges(run)
+    run.list_exchanges()
         .map(|exchange| &exchange.lines)
         .chain([&run.background_lines])
         .filter_map(|lines| lines.get(plugin)?.get(file))

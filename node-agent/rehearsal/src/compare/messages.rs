@@ -1,6 +1,5 @@
-//! Compares the *details* of a request that has the same outcome, e.g. its status, with the former
-//! and the new release of a plugin: its headers, bodies and upstream. Any value may be secret, so a
-//! change names the detail and never quotes it.
+//! Compares the headers, bodies and upstreams of a request that ends alike with both releases. Any
+//! value may be secret, so a change names the detail and never quotes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -11,7 +10,7 @@ use super::findings::Change;
 use super::outcome::Outcome;
 use super::outputs::name_receiver;
 use super::upgrade::{Case, Round, Upgrade};
-use crate::details::{self, Detail, Details, Part, Receiver};
+use crate::details::{self, Detail, Details, Part, Receiver, list_all};
 
 /// The years 2023 to 2100, in seconds.
 const UNIX_TIMES: Range<u64> = 1_700_000_000..4_100_000_000;
@@ -42,8 +41,7 @@ impl Edit {
     }
 }
 
-/// Returns the changes that show in every *round* with one outcome. A round is one sending of the
-/// request to both releases. If their outcomes differ, its details cannot be compared.
+/// Returns the changes that show each time that the request has the same outcome.
 pub(super) fn compare(case: &Case<'_>) -> Vec<Change> {
     let mut by_outcome = BTreeMap::<Outcome, Vec<Change>>::new();
     for round in case.list_rounds_with_equal_outcomes() {
@@ -83,14 +81,6 @@ fn compare_remaining(case: &Case<'_>) -> Option<Change> {
     })
 }
 
-pub(super) fn list_all<'a>(
-    former: &'a Details,
-    new: &'a Details,
-) -> impl Iterator<Item = &'a Detail> {
-    let added = new.keys().filter(|detail| !former.contains_key(detail));
-    former.keys().chain(added)
-}
-
 fn compare_round(upgrade: &Upgrade<'_>, round: Round<'_>) -> Vec<Change> {
     if details::are_identical(round.former, round.new) {
         return Vec::new();
@@ -108,14 +98,14 @@ fn compare_round(upgrade: &Upgrade<'_>, round: Round<'_>) -> Vec<Change> {
     changes
 }
 
-/// Ignores *noise*: what varies even between the runs of the former release.
+/// Ignores what varies even between the runs of the former release.
 pub(super) fn find_edit(
     upgrade: &Upgrade<'_>,
     detail: &Detail,
     former: &Details,
     new: &Details,
 ) -> Option<Edit> {
-    if upgrade.noise.comes_and_goes(detail) {
+    if upgrade.noise.details.optional.contains(detail) {
         return None;
     }
     let Some(former_value) = former.get(detail) else {
@@ -124,7 +114,7 @@ pub(super) fn find_edit(
     let Some(new_value) = new.get(detail) else {
         return Some(Edit::Removed);
     };
-    if upgrade.noise.has_varying_value(detail)
+    if upgrade.noise.details.in_value.contains(detail)
         || is_equivalent(upgrade, &detail.part, former_value, new_value)
     {
         return None;
@@ -162,9 +152,8 @@ fn are_times_of_start(former: &str, new: &str) -> bool {
 fn update_versions(upgrade: &Upgrade<'_>, value: &str) -> String {
     let mut updated = value.to_owned();
     for former in &upgrade.former.plugins {
-        let mut new_plugins = upgrade.new.plugins.iter();
         if !former.version.is_empty()
-            && let Some(new) = new_plugins.find(|new| new.name == former.name)
+            && let Some(new) = upgrade.new.find_plugin(&former.name)
         {
             updated = updated.replace(&former.version, &new.version);
         }

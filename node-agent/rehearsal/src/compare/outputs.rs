@@ -1,4 +1,4 @@
-//! Compares the *outputs* of both releases: what they send to services, write to shared
+//! Compares the outputs of both releases: what they send to services, write to shared
 //! dictionaries and log, and how long they wait. No such difference stops a change.
 
 use kctl_protocol::plural;
@@ -7,7 +7,7 @@ use kctl_protocol::rehearsal::DifferenceKind;
 use super::findings::{Cause, Change, Quote};
 use super::messages::{self, Edit};
 use super::upgrade::Upgrade;
-use crate::details::{Detail, Details, Part, Receiver, find_message, split_outputs};
+use crate::details::{Detail, Details, Part, Receiver, find_message, list_all, split_outputs};
 use crate::outputs::{Channel, LONG_WAIT_SECONDS, Outputs};
 use crate::run::Call;
 
@@ -46,9 +46,9 @@ struct Comparison<'a> {
 impl Comparison<'_> {
     /// Whether chance has let only one side send something. Its other outputs may follow from that.
     fn has_sampled_one_side(&self) -> bool {
-        let noise = self.upgrade.noise;
+        let optional = &self.upgrade.noise.details.optional;
         [Channel::Service, Channel::Udp].into_iter().any(|channel| {
-            self.is_on_one_side(channel) && noise.comes_and_goes(&Detail::count_of(channel))
+            self.is_on_one_side(channel) && optional.contains(&Detail::count_of(channel))
         })
     }
 
@@ -68,7 +68,7 @@ impl Comparison<'_> {
         }
 
         let mut changes = Vec::new();
-        for detail in messages::list_all(self.former_details, self.new_details) {
+        for detail in list_all(self.former_details, self.new_details) {
             if detail.receiver == count.receiver && *detail != count {
                 let edit = self.find_edit(detail);
                 changes.extend(edit.and_then(|edit| self.describe_content(channel, detail, edit)));

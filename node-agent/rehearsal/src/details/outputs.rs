@@ -13,9 +13,9 @@ use super::{Detail, Details, Part, Receiver, Splitter};
 use crate::outputs::{Channel, Output, Outputs};
 use crate::run::{Message, UpstreamRequest};
 
-/// A batch may have thousands, which mostly repeat the shapes of the first.
+/// A batch may have thousands, which mostly differ from the first only in numbers.
 const MAX_LINES: usize = 200;
-/// Each number of a line repeats its shape.
+/// The name of each number repeats its line.
 const MAX_LINE_CHARS: usize = 1000;
 /// Kong fills these in with the time at which it read its document.
 const LOAD_TIMES: [&str; 2] = [".created_at", ".updated_at"];
@@ -134,8 +134,8 @@ impl Splitter<'_> {
         let line = String::from_iter(line.chars().take(MAX_LINE_CHARS)).replace(", ", ",");
         // Any edit may move the position in an error that a plugin passes on.
         let chunks = Vec::from_iter(line.split(' ').filter(|chunk| !chunk.contains(".lua:")));
-        let shape = write_shape(&chunks);
-        if shape.is_empty() {
+        let masked_line = mask_line(&chunks);
+        if masked_line.is_empty() {
             return;
         }
         // The numbers in a log are mostly times and ids.
@@ -148,7 +148,7 @@ impl Splitter<'_> {
                     let place = if before.contains('.') {
                         format!("after {before}")
                     } else {
-                        format!("after {before} in {shape}")
+                        format!("after {before} in {masked_line}")
                     };
                     self.add(Part::Number(place), word);
                 }
@@ -157,7 +157,7 @@ impl Splitter<'_> {
         }
         let detail = Detail {
             receiver: self.receiver,
-            part: Part::Message(shape),
+            part: Part::Message(masked_line),
         };
         self.details.insert(detail, String::new());
     }
@@ -165,7 +165,7 @@ impl Splitter<'_> {
 
 /// The words of lists and pairs come last and sorted, because Lua walks a table in another order in
 /// each process.
-fn write_shape(chunks: &[&str]) -> String {
+fn mask_line(chunks: &[&str]) -> String {
     let mut words = Vec::new();
     let mut listed = BTreeSet::new();
     for chunk in chunks {

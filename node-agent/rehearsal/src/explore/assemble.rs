@@ -1,6 +1,7 @@
 //! Applies the edits of a variant to what the client sends.
 
 use kctl_protocol::probe::Probe;
+use kctl_router::matching::url::split_target;
 
 use super::edit::{Edit, Edits, FORM, Framing, JSON};
 use super::fields::{
@@ -21,11 +22,6 @@ pub fn apply(base: &Request, edits: &Edits, serial: Option<usize>) -> Request {
         edit_head(&mut request.head, input, edit, serial);
     }
     request
-}
-
-/// Returns the path and the query.
-pub fn split_target(target: &str) -> (&str, &str) {
-    target.split_once('?').unwrap_or((target, ""))
 }
 
 pub fn join_target(path: &str, query: &str) -> String {

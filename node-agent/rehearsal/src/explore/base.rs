@@ -5,9 +5,9 @@ use kctl_router::entities::row::list_rows;
 use kctl_router::matching::condition::Condition;
 use kctl_router::matching::draft::{DEFAULT_HEADERS, Draft, is_same_header};
 use kctl_router::matching::route::Route;
+use kctl_router::matching::url::split_target;
 use serde_json::Value;
 
-use super::assemble::split_target;
 use super::configured::Configured;
 use super::constants::is_printable;
 use super::fields::{find_header, read_name};

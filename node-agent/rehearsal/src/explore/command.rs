@@ -8,9 +8,10 @@ mod shell;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use kctl_router::matching::draft::DEFAULT_HEADERS;
+use kctl_router::matching::url::split_target;
 
 use self::shell::Shell;
-use super::assemble::{self, join_target, split_target};
+use super::assemble::{self, join_target};
 use super::base::{OWN_HEADERS, has_default_header};
 use super::edit::Edit;
 use super::fields::{edit_json, find_header};

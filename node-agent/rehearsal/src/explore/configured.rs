@@ -186,7 +186,7 @@ impl Configured {
 
 /// The defaults that Kong adds to `entity`, in the form of an entity.
 fn select_defaults(entity: &Value, plugin: &str, run: &Run) -> Value {
-    let loaded = run.plugins.iter().find(|loaded| loaded.name == plugin);
+    let loaded = run.find_plugin(plugin);
     let Some(Value::Object(defaults)) = loaded.map(|loaded| &loaded.defaults) else {
         return Value::Null;
     };

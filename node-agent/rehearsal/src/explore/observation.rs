@@ -86,7 +86,10 @@ impl Observation {
             }
         }
         // Only other answers can show whether such an error depends on the upstream.
-        if exchanges[1].calls.iter().any(throws_after_reading_answer) {
+        if exchanges[1]
+            .handler_calls()
+            .any(throws_after_reading_answer)
+        {
             extend_distinct(&mut observation.inputs, [Input::UpstreamStatus]);
         }
         // A plugin that walks a Lua table reads in another order in each process.
@@ -104,7 +107,7 @@ impl Observation {
 fn throws_after_reading_answer(call: &Call) -> bool {
     let has_read =
         call.needs.contains(&Need::UpstreamStatus) || call.needs.contains(&Need::UpstreamAnswer);
-    has_read && call.error.is_some() && !call.is_timer
+    has_read && call.error.is_some()
 }
 
 fn list_lines(exchange: &Exchange, plugin: &str, run: &Run, release: usize) -> Vec<Line> {
@@ -133,10 +136,8 @@ fn find_ending(request: &Request, exchange: &Exchange) -> Ending {
     }
 }
 
-/// A timer may or may not have run by the end of its request, so it does not count.
 fn find_error(exchange: &Exchange) -> Option<&str> {
-    let mut calls = exchange.calls.iter().filter(|call| !call.is_timer);
-    calls.find_map(|call| call.expose_error())
+    exchange.handler_calls().find_map(Call::expose_error)
 }
 
 fn find_divergence([former, new]: [&Exchange; 2], endings: [Ending; 2]) -> Option<Divergence> {

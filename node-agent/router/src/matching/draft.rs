@@ -5,7 +5,7 @@
 use kctl_protocol::probe::Probe;
 use percent_encoding::percent_decode_str;
 
-use super::url::{normalize, split_port};
+use super::url::{normalize, split_port, split_target};
 
 const DEFAULT_HOST: &str = "localhost";
 /// Every ordinary client sends these, and so does curl.
@@ -83,7 +83,7 @@ impl Draft {
     }
 
     pub fn from_probe(probe: &Probe, scheme: Scheme) -> Self {
-        let (path, query) = probe.path.split_once('?').unwrap_or((&probe.path, ""));
+        let (path, query) = split_target(&probe.path);
         let (hosts, headers): (Vec<_>, Vec<_>) = probe
             .headers
             .iter()

@@ -15,6 +15,11 @@ pub fn split_port(authority: &str) -> (&str, Option<&str>) {
     }
 }
 
+/// Returns the path and the query.
+pub fn split_target(target: &str) -> (&str, &str) {
+    target.split_once('?').unwrap_or((target, ""))
+}
+
 /// Decodes a path as Kong does, and resolves its empty segments and dots.
 pub fn normalize(path: &str) -> Cow<'_, str> {
     if !may_need_normalizing(path) {

@@ -1,7 +1,7 @@
 //! Varies the requests of a rehearsal, guided by what the plugins read and which lines they ran.
 //!
-//! A request of the planner is a *base*. A *variant* is a base with some *edits*, each of which
-//! sets one input. A request that shows something new becomes a *parent* of further variants.
+//! A *variant* is a request of the planner, its *base*, with some inputs edited. A request that
+//! shows something new is varied further.
 //!
 //! | Step | Modules |
 //! |---|---|
@@ -10,7 +10,7 @@
 //! | List the variants of a parent | `inputs`, `choices`, `formats`, `sizes`, `offspring`, `upstream`, `service` |
 //! | Take the most promising variant that is safe to send | `queue`, `base`, `hazards` |
 //! | Repeat a request for a plugin that keeps state | `series` |
-//! | Turn it into a request | `recipe`, `text`, `assemble`, `fields` |
+//! | Turn it into a request | `edit`, `text`, `assemble`, `fields` |
 //! | Show a request to people | `naming`, `command`, `keys_in_code` |
 
 mod assemble;
@@ -113,7 +113,10 @@ impl Variant {
         let [edit] = Vec::from_iter(self.edits.values())[..] else {
             return None;
         };
-        configured::read_allowed_value(edit.text().filter(|_| !edit.is_unusual())?)
+        if edit.is_unusual() {
+            return None;
+        }
+        configured::read_allowed_value(edit.text()?)
     }
 
     /// The values that its edits take or derive from configurations and variables.

@@ -1,10 +1,10 @@
-//! A *recipe* describes a variant: a request of the planner, and an *edit* for some of its inputs.
+//! An edit sets one input of a variant.
 
 use std::collections::BTreeMap;
 
-use super::keys_in_code;
 use super::service::Stance;
 use super::text::{Claims, Core, Text};
+use super::{Variant, keys_in_code};
 use crate::run::Input;
 use crate::stubs::{Reply, Stage};
 
@@ -105,29 +105,15 @@ impl Edit {
     }
 }
 
-#[derive(Clone, Debug)]
-pub struct Recipe {
-    /// The position of the planner's request.
-    pub base: usize,
-    pub edits: Edits,
-}
-
-impl Recipe {
-    pub fn of(base: usize) -> Self {
-        Self {
-            base,
-            edits: Edits::new(),
-        }
-    }
-
-    pub fn with(&self, input: &Input, mut edit: Edit) -> Self {
+impl Variant {
+    pub(super) fn with(&self, input: &Input, mut edit: Edit) -> Self {
         if let Some(text) = edit.text_mut() {
             keys_in_code::hide(input, text);
         }
-        let mut recipe = self.clone();
+        let mut variant = self.clone();
         // An answer that claims to deny must not keep a field that agrees.
         if *input == Input::Service {
-            recipe
+            variant
                 .edits
                 .retain(|other, _| !matches!(other, Input::ServiceField(_)));
         }
@@ -136,28 +122,28 @@ impl Recipe {
             && let Some((outer, _)) = path.rsplit_once('.')
         {
             let outer = Input::BodyField(outer.to_owned());
-            if recipe.edits.get(&outer) == Some(&Edit::Json("{}")) {
-                recipe.edits.remove(&outer);
+            if variant.edits.get(&outer) == Some(&Edit::Json("{}")) {
+                variant.edits.remove(&outer);
             }
         }
-        recipe.edits.insert(input.clone(), edit);
-        recipe
+        variant.edits.insert(input.clone(), edit);
+        variant
     }
 
-    pub fn without(&self, input: &Input) -> Self {
-        let mut recipe = self.clone();
-        recipe.edits.remove(input);
-        recipe
+    pub(super) fn without(&self, input: &Input) -> Self {
+        let mut variant = self.clone();
+        variant.edits.remove(input);
+        variant
     }
 
-    pub fn stance(&self) -> Option<Stance> {
+    pub(super) fn stance(&self) -> Option<Stance> {
         match self.edits.get(&Input::Service) {
             Some(Edit::Service(stance)) => Some(*stance),
             _ => None,
         }
     }
 
-    pub fn stage(&self) -> Stage {
+    pub(super) fn stage(&self) -> Stage {
         self.stance().map_or(Stage::Refusal, Stance::stage)
     }
 }

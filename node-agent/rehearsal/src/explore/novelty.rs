@@ -1,11 +1,11 @@
 //! Decides whether a request has shown something new, and what its variants cost.
 //!
-//! Bases that run the same lines under the same assumptions form a *family*, and share their
-//! discoveries. So fifty like configurations are explored once.
+//! Bases that run the same lines under the same assumptions share their discoveries.
+//! So fifty like configurations are explored once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::edit::Recipe;
+use super::Variant;
 use super::observation::{Divergence, Ending, Line, Observation};
 use super::queue::Cost;
 use crate::plan::{Plan, Request};
@@ -21,13 +21,13 @@ const MAX_REPETITION_IN_NEW_CODE: Cost = 2 * REPETITION;
 pub enum Discovery {
     /// Lines that no request has run, or fields of a service that none has read.
     Code,
-    /// Lines, inputs or an outcome that are new only to the family.
+    /// Lines, inputs or an outcome that are new only for this base and those like it.
     Behaviour,
 }
 
-/// What sets the findings of a base apart. The lowest give the most certain findings.
+/// What a finding on a base would assume. The lowest give the most certain findings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Footing {
+pub struct Doubts {
     is_bypassed: bool,
     is_of_consumer: bool,
     lacks_plugins: bool,
@@ -35,7 +35,7 @@ pub struct Footing {
     is_probe: bool,
 }
 
-impl Footing {
+impl Doubts {
     pub fn of(plan: &Plan, request: &Request, observation: &Observation) -> Self {
         let route = observation
             .route_id
@@ -58,32 +58,33 @@ enum Fact {
     Ended(Stage, [Ending; 2]),
 }
 
+/// What a base shares with those like it.
+type BaseKind = (Doubts, BTreeSet<Line>);
+
 #[derive(Debug, Default)]
 pub struct Novelty {
     covered: BTreeSet<Line>,
-    families: BTreeMap<(Footing, BTreeSet<Line>), usize>,
-    family_of_base: BTreeMap<usize, usize>,
-    facts_of_family: BTreeMap<usize, BTreeSet<Fact>>,
+    /// By the position of the base.
+    kinds: BTreeMap<usize, BaseKind>,
+    facts: BTreeMap<BaseKind, BTreeSet<Fact>>,
     fewest_edits: BTreeMap<Divergence, usize>,
     /// How often an input was varied: by stage, and by whether the parent reached the upstream.
     variations: BTreeMap<(Input, Stage, bool), usize>,
 }
 
 impl Novelty {
-    pub fn add_base(&mut self, position: usize, footing: Footing, observation: &Observation) {
-        let unused = self.families.len();
-        let family = self.families.entry((footing, observation.lines.clone()));
-        self.family_of_base
-            .insert(position, *family.or_insert(unused));
+    pub fn add_base(&mut self, position: usize, doubts: Doubts, observation: &Observation) {
+        self.kinds
+            .insert(position, (doubts, observation.lines.clone()));
     }
 
-    pub fn record(&mut self, recipe: &Recipe, observation: &Observation) -> Option<Discovery> {
-        let family = *self.family_of_base.get(&recipe.base)?;
-        let facts = self.facts_of_family.entry(family).or_default();
+    pub fn record(&mut self, variant: &Variant, observation: &Observation) -> Option<Discovery> {
+        let kind = self.kinds.get(&variant.base)?;
+        let facts = self.facts.entry(kind.clone()).or_default();
         let known_facts = facts.len();
         facts.extend(observation.lines.iter().copied().map(Fact::Ran));
         facts.extend(observation.inputs.iter().cloned().map(Fact::Read));
-        facts.insert(Fact::Ended(recipe.stage(), observation.endings));
+        facts.insert(Fact::Ended(variant.stage(), observation.endings));
 
         if observation.lines.is_subset(&self.covered) {
             return (facts.len() > known_facts).then_some(Discovery::Behaviour);
@@ -93,13 +94,13 @@ impl Novelty {
     }
 
     /// Returns whether no request with as few edits has differed in this way.
-    pub fn record_divergence(&mut self, recipe: &Recipe, divergence: &Divergence) -> bool {
+    pub fn record_divergence(&mut self, variant: &Variant, divergence: &Divergence) -> bool {
         let fewest = self
             .fewest_edits
             .entry(divergence.clone())
             .or_insert(usize::MAX);
-        let is_smallest = recipe.edits.len() < *fewest;
-        *fewest = recipe.edits.len().min(*fewest);
+        let is_smallest = variant.edits.len() < *fewest;
+        *fewest = variant.edits.len().min(*fewest);
         is_smallest
     }
 
@@ -107,15 +108,15 @@ impl Novelty {
     pub fn charge_input(
         &mut self,
         input: &Input,
-        recipe: &Recipe,
+        variant: &Variant,
         observation: &Observation,
         discovery: Discovery,
     ) -> Cost {
-        let key = (input.clone(), recipe.stage(), observation.has_passed());
+        let key = (input.clone(), variant.stage(), observation.has_passed());
         let count = self.variations.entry(key).or_default();
         let surcharge = *count * REPETITION;
         // Replacing the parent's own edit mostly gives variants that are queued already.
-        if !recipe.edits.contains_key(input) {
+        if !variant.edits.contains_key(input) {
             *count += 1;
         }
         match discovery {

@@ -1,4 +1,4 @@
-//! Queues the variants of one *parent*: a request whose inputs are worth varying.
+//! Queues the variants of one request, their parent, whose inputs are worth varying.
 
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt as _, SeedableRng as _};
@@ -6,11 +6,11 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::base::Base;
 use super::choices::Choices;
 use super::constants::Ranked;
-use super::edit::{Edit, Recipe};
-use super::formats;
+use super::edit::Edit;
 use super::inputs::{self, find_name, is_named_by_client};
 use super::queue::{Cost, DECISIVE, MAX_COST, Queue};
 use super::text::{Core, Text};
+use super::{Variant, formats};
 use crate::plan::Plan;
 use crate::run::Input;
 use crate::stubs::Stage;
@@ -28,7 +28,7 @@ const DRAWS_PER_VALUE: usize = 8;
 const SEED: u64 = 0x6b63_746c;
 
 pub struct Parent<'a> {
-    recipe: &'a Recipe,
+    variant: &'a Variant,
     base: &'a Base,
     choices: Choices,
     pub inputs: Vec<Input>,
@@ -38,18 +38,18 @@ pub struct Parent<'a> {
 impl<'a> Parent<'a> {
     pub fn new(
         plan: &Plan,
-        recipe: &'a Recipe,
+        variant: &'a Variant,
         base: &'a Base,
         read: &[Input],
         constants: Ranked,
     ) -> Self {
         let configured = Vec::from_iter(base.configured.values.iter().take(MAX_COST).cloned());
         let mut settable = inputs::list_settable(read, base);
-        if recipe.stage() != Stage::Approval {
+        if variant.stage() != Stage::Approval {
             settable.retain(|input| !matches!(input, Input::ServiceField(_)));
         }
         Self {
-            recipe,
+            variant,
             base,
             inputs: settable,
             guessed_inputs: inputs::guess(read, base, &constants.values),
@@ -69,14 +69,14 @@ impl<'a> Parent<'a> {
 
     /// Queues values in the formats that the code parses.
     pub fn fit_formats(&self, input: &Input, surcharge: Cost, queue: &mut Queue) {
-        let own = self.recipe.edits.get(input).and_then(Edit::text);
+        let own = self.variant.edits.get(input).and_then(Edit::text);
         let prefix = own.map_or("", |text| text.prefix.as_str());
         for edits in [
             formats::list_edits(&self.choices, input, prefix),
             formats::list_logins(&self.choices, input),
         ] {
             for (cost, edit) in (DECISIVE + surcharge..=MAX_COST).zip(edits) {
-                queue.push(cost, self.add_edit(self.recipe, input, edit));
+                queue.push(cost, self.add_edit(self.variant, input, edit));
             }
         }
     }
@@ -94,7 +94,7 @@ impl<'a> Parent<'a> {
         }
         let costs = (DECISIVE + surcharge..=MAX_COST).step_by(step);
         for (cost, edit) in costs.zip(self.choices.list_edits(input)) {
-            queue.push(cost, self.add_edit(self.recipe, input, edit));
+            queue.push(cost, self.add_edit(self.variant, input, edit));
         }
     }
 
@@ -127,7 +127,7 @@ impl<'a> Parent<'a> {
         let named = self.inputs.iter().filter(|input| is_named_by_client(input));
         named
             .filter(|input| {
-                !self.recipe.edits.contains_key(*input) && !self.base.has_value_for(input)
+                !self.variant.edits.contains_key(*input) && !self.base.has_value_for(input)
             })
             // An invented type would hide the body's fields.
             .filter(|input| find_name(input) != Some("content-type"))
@@ -135,16 +135,16 @@ impl<'a> Parent<'a> {
             .collect()
     }
 
-    fn fill(&self, mut choose: impl FnMut() -> Text) -> Recipe {
-        let mut recipe = self.recipe.clone();
+    fn fill(&self, mut choose: impl FnMut() -> Text) -> Variant {
+        let mut variant = self.variant.clone();
         for input in self.list_unset() {
-            recipe = self.add_edit(&recipe, input, self.choices.dress(input, &choose()));
+            variant = self.add_edit(&variant, input, self.choices.dress(input, &choose()));
         }
-        recipe
+        variant
     }
 
-    fn add_edit(&self, recipe: &Recipe, input: &Input, edit: Edit) -> Recipe {
-        let mut child = recipe.with(input, edit);
+    fn add_edit(&self, variant: &Variant, input: &Input, edit: Edit) -> Variant {
+        let mut child = variant.with(input, edit);
         if matches!(input, Input::Body | Input::BodyField(_)) {
             child.base = self.base.with_body;
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::edit::Recipe;
+use super::Variant;
 use crate::stubs::Stage;
 
 /// How little a variant promises. The n-th edit of an input costs about n, so that all inputs and
@@ -16,30 +16,30 @@ pub const DECISIVE: Cost = 1;
 /// Dearer variants are dropped, so a plugin that reads little spends little.
 pub const MAX_COST: Cost = 50;
 /// Bounds the memory if a plugin reads hundreds of inputs. It exceeds the budget, because many
-/// recipes turn out to be invalid or duplicates.
-const MAX_RECIPES_PER_STAGE: usize = 10 * super::MAX_VARIANTS;
+/// variants turn out to be invalid or duplicates.
+const MAX_VARIANTS_PER_STAGE: usize = 10 * super::MAX_VARIANTS;
 
 #[derive(Debug, Default)]
 pub struct Queue {
-    /// Recipes of equal cost are in the order of their arrival.
-    by_stage: BTreeMap<Stage, BTreeMap<(Cost, usize), Recipe>>,
+    /// Variants of equal cost are in the order of their arrival.
+    by_stage: BTreeMap<Stage, BTreeMap<(Cost, usize), Variant>>,
     arrivals: usize,
 }
 
 impl Queue {
-    pub fn push(&mut self, cost: Cost, recipe: Recipe) {
+    pub fn push(&mut self, cost: Cost, variant: Variant) {
         if cost > MAX_COST {
             return;
         }
         self.arrivals += 1;
-        let recipes = self.by_stage.entry(recipe.stage()).or_default();
-        recipes.insert((cost, self.arrivals), recipe);
-        if recipes.len() > MAX_RECIPES_PER_STAGE {
-            recipes.pop_last();
+        let variants = self.by_stage.entry(variant.stage()).or_default();
+        variants.insert((cost, self.arrivals), variant);
+        if variants.len() > MAX_VARIANTS_PER_STAGE {
+            variants.pop_last();
         }
     }
 
-    pub fn pop(&mut self, stage: Stage, max_cost: Cost) -> Option<Recipe> {
+    pub fn pop(&mut self, stage: Stage, max_cost: Cost) -> Option<Variant> {
         let cheapest = self.by_stage.get_mut(&stage)?.first_entry()?;
         let (cost, _) = *cheapest.key();
         (cost <= max_cost).then(|| cheapest.remove())

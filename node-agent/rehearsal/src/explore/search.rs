@@ -7,9 +7,9 @@ use kctl_protocol::name::{PluginName, is_bundled};
 
 use super::base::Base;
 use super::constants::Constants;
-use super::edit::{Edit, Recipe};
+use super::edit::Edit;
 use super::hazards::Hazards;
-use super::novelty::{Discovery, Footing, Novelty};
+use super::novelty::{Discovery, Doubts, Novelty};
 use super::observation::Observation;
 use super::offspring::Parent;
 use super::queue::{Cost, DECISIVE, Queue, SHRINKING};
@@ -71,7 +71,7 @@ impl Search {
             service_users: BTreeSet::new(),
         };
         let mut filled_samples = BTreeSet::new();
-        for ((footing, position), mut observation) in observe_bases(plan, plugin, runs) {
+        for ((doubts, position), mut observation) in observe_bases(plan, plugin, runs) {
             let request = &plan.requests[position];
             let base = Base::new(plan, position, &observation, runs);
             if !search.is_observed {
@@ -83,15 +83,15 @@ impl Search {
             if !observation.inputs.contains(&Input::Timers) {
                 search.sent.insert(take_fingerprint(position, request));
             }
-            search.novelty.add_base(position, footing, &observation);
+            search.novelty.add_base(position, doubts, &observation);
 
-            let recipe = Recipe::of(position);
-            search.learn(plan, &recipe, &observation);
+            let variant = Variant::of(position);
+            search.learn(plan, &variant, &observation);
             if request
                 .sample()
-                .is_none_or(|sample| filled_samples.insert((sample, footing)))
+                .is_none_or(|sample| filled_samples.insert((sample, doubts)))
             {
-                search.queue_decisive(plan, &recipe, &observation);
+                search.queue_decisive(plan, &variant, &observation);
             }
         }
         search
@@ -115,23 +115,19 @@ impl Search {
             self.repeater
                 .learn(&self.bases[&variant.base], position, &observation);
         }
-        let recipe = Recipe {
-            base: variant.base,
-            edits: variant.edits.clone(),
-        };
-        self.learn(plan, &recipe, &observation)
+        self.learn(plan, variant, &observation)
     }
 
-    fn learn(&mut self, plan: &Plan, recipe: &Recipe, observation: &Observation) -> bool {
-        if !self.bases[&recipe.base].has_kept_route(observation) {
+    fn learn(&mut self, plan: &Plan, variant: &Variant, observation: &Observation) -> bool {
+        if !self.bases[&variant.base].has_kept_route(observation) {
             return false;
         }
-        self.shrink(recipe, observation);
-        if !self.is_observed && !recipe.edits.is_empty() {
+        self.shrink(variant, observation);
+        if !self.is_observed && !variant.edits.is_empty() {
             return false;
         }
-        self.queue_service_answers(recipe, observation);
-        let mut discovery = self.novelty.record(recipe, observation);
+        self.queue_service_answers(variant, observation);
+        let mut discovery = self.novelty.record(variant, observation);
         if self
             .service_fields
             .learn(&observation.inputs, &self.constants.code)
@@ -139,27 +135,27 @@ impl Search {
             discovery = Some(Discovery::Code);
         }
         if let Some(discovery) = discovery {
-            self.queue_variants(plan, recipe, observation, discovery);
+            self.queue_variants(plan, variant, observation, discovery);
         }
         discovery.is_some()
     }
 
     /// Tries a request that differs without each of its edits, so that the report has the smallest.
-    fn shrink(&mut self, recipe: &Recipe, observation: &Observation) {
+    fn shrink(&mut self, variant: &Variant, observation: &Observation) {
         if let Some(divergence) = &observation.divergence
-            && self.novelty.record_divergence(recipe, divergence)
+            && self.novelty.record_divergence(variant, divergence)
         {
-            for input in recipe.edits.keys() {
-                self.queue.push(SHRINKING, recipe.without(input));
+            for input in variant.edits.keys() {
+                self.queue.push(SHRINKING, variant.without(input));
             }
         }
     }
 
     /// Each sample gets a wrong and a right value, even if it has shown nothing new.
-    fn queue_decisive(&mut self, plan: &Plan, recipe: &Recipe, observation: &Observation) {
-        let base = &self.bases[&recipe.base];
+    fn queue_decisive(&mut self, plan: &Plan, variant: &Variant, observation: &Observation) {
+        let base = &self.bases[&variant.base];
         let constants = self.constants.rank(&observation.lines);
-        let parent = Parent::new(plan, recipe, base, &observation.inputs, constants);
+        let parent = Parent::new(plan, variant, base, &observation.inputs, constants);
         let is_copy = base
             .request
             .sample()
@@ -169,13 +165,13 @@ impl Search {
     }
 
     /// Each sample that calls a service gets a denial and an approval.
-    fn queue_service_answers(&mut self, recipe: &Recipe, observation: &Observation) {
-        let sample = self.bases[&recipe.base].request.sample();
+    fn queue_service_answers(&mut self, variant: &Variant, observation: &Observation) {
+        let sample = self.bases[&variant.base].request.sample();
         if observation.inputs.contains(&Input::Service)
             && self.service_users.insert(sample.cloned())
         {
             for stance in [Stance::FalseVerdict, Stance::Plausible] {
-                let child = recipe.with(&Input::Service, Edit::Service(stance));
+                let child = variant.with(&Input::Service, Edit::Service(stance));
                 self.queue.push(SERVICE_COST_OF_SAMPLE, child);
             }
         }
@@ -184,13 +180,13 @@ impl Search {
     fn queue_variants(
         &mut self,
         plan: &Plan,
-        recipe: &Recipe,
+        variant: &Variant,
         observation: &Observation,
         discovery: Discovery,
     ) {
-        let base = &self.bases[&recipe.base];
+        let base = &self.bases[&variant.base];
         let constants = self.constants.rank(&observation.lines);
-        let parent = Parent::new(plan, recipe, base, &observation.inputs, constants);
+        let parent = Parent::new(plan, variant, base, &observation.inputs, constants);
         if !self.is_observed {
             parent.vary_blindly(&mut self.queue);
             return;
@@ -198,7 +194,7 @@ impl Search {
         for input in parent.inputs.iter().chain(&parent.guessed_inputs) {
             let mut surcharge = self
                 .novelty
-                .charge_input(input, recipe, observation, discovery);
+                .charge_input(input, variant, observation, discovery);
             if *input != Input::Service && base.configured.is_beside_change(input) {
                 surcharge += SURCHARGE_BESIDE_CHANGE;
             }
@@ -219,36 +215,36 @@ impl Search {
     /// The cheapest variant of `stage` that is valid, safe and new.
     pub fn take(&mut self, plan: &Plan, stage: Stage, max_cost: Cost) -> Option<Request> {
         loop {
-            let mut recipe = self.queue.pop(stage, max_cost)?;
-            recipe.base = self.find_base_for_path(&recipe).unwrap_or(recipe.base);
-            let Some(base) = self.bases.get(&recipe.base) else {
+            let mut variant = self.queue.pop(stage, max_cost)?;
+            variant.base = self.find_base_for_path(&variant).unwrap_or(variant.base);
+            let Some(base) = self.bases.get(&variant.base) else {
                 continue;
             };
-            let padding: usize = recipe.edits.values().map(Edit::count_padding_bytes).sum();
+            let padding: usize = variant.edits.values().map(Edit::count_padding_bytes).sum();
             let padding_bytes = self.padding_bytes + padding;
             if padding_bytes > MAX_PADDING_BYTES {
                 continue;
             }
-            let draft = self.build(base, &recipe, None);
-            if self.hazards.allows(&recipe.edits)
+            let draft = self.build(base, &variant, None);
+            if self.hazards.allows(&variant.edits)
                 && base.accepts(&draft)
-                && self.sent.insert(take_fingerprint(recipe.base, &draft))
+                && self.sent.insert(take_fingerprint(variant.base, &draft))
             {
                 self.spent += 1;
                 self.padding_bytes = padding_bytes;
-                let serial = recipe.stance().is_some().then_some(plan.requests.len());
-                return Some(self.build(base, &recipe, serial));
+                let serial = variant.stance().is_some().then_some(plan.requests.len());
+                return Some(self.build(base, &variant, serial));
             }
         }
     }
 
     /// A path from the code or the configuration may belong to another route than its parent.
-    fn find_base_for_path(&self, recipe: &Recipe) -> Option<usize> {
-        let Some(Edit::WholePath(text)) = recipe.edits.get(&Input::Path) else {
+    fn find_base_for_path(&self, variant: &Variant) -> Option<usize> {
+        let Some(Edit::WholePath(text)) = variant.edits.get(&Input::Path) else {
             return None;
         };
         let path = text.spell(None);
-        let own = self.bases.get(&recipe.base)?;
+        let own = self.bases.get(&variant.base)?;
         if own.accepts_target(&path) {
             return None;
         }
@@ -257,30 +253,29 @@ impl Search {
         Some(*position)
     }
 
-    fn build(&self, base: &Base, recipe: &Recipe, serial: Option<usize>) -> Request {
+    fn build(&self, base: &Base, variant: &Variant, serial: Option<usize>) -> Request {
         Request {
             stubs: StubAnswers {
-                upstream: upstream::build_reply(&recipe.edits),
-                service: self.service_fields.build_answer(recipe),
+                upstream: upstream::build_reply(&variant.edits),
+                service: self.service_fields.build_answer(variant),
             },
             variant: Some(Variant {
-                edits: recipe.edits.clone(),
                 serial,
                 base_name: Some(base.request.head.to_string()),
-                ..Variant::of(recipe.base)
+                ..variant.clone()
             }),
-            ..assemble::apply(&base.request, &recipe.edits, serial)
+            ..assemble::apply(&base.request, &variant.edits, serial)
         }
     }
 }
 
-/// The plugin's bases, by footing and position. If another plugin answers a request, its twin with
+/// The plugin's bases, by doubts and position. If another plugin answers a request, the same one with
 /// credentials takes its place.
 fn observe_bases(
     plan: &Plan,
     plugin: &PluginName,
     runs: [&Run; 2],
-) -> BTreeMap<(Footing, usize), Observation> {
+) -> BTreeMap<(Doubts, usize), Observation> {
     let mut bases = BTreeMap::new();
     for (position, request) in plan.requests.iter().enumerate() {
         if request.plugin == *plugin
@@ -288,7 +283,7 @@ fn observe_bases(
             && !(observation.is_intercepted && plan.has_twin(position))
         {
             bases.insert(
-                (Footing::of(plan, request, &observation), position),
+                (Doubts::of(plan, request, &observation), position),
                 observation,
             );
         }

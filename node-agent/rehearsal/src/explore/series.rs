@@ -54,16 +54,9 @@ impl Repeater {
     ) -> Vec<Request> {
         while let Some((_, position)) = self.waiting.pop_first() {
             let request = &plan.requests[position];
-            let base = request
-                .variant
-                .as_ref()
-                .map_or(position, |variant| variant.base);
             let neighbours = list_neighbours(request, bases);
-            let mut counts = bases[&base]
-                .configured
-                .limits
-                .iter()
-                .map(|limit| limit + BEYOND_LIMIT);
+            let limits = &bases[&plan.find_base(position)].configured.limits;
+            let mut counts = limits.iter().map(|limit| limit + BEYOND_LIMIT);
             if let Some(times) = counts.rfind(|times| times + neighbours.len() <= budget) {
                 return build(plan, position, times, &neighbours);
             }
@@ -107,15 +100,9 @@ fn build(plan: &Plan, position: usize, times: usize, neighbours: &[usize]) -> Ve
         Some(route) => format!("after {times} requests on route {}", route.label),
         None => format!("after {times} times a probe"),
     };
-    let mut requests = vec![join(
-        position,
-        times,
-        format!("sent {times} times in a row"),
-    )];
-    requests.extend(
-        neighbours
-            .iter()
-            .map(|other| join(*other, 1, earlier.clone())),
-    );
-    requests
+    let first = join(position, times, format!("sent {times} times in a row"));
+    let others = neighbours
+        .iter()
+        .map(|other| join(*other, 1, earlier.clone()));
+    std::iter::once(first).chain(others).collect()
 }

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::edit::{JSON, Recipe};
+use super::Variant;
+use super::edit::JSON;
 use super::fields::set_field;
 use super::text::{FAR_FUTURE, INVENTED};
 use super::upstream::{ERROR, HTML, edit_reply, reply_with_status};
@@ -117,8 +118,8 @@ impl ServiceFields {
         self.0.len() > known
     }
 
-    pub fn build_answer(&self, recipe: &Recipe) -> ServiceAnswer {
-        let Some(stance) = recipe.stance() else {
+    pub fn build_answer(&self, variant: &Variant) -> ServiceAnswer {
+        let Some(stance) = variant.stance() else {
             return ServiceAnswer::Refuses;
         };
         let mut reply = self.build_reply(stance);
@@ -128,7 +129,7 @@ impl ServiceFields {
         if stance.stage() != Stage::Approval {
             return ServiceAnswer::Denies(reply);
         }
-        for (input, edit) in &recipe.edits {
+        for (input, edit) in &variant.edits {
             if matches!(input, Input::ServiceField(_)) {
                 edit_reply(&mut reply, input, edit);
             }

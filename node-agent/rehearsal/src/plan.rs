@@ -1,10 +1,8 @@
-//! The plan of a *rehearsal*, which sends the same requests through temporary Kongs with the former
-//! and the new releases or configurations of plugins. The plan has the Kongs' documents and the
-//! requests. It holds secrets, and never leaves the node.
+//! The plan of a rehearsal: the declarative configurations of its Kongs, and the requests. It holds
+//! secrets, and never leaves the node.
 //!
-//! There are two kinds of request: kctl *generates* some for each distinct configuration of a
-//! plugin, and the user may add *probes* with `--probe`. While the Kongs run, [`crate::explore`]
-//! appends *variants* of them.
+//! kctl generates requests for each distinct configuration of a plugin, and the user may add probes
+//! with `--probe`. While the Kongs run, [`crate::explore`] appends variants of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -49,17 +47,20 @@ impl Plan {
     pub fn new_document(&self) -> &Value {
         match &self.subject {
             Subject::Releases => &self.document,
-            Subject::ReleasesAndValues(changed) | Subject::Configurations(changed) => {
-                &changed.new_document
-            }
+            Subject::ReleasesAndValues(new) | Subject::Configurations(new) => new,
         }
     }
 
-    /// Whether the request at `position` lacks credentials, and the plan has a *twin* with invented
-    /// ones. The twin gets past Kong's authentication, so this request needs no bypass.
-    pub fn has_twin(&self, position: usize) -> bool {
+    /// The position of the planner's request that the one at `position` is, or derives from.
+    pub(crate) fn find_base(&self, position: usize) -> usize {
         let variant = self.requests[position].variant.as_ref();
-        let base = &self.requests[variant.map_or(position, |variant| variant.base)];
+        variant.map_or(position, |variant| variant.base)
+    }
+
+    /// Whether the request at `position` lacks credentials, and another one has invented ones. That
+    /// gets past Kong's authentication, so this request needs no bypass.
+    pub fn is_also_sent_with_credentials(&self, position: usize) -> bool {
+        let base = &self.requests[self.find_base(position)];
         let mut with_credentials = self
             .requests
             .iter()
@@ -80,9 +81,7 @@ impl Plan {
     pub(crate) fn list_documents(&self) -> Vec<&Value> {
         match &self.subject {
             Subject::Releases => vec![&self.document],
-            Subject::ReleasesAndValues(changed) | Subject::Configurations(changed) => {
-                vec![&self.document, &changed.new_document]
-            }
+            _ => vec![&self.document, self.new_document()],
         }
     }
 
@@ -95,22 +94,17 @@ impl Plan {
     }
 }
 
-/// What differs between the two sides of a rehearsal.
+/// What differs between the two sides of a rehearsal. A value is the new side's document, which has
+/// the routes, consumers and credentials of [`Plan::document`].
 #[derive(Clone, Debug, Default)]
 pub enum Subject {
     /// Only the code of plugins.
     #[default]
     Releases,
     /// The code of plugins, and values that were rewritten for it. It is judged as an upgrade.
-    ReleasesAndValues(ChangedConfigs),
+    ReleasesAndValues(Value),
     /// The configurations of plugins, and perhaps their code too.
-    Configurations(ChangedConfigs),
-}
-
-#[derive(Clone, Debug, Default)]
-pub struct ChangedConfigs {
-    /// It has the routes, consumers and credentials of [`Plan::document`].
-    pub new_document: Value,
+    Configurations(Value),
 }
 
 /// Each port with the address at which the node reaches it. `None` stands for Kong's default.
@@ -193,12 +187,8 @@ pub enum Holder {
 impl Request {
     /// Its headers, path and body, and the bodies of its stubs' answers.
     pub(crate) fn list_texts(&self) -> Vec<String> {
-        let replies = self
-            .stubs
-            .service
-            .reply()
-            .into_iter()
-            .chain([&self.stubs.upstream]);
+        let service = self.stubs.service.reply();
+        let replies = service.into_iter().chain([&self.stubs.upstream]);
         let headers = self.head.headers.iter();
         headers
             .map(|(name, value)| format!("{name}: {value}"))

@@ -38,7 +38,7 @@ use kctl_protocol::spec::Failure;
 use kctl_router::entities::Source;
 use kctl_router::matching::draft::Scheme;
 
-use crate::plan::{ChangedConfigs, Coverage, Origin, Plan, Request, Sample, Subject};
+use crate::plan::{Coverage, Origin, Plan, Request, Sample, Subject};
 use crate::stubs::StubAnswers;
 use catalog::Catalog;
 use document::Contents;
@@ -116,7 +116,7 @@ pub async fn plan_change(source: &impl Source, change: &GatewayChange) -> Result
     let requests = plan_samples(Logins::new(&lookup), &samples, &[], &mut contents).await;
     let [document, new_document] = contents.write_documents(&lookup).await?;
     Ok(Plan {
-        subject: Subject::Configurations(ChangedConfigs { new_document }),
+        subject: Subject::Configurations(new_document),
         document,
         routes: contents.describe_routes(&catalog),
         requests,

@@ -1,5 +1,5 @@
 //! An *assumption* is an invented or missing part of a rehearsal on which a result may depend. A
-//! result without any is *certain*: a client can cause it on the real gateway.
+//! result without any is certain: a client can cause it on the real gateway.
 
 use std::collections::BTreeSet;
 
@@ -65,14 +65,11 @@ impl Assumption {
     pub fn describe_gap(&self) -> Option<String> {
         match self {
             // The scratch Kong has a value of its own.
-            Self::Lacks {
-                need: Need::Setting,
-                ..
+            Self::Lacks { need, .. } | Self::LacksInBackground { need, .. }
+                if *need == Need::Setting =>
+            {
+                None
             }
-            | Self::LacksInBackground {
-                need: Need::Setting,
-                ..
-            } => None,
             Self::Lacks { plugin, need } => Some(format!("{plugin} needs {}", need.describe())),
             Self::LacksInBackground { plugin, need } => Some(format!(
                 "{plugin} needs {} in the background",

@@ -1,6 +1,7 @@
 //! Finds new uncaught errors and other outputs outside of requests: in `init_worker`, `configure`
 //! or their timers.
 
+use kctl_router::entities::row::list_rows;
 use serde_json::Value;
 
 use super::assumptions::{Assumption, Assumptions};
@@ -44,9 +45,8 @@ pub(super) fn compare_other_plugins(
     };
     for plugin in &first_former.plugins {
         let name = plugin.name.as_str();
-        let is_changed = plan.coverage.keys().any(|changed| changed.as_str() == name);
         let has_thrown_before = former.iter().any(|run| !list_errors(run, name).is_empty());
-        if is_changed || has_thrown_before {
+        if plan.changes_plugin(name) || has_thrown_before {
             continue;
         }
         let assumptions = evidence::derive_from_background(first_new, name);
@@ -88,7 +88,7 @@ fn list_assumptions(upgrade: &Upgrade<'_>, call: &Call) -> Assumptions {
 }
 
 fn configures(document: &Value, plugin: &str) -> bool {
-    let mut rows = document["plugins"].as_array().into_iter().flatten();
+    let mut rows = list_rows(document, "plugins").iter();
     rows.any(|row| row["name"] == plugin)
 }
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::errors::{ConfiguredCode, split_position};
+use super::errors::{ConfiguredCode, find_source};
 use crate::run::{Call, Run};
 
 /// How LuaJIT and PCRE reject a pattern, a replacement or a format.
@@ -90,14 +90,8 @@ fn list_lines_to_error<'a>(run: &'a Run, call: &'a Call) -> Option<Vec<&'a str>>
             .find(|text| text.starts_with(code.start))?;
         return Some(text.lines().take(code.line).collect());
     }
-    let (position, _) = split_position(call.expose_error()?)?;
-    let (path, line) = position.rsplit_once(':')?;
-    let own_path = path.strip_prefix(&format!("{}/", call.plugin));
-    let file = run
-        .sources
-        .get(&call.plugin)?
-        .get(own_path.unwrap_or(path))?;
-    Some(file.text.lines().take(line.parse().ok()?).collect())
+    let (text, line) = find_source(run, call)?;
+    Some(text.lines().take(line).collect())
 }
 
 fn is_condition(line: &str) -> bool {

@@ -35,10 +35,8 @@ enum Audience {
 pub(super) fn group(plan: &Plan, findings: Vec<Finding>) -> Vec<Group> {
     let mut by_cause = BTreeMap::<Cause, Vec<Finding>>::new();
     for finding in findings {
-        by_cause
-            .entry(finding.change.cause.clone())
-            .or_default()
-            .push(finding);
+        let cause = finding.change.cause.clone();
+        by_cause.entry(cause).or_default().push(finding);
     }
     let mut groups = Vec::<Group>::new();
     for group in by_cause
@@ -73,10 +71,8 @@ fn split_by_audience(plan: &Plan, findings: Vec<Finding>) -> Vec<Vec<Finding>> {
     }
     let mut by_place = BTreeMap::<String, Vec<Finding>>::new();
     for finding in findings {
-        by_place
-            .entry(finding.place.clone())
-            .or_default()
-            .push(finding);
+        let place = finding.place.clone();
+        by_place.entry(place).or_default().push(finding);
     }
     let mut by_audience = BTreeMap::<Option<Audience>, Vec<Finding>>::new();
     for findings in by_place.into_values() {
@@ -104,7 +100,12 @@ impl Group {
     fn of(plan: &Plan, findings: Vec<Finding>) -> Option<Self> {
         let requests: BTreeSet<_> = findings
             .iter()
-            .map(|finding| (find_base(plan, finding), &finding.place))
+            .map(|finding| {
+                (
+                    finding.position.map(|at| plan.find_base(at)),
+                    &finding.place,
+                )
+            })
             .collect();
         let repeats = count(requests.len().saturating_sub(1));
         let mut routes =
@@ -118,20 +119,17 @@ impl Group {
                 size,
             )
         })?;
-        if plan.changes_configs()
-            && let Some(own) = &example.route
-        {
-            routes.remove(own);
-            return Some(Self {
-                example,
-                repeats: 0,
-                other_routes: routes,
-            });
-        }
+        let (repeats, other_routes) = match &example.route {
+            Some(own) if plan.changes_configs() => {
+                routes.remove(own);
+                (0, routes)
+            }
+            _ => (repeats, BTreeSet::new()),
+        };
         Some(Self {
             example,
             repeats,
-            other_routes: BTreeSet::new(),
+            other_routes,
         })
     }
 
@@ -190,13 +188,6 @@ impl Group {
                 .map(|request| explore::write_command(plan, request))
                 .unwrap_or_default(),
         }
-    }
-}
-
-fn find_base(plan: &Plan, finding: &Finding) -> Option<usize> {
-    match &finding.find_request(plan)?.variant {
-        Some(variant) => Some(variant.base),
-        None => finding.position,
     }
 }
 

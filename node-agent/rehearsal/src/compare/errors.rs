@@ -55,6 +55,16 @@ pub(super) fn split_position(error: &str) -> Option<(&str, &str)> {
     Some((&position[start..], message))
 }
 
+/// The code of the tested plugin's file in which `call` has thrown, and the line's number.
+pub(super) fn find_source<'a>(run: &'a Run, call: &Call) -> Option<(&'a str, usize)> {
+    let (position, _) = split_position(call.expose_error()?)?;
+    let (path, line) = position.rsplit_once(':')?;
+    let own_path = path.strip_prefix(&format!("{}/", call.plugin));
+    let files = run.sources.get(&call.plugin)?;
+    let file = files.get(own_path.unwrap_or(path))?;
+    Some((&file.text, line.parse().ok()?))
+}
+
 /// An error in Lua code that stands in a configuration, as in that of `pre-function`.
 pub(super) struct ConfiguredCode<'a> {
     /// The first characters of the code. They may be secret.

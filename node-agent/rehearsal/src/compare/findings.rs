@@ -1,4 +1,4 @@
-//! Collects what the comparison of two releases finds: differences, and *gaps*, which are requests
+//! Collects what the comparison of two releases finds: differences, and the requests
 //! that could not be rehearsed.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -119,6 +119,10 @@ pub(super) struct Finding {
 }
 
 impl Finding {
+    fn is_failure(&self) -> bool {
+        self.change.severity == Severity::Failure
+    }
+
     /// The position of the request, if this is about its error, crash or hang.
     fn find_faulty_request(&self) -> Option<usize> {
         if self.change.is_fault() {
@@ -188,9 +192,8 @@ impl Findings {
 
     /// Whether a second run of the new release has to confirm a finding.
     pub fn needs_confirmation(&self, plan: &Plan) -> bool {
-        self.differences.iter().any(|finding| {
-            finding.change.severity == Severity::Failure || finding.may_be_timing(plan)
-        })
+        let mut findings = self.differences.iter();
+        findings.any(|finding| finding.is_failure() || finding.may_be_timing(plan))
     }
 
     /// Keeps what `other_run` confirms.
@@ -199,49 +202,51 @@ impl Findings {
         self.differences.retain(|finding| {
             !finding.may_be_timing(plan) || repeated.contains(&finding.identify())
         });
-        self.demote_unconfirmed_failures(other_run)
+        self.demote_unconfirmed_failures(&other_run);
+        self
     }
 
     /// Turns each failure into a warning, unless `other_run` has a failure with the same cause. That
     /// may be for another request, because a fault can strike at random. Any two faults of the same
     /// request confirm each other too: a lack of memory may end as a hang, an error or a crash.
-    fn demote_unconfirmed_failures(mut self, mut other_run: Self) -> Self {
-        let confirmed: BTreeSet<Cause> = other_run
-            .failures()
-            .map(|finding| finding.change.cause.clone())
-            .collect();
-        let faulty_requests: BTreeSet<usize> = other_run
-            .failures()
-            .filter_map(|finding| finding.find_faulty_request())
-            .collect();
-        for finding in self.failures() {
+    fn demote_unconfirmed_failures(&mut self, other_run: &Self) {
+        let causes = BTreeSet::from_iter(other_run.failures().map(|other| &other.change.cause));
+        let faulty_requests = BTreeSet::from_iter(
+            other_run
+                .failures()
+                .filter_map(Finding::find_faulty_request),
+        );
+        for finding in &mut self.differences {
             let has_broken_down_twice = finding
                 .find_faulty_request()
                 .is_some_and(|position| faulty_requests.contains(&position));
-            if !confirmed.contains(&finding.change.cause) && !has_broken_down_twice {
-                finding.change.severity = Severity::Warning;
+            let is_confirmed = has_broken_down_twice || causes.contains(&finding.change.cause);
+            if finding.is_failure() && !is_confirmed {
+                finding.change.demote_failure();
                 finding.is_unconfirmed = true;
             }
         }
-        self
     }
 
     pub fn accept_failures(&mut self) {
-        for finding in self.failures() {
-            finding.change.severity = Severity::Warning;
+        for finding in &mut self.differences {
+            finding.change.demote_failure();
         }
     }
 
     /// A configuration that fails has been rehearsed, even if its crash kept further requests back.
     pub fn drop_gaps_beside_failures(&mut self, plan: &Plan) {
         let failed: BTreeSet<_> = self
-            .differences
-            .iter()
-            .filter(|finding| finding.change.severity == Severity::Failure)
-            .filter_map(|finding| Some((&finding.place, finding.find_request(plan)?.consumer_id())))
+            .failures()
+            .filter_map(|finding| {
+                Some((
+                    finding.place.clone(),
+                    finding.find_request(plan)?.consumer_id(),
+                ))
+            })
             .collect();
         self.gaps.retain(|position, gap| {
-            !failed.contains(&(&gap.place, plan.requests[*position].consumer_id()))
+            !failed.contains(&(gap.place.clone(), plan.requests[*position].consumer_id()))
         });
     }
 
@@ -252,10 +257,10 @@ impl Findings {
             .retain(|finding| finding.change.output.is_none() || !failed.contains(&finding.place));
     }
 
-    fn failures(&mut self) -> impl Iterator<Item = &mut Finding> {
+    fn failures(&self) -> impl Iterator<Item = &Finding> {
         self.differences
-            .iter_mut()
-            .filter(|finding| finding.change.severity == Severity::Failure)
+            .iter()
+            .filter(|finding| finding.is_failure())
     }
 
     /// The positions in the plan of the requests that a second run needs, to tell each difference

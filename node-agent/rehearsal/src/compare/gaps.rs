@@ -56,17 +56,17 @@ fn explain(case: &Case<'_>) -> Option<String> {
         return Some(ENDED_EARLY.into());
     };
     if case.skipped.is_empty() && round.lacks_bypass(case.upgrade.plugin) {
-        return (!has_twin_that_got_through(case)).then(|| ENDED_EARLY.into());
+        return (!gets_through_with_credentials(case)).then(|| ENDED_EARLY.into());
     }
     explain_doubt(case).or_else(|| explain_untested_plugin(case, round))
 }
 
-/// A request that `key-auth` denies needs no bypass if its twin with an invented key gets further.
-fn has_twin_that_got_through(case: &Case<'_>) -> bool {
+/// A request that `key-auth` denies needs no bypass if it gets further with an invented key.
+fn gets_through_with_credentials(case: &Case<'_>) -> bool {
     let upgrade = case.upgrade;
     upgrade
         .requests()
-        .filter(|(_, twin)| twin.variant.is_none() && twin.shares_sample_with(case.request))
+        .filter(|(_, other)| other.variant.is_none() && other.shares_sample_with(case.request))
         .flat_map(|(position, _)| upgrade.rounds_of(position))
         .any(|round| !round.lacks_bypass(upgrade.plugin))
 }

@@ -42,12 +42,8 @@ impl History {
         let mut earlier_lookups = Assumptions::new();
         for round in &case.rounds {
             if case.is_denied(round.former) {
-                self.former_denials.extend(evidence::derive(
-                    case,
-                    upgrade.former,
-                    round.former,
-                    Effect::Passage,
-                ));
+                let denial = evidence::derive(case, upgrade.former, round.former, Effect::Passage);
+                self.former_denials.extend(denial);
             }
             self.has_asked_service |= has_need(round.new, upgrade.plugin, Need::Service);
 
@@ -64,11 +60,8 @@ impl History {
             if case.request.stubs.upstream.status >= 500
                 && has_need(round.new, upgrade.plugin, Need::UpstreamStatus)
             {
-                keep_first(
-                    &mut self.troubles,
-                    &route,
-                    &[Assumption::UpstreamFailedBefore].into(),
-                );
+                let failure = Assumptions::from([Assumption::UpstreamFailedBefore]);
+                keep_first(&mut self.troubles, &route, &failure);
             }
             earlier_lookups = lookups;
         }
@@ -89,11 +82,10 @@ impl History {
         };
         let mut lookups = assumptions.clone();
         lookups.retain(Assumption::may_be_cached);
-        if lookups.is_empty() {
-            lookups = self
-                .recall(&symptom, &case.name_route())
-                .cloned()
-                .unwrap_or_default();
+        if lookups.is_empty()
+            && let Some(earlier) = self.recall(&symptom, &case.name_route())
+        {
+            lookups.clone_from(earlier);
         }
         if !lookups.is_empty() {
             assumptions.extend(lookups.iter().cloned());

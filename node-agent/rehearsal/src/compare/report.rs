@@ -1,8 +1,5 @@
-//! Condenses the findings of a rehearsal into a report of a few lines.
-//!
-//! A *rehearsal* sends the same requests to the gateway before and after a change. A *finding*
-//! is one change in behaviour at one *place*, such as `route pay`. Findings of one cause share a
-//! line. So do *gaps*, the requests that were not rehearsed, if they have the same reason.
+//! Condenses the findings of a rehearsal into a report of a few lines. Findings of one cause share a
+//! line, and so do gaps with the same reason.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,11 +20,7 @@ pub(super) fn condense(
     plan: &Plan,
     plugins: &[&PluginName],
 ) -> RehearsalReport {
-    let coverages = Vec::from_iter(
-        plugins
-            .iter()
-            .filter_map(|plugin| plan.coverage.get(*plugin)),
-    );
+    let coverages = plugins.iter().filter_map(|name| plan.coverage.get(*name));
     let rehearsed = plugins
         .iter()
         .map(|plugin| count_rehearsed(&findings, plan, plugin))
@@ -39,17 +32,14 @@ pub(super) fn condense(
 
     let mut gaps = merge_gaps(findings.gaps.into_values().chain(findings.remarks));
     // Add the gaps that were already known when the rehearsal was planned.
-    for gap in coverages.iter().flat_map(|coverage| &coverage.gaps) {
+    for gap in coverages.clone().flat_map(|coverage| &coverage.gaps) {
         if !gaps.contains(gap) {
             gaps.push(gap.clone());
         }
     }
     gaps.truncate(RehearsalReport::MAX_GAPS);
     RehearsalReport {
-        configurations: coverages
-            .iter()
-            .map(|coverage| coverage.configurations)
-            .sum(),
+        configurations: coverages.map(|coverage| coverage.configurations).sum(),
         rehearsed,
         differences,
         omitted,
@@ -72,26 +62,21 @@ fn write_lines(plan: &Plan, groups: &[Group]) -> Vec<Difference> {
     shown.iter().map(|group| group.write_line(plan)).collect()
 }
 
-/// Counts the rehearsed configurations. Of several equal ones, the plan tests only one, their
-/// *sample*. All of them count as rehearsed if none of the sample's requests is a gap.
+/// Counts the rehearsed configurations. Of several equal ones, the plan tests only one. All of them
+/// count as rehearsed if none of its requests is a gap.
 fn count_rehearsed(findings: &Findings, plan: &Plan, plugin: &PluginName) -> u32 {
-    let samples: BTreeSet<_> = plan
-        .requests
-        .iter()
-        .filter(|request| request.plugin == *plugin)
-        .filter_map(|request| request.sample())
-        .collect();
-    let samples_with_gaps: BTreeSet<_> = findings
-        .gaps
-        .keys()
-        .map(|position| &plan.requests[*position])
-        .filter(|request| request.plugin == *plugin)
-        .filter_map(|request| request.sample())
-        .collect();
-    samples
-        .difference(&samples_with_gaps)
-        .map(|sample| sample.configurations)
-        .sum()
+    let mut samples = BTreeSet::new();
+    let mut with_gaps = BTreeSet::new();
+    for (position, request) in plan.requests.iter().enumerate() {
+        if request.plugin == *plugin {
+            samples.extend(request.sample());
+            if findings.gaps.contains_key(&position) {
+                with_gaps.extend(request.sample());
+            }
+        }
+    }
+    let rehearsed = samples.difference(&with_gaps);
+    rehearsed.map(|sample| sample.configurations).sum()
 }
 
 pub(super) fn count(length: usize) -> u32 {

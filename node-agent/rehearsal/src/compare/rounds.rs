@@ -1,8 +1,7 @@
 //! Finds the changes in the rounds of one request.
 //!
-//! 1. If the request has another *outcome*, such as another status or a crash, that is the change.
-//! 2. Otherwise its *details* are compared: headers, bodies and the upstream's address. So are the
-//!    *outputs* of the plugin.
+//! 1. If the request has another outcome, such as another status or a crash, that is the change.
+//! 2. Otherwise its headers, bodies and upstream are compared, and what the plugin sends and logs.
 
 use kctl_protocol::rehearsal::{DifferenceKind, Severity};
 
@@ -137,12 +136,8 @@ fn replaces_doubtful_error(case: &Case<'_>, round: Round<'_>) -> bool {
 }
 
 fn assume_for_former(case: &Case<'_>, round: Round<'_>) -> Assumptions {
-    evidence::derive(
-        case,
-        case.upgrade.former,
-        round.former,
-        case.find_effect(round.former),
-    )
+    let effect = case.find_effect(round.former);
+    evidence::derive(case, case.upgrade.former, round.former, effect)
 }
 
 fn assume_for_opening(case: &Case<'_>, round: Round<'_>, history: &mut History) -> Assumptions {
@@ -205,22 +200,16 @@ pub(super) fn build_change(
 }
 
 fn quote_error(case: &Case<'_>, exchange: &Exchange) -> Option<Quote> {
-    // nginx aborts a worker that lacks memory, so the observer records no error.
-    if exchange.answer == Answer::Crashed
-        && OUT_OF_MEMORY
-            .iter()
-            .any(|words| exchange.log.contains(words))
-    {
-        return Some(Quote::Panic("out of memory".into()));
-    }
-    // After a panic in Go, Kong's own error only says that the connection broke.
-    if exchange.answer == Answer::Crashed
-        && let Some(panic) = exchange
-            .log
-            .lines()
-            .find(|line| line.starts_with("panic: "))
-    {
-        return Some(Quote::Panic(panic.into()));
+    if exchange.answer == Answer::Crashed {
+        let log = &exchange.log;
+        // nginx aborts a worker that lacks memory, so the observer records no error.
+        if OUT_OF_MEMORY.iter().any(|words| log.contains(words)) {
+            return Some(Quote::Panic("out of memory".into()));
+        }
+        // After a panic in Go, Kong's own error only says that the connection broke.
+        if let Some(panic) = log.lines().find(|line| line.starts_with("panic: ")) {
+            return Some(Quote::Panic(panic.into()));
+        }
     }
     case.find_error(exchange).cloned().map(Quote::Error)
 }

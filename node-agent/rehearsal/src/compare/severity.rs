@@ -73,11 +73,10 @@ pub(super) fn is_acceptable(case: &Case<'_>, kind: DifferenceKind, new: Outcome)
 /// Whether the configuration itself admits the request, so that the former denial was the fault.
 fn is_meant_to_pass(case: &Case<'_>) -> bool {
     let variant = case.request.variant.as_ref();
-    let base = variant.map_or(case.position, |variant| variant.base);
     let mut holders = case.request.credentials.iter().map(|login| login.holder);
     // If the check itself is gone, the usual credential shows that too.
     if holders.any(|holder| matches!(holder, Holder::Elsewhere | Holder::Signing(_))) {
-        return !has_passed_before(case, base);
+        return !has_passed_before(case, case.upgrade.plan.find_base(case.position));
     }
     let Some(value) = variant.and_then(Variant::find_allowed_value) else {
         return false;
@@ -97,8 +96,7 @@ fn has_passed_before(case: &Case<'_>, position: usize) -> bool {
 /// Whether the user has asked for this change of a probe's answer, with `--probe-status`. The
 /// variants of that probe change with it.
 fn is_expected(case: &Case<'_>, new: Outcome) -> bool {
-    let variant = case.request.variant.as_ref();
-    let base = variant.map_or(case.position, |variant| variant.base);
+    let base = case.upgrade.plan.find_base(case.position);
     let expected = case.upgrade.plan.requests[base].head.status;
     let mut former = case.upgrade.former.exchanges_of(base).iter();
     expected.map(End::Status) == Some(new.generalize().end)

@@ -1,6 +1,6 @@
-//! Recognises a *typo*: an error about a name that no data of the real gateway can define.
+//! Recognises an error about a name that no data of the real gateway can define.
 
-use super::errors::split_position;
+use super::errors::{find_source, split_position};
 use super::lines::tokens;
 use crate::run::{Call, Run};
 
@@ -20,49 +20,30 @@ const LIBRARIES: [&str; 12] = [
     "table.",
 ];
 
-/// Such as `attempt to call global 'chek' (a nil value)`.
-struct NilError<'a> {
-    path: &'a str,
-    line: usize,
-    /// Such as `global` or `field`.
-    kind: &'a str,
-    name: &'a str,
-}
-
-impl<'a> NilError<'a> {
-    fn parse(call: &'a Call) -> Option<Self> {
-        let (position, message) = split_position(call.expose_error()?)?;
-        let (path, line) = position.rsplit_once(':')?;
-        let (attempt, _) = message.split_once("' (a nil value)")?;
-        let (action, name) = attempt.split_once(" '")?;
-        Some(Self {
-            path,
-            line: line.parse().ok()?,
-            kind: action.rsplit(' ').next()?,
-            name,
-        })
-    }
-}
-
 /// False in doubt, and for an error outside the files of a tested plugin.
 pub(super) fn is_typo(run: &Run, call: &Call) -> bool {
-    let (Some(error), Some(files)) = (NilError::parse(call), run.sources.get(&call.plugin)) else {
+    let Some((text, line)) = find_source(run, call) else {
         return false;
     };
-    let own_path = error.path.strip_prefix(&format!("{}/", call.plugin));
-    let Some(file) = files.get(own_path.unwrap_or(error.path)) else {
-        return false;
-    };
-    match error.kind {
-        "global" => !files
-            .values()
-            .any(|file| may_define(&file.text, error.name)),
-        "field" => {
-            let line = file.text.lines().nth(error.line.saturating_sub(1));
-            line.is_some_and(|line| is_field_of_library(line, error.name))
+    match parse_nil_error(call) {
+        Some(("global", name)) => {
+            let mut files = run.sources[&call.plugin].values();
+            !files.any(|file| may_define(&file.text, name))
+        }
+        Some(("field", name)) => {
+            let line = text.lines().nth(line.saturating_sub(1));
+            line.is_some_and(|line| is_field_of_library(line, name))
         }
         _ => false,
     }
+}
+
+/// Returns `global` and `chek` for `attempt to call global 'chek' (a nil value)`.
+fn parse_nil_error(call: &Call) -> Option<(&str, &str)> {
+    let (_, message) = split_position(call.expose_error()?)?;
+    let (attempt, _) = message.split_once("' (a nil value)")?;
+    let (action, name) = attempt.split_once(" '")?;
+    Some((action.rsplit(' ').next()?, name))
 }
 
 /// A plugin may set a global once it has fetched its data.

@@ -115,18 +115,13 @@ impl<'a> Case<'a> {
         let mut rounds = self.rounds.clone();
         rounds.retain(|round| !round.lacks_bypass(self.upgrade.plugin));
         let Round { former, new } = *rounds.first()?;
-        let skipped = new
-            .bypass
-            .as_ref()
-            .or(former.bypass.as_ref())?
-            .skipped
-            .clone();
+        let bypass = new.bypass.as_ref().or(former.bypass.as_ref())?;
         for round in &mut rounds {
             round.former = round.former.bypassed();
             round.new = round.new.bypassed();
         }
         Some(Self {
-            skipped,
+            skipped: bypass.skipped.clone(),
             rounds,
             ..*self
         })

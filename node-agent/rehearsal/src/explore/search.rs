@@ -280,7 +280,7 @@ fn observe_bases(
     for (position, request) in plan.requests.iter().enumerate() {
         if request.plugin == *plugin
             && let Some(observation) = Observation::of(request, position, runs)
-            && !(observation.is_intercepted && plan.has_twin(position))
+            && !(observation.is_intercepted && plan.is_also_sent_with_credentials(position))
         {
             bases.insert(
                 (Doubts::of(plan, request, &observation), position),

@@ -278,7 +278,7 @@ pub fn rewrite_configs(plan: &mut plan::Plan, configs: &BTreeMap<String, Value>)
             plugin["config"] = config.as_object().cloned().unwrap_or_default().into();
         }
     }
-    plan.subject = plan::Subject::ReleasesAndValues(plan::ChangedConfigs { new_document });
+    plan.subject = plan::Subject::ReleasesAndValues(new_document);
 }
 
 /// The document's entities, by table and id.

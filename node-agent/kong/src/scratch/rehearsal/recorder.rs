@@ -115,7 +115,9 @@ impl Recorder {
             return Ok(());
         };
         for exchange in exchanges {
-            if exchange.lacks_bypass(request.plugin.as_str()) && !plan.has_twin(index) {
+            if exchange.lacks_bypass(request.plugin.as_str())
+                && !plan.is_also_sent_with_credentials(index)
+            {
                 add_bypass(kong, plan, request, exchange, deadline).await?;
             }
         }

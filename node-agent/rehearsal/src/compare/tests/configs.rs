@@ -1,14 +1,14 @@
 //! What a change of configurations shows, and what stops it.
 
 use super::*;
-use crate::plan::{ChangedConfigs, Coverage, Holder, InventedCredential, Subject};
+use crate::plan::{Coverage, Holder, InventedCredential, Subject};
 use crate::run::{LoadedPlugin, SourceFile};
 
 fn change(request: Request, former: Exchange, new: Exchange) -> Scene {
     let mut scene = Scene::of(request, former, new);
-    scene.plan.subject = Subject::Configurations(ChangedConfigs {
-        new_document: json!({"plugins": [{"name": "guard", "config": {"key": "Simsalabim"}}]}),
-    });
+    scene.plan.subject = Subject::Configurations(
+        json!({"plugins": [{"name": "guard", "config": {"key": "Simsalabim"}}]}),
+    );
     scene.plan.coverage.insert(plugin(), Coverage::default());
     scene
 }
@@ -236,7 +236,7 @@ fn an_error_in_configure_stops_unless_the_rehearsal_has_no_configuration_left() 
     let mut scene = change_without_effect();
     scene.new[0].background.push(error(Phase::Configure, &[]));
     assert!(scene.stops());
-    scene.plan.subject = Subject::Configurations(ChangedConfigs::default());
+    scene.plan.subject = Subject::Configurations(serde_json::Value::Null);
     scene.assert_warns_if("guard has no other configuration");
 }
 

@@ -6,13 +6,11 @@ use serde_json::Value;
 use super::model::THROW;
 use super::*;
 use crate::compare::compare_change;
-use crate::plan::{ChangedConfigs, Coverage, Plan, Route, Subject};
+use crate::plan::{Coverage, Plan, Route, Subject};
 
 fn plan_change(former: Value, new: Value) -> Plan {
     let mut plan = build_plan(&[former]);
-    plan.subject = Subject::Configurations(ChangedConfigs {
-        new_document: build_plan(&[new]).document,
-    });
+    plan.subject = Subject::Configurations(build_plan(&[new]).document);
     plan.coverage
         .insert(plan.requests[0].plugin.clone(), Coverage::default());
     plan

@@ -3,17 +3,17 @@
 //!
 //! | Module | Job |
 //! |---|---|
-//! | `guard` | Finds the *guards* of a route: the plugins that look up a credential |
+//! | `auth_plugin` | Finds the plugins of a route that look up a credential |
 //! | `groups` | Chooses the ACL groups of the consumers |
 //! | `account` | Invents a consumer and its credentials, as Kong stores them |
-//! | `present` | Puts a credential into a request, where its guard looks for it |
+//! | `present` | Puts a credential into a request, where its auth plugin looks for it |
 //! | `signed_tokens` | Has tokens for the algorithms of `jwt` that need a private key |
-//! | `demands` | Relaxes a guard's configuration, so that the credential is always valid |
+//! | `demands` | Relaxes an auth plugin's configuration, so that the credential is always valid |
 
 mod account;
+mod auth_plugin;
 mod demands;
 mod groups;
-mod guard;
 mod present;
 mod signed_tokens;
 
@@ -26,8 +26,8 @@ use serde_json::Value;
 
 use self::account::Account;
 pub use self::account::InventedRow;
+use self::auth_plugin::{AuthFinder, AuthPlugin, Mechanism};
 pub use self::demands::list_hidden_changes;
-use self::guard::{Guard, GuardFinder, Mechanism};
 use super::catalog::Side;
 use super::lookup::Lookup;
 use super::samples::Choice;
@@ -64,8 +64,8 @@ pub struct Inventions {
     pub consumers: Vec<Value>,
     /// Credentials and ACL groups. A row may repeat.
     pub rows: Vec<InventedRow>,
-    /// Kong's own guards, by the ids of their configurations.
-    guards: BTreeMap<String, Mechanism>,
+    /// Kong's own auth plugins, by the ids of their configurations.
+    auth_plugins: BTreeMap<String, Mechanism>,
 }
 
 impl Inventions {
@@ -82,7 +82,7 @@ impl Inventions {
 
     /// Drops the demands of a configuration that an invented credential cannot meet.
     pub fn relax(&self, config_id: &str, plugin_row: &mut Value) {
-        if let Some(mechanism) = self.guards.get(config_id) {
+        if let Some(mechanism) = self.auth_plugins.get(config_id) {
             demands::relax(*mechanism, plugin_row);
         }
     }
@@ -90,7 +90,7 @@ impl Inventions {
 
 pub struct Logins<'a> {
     lookup: &'a Lookup<'a>,
-    finder: GuardFinder<'a>,
+    finder: AuthFinder<'a>,
     /// By their ACL groups. One consumer is not enough: a route may deny what another allows.
     accounts: BTreeMap<Option<String>, Account>,
     /// For each plugin, the mechanisms whose less usual logins some sample has got.
@@ -102,7 +102,7 @@ impl<'a> Logins<'a> {
     pub fn new(lookup: &'a Lookup<'a>) -> Self {
         Self {
             lookup,
-            finder: GuardFinder::new(lookup),
+            finder: AuthFinder::new(lookup),
             accounts: BTreeMap::new(),
             varied: BTreeSet::new(),
             inventions: Inventions::default(),
@@ -130,9 +130,11 @@ impl<'a> Logins<'a> {
             return attempts;
         }
 
-        let has_bundled_guard = former.iter().chain(&new).any(|guard| guard.is_bundled);
-        let denies_strangers = |guards: &[Guard]| guards.iter().any(Guard::surely_denies_strangers);
-        if sample.consumer_id.is_some() && has_bundled_guard {
+        let has_bundled_plugin = former.iter().chain(&new).any(|auth| auth.is_bundled);
+        let denies_strangers = |auth_plugins: &[AuthPlugin]| {
+            auth_plugins.iter().any(AuthPlugin::surely_denies_strangers)
+        };
+        if sample.consumer_id.is_some() && has_bundled_plugin {
             // Only the credential selects the consumer's configuration.
             attempts.clear();
         } else if sides.into_iter().all(denies_strangers) {
@@ -142,10 +144,10 @@ impl<'a> Logins<'a> {
         attempts
     }
 
-    /// Returns the account's requests for the former guards, and for the new guards if they differ.
+    /// Returns the account's requests for the former auth plugins, and for the new auth plugins if they differ.
     fn log_in(
         &mut self,
-        [former, new]: [&[Guard]; 2],
+        [former, new]: [&[AuthPlugin]; 2],
         holder: Holder,
         account: &Account,
         drafts: &[Draft],
@@ -176,30 +178,29 @@ impl<'a> Logins<'a> {
     async fn vary_logins(
         &mut self,
         sample: &Choice,
-        guards: &[Guard],
+        auth_plugins: &[AuthPlugin],
         account: &Account,
         drafts: &[Draft],
     ) -> Vec<Attempt> {
         let mut logins = Vec::new();
-        for (position, guard) in guards.iter().enumerate() {
-            let is_first = self.varied.insert((sample.plugin.clone(), guard.mechanism));
-            if !is_first && guard.plugin != sample.plugin.as_str() {
+        for (position, auth) in auth_plugins.iter().enumerate() {
+            let is_first = self.varied.insert((sample.plugin.clone(), auth.mechanism));
+            if !is_first && auth.plugin != sample.plugin.as_str() {
                 continue;
             }
-            let mut others = Vec::from_iter(guards);
+            let mut others = Vec::from_iter(auth_plugins);
             others.remove(position);
             others.retain(|other| other.anonymous().is_none());
-            logins.extend(present::present_elsewhere(guard, &others, account, drafts));
-            if guard.mechanism != Mechanism::Jwt {
+            logins.extend(present::present_elsewhere(auth, &others, account, drafts));
+            if auth.mechanism != Mechanism::Jwt {
                 continue;
             }
             for algorithm in self.finder.list_algorithms().await {
-                let Some(token) = account.sign_with(algorithm, guard) else {
+                let Some(token) = account.sign_with(algorithm, auth) else {
                     continue;
                 };
                 if self.inventions.claim_key(token.row) {
-                    let login =
-                        present::present_token(guard, &others, account, drafts, &token.text);
+                    let login = present::present_token(auth, &others, account, drafts, &token.text);
                     logins.extend(login.map(|login| login.held_by(Holder::Signing(algorithm))));
                 }
             }
@@ -222,9 +223,9 @@ impl<'a> Logins<'a> {
         let Some(id) = &sample.consumer_id else {
             return false;
         };
-        for guard in self.finder.find(&sample.route, Side::New).await {
+        for auth in self.finder.find(&sample.route, Side::New).await {
             // The document reads this consumer too, and reports a failure.
-            if let Some(key) = guard.anonymous()
+            if let Some(key) = auth.anonymous()
                 && let Ok(Some(consumer)) = self.lookup.get(Kind::Consumers, key).await
                 && row::id(&consumer) == id.as_str()
             {
@@ -247,28 +248,32 @@ impl<'a> Logins<'a> {
         account
     }
 
-    fn store_credentials(&mut self, guards: &[Guard], account: &Account) {
-        for guard in guards {
-            let rows = account.write_credential(guard, self.lookup.source);
+    fn store_credentials(&mut self, auth_plugins: &[AuthPlugin], account: &Account) {
+        for auth in auth_plugins {
+            let rows = account.write_credential(auth, self.lookup.source);
             self.inventions.rows.extend(rows);
             // The schema of a fork might reject the relaxed values, unless it has their field.
-            if guard.is_bundled || guard.fields["clock_skew"].is_number() {
-                let id = guard.config_id.clone();
-                self.inventions.guards.insert(id, guard.mechanism);
+            if auth.is_bundled || auth.fields["clock_skew"].is_number() {
+                let id = auth.config_id.clone();
+                self.inventions.auth_plugins.insert(id, auth.mechanism);
             }
         }
     }
 }
 
-/// Lists `drafts` with credentials. Guards that all fall back to an anonymous consumer are
+/// Lists `drafts` with credentials. Auth plugins that all fall back to an anonymous consumer are
 /// alternatives, so each gets its own requests. Otherwise, a client has to pass them all.
-fn list_logins(guards: &[Guard], account: &Account, drafts: &[Draft]) -> Vec<Attempt> {
-    let are_alternatives = guards.iter().all(|guard| guard.anonymous().is_some());
-    let guards_per_request = if are_alternatives { 1 } else { guards.len() };
+fn list_logins(auth_plugins: &[AuthPlugin], account: &Account, drafts: &[Draft]) -> Vec<Attempt> {
+    let are_alternatives = auth_plugins.iter().all(|auth| auth.anonymous().is_some());
+    let plugins_per_request = if are_alternatives {
+        1
+    } else {
+        auth_plugins.len()
+    };
     let mut logins = Vec::new();
-    for guards in guards.chunks(guards_per_request) {
+    for auth_plugins in auth_plugins.chunks(plugins_per_request) {
         for draft in drafts {
-            logins.push(present::present_all(guards, account, draft));
+            logins.push(present::present_all(auth_plugins, account, draft));
         }
     }
     logins.retain(|login| !login.credentials.is_empty());

@@ -1,11 +1,11 @@
-//! An *account*: a consumer with invented credentials. All values follow from the consumer's id,
+//! A consumer with invented credentials. All values follow from the consumer's id,
 //! so equal gateways give equal plans. The rows have only fields that every Kong since 3.0 knows.
 
 use kctl_kong_config::compare::named_id;
 use kctl_router::entities::{Kind, Source, row};
 use serde_json::{Value, json};
 
-use super::guard::{Guard, Mechanism};
+use super::auth_plugin::{AuthPlugin, Mechanism};
 use super::{present, signed_tokens};
 use crate::planner::INVENTED_TAG;
 use crate::planner::credentials::read_key_claim;
@@ -54,8 +54,8 @@ impl Account {
     }
 
     /// The token for `oauth2`. Each configuration has its own, because their scopes differ.
-    pub fn derive_token(&self, guard: &Guard) -> String {
-        named_id(&self.secret, &guard.config_id).replace('-', "")
+    pub fn derive_token(&self, auth: &AuthPlugin) -> String {
+        named_id(&self.secret, &auth.config_id).replace('-', "")
     }
 
     pub fn write_consumer(&self) -> Value {
@@ -72,10 +72,10 @@ impl Account {
         self.complete(Kind::Acls.table(), json!({"group": group}))
     }
 
-    /// Writes the rows that `guard` looks up.
-    pub fn write_credential(&self, guard: &Guard, source: &dyn Source) -> Vec<InventedRow> {
-        let (kind, row) = match guard.mechanism {
-            Mechanism::Oauth2 => return self.write_client_and_token(guard),
+    /// Writes the rows that `auth` looks up.
+    pub fn write_credential(&self, auth: &AuthPlugin, source: &dyn Source) -> Vec<InventedRow> {
+        let (kind, row) = match auth.mechanism {
+            Mechanism::Oauth2 => return self.write_client_and_token(auth),
             Mechanism::Key => (Kind::KeyAuths, json!({"key": self.secret})),
             Mechanism::Jwt => (
                 Kind::Jwts,
@@ -93,17 +93,17 @@ impl Account {
         vec![self.complete(kind.table(), row)]
     }
 
-    /// A token with a less usual algorithm; `None` if kctl has none that `guard` accepts.
-    pub fn sign_with(&self, algorithm: &str, guard: &Guard) -> Option<Token> {
+    /// A token with a less usual algorithm; `None` if kctl has none that `auth` accepts.
+    pub fn sign_with(&self, algorithm: &str, auth: &AuthPlugin) -> Option<Token> {
         let signer = Self {
             name: format!("{}-{algorithm}", self.name),
             ..self.clone()
         };
         let mut row = json!({"key": signer.name, "secret": self.secret, "algorithm": algorithm});
         let text = if algorithm.starts_with("HS") {
-            present::write_jwt(guard, &signer, algorithm)
+            present::write_jwt(auth, &signer, algorithm)
         } else {
-            let token = signed_tokens::find(algorithm, read_key_claim(&guard.fields))?;
+            let token = signed_tokens::find(algorithm, read_key_claim(&auth.fields))?;
             row["key"] = json!(token.name_key());
             row["rsa_public_key"] = json!(token.write_pem());
             token.text.to_owned()
@@ -123,7 +123,7 @@ impl Account {
     }
 
     /// A Kong without a database cannot issue tokens, but it accepts those of its document.
-    fn write_client_and_token(&self, guard: &Guard) -> Vec<InventedRow> {
+    fn write_client_and_token(&self, auth: &AuthPlugin) -> Vec<InventedRow> {
         let fields = json!({
             "name": self.name,
             "client_id": self.name,
@@ -131,8 +131,8 @@ impl Account {
             "hash_secret": false,
         });
         let client = self.complete(OAUTH2_CLIENTS, fields);
-        let access_token = self.derive_token(guard);
-        let scope = row::texts(&guard.fields["scopes"]).join(" ");
+        let access_token = self.derive_token(auth);
+        let scope = row::texts(&auth.fields["scopes"]).join(" ");
         let token = InventedRow {
             table: OAUTH2_TOKENS,
             consumer_id: self.consumer_id.clone(),

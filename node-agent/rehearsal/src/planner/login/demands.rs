@@ -1,10 +1,10 @@
 //! An invented credential must stay valid at any time, and with any method, path and body. So the
-//! rehearsal's copy of a configuration drops the *demands* that depend on these.
+//! rehearsal's copy of a configuration drops the demands that depend on these.
 
 use kctl_router::entities::row;
 use serde_json::{Value, json};
 
-use super::guard::Mechanism;
+use super::auth_plugin::Mechanism;
 use super::present::LIFETIME;
 use crate::planner::stand_ins::open_fields;
 

@@ -1,4 +1,4 @@
-//! Puts invented credentials into a request, where each *guard* (a plugin that checks one) looks.
+//! Puts invented credentials into a request, where each auth plugin looks.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -10,7 +10,7 @@ use sha2::{Sha256, Sha384, Sha512};
 
 use super::Attempt;
 use super::account::{Account, CREATED_AT};
-use super::guard::{Guard, Mechanism};
+use super::auth_plugin::{AuthPlugin, Mechanism};
 use crate::plan::{Holder, InventedCredential};
 use crate::planner::credentials::{DEFAULT_KEY_NAME, read_key_claim};
 use crate::run::Input;
@@ -87,10 +87,10 @@ impl Carrier {
     }
 }
 
-/// Adds as many credentials as fit. The guards compete for headers, so their order matters.
-pub fn present_all(guards: &[Guard], account: &Account, draft: &Draft) -> Attempt {
-    let forwards = present_in_order(guards.iter(), account, draft);
-    let backwards = present_in_order(guards.iter().rev(), account, draft);
+/// Adds as many credentials as fit. The auth plugins compete for headers, so their order matters.
+pub fn present_all(auth_plugins: &[AuthPlugin], account: &Account, draft: &Draft) -> Attempt {
+    let forwards = present_in_order(auth_plugins.iter(), account, draft);
+    let backwards = present_in_order(auth_plugins.iter().rev(), account, draft);
     if backwards.credentials.len() > forwards.credentials.len() {
         backwards
     } else {
@@ -99,29 +99,29 @@ pub fn present_all(guards: &[Guard], account: &Account, draft: &Draft) -> Attemp
 }
 
 fn present_in_order<'a>(
-    guards: impl Iterator<Item = &'a Guard>,
+    auth_plugins: impl Iterator<Item = &'a AuthPlugin>,
     account: &Account,
     draft: &Draft,
 ) -> Attempt {
     let mut attempt = Attempt::without_credentials(draft);
-    for guard in guards {
-        present(guard, rank_carriers(guard, account), &mut attempt);
+    for auth in auth_plugins {
+        present(auth, rank_carriers(auth, account), &mut attempt);
     }
     attempt
 }
 
-/// Returns a request for each further place in which `guard` accepts its credential. The `others`
+/// Returns a request for each further place in which `auth` accepts its credential. The `others`
 /// get theirs as usual.
 pub fn present_elsewhere(
-    guard: &Guard,
-    others: &[&Guard],
+    auth: &AuthPlugin,
+    others: &[&AuthPlugin],
     account: &Account,
     drafts: &[Draft],
 ) -> Vec<Attempt> {
-    let carriers = rank_carriers(guard, account).into_iter();
+    let carriers = rank_carriers(auth, account).into_iter();
     carriers
         .skip(1)
-        .filter_map(|carrier| present_last(guard, &[carrier], others, account, drafts))
+        .filter_map(|carrier| present_last(auth, &[carrier], others, account, drafts))
         .map(|attempt| attempt.held_by(Holder::Elsewhere))
         .take(MAX_FURTHER_PLACES)
         .collect()
@@ -129,32 +129,32 @@ pub fn present_elsewhere(
 
 /// As [`present_elsewhere`], with another token for `jwt` in its usual place.
 pub fn present_token(
-    guard: &Guard,
-    others: &[&Guard],
+    auth: &AuthPlugin,
+    others: &[&AuthPlugin],
     account: &Account,
     drafts: &[Draft],
     token: &str,
 ) -> Option<Attempt> {
-    let carriers = list_jwt_carriers(&guard.fields, token);
-    present_last(guard, &carriers, others, account, drafts)
+    let carriers = list_jwt_carriers(&auth.fields, token);
+    present_last(auth, &carriers, others, account, drafts)
 }
 
 /// Takes the first of `drafts` that has room for the credential.
 fn present_last(
-    guard: &Guard,
+    auth: &AuthPlugin,
     carriers: &[Carrier],
-    others: &[&Guard],
+    others: &[&AuthPlugin],
     account: &Account,
     drafts: &[Draft],
 ) -> Option<Attempt> {
     drafts.iter().find_map(|draft| {
         let mut attempt = present_in_order(others.iter().copied(), account, draft);
-        present(guard, carriers.to_vec(), &mut attempt).then_some(attempt)
+        present(auth, carriers.to_vec(), &mut attempt).then_some(attempt)
     })
 }
 
 /// Uses the first carrier that fits, and returns whether there was one.
-fn present(guard: &Guard, carriers: Vec<Carrier>, attempt: &mut Attempt) -> bool {
+fn present(auth: &AuthPlugin, carriers: Vec<Carrier>, attempt: &mut Attempt) -> bool {
     let Some(input) = carriers
         .into_iter()
         .find_map(|carrier| carrier.add_to(attempt))
@@ -162,11 +162,11 @@ fn present(guard: &Guard, carriers: Vec<Carrier>, attempt: &mut Attempt) -> bool
         return false;
     };
     let mut inputs = vec![input];
-    if guard.mechanism == Mechanism::Hmac {
+    if auth.mechanism == Mechanism::Hmac {
         inputs.extend(Carrier::header("date", DATE).add_to(attempt));
     }
     attempt.credentials.push(InventedCredential {
-        plugin: guard.plugin.clone(),
+        plugin: auth.plugin.clone(),
         inputs,
         holder: Holder::Usual,
     });
@@ -174,21 +174,21 @@ fn present(guard: &Guard, carriers: Vec<Carrier>, attempt: &mut Attempt) -> bool
 }
 
 /// The ways that the change closes come first, because some clients may use them.
-fn rank_carriers(guard: &Guard, account: &Account) -> Vec<Carrier> {
-    let remaining = list_carriers(guard, &guard.new_fields, account);
-    let mut carriers = list_carriers(guard, &guard.fields, account);
+fn rank_carriers(auth: &AuthPlugin, account: &Account) -> Vec<Carrier> {
+    let remaining = list_carriers(auth, &auth.new_fields, account);
+    let mut carriers = list_carriers(auth, &auth.fields, account);
     carriers.sort_by_key(|carrier| remaining.iter().any(|other| other.input == carrier.input));
     carriers
 }
 
-/// The ways in which `guard` accepts the credential with these fields, the most usual first.
-fn list_carriers(guard: &Guard, fields: &Value, account: &Account) -> Vec<Carrier> {
-    match guard.mechanism {
+/// The ways in which `auth` accepts the credential with these fields, the most usual first.
+fn list_carriers(auth: &AuthPlugin, fields: &Value, account: &Account) -> Vec<Carrier> {
+    match auth.mechanism {
         Mechanism::Key => list_key_carriers(fields, &account.secret),
-        Mechanism::Jwt => list_jwt_carriers(fields, &write_jwt(guard, account, "HS256")),
+        Mechanism::Jwt => list_jwt_carriers(fields, &write_jwt(auth, account, "HS256")),
         Mechanism::Oauth2 => {
             let name = fields["auth_header_name"].as_str().unwrap_or(AUTHORIZATION);
-            let token = account.derive_token(guard);
+            let token = account.derive_token(auth);
             vec![Carrier::header(name, &format!("Bearer {token}"))]
         }
         Mechanism::Basic => {
@@ -247,8 +247,8 @@ fn list_names<'a>(fields: &'a Value, list: &str, default: &'a str) -> Vec<&'a st
 }
 
 /// `algorithm` is HS256, HS384 or HS512.
-pub fn write_jwt(guard: &Guard, account: &Account, algorithm: &str) -> String {
-    let fields = &guard.fields;
+pub fn write_jwt(auth: &AuthPlugin, account: &Account, algorithm: &str) -> String {
+    let fields = &auth.fields;
     let mut header = json!({"alg": algorithm, "typ": "JWT", "kid": account.name});
     let mut claims = json!({
         "iss": account.name,
@@ -260,7 +260,7 @@ pub fn write_jwt(guard: &Guard, account: &Account, algorithm: &str) -> String {
     claims[read_key_claim(fields)] = json!(account.name);
 
     // Today's tokens may lack a claim that only the new configuration demands.
-    let mut lacking = list_demanded_claims(&guard.new_fields);
+    let mut lacking = list_demanded_claims(&auth.new_fields);
     lacking.retain(|claim| !list_demanded_claims(fields).contains(claim));
     row::remove_fields(&mut header, &lacking);
     row::remove_fields(&mut claims, &lacking);

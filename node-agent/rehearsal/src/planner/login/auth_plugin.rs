@@ -1,5 +1,5 @@
-//! Finds the *guards* of a route: the plugins that look up a credential in one of Kong's tables.
-//! A guard is one of Kong's bundled plugins, or probably a *fork* of one.
+//! Finds the plugins of a route that look up a credential in one of Kong's tables.
+//! Each is one of Kong's bundled plugins, or probably a fork of one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,7 +59,7 @@ impl Mechanism {
     }
 }
 
-pub struct Guard {
+pub struct AuthPlugin {
     pub plugin: String,
     pub config_id: String,
     /// Its `config`. A declarative file leaves out the fields that have their defaults.
@@ -70,7 +70,7 @@ pub struct Guard {
     pub is_bundled: bool,
 }
 
-impl Guard {
+impl AuthPlugin {
     /// The id or username of the consumer for requests without a valid credential.
     pub fn anonymous(&self) -> Option<&str> {
         self.fields["anonymous"].as_str()
@@ -81,13 +81,13 @@ impl Guard {
     }
 }
 
-pub struct GuardFinder<'a> {
+pub struct AuthFinder<'a> {
     lookup: &'a Lookup<'a>,
     /// The results of [`Self::scan_algorithms`].
     scanned_tables: BTreeMap<Kind, BTreeSet<String>>,
 }
 
-impl<'a> GuardFinder<'a> {
+impl<'a> AuthFinder<'a> {
     pub fn new(lookup: &'a Lookup<'a>) -> Self {
         Self {
             lookup,
@@ -95,38 +95,38 @@ impl<'a> GuardFinder<'a> {
         }
     }
 
-    /// Lists at most one guard for each mechanism, the bundled ones first. Beside `jwt`, a plugin
+    /// Lists at most one auth plugin for each mechanism, the bundled ones first. Beside `jwt`, a plugin
     /// such as `jwt-claims` reads the same token, and Kong would reject a second one.
-    pub async fn find(&mut self, route: &Route, side: Side) -> Vec<Guard> {
-        let mut guards = Vec::new();
-        for guard in self.list_candidates(route, side) {
-            if guard.is_bundled || self.has_credentials(guard.mechanism).await {
-                guards.push(guard);
+    pub async fn find(&mut self, route: &Route, side: Side) -> Vec<AuthPlugin> {
+        let mut auth_plugins = Vec::new();
+        for auth in self.list_candidates(route, side) {
+            if auth.is_bundled || self.has_credentials(auth.mechanism).await {
+                auth_plugins.push(auth);
             }
         }
-        guards
+        auth_plugins
     }
 
-    fn list_candidates(&self, route: &Route, side: Side) -> Vec<Guard> {
+    fn list_candidates(&self, route: &Route, side: Side) -> Vec<AuthPlugin> {
         let configs = self.lookup.catalog.list_effective(&route.scope(), side);
-        let mut guards: Vec<Guard> = configs
+        let mut auth_plugins: Vec<AuthPlugin> = configs
             .into_iter()
             .filter_map(|config| self.recognize(config, route))
             .collect();
-        guards.sort_by_key(|guard| (guard.mechanism, !guard.is_bundled));
-        guards.dedup_by_key(|guard| guard.mechanism);
-        guards.sort_by_key(|guard| !guard.is_bundled);
-        guards
+        auth_plugins.sort_by_key(|auth| (auth.mechanism, !auth.is_bundled));
+        auth_plugins.dedup_by_key(|auth| auth.mechanism);
+        auth_plugins.sort_by_key(|auth| !auth.is_bundled);
+        auth_plugins
     }
 
-    fn recognize(&self, config: &Config, route: &Route) -> Option<Guard> {
+    fn recognize(&self, config: &Config, route: &Route) -> Option<AuthPlugin> {
         let fields = config.parse_fields();
         let mechanism = Mechanism::guess(&config.plugin, &fields)?;
         let catalog = self.lookup.catalog;
         let [_, new] = catalog.find_effective(&config.plugin, &route.scope());
         // A fork may even keep the name.
         let is_upgraded = catalog.is_upgraded(&config.plugin);
-        Some(Guard {
+        Some(AuthPlugin {
             plugin: config.plugin.clone(),
             config_id: config.id.clone(),
             fields,

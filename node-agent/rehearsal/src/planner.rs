@@ -2,15 +2,15 @@
 //!
 //! | Step | Module |
 //! |---|---|
-//! | Read all plugin configurations into a *catalog* | `catalog` |
-//! | Choose the *samples*: distinct configurations, each with a route that uses it | `samples` |
+//! | Read all plugin configurations into a catalog | `catalog` |
+//! | Choose the samples: distinct configurations, each with a route that uses it | `samples` |
 //! | For a change of configurations, merge the samples and add further routes | `affected` |
-//! | Find the routes and credentials of the *probes*, the user's own requests | `probes` |
+//! | Find the routes and credentials of the probes, the user's own requests | `probes` |
 //! | Generate requests that reach the routes of the samples | `routing` |
 //! | Invent credentials that take them past Kong's authentication | `login` |
 //! | Write the *document*: the declarative configuration for the rehearsal's Kongs | `document` |
 //!
-//! What a step has to leave out becomes a *gap*, which the report names with its reason.
+//! What a step has to leave out becomes a gap, which the report names with its reason.
 
 mod affected;
 mod blind_spots;
@@ -46,7 +46,7 @@ pub use document::id_of_copy;
 use gaps::{Gaps, Reason};
 use login::{Attempt, Logins};
 use lookup::Lookup;
-use samples::{Choice, Methods};
+use samples::Choice;
 
 pub(crate) use bundled::replaces_upstream;
 pub use catalog::GatewayChange;
@@ -136,13 +136,11 @@ async fn describe_coverage(
         let configurations = lookup.catalog.count(&plugin);
         let mut gaps = gaps.describe(lookup, &plugin).await?;
         gaps.extend(blind_spots::list(lookup.catalog, plugin.as_str(), samples));
-        coverage.insert(
-            plugin,
-            Coverage {
-                configurations,
-                gaps,
-            },
-        );
+        let of_plugin = Coverage {
+            configurations,
+            gaps,
+        };
+        coverage.insert(plugin, of_plugin);
     }
     Ok(coverage)
 }
@@ -207,17 +205,17 @@ async fn plan_samples(
         let visit = &visits[&sample.route.real_id];
         contents.add_route(visit.route.clone());
         contents.consumer_ids.extend(sample.consumer_id.clone());
-        let drafts = match sample.methods {
-            Methods::All => visit.requests.as_slice(),
-            Methods::First => visit.requests.get(..1).unwrap_or_default(),
-        };
+        let mut drafts = visit.requests.clone();
+        if sample.is_spare {
+            drafts.truncate(1);
+        }
         let mut sample = sample.clone();
         let attempts = if logins.is_for_anonymous(&sample).await {
             // Kong itself makes a request without credentials that consumer's.
             sample.consumer_id = None;
             drafts.iter().map(Attempt::without_credentials).collect()
         } else {
-            logins.plan_attempts(&sample, drafts).await
+            logins.plan_attempts(&sample, &drafts).await
         };
         requests.extend(list_requests(&sample, visit.route.id(), attempts));
     }
@@ -229,28 +227,20 @@ fn list_requests(choice: &Choice, route_id: &str, attempts: Vec<Attempt>) -> Vec
     let sample = Sample {
         route_id: route_id.to_owned(),
         consumer_id: choice.consumer_id.clone(),
-        is_spare: matches!(choice.methods, Methods::First),
+        is_spare: choice.is_spare,
         configurations: choice.configurations,
     };
-    attempts
-        .into_iter()
-        .map(
-            |Attempt {
-                 draft,
-                 body,
-                 credentials,
-             }| Request {
-                plugin: choice.plugin.clone(),
-                origin: Origin::Generated(sample.clone()),
-                head: draft.to_head(),
-                body,
-                is_https: draft.scheme == Scheme::Https,
-                credentials,
-                stubs: StubAnswers::default(),
-                variant: None,
-            },
-        )
-        .collect()
+    let to_request = |attempt: Attempt| Request {
+        plugin: choice.plugin.clone(),
+        origin: Origin::Generated(sample.clone()),
+        head: attempt.draft.to_head(),
+        body: attempt.body,
+        is_https: attempt.draft.scheme == Scheme::Https,
+        credentials: attempt.credentials,
+        stubs: StubAnswers::default(),
+        variant: None,
+    };
+    attempts.into_iter().map(to_request).collect()
 }
 
 #[cfg(test)]

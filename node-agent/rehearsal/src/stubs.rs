@@ -1,5 +1,5 @@
-//! What the two stubs of a rehearsal answer. One stands for every *upstream*. The other stands for
-//! every *service* that a plugin calls by itself, such as an identity provider.
+//! What the two stubs of a rehearsal answer. One stands for every upstream. The other stands for
+//! every service that a plugin calls by itself, such as an identity provider.
 
 /// The answers during one request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,12 +41,8 @@ impl Reply {
 
 impl Default for Reply {
     fn default() -> Self {
-        Self {
-            status: 200,
-            headers: vec![("content-type".into(), "application/json".into())],
-            body: r#"{"message":"Hello from the upstream"}"#.into(),
-            label: "200 with invented JSON".into(),
-        }
+        let body = r#"{"message":"Hello from the upstream"}"#;
+        Self::new(200, "application/json", body, "with invented JSON")
     }
 }
 

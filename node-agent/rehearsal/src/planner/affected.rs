@@ -12,7 +12,7 @@ use kctl_router::entities::Kind;
 use super::catalog::Config;
 use super::gaps::{Gaps, Reason};
 use super::lookup::{CONCURRENT_LOOKUPS, Lookup, MAX_SCANNED_ROUTES, concurrently};
-use super::samples::{self, Choice, Methods};
+use super::samples::{self, Choice};
 use super::{bundled, route_search};
 
 /// A person waits for this rehearsal. A route counts again for each consumer's configuration.
@@ -32,7 +32,7 @@ pub async fn choose(
     let mut candidates = Vec::new();
     for (plugin, gaps) in gaps.iter_mut() {
         let usable = samples::list_usable(lookup.catalog, plugin, gaps);
-        let configs = drop_orphans(lookup, &usable, limit, gaps).await?;
+        let configs = drop_without_parent(lookup, &usable, limit, gaps).await?;
         let choices = samples::choose(lookup, plugin, &configs, limit, gaps).await?;
         candidates.extend(choices.into_iter().enumerate());
         configs_by_plugin.push((plugin.clone(), configs));
@@ -56,7 +56,7 @@ pub async fn choose(
     Ok(selection.choices)
 }
 
-/// Finds *spare* routes for an upgrade that has few `samples`. They have no other configuration, but
+/// Finds spare routes for an upgrade that has few `samples`. They have no other configuration, but
 /// a configured path may lead to them, and the state of one route must not reach another.
 pub async fn find_spares(
     lookup: &Lookup<'_>,
@@ -80,9 +80,9 @@ pub async fn find_spares(
     Ok(selection.choices)
 }
 
-/// Drops the *orphans* among the first `limit` configurations: Kong lacks their route, service or
-/// consumer. Otherwise, the sample of an equal configuration would count them as rehearsed.
-async fn drop_orphans<'a>(
+/// Drops those of the first `limit` configurations whose route, service or consumer Kong
+/// lacks. Otherwise, the sample of an equal configuration would count them as rehearsed.
+async fn drop_without_parent<'a>(
     lookup: &Lookup<'_>,
     configs: &[&'a Config],
     limit: usize,
@@ -91,12 +91,12 @@ async fn drop_orphans<'a>(
     let (checked, unchecked) = configs.split_at(limit.min(configs.len()));
     let lookups = checked
         .iter()
-        .map(|config| is_orphan(lookup, config))
+        .map(|config| lacks_parent(lookup, config))
         .collect();
     let answers = concurrently(lookups).await?;
     let mut kept = Vec::new();
-    for (&config, is_orphan) in checked.iter().zip(answers) {
-        if is_orphan {
+    for (&config, is_missing) in checked.iter().zip(answers) {
+        if is_missing {
             gaps.add_configs(Reason::MissingParent, &[config]);
         } else {
             kept.push(config);
@@ -106,7 +106,7 @@ async fn drop_orphans<'a>(
     Ok(kept)
 }
 
-async fn is_orphan(lookup: &Lookup<'_>, config: &Config) -> Result<bool, Failure> {
+async fn lacks_parent(lookup: &Lookup<'_>, config: &Config) -> Result<bool, Failure> {
     let parents = [
         (Kind::Routes, &config.scope.route),
         (Kind::Services, &config.scope.service),
@@ -211,7 +211,7 @@ async fn list_further_choices(
             route,
             consumer_id: config.scope.consumer.clone(),
             configurations: 0,
-            methods: Methods::First,
+            is_spare: true,
         }));
     }
     Ok(choices)

@@ -1,9 +1,8 @@
-//! The *catalog*: all enabled plugin configurations of a workspace, read in one scan. It is the
-//! input for planning a *rehearsal*, which tests a change in temporary Kongs. It holds the
-//! configurations of both *sides*: before and after the change.
+//! All enabled plugin configurations of a workspace, before and after the change. They are read in
+//! one scan.
 //!
-//! A *scope* is a route, service and consumer, each of them optional. A configuration's scope says
-//! where it applies; the empty scope is global. A request's scope says what it has matched.
+//! A configuration's [`Scope`] says where it applies; the empty one is global. A request's scope has
+//! the route, service and consumer that it has matched.
 
 mod change;
 mod config;
@@ -40,7 +39,7 @@ pub struct Catalog {
     partials: Partials,
     /// Its estimated memory.
     bytes: usize,
-    /// The Admin API's JSON (*rows*) of the vaults that read environment variables.
+    /// The vaults that read environment variables.
     pub env_vaults: Vec<Value>,
     /// See [`GatewayChange::scope_names`].
     pub scope_names: BTreeMap<Scope, Scope>,

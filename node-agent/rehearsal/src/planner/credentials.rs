@@ -1,4 +1,4 @@
-//! Finds the stored credentials that a *probe*, a request that the user gave, presents to Kong's
+//! Finds the stored credentials that a probe presents to Kong's
 //! own auth plugins. The rehearsal's Kongs get no other real credentials.
 
 use std::collections::BTreeSet;
@@ -68,7 +68,7 @@ fn list_presented_keys(
     let mut all_keys = BTreeSet::new();
     for route in routes {
         for config in lookup.catalog.matching(&route.scope()) {
-            let fields = &config.parse_settings()["config"];
+            let fields = &config.parse_fields();
             if let Some(kind) = guess_kind(&config.plugin, fields) {
                 let keys = list_keys(kind, fields, &request);
                 all_keys.extend(keys.into_iter().map(|key| (kind, key)));

@@ -1,8 +1,8 @@
-//! Writes the *document*: the declarative configuration that the Kongs of a rehearsal load. It has
-//! the chosen routes and consumers, and all that they need. A *row* is the JSON of one entity.
+//! Writes the declarative configuration that the Kongs of a rehearsal load. It has the chosen routes
+//! and consumers, and all that they need.
 //!
-//! A route can be in the document twice: unchanged for the user's own requests, and as a *copy*
-//! with another id, which only kctl's requests match. The copy needs the route's plugins too.
+//! A route can be in it twice: unchanged for the probes, and as a copy with another id, which only
+//! kctl's requests match. The copy needs the route's plugins too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -84,10 +84,8 @@ impl Contents {
 
     fn complete_document(&self, lookup: &Lookup<'_>, mut tables: Tables, side: Side) -> Value {
         for route in self.routes.values() {
-            tables.add(
-                Kind::Plugins,
-                self.write_plugins(lookup.catalog, route, side),
-            );
+            let plugins = self.write_plugins(lookup.catalog, route, side);
+            tables.add(Kind::Plugins, plugins);
         }
         let mut document = json!({
             "_format_version": "3.0",
@@ -209,12 +207,8 @@ impl Contents {
                 ..route.scope()
             };
             // Those for everybody match this scope too, but are in the list already.
-            configs.extend(
-                catalog
-                    .matching(&scope)
-                    .into_iter()
-                    .filter(|config| config.scope.consumer.is_some()),
-            );
+            let matching = catalog.matching(&scope).into_iter();
+            configs.extend(matching.filter(|config| config.scope.consumer.is_some()));
         }
         configs
     }

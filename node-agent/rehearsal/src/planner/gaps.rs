@@ -1,9 +1,10 @@
-//! Collects the *gaps* of a plan: the plugin configurations and the user's probes that cannot be
+//! Collects the plugin configurations and the user's probes that cannot be
 //! rehearsed. Those with the same reason share one line of the report.
 
 use std::collections::BTreeMap;
 
 use kctl_kong_config::Scope;
+use kctl_kong_config::scope::ScopeKind;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::rehearsal::Gap;
 use kctl_protocol::spec::Failure;
@@ -73,14 +74,9 @@ enum Subject {
     Config(Scope),
 }
 
-/// The subjects that have the same reason. The report names only the first.
-struct Subjects {
-    first: Subject,
-    others: usize,
-}
-
+/// For each reason: the first subject, which the report names, and the number of all.
 #[derive(Default)]
-pub struct Gaps(BTreeMap<Reason, Subjects>);
+pub struct Gaps(BTreeMap<Reason, (Subject, usize)>);
 
 impl Gaps {
     pub fn add(&mut self, reason: Reason, place: String) {
@@ -94,13 +90,8 @@ impl Gaps {
     }
 
     fn add_subject(&mut self, reason: Reason, subject: Subject) {
-        self.0
-            .entry(reason)
-            .and_modify(|subjects| subjects.others += 1)
-            .or_insert(Subjects {
-                first: subject,
-                others: 0,
-            });
+        let (_, count) = self.0.entry(reason).or_insert((subject, 0));
+        *count += 1;
     }
 
     pub async fn describe(
@@ -109,13 +100,13 @@ impl Gaps {
         plugin: &PluginName,
     ) -> Result<Vec<Gap>, Failure> {
         let mut gaps = Vec::new();
-        for (reason, Subjects { first, others }) in self.0 {
+        for (reason, (first, count)) in self.0 {
             let mut place = match first {
                 Subject::Text(text) => row::printable(&text),
                 Subject::Config(scope) => describe_scope(lookup, &scope).await?,
             };
-            if others > 0 {
-                place = format!("{place} and {others} more");
+            if count > 1 {
+                place = format!("{place} and {} more", count - 1);
             }
             gaps.push(Gap {
                 place,
@@ -130,22 +121,17 @@ impl Gaps {
 async fn describe_scope(lookup: &Lookup<'_>, scope: &Scope) -> Result<String, Failure> {
     let names = lookup.catalog.scope_names.get(scope).unwrap_or(scope);
     let parts = [
-        ("route", Kind::Routes, &scope.route, &names.route),
-        ("service", Kind::Services, &scope.service, &names.service),
-        (
-            "consumer",
-            Kind::Consumers,
-            &scope.consumer,
-            &names.consumer,
-        ),
+        (ScopeKind::Route, Kind::Routes),
+        (ScopeKind::Service, Kind::Services),
+        (ScopeKind::Consumer, Kind::Consumers),
     ];
-    for (word, kind, id, name) in parts {
-        if let Some(id) = id {
-            let found = lookup.get(kind, id).await?;
-            let label = found
-                .as_ref()
-                .map_or_else(|| row::printable(name.as_ref().unwrap_or(id)), row::label);
-            return Ok(format!("{word} {label}"));
+    for (part, kind) in parts {
+        if let Some(id) = scope.get(part) {
+            let label = match lookup.get(kind, id).await? {
+                Some(found) => row::label(&found),
+                None => row::printable(names.get(part).unwrap_or(id)),
+            };
+            return Ok(format!("{} {label}", part.as_str()));
         }
     }
     Ok(match &names.consumer_group {

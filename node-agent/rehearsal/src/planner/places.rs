@@ -1,8 +1,7 @@
 //! Chooses where to look for routes on which a change of a plugin can be tested.
 //!
-//! A *place* is a configuration of the plugin, with a part of the gateway in which it applies. The
-//! test should meet many different sets of other plugins. The [`Catalog`] of all configurations is
-//! enough to rank the places, so that costs no request to Kong.
+//! The test should meet many different sets of other plugins. The [`Catalog`] of all configurations
+//! is enough to choose, so that costs no request to Kong.
 
 use std::collections::BTreeSet;
 
@@ -11,15 +10,15 @@ use kctl_kong_config::Scope;
 use super::catalog::{Catalog, Config};
 use super::{MAX_SAMPLES, bundled};
 
-/// A *spare* is a place with the same set of plugins as an earlier one. It is useful if the earlier
+/// A place with the same set of plugins as an earlier one is useful only if the earlier
 /// place turns out to have a disabled service, or a service with further plugins.
-const MAX_SPARES: usize = 8;
+const MAX_FALLBACKS: usize = 8;
 
 #[derive(Clone, Copy)]
 pub struct Place<'a> {
     pub config: &'a Config,
     /// Where to look: a route, a service or the whole gateway.
-    pub area: &'a Scope,
+    pub scope: &'a Scope,
 }
 
 /// Whether a request without credentials gets to the tested plugin. The better case sorts first.
@@ -30,9 +29,9 @@ pub enum Access {
 }
 
 impl Access {
-    /// Guesses from the names of the other plugins that run in `area`.
-    pub fn guess(catalog: &Catalog, tested: &Config, area: &Scope) -> Self {
-        let mut other_plugins = catalog.plugins_at(area);
+    /// Guesses from the names of the other plugins that run in `scope`.
+    pub fn guess(catalog: &Catalog, tested: &Config, scope: &Scope) -> Self {
+        let mut other_plugins = catalog.plugins_at(scope);
         other_plugins.remove(tested.plugin.as_str());
         if other_plugins.into_iter().any(bundled::demands_credentials) {
             Self::BehindOtherAuth
@@ -42,24 +41,24 @@ impl Access {
     }
 }
 
-/// Lists one place for each set of plugins that run together, and then a few spares.
+/// Lists one place for each set of plugins that run together, and then a few fallbacks.
 /// `equal_configs` configure one plugin with the same values, so any of them will do for a test.
 pub fn rank<'a>(catalog: &'a Catalog, equal_configs: &[&'a Config]) -> Vec<Place<'a>> {
     let mut plugin_sets = BTreeSet::new();
     let mut places = Vec::new();
-    let mut spares = Vec::new();
+    let mut fallbacks = Vec::new();
     for place in list_places(catalog, equal_configs) {
-        let is_new_set = plugin_sets.insert(catalog.plugins_at(place.area));
+        let is_new_set = plugin_sets.insert(catalog.plugins_at(place.scope));
         if is_new_set {
             places.push(place);
-        } else if spares.len() < MAX_SPARES {
-            spares.push(place);
+        } else if fallbacks.len() < MAX_FALLBACKS {
+            fallbacks.push(place);
         }
     }
     // Open places go first, because their requests depend on no invented credential.
-    places.sort_by_cached_key(|place| Access::guess(catalog, place.config, place.area));
+    places.sort_by_cached_key(|place| Access::guess(catalog, place.config, place.scope));
     places.truncate(MAX_SAMPLES);
-    places.extend(spares);
+    places.extend(fallbacks);
     places
 }
 
@@ -68,18 +67,18 @@ fn list_places<'a>(catalog: &'a Catalog, equal_configs: &[&'a Config]) -> Vec<Pl
         .iter()
         .map(|&config| Place {
             config,
-            area: &config.scope,
+            scope: &config.scope,
         })
         .collect();
     // A global configuration also meets the plugins of single routes and services.
     if let &[config] = equal_configs
         && config.scope.is_global()
     {
-        let areas = catalog
+        let scopes = catalog
             .scopes()
-            .filter(|area| area.route.is_some() || area.service.is_some())
-            .filter(|area| catalog.has_effect(config, area));
-        places.extend(areas.map(|area| Place { config, area }));
+            .filter(|scope| scope.route.is_some() || scope.service.is_some())
+            .filter(|scope| catalog.has_effect(config, scope));
+        places.extend(scopes.map(|scope| Place { config, scope }));
     }
     places
 }

@@ -1,5 +1,5 @@
 //! Finds routes on which a request would run one plugin configuration. The search covers one
-//! *area*: a route, the routes of a service, or all routes.
+//! scope: a route, the routes of a service, or all routes.
 
 use std::collections::BTreeSet;
 
@@ -19,13 +19,13 @@ pub enum Found {
     Nothing(Reason),
 }
 
-/// Finds the routes in `area` on which Kong uses `config`. Routes with the same set of plugins would
+/// Finds the routes in `scope` on which Kong uses `config`. Routes with the same set of plugins would
 /// test the same thing, so it returns only one of them.
-pub async fn find(lookup: &Lookup<'_>, config: &Config, area: &Scope) -> Result<Found, Failure> {
+pub async fn find(lookup: &Lookup<'_>, config: &Config, scope: &Scope) -> Result<Found, Failure> {
     if lacks_consumer(lookup, config).await? {
         return Ok(Found::Nothing(Reason::NoConsumer));
     }
-    let mut candidates = list_candidates(lookup, config, area).await?;
+    let mut candidates = list_candidates(lookup, config, scope).await?;
     // Routes that need no credentials sort first.
     candidates.sort_by_cached_key(|route| Access::guess(lookup.catalog, config, &route.scope()));
 
@@ -115,23 +115,23 @@ fn falls_back_to(catalog: &Catalog, route: &Route, consumer_keys: &[String]) -> 
     })
 }
 
-/// Lists some routes in `area` on which `config` has an effect.
+/// Lists some routes in `scope` on which `config` has an effect.
 async fn list_candidates(
     lookup: &Lookup<'_>,
     config: &Config,
-    area: &Scope,
+    scope: &Scope,
 ) -> Result<Vec<Route>, Failure> {
     let anonymous_keys = list_anonymous_keys(lookup, config).await?;
     let uses_config = |route: &Route| {
         lookup.catalog.has_effect(config, &route.scope())
             && (anonymous_keys.is_empty() || falls_back_to(lookup.catalog, route, &anonymous_keys))
     };
-    if let Some(id) = &area.route {
+    if let Some(id) = &scope.route {
         let row = lookup.get(Kind::Routes, id).await?;
         let route = row.map(Route::for_rehearsal).filter(uses_config);
         return Ok(Vec::from_iter(route));
     }
-    if let Some(id) = &area.service {
+    if let Some(id) = &scope.service {
         return lookup
             .scan_routes(Query::RoutesOfService(id), &uses_config)
             .await;

@@ -1,12 +1,7 @@
-//! Invents the requests of a *rehearsal*, which compares the two sides of a change in temporary
-//! Kongs. It tests each plugin on some *sampled* routes, and each request must reach its route.
+//! Invents requests that reach the routes of the samples.
 //!
-//! A route's [`Condition`] is what it demands of a request, such as a host and a path. A [`Draft`]
-//! is a request that is still being built.
-//!
-//! If a request may go astray, the route is *pinned*: it demands a header that only its own
-//! requests have, and it outranks the other routes. But the user's own requests, the *probes*, must
-//! find their routes unchanged. So if a sampled route is also *probed*, a copy of it is pinned.
+//! If a request may go to another route, its own route is [pinned](super::pin). But the probes must
+//! find their routes unchanged. So if a probe may match the route too, a copy of it is pinned.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,10 +43,7 @@ pub fn plan_visits(
         pin: Pin::outranking(&all_routes),
         rivals: all_routes
             .into_iter()
-            .map(|route| Rival {
-                route,
-                condition: route.condition(),
-            })
+            .map(|route| (route, route.condition()))
             .collect(),
         probes: probes
             .iter()
@@ -71,18 +63,13 @@ pub fn plan_visits(
 
 /// The routes and probes that a sampled route may collide with, and the means to pin it.
 struct Routing<'a> {
-    rivals: Vec<Rival<'a>>,
+    /// All routes of the rehearsal.
+    rivals: Vec<(&'a Route, Condition)>,
     probes: Vec<Draft>,
     /// The requests of each sampled route, by its id.
     requests: BTreeMap<&'a str, Vec<Draft>>,
     probed_routes: &'a BTreeMap<String, Route>,
     pin: Pin,
-}
-
-/// A route of the rehearsal, which may take the requests that are meant for another.
-struct Rival<'a> {
-    route: &'a Route,
-    condition: Condition,
 }
 
 impl Routing<'_> {
@@ -118,9 +105,9 @@ impl Routing<'_> {
     fn may_go_to_rival(&self, request: &Draft, intended: &Route) -> bool {
         self.rivals
             .iter()
-            .filter(|rival| rival.route.id() != intended.id())
-            .filter(|rival| rival.condition.evaluate(request) != Match::No)
-            .any(|rival| !surely_outranks(intended, rival.route, request))
+            .filter(|(rival, _)| rival.id() != intended.id())
+            .filter(|(_, condition)| condition.evaluate(request) != Match::No)
+            .any(|(rival, _)| !surely_outranks(intended, rival, request))
     }
 }
 

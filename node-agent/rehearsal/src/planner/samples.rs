@@ -1,11 +1,10 @@
 //! Chooses the *samples* of one plugin: configurations, each with a route on which to test it.
 //!
-//! 1. Put equal configurations into one *group*.
+//! 1. Group equal configurations.
 //! 2. Find a first route for each group.
 //! 3. If the limit leaves room, find further routes that have a different set of other plugins.
 //!
-//! A group's routes are looked up in its *places*: routes or services that it may apply to.
-//! A configuration that no sample stands for becomes a *gap* in the report.
+//! A configuration that no sample stands for becomes a gap in the report.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -35,7 +34,8 @@ pub struct Choice {
     /// How many configurations the sample stands for. A group's first sample stands for all of the
     /// group's, and further samples for 0, so that each configuration counts once.
     pub configurations: u32,
-    pub methods: Methods,
+    /// It tests nothing new. One request is enough to show that its route is affected too.
+    pub is_spare: bool,
 }
 
 impl Choice {
@@ -46,14 +46,6 @@ impl Choice {
             ..self.route.scope()
         }
     }
-}
-
-/// Which of its route's requests a sample gets.
-#[derive(Clone, Copy)]
-pub enum Methods {
-    All,
-    /// Enough to show that the route is affected like an earlier sample.
-    First,
 }
 
 /// Chooses at most `limit` samples for `configs`, which are [usable](list_usable).
@@ -164,7 +156,7 @@ fn take_in_turns(searches: &[Search<'_>], plugin: &PluginName, limit: usize) -> 
                 route: route.clone(),
                 consumer_id: config.scope.consumer.clone(),
                 configurations: configurations as u32,
-                methods: Methods::All,
+                is_spare: false,
             });
             if choices.len() == limit {
                 return choices;
@@ -207,7 +199,7 @@ impl<'a> Search<'a> {
         let places: Vec<Place> = self.places.drain(..count.min(self.places.len())).collect();
         let lookups = places
             .iter()
-            .map(|place| route_search::find(lookup, place.config, place.area))
+            .map(|place| route_search::find(lookup, place.config, place.scope))
             .collect();
         let results = concurrently(lookups).await?;
         for (place, result) in places.iter().zip(results) {

@@ -1,13 +1,11 @@
 //! Groups equal configurations of a plugin, and orders the groups so that the first ones differ the
 //! most. A rehearsal has room only for the first ones.
 //!
-//! - A *mode* is a field with few distinct values, such as `policy`. It probably selects a code
-//!   path, which a key or a URL does not.
-//! - A *feature* is a field with its value, if the field is a mode or the value is an edge case
-//!   such as 0. Of other fields, only the presence is a feature. The kind of scope is one too.
-//! - The *shape* of a configuration is the set of its features.
+//! A value sets a configuration apart if it probably selects a code path: if its field has few
+//! distinct values, as `policy` does, or if it is an edge case such as 0. Of other fields, such as a
+//! key or a URL, only the presence counts.
 //!
-//! Fields, values and features are kept as hashes, because there can be 100,000 configurations.
+//! Fields and values are kept as hashes, because there can be 100,000 configurations.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,20 +17,19 @@ use serde_json::Value;
 
 use super::catalog::{Catalog, Config};
 
-/// A field with more distinct values than this is no mode.
-const MAX_VALUES_OF_MODE: usize = 12;
+/// A field with more distinct values than this selects no code path.
+const MAX_ENUM_VALUES: usize = 12;
 
 /// Configurations with the same kind of scope, and the same settings on each side; never empty.
 pub type Group<'a> = Vec<&'a Config>;
-type Shape = BTreeSet<u64>;
 
 /// What a group adds to the groups before it. The most valuable sorts first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Novelty {
     NewFeature,
-    /// It has no new feature, and is the nth group of its shape, from 1. Sorting by this number
-    /// gives every shape one group before any shape gets a second.
-    NthOfItsShape(usize),
+    /// It has no new feature, and is the nth group with exactly its features, from 1. So every set of
+    /// features gets one group before any gets a second.
+    NthAlike(usize),
 }
 
 pub fn group_and_order<'a>(catalog: &Catalog, configs: &[&'a Config]) -> Vec<Group<'a>> {
@@ -52,54 +49,54 @@ fn group_equal<'a>(catalog: &Catalog, configs: &[&'a Config]) -> Vec<Group<'a>> 
 }
 
 fn order_by_novelty(groups: Vec<Group<'_>>) -> Vec<Group<'_>> {
-    let modes = find_modes(&groups);
+    let enum_fields = find_enum_fields(&groups);
     let mut seen_features = BTreeSet::new();
-    let mut counts_by_shape = BTreeMap::<u64, usize>::new();
+    let mut counts = BTreeMap::<u64, usize>::new();
     let mut rated = Vec::new();
     for group in groups {
-        let shape = shape_of(group[0], &modes);
-        let count = counts_by_shape.entry(hash(&shape)).or_default();
+        let features = list_features(group[0], &enum_fields);
+        let count = counts.entry(hash(&features)).or_default();
         *count += 1;
-        let novelty = if shape.is_subset(&seen_features) {
-            Novelty::NthOfItsShape(*count)
+        let novelty = if features.is_subset(&seen_features) {
+            Novelty::NthAlike(*count)
         } else {
             Novelty::NewFeature
         };
-        seen_features.extend(shape);
+        seen_features.extend(features);
         rated.push((novelty, group));
     }
     rated.sort_by_key(|(novelty, _)| *novelty);
     rated.into_iter().map(|(_, group)| group).collect()
 }
 
-/// Returns the hashes of the fields that are modes.
-fn find_modes(groups: &[Group]) -> BTreeSet<u64> {
+/// Returns the hashes of the fields that have few distinct values.
+fn find_enum_fields(groups: &[Group]) -> BTreeSet<u64> {
     let mut values_by_field = BTreeMap::<u64, BTreeSet<u64>>::new();
     for group in groups {
         row::for_each_leaf(&group[0].parse_settings(), "", &mut |field, value| {
             let values = values_by_field.entry(hash(field)).or_default();
             // One value beyond the limit is enough to rule the field out.
-            if values.len() <= MAX_VALUES_OF_MODE {
+            if values.len() <= MAX_ENUM_VALUES {
                 values.insert(hash(value));
             }
         });
     }
-    values_by_field.retain(|_, values| values.len() <= MAX_VALUES_OF_MODE);
+    values_by_field.retain(|_, values| values.len() <= MAX_ENUM_VALUES);
     values_by_field.into_keys().collect()
 }
 
-fn shape_of(config: &Config, modes: &BTreeSet<u64>) -> Shape {
-    let mut shape = Shape::from([hash(scope_kinds(config))]);
+fn list_features(config: &Config, enum_fields: &BTreeSet<u64>) -> BTreeSet<u64> {
+    let mut features = BTreeSet::from([hash(scope_kinds(config))]);
     row::for_each_leaf(&config.parse_settings(), "", &mut |field, value| {
-        let value_matters = modes.contains(&hash(field)) || is_edge_case(value);
+        let value_matters = enum_fields.contains(&hash(field)) || is_edge_case(value);
         let feature = if value_matters {
             hash((field, value))
         } else {
             hash(field)
         };
-        shape.insert(feature);
+        features.insert(feature);
     });
-    shape
+    features
 }
 
 /// Whether code often treats this value specially, in whichever field it is.

@@ -30,8 +30,6 @@ const MAX_FURTHER_PLACES: usize = 4;
 #[derive(Clone)]
 struct Carrier {
     input: Input,
-    /// `None` for a field of the body.
-    field: Option<Field>,
     value: String,
 }
 
@@ -39,50 +37,39 @@ impl Carrier {
     fn header(name: &str, value: &str) -> Self {
         // OpenResty finds `X_Key` only under `x-key`.
         let name = name.to_lowercase().replace('_', "-");
-        Self {
-            input: Input::Header(name.clone()),
-            field: Some(Field::Header(name)),
-            value: value.to_owned(),
-        }
+        Self::new(Input::Header(name), value)
     }
 
-    fn argument(name: &str, value: &str) -> Self {
+    fn new(input: Input, value: &str) -> Self {
         Self {
-            input: Input::Argument(name.to_owned()),
-            field: Some(Field::Query(name.to_owned())),
-            value: value.to_owned(),
-        }
-    }
-
-    fn cookie(name: &str, value: &str) -> Self {
-        Self {
-            input: Input::Cookie(name.to_owned()),
-            ..Self::header("cookie", &format!("{name}={value}"))
-        }
-    }
-
-    fn body_field(name: &str, value: &str) -> Self {
-        Self {
-            input: Input::BodyField(name.to_owned()),
-            field: None,
+            input,
             value: value.to_owned(),
         }
     }
 
     /// `None` if the route or another credential needs the field, or if nginx would reject it.
     fn add_to(self, attempt: &mut Attempt) -> Option<Input> {
-        if let Input::BodyField(name) = &self.input {
-            let mut body: Value = serde_json::from_str(&attempt.body).ok()?;
-            body[name] = json!(self.value);
-            attempt.body = body.to_string();
-        } else if let Some(field) = &self.field {
-            let mut changed = attempt.draft.clone();
-            changed.set(field, self.value);
-            if !attempt.draft.values(field).is_empty() || !changed.is_sendable() {
-                return None;
+        let (field, value) = match &self.input {
+            Input::Header(name) => (Field::Header(name.clone()), self.value),
+            Input::Argument(name) => (Field::Query(name.clone()), self.value),
+            Input::Cookie(name) => (
+                Field::Header("cookie".into()),
+                format!("{name}={}", self.value),
+            ),
+            Input::BodyField(name) => {
+                let mut body: Value = serde_json::from_str(&attempt.body).ok()?;
+                body[name] = json!(self.value);
+                attempt.body = body.to_string();
+                return Some(self.input);
             }
-            attempt.draft = changed;
+            _ => return None,
+        };
+        let mut changed = attempt.draft.clone();
+        changed.set(&field, value);
+        if !attempt.draft.values(&field).is_empty() || !changed.is_sendable() {
+            return None;
         }
+        attempt.draft = changed;
         Some(self.input)
     }
 }
@@ -218,10 +205,10 @@ fn list_key_carriers(fields: &Value, key: &str) -> Vec<Carrier> {
             carriers.push(Carrier::header(name, key));
         }
         if fields["key_in_query"] != false {
-            carriers.push(Carrier::argument(name, key));
+            carriers.push(Carrier::new(Input::Argument(name.into()), key));
         }
         if fields["key_in_body"] == true {
-            carriers.push(Carrier::body_field(name, key));
+            carriers.push(Carrier::new(Input::BodyField(name.into()), key));
         }
     }
     carriers
@@ -233,10 +220,10 @@ fn list_jwt_carriers(fields: &Value, token: &str) -> Vec<Carrier> {
         carriers.push(Carrier::header(name, &format!("Bearer {token}")));
     }
     for name in row::texts(&fields["cookie_names"]) {
-        carriers.push(Carrier::cookie(name, token));
+        carriers.push(Carrier::new(Input::Cookie(name.into()), token));
     }
     for name in list_names(fields, "uri_param_names", "jwt") {
-        carriers.push(Carrier::argument(name, token));
+        carriers.push(Carrier::new(Input::Argument(name.into()), token));
     }
     carriers
 }

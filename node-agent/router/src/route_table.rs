@@ -1,7 +1,7 @@
 //! Attributes logged requests to routes, and finds the routes that a change affects.
 //!
 //! This is not Kong's router. A log has no headers and often no host, so it cannot always tell
-//! routes apart. Requests are therefore counted under a *key*, which stands for one of these:
+//! routes apart. Requests are therefore counted under a [`RouteKey`], which stands for one of these:
 //!
 //! - One route.
 //! - A *cohort*: routes that look the same in a log, such as those that differ only in a header.
@@ -11,9 +11,8 @@
 //! attributed in three steps:
 //!
 //! 1. The index finds the groups that may match its path.
-//! 2. Each group names its *candidates*: the routes or cohorts that may match the request.
-//! 3. A candidate is dropped if another surely beats it in this Kong's router. The remaining
-//!    *winners* give the key.
+//! 2. Each group names the routes or cohorts that may match the request.
+//! 3. One of these is dropped if another surely beats it in this Kong's router. The rest give the key.
 
 mod candidate;
 mod combinations;
@@ -70,8 +69,8 @@ pub struct RouteTable {
     router: Router,
 
     combinations: Combinations,
-    /// For each group, whether it is *crowded*: a request that it may match went uncounted, because
-    /// too many routes may match it. Empty until that happens.
+    /// For each group, whether a request that it may match went uncounted, because too many
+    /// routes may match it. Empty until that happens.
     crowded: Vec<bool>,
 
     // Kept between requests to save allocations.
@@ -126,11 +125,8 @@ impl RouteTable {
     pub fn inherit_from(&mut self, former: Self) {
         group::inherit_compiled_paths(&mut self.groups, former.groups);
         for combination in former.combinations.as_slice() {
-            if combination
-                .parts
-                .iter()
-                .all(|key| self.has_route_or_cohort(*key))
-            {
+            let mut parts = combination.parts.iter();
+            if parts.all(|key| self.has_route_or_cohort(*key)) {
                 self.combinations.register(&combination.parts);
             }
         }
@@ -225,11 +221,8 @@ impl RouteTable {
     fn collect_winners(&mut self) {
         self.winners.clear();
         for candidate in &self.candidates {
-            if !self
-                .candidates
-                .iter()
-                .any(|other| other.beats(candidate, self.router))
-            {
+            let mut rivals = self.candidates.iter();
+            if !rivals.any(|rival| rival.beats(candidate, self.router)) {
                 self.winners.push(candidate.cohort.key);
             }
         }

@@ -1,13 +1,10 @@
-//! Plans the *probes*: the requests that the user gave with `--probe`. The rehearsal's Kongs get
-//! every route that may match a probe, so that Kong's own router decides among them. A probe that
-//! cannot be rehearsed becomes a *gap* in the report.
-
-use std::ops::ControlFlow;
+//! Plans the probes. The rehearsal's Kongs get every route that may match one, so that Kong's own
+//! router decides among them.
 
 use kctl_protocol::name::PluginName;
 use kctl_protocol::probe::Probe;
 use kctl_protocol::spec::Failure;
-use kctl_router::entities::{Kind, Query};
+use kctl_router::entities::{Kind, Query, for_each_row};
 use kctl_router::matching::condition::Match;
 use kctl_router::matching::draft::{Draft, Scheme};
 use kctl_router::matching::route::Route;
@@ -76,10 +73,10 @@ pub async fn plan(
 async fn scan_routes(lookup: &Lookup<'_>, probes: &[Probe]) -> Result<Vec<Vec<Route>>, Failure> {
     let variants: Vec<_> = probes.iter().map(Draft::variants_of).collect();
     let mut candidates = vec![Vec::new(); probes.len()];
-    let mut collect = |row| {
+    let collect = |row| {
         let route = Route::for_rehearsal(row);
         if !route.is_http() {
-            return ControlFlow::Continue(());
+            return;
         }
         let condition = route.condition();
         for (variants, routes) in variants.iter().zip(&mut candidates) {
@@ -88,12 +85,8 @@ async fn scan_routes(lookup: &Lookup<'_>, probes: &[Probe]) -> Result<Vec<Vec<Ro
                 routes.push(route.clone());
             }
         }
-        ControlFlow::Continue(())
     };
-    lookup
-        .source
-        .scan(Query::All(Kind::Routes), &mut collect)
-        .await?;
+    for_each_row(lookup.source, Query::All(Kind::Routes), collect).await?;
     Ok(candidates)
 }
 

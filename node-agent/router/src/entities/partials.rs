@@ -1,4 +1,4 @@
-//! Kong Enterprise's *partials*: blocks of a plugin's `config` that are stored apart, and that the
+//! Kong Enterprise's partials: blocks of a plugin's `config` that are stored apart, and that the
 //! plugin links to. A scratch Kong has none, so it gets their values in place of the links.
 
 use std::collections::BTreeMap;

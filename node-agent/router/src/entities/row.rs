@@ -1,4 +1,4 @@
-//! Reads the fields that many kinds of *rows* share. A row is the JSON of one of Kong's entities.
+//! Reads the fields that many kinds of Kong's entities share.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
 //! The port through which this crate reads the entities of one workspace: from the Admin API, a
-//! declarative file or a data plane's cache. A *row* is the JSON of one entity.
+//! declarative file or a data plane's cache.
 
 use std::ops::ControlFlow;
 
@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use kctl_protocol::spec::Failure;
 use serde_json::Value;
 
-/// The kinds of entities that a rehearsal can need.
+/// The kinds of entities that kctl reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     Services,
@@ -112,13 +112,22 @@ pub trait Source: Sync {
     }
 }
 
-pub async fn read_all(source: &dyn Source, query: Query<'_>) -> Result<Vec<Value>, Failure> {
-    let mut rows = Vec::new();
-    let mut collect = |row| {
-        rows.push(row);
+/// Passes all rows to `visit`.
+pub async fn for_each_row(
+    source: &dyn Source,
+    query: Query<'_>,
+    mut visit: impl FnMut(Value) + Send,
+) -> Result<(), Failure> {
+    let mut visit_all = |row| {
+        visit(row);
         ControlFlow::Continue(())
     };
-    source.scan(query, &mut collect).await?;
+    source.scan(query, &mut visit_all).await
+}
+
+pub async fn read_all(source: &dyn Source, query: Query<'_>) -> Result<Vec<Value>, Failure> {
+    let mut rows = Vec::new();
+    for_each_row(source, query, |row| rows.push(row)).await?;
     Ok(rows)
 }
 

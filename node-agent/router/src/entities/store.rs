@@ -1,5 +1,5 @@
 //! A [`Source`] in memory, for the entities of a declarative file or of a data plane's cache. It
-//! keeps each as a *row*: the JSON that the Admin API would show.
+//! keeps each as the JSON that the Admin API would show.
 
 use std::collections::BTreeMap;
 

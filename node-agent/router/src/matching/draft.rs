@@ -1,6 +1,5 @@
-//! A *draft*: a request, split into the fields that Kong's router tests. The planner starts with a
-//! plain draft and sets fields until a route matches. It also reads the user's own requests, the
-//! *probes*, as drafts to find their routes.
+//! A request, split into the fields that Kong's router tests. The planner of a rehearsal starts with
+//! a plain one, and sets fields until a route matches.
 
 use kctl_protocol::probe::Probe;
 use percent_encoding::percent_decode_str;

@@ -1,9 +1,11 @@
 //! Parses the language of Kong's expressions router, such as `http.method == "GET" && (http.path ^=
 //! "/a" || lower(http.host) == "b")`.
 //!
-//! - A *predicate* compares a field with a value.
-//! - A *term* is a predicate, a negated term, or a chain in parentheses.
-//! - A *chain* is a list of terms, joined by `&&` or by `||`.
+//! ```text
+//! chain     = term ("&&" term)* | term ("||" term)*
+//! term      = predicate | "!" term | "(" chain ")"
+//! predicate = field operator value
+//! ```
 //!
 //! Unfamiliar parts become [`Condition::Unknown`].
 

@@ -1,5 +1,5 @@
 //! One of Kong's routes, and the condition under which it matches a request. A route has either an
-//! *expression*, or *matchers*: lists of methods, hosts, headers and paths.
+//! expression, or *matchers*: lists of methods, hosts, headers and paths.
 
 use kctl_kong_config::Scope;
 use serde_json::{Map, Value, json};

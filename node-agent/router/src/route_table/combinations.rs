@@ -1,4 +1,4 @@
-//! Remembers the *combinations*: sets of routes that could each have won the same logged request.
+//! Remembers the sets of routes that could each have won the same logged request.
 //! Too many are possible to list them beforehand, so requests discover them.
 
 use kctl_protocol::routes::RouteKey;

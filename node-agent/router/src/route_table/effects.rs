@@ -1,11 +1,9 @@
 //! Decides which requests of a route a change affects.
 //!
-//! A *scope* says where a plugin configuration applies: on a route, on a service or everywhere, and
-//! perhaps only for some consumers. The *selector* of a change lists scopes, or names a plugin and
-//! so means the scopes of all its configurations. A *watch* is the selector of a running change.
+//! A [`RouteSelector`] lists the routes and services of a change. Or it names a plugin, and then
+//! means those of all its configurations.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
 
 use kctl_kong_config::unknown_fields::has_condition;
 use kctl_protocol::routes::{RouteScope, RouteSelector, RouteWatches};
@@ -13,7 +11,7 @@ use kctl_protocol::spec::Failure;
 use serde_json::Value;
 
 use super::inventory::{Entry, Identity};
-use crate::entities::{Kind, Query, Source, row};
+use crate::entities::{Kind, Query, Source, for_each_row, row};
 
 const STREAM_PROTOCOLS: [&str; 4] = ["tcp", "tls", "udp", "tls_passthrough"];
 
@@ -33,7 +31,7 @@ struct Config {
 }
 
 impl PluginScopes {
-    /// Reads nothing without a watch.
+    /// Reads nothing if no change is being watched.
     ///
     /// # Errors
     /// Those of the source.
@@ -43,11 +41,8 @@ impl PluginScopes {
             return Ok(scopes);
         }
         for (workspace, source) in workspaces.iter().enumerate() {
-            let mut add = |row: Value| {
-                scopes.add(&row, workspace);
-                ControlFlow::Continue(())
-            };
-            source.scan(Query::All(Kind::Plugins), &mut add).await?;
+            let add = |row: Value| scopes.add(&row, workspace);
+            for_each_row(source, Query::All(Kind::Plugins), add).await?;
         }
         Ok(scopes)
     }

@@ -1,8 +1,5 @@
-//! Tests a logged request against a *group*: the routes that have the same methods, path and rank.
-//! So the path is tested once, even if thousands of routes differ only in a host or a header.
-//!
-//! The routes of a group that the log cannot tell apart are a *cohort*: those of one host, or all
-//! of them if the log has no host.
+//! Tests a logged request against the routes that have the same methods, path and rank. So the path
+//! is tested once, even if thousands of routes differ only in a host or a header.
 
 use kctl_protocol::routes::RouteKey;
 use rustc_hash::FxHashMap;

@@ -1,9 +1,5 @@
-//! Sorts Kong's routes by what an access log can tell apart.
-//!
-//! - A *rule* is one way to match a route: its methods, with one of its hosts and one of its paths.
-//! - A *group* has the rules with the same methods, path and rank in Kong's router.
-//! - A *cohort* has the routes of a group that look the same in the log, so their requests are
-//!   counted under one key. A group has a cohort for each host, and one for logs without hosts.
+//! Sorts the [rules](super::rule) of all routes into groups, and those into cohorts: one for each
+//! host, and one for logs without hosts.
 //!
 //! For example, the routes `a.example/pay` and `b.example/pay` are in one group. If the log shows
 //! hosts, each route is its own cohort. If not, both appear as `/pay` and share a cohort.
@@ -33,14 +29,6 @@ struct Member<'a> {
     host_id: Option<u64>,
 }
 
-/// The requests that a cohort is for.
-#[derive(Clone, Copy)]
-enum Host {
-    /// The log shows the host, and it is the one that all members of the cohort ask for.
-    Logged,
-    Unknown,
-}
-
 pub(super) fn build_groups(routes: &[ParsedRoute]) -> (Vec<Group>, Cohorts) {
     let mut members = Vec::new();
     for (route_position, route) in routes.iter().enumerate() {
@@ -66,63 +54,58 @@ fn build_group(members: &[Member], routes_by_cohort: &mut Cohorts) -> Group {
     let mut hosts = Hosts::default();
     for same_host in members.chunk_by(|one, next| one.host_id == next.host_id) {
         if let Some(test) = &same_host[0].ranked.rule.host {
-            hosts.add(
-                test,
-                identify_host(test),
-                build_cohort(same_host, Host::Logged, routes_by_cohort),
-            );
+            let host_id = identify_host(test);
+            let cohort = build_cohort(same_host, Some(host_id), routes_by_cohort);
+            hosts.add(test, host_id, cohort);
         }
     }
-    let all_routes = build_cohort(members, Host::Unknown, routes_by_cohort);
+    let all_routes = build_cohort(members, None, routes_by_cohort);
     Group::new(members[0].group_id, members[0].ranked, all_routes, hosts)
 }
 
 /// Builds the cohort of `members`. If it has several routes, `routes_by_cohort` records them.
-fn build_cohort(members: &[Member], host: Host, routes_by_cohort: &mut Cohorts) -> Cohort {
+/// `logged_host` is the host that they all ask for, or `None` for a log without hosts.
+fn build_cohort(
+    members: &[Member],
+    logged_host: Option<u64>,
+    routes_by_cohort: &mut Cohorts,
+) -> Cohort {
     let positions: BTreeSet<usize> = members.iter().map(|member| member.route_position).collect();
     let key = if positions.len() == 1 {
         members[0].route_key
     } else {
-        let key = derive_shared_key(&members[0], host);
+        // The key derives from what the routes share, so that it stays when a route is added.
+        let key = hash(&json!([members[0].group_id, logged_host]).to_string());
         routes_by_cohort.insert(key, positions.into_iter().collect());
         key
     };
 
     Cohort {
         key,
-        hidden_tests: combine_hidden_tests(members, host),
+        hidden_tests: combine_hidden_tests(members, logged_host),
     }
 }
 
-/// Hashes the members' *hidden tests*: those that the log cannot answer, such as a test of a
+/// Hashes the members' tests that the log cannot answer, such as a test of a
 /// header. Returns `None` if the log alone shows whether a request matches the cohort.
-fn combine_hidden_tests(members: &[Member], host: Host) -> Option<u64> {
+fn combine_hidden_tests(members: &[Member], logged_host: Option<u64>) -> Option<u64> {
     let mut hashes = BTreeSet::new();
     for member in members {
         // One matching member is enough. So if this one has no hidden tests, the cohort has none.
-        let member_hash = hash_hidden_tests(member, host)?;
+        let member_hash = hash_hidden_tests(member, logged_host)?;
         hashes.insert(member_hash);
     }
     Some(combine(&hashes))
 }
 
-/// Derives a cohort's key from what its routes share, so that it stays when a route is added.
-fn derive_shared_key(member: &Member, host: Host) -> RouteKey {
-    let shared_host = match host {
-        Host::Logged => member.host_id,
-        Host::Unknown => None,
-    };
-    hash(&json!([member.group_id, shared_host]).to_string())
-}
-
 /// `None` if the member has no hidden test. In a log without hosts, its host test is hidden too.
-fn hash_hidden_tests(member: &Member, host: Host) -> Option<u64> {
-    let hidden_host = match host {
-        Host::Logged => None,
-        Host::Unknown if member.ranked.rule.ignores_host_case => {
+fn hash_hidden_tests(member: &Member, logged_host: Option<u64>) -> Option<u64> {
+    let hidden_host = match logged_host {
+        Some(_) => None,
+        None if member.ranked.rule.ignores_host_case => {
             member.host_id.map(|id| hash(&format!("lower {id}")))
         }
-        Host::Unknown => member.host_id,
+        None => member.host_id,
     };
     match (hidden_host, member.ranked.hidden_tests) {
         (Some(host), Some(others)) => Some(hash(&format!("{host} {others}"))),

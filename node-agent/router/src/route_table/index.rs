@@ -1,8 +1,8 @@
-//! Finds the few routes that may match a path, without testing them all. Routes with the same path
-//! form a *group*, and each group is filed under one *keyword*: a text that a path needs to match.
+//! Finds the few groups of routes that may match a path, without testing them all. Each group is filed
+//! under one text that a matching path must contain.
 //!
-//! The keyword is usually the start of the path. But hundreds of patterns may begin alike, as
-//! `/v\d+/orders` and `/v\d+/users` do. Those are filed under a later text.
+//! That is usually the start of the path. But hundreds of patterns may begin alike, as `/v\d+/orders`
+//! and `/v\d+/users` do. Those are filed under a later text.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::BuildHasher as _;
@@ -18,7 +18,7 @@ use crate::matching::pattern::Literals;
 /// Up to this many groups stay filed under the same start.
 const MAX_GROUPS_OF_START: usize = 4;
 
-/// The groups of one keyword are next to each other, so a range gives their positions.
+/// The groups of one literal are next to each other, so a range gives their positions.
 #[derive(Debug, Default)]
 pub struct PathIndex {
     /// By the hash of a start. For speed, a lookup does not compare the text itself. A client could
@@ -29,7 +29,7 @@ pub struct PathIndex {
     start_lengths: Vec<usize>,
     /// By the hash of a segment.
     by_segment: FxHashMap<u64, Range<usize>>,
-    /// Finds all other keywords in one pass. `None` if there are none, or too many to build it.
+    /// Finds all other texts in one pass. `None` if there are none, or too many to build it.
     searcher: Option<AhoCorasick>,
     /// The positions of groups, for each pattern of `searcher`.
     by_inner_text: Vec<Range<usize>>,
@@ -45,7 +45,7 @@ enum Place {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Keyword<'a> {
+struct Literal<'a> {
     text: &'a [u8],
     place: Place,
 }
@@ -57,7 +57,7 @@ impl PathIndex {
         let mut index = Self::default();
         let mut ordered = Vec::with_capacity(groups.len());
         let mut inner_texts = Vec::new();
-        for (Keyword { text, place }, groups) in group_by_keyword(groups, &required) {
+        for (Literal { text, place }, groups) in group_by_literal(groups, &required) {
             let positions = ordered.len()..ordered.len() + groups.len();
             ordered.extend(groups);
             match place {
@@ -83,7 +83,7 @@ impl PathIndex {
     /// Calls `visit` once with the position of each group that may match.
     pub fn visit_groups(&self, path: &str, mut visit: impl FnMut(usize)) {
         self.visit_by_start(path, &mut visit);
-        self.visit_by_inner_keywords(path, &mut visit);
+        self.visit_by_inner_texts(path, &mut visit);
     }
 
     /// Looks up each prefix of `path` that has the length of a filed start.
@@ -96,8 +96,8 @@ impl PathIndex {
         }
     }
 
-    fn visit_by_inner_keywords(&self, path: &str, mut visit: impl FnMut(usize)) {
-        // A path can contain a keyword a thousand times, but its groups are visited only once.
+    fn visit_by_inner_texts(&self, path: &str, mut visit: impl FnMut(usize)) {
+        // A path can contain a literal a thousand times, but its groups are visited only once.
         let mut visited_ranges = BTreeSet::new();
         let mut visit_once = |positions: &Range<usize>| {
             if visited_ranges.insert(positions.start) {
@@ -141,43 +141,43 @@ fn build_searcher(texts: &[&[u8]]) -> Option<AhoCorasick> {
         .ok()
 }
 
-/// Lists the groups of each keyword. `required` has the texts that each group needs in a path.
-fn group_by_keyword(
+/// Lists the groups of each literal. `required` has the texts that each group needs in a path.
+fn group_by_literal(
     groups: Vec<Group>,
     required: &[Literals],
-) -> BTreeMap<Keyword<'_>, Vec<Group>> {
-    let mut frequencies: BTreeMap<Keyword, usize> = BTreeMap::new();
+) -> BTreeMap<Literal<'_>, Vec<Group>> {
+    let mut frequencies: BTreeMap<Literal, usize> = BTreeMap::new();
     for literals in required {
-        for keyword in list_inner_keywords(literals).chain([start_keyword(literals)]) {
-            *frequencies.entry(keyword).or_default() += 1;
+        for literal in list_inner_literals(literals).chain([start_literal(literals)]) {
+            *frequencies.entry(literal).or_default() += 1;
         }
     }
 
-    let mut by_keyword: BTreeMap<_, Vec<Group>> = BTreeMap::new();
+    let mut by_literal: BTreeMap<_, Vec<Group>> = BTreeMap::new();
     for (group, literals) in groups.into_iter().zip(required) {
-        let keyword = choose_keyword(literals, &frequencies);
-        by_keyword.entry(keyword).or_default().push(group);
+        let literal = choose_literal(literals, &frequencies);
+        by_literal.entry(literal).or_default().push(group);
     }
-    by_keyword
+    by_literal
 }
 
 /// Takes the start, unless many groups share it and an inner text is rarer.
-fn choose_keyword<'a>(
+fn choose_literal<'a>(
     literals: &'a Literals,
-    frequencies: &BTreeMap<Keyword<'a>, usize>,
-) -> Keyword<'a> {
-    let start = start_keyword(literals);
+    frequencies: &BTreeMap<Literal<'a>, usize>,
+) -> Literal<'a> {
+    let start = start_literal(literals);
     if frequencies[&start] <= MAX_GROUPS_OF_START {
         return start;
     }
-    list_inner_keywords(literals)
+    list_inner_literals(literals)
         .filter(|inner| frequencies[inner] < frequencies[&start])
         .min_by_key(|inner| frequencies[inner])
         .unwrap_or(start)
 }
 
-fn start_keyword(literals: &Literals) -> Keyword<'_> {
-    Keyword {
+fn start_literal(literals: &Literals) -> Literal<'_> {
+    Literal {
         text: &literals.start,
         place: Place::Start,
     }
@@ -204,17 +204,17 @@ fn find_literals(group: &Group) -> Literals {
 }
 
 /// Segments come first, because they are the quickest to find.
-fn list_inner_keywords(literals: &Literals) -> impl Iterator<Item = Keyword<'_>> {
+fn list_inner_literals(literals: &Literals) -> impl Iterator<Item = Literal<'_>> {
     let texts = literals.inner.iter().map(Vec::as_slice);
     let segments = texts.clone().flat_map(list_segments);
-    // A single character, such as a slash, is a poor keyword, because most paths contain it.
+    // A single character, such as a slash, is a poor literal, because most paths contain it.
     let longer_texts = texts.filter(|text| text.len() > 1);
     segments
-        .map(|text| Keyword {
+        .map(|text| Literal {
             text,
             place: Place::Segment,
         })
-        .chain(longer_texts.map(|text| Keyword {
+        .chain(longer_texts.map(|text| Literal {
             text,
             place: Place::Anywhere,
         }))

@@ -1,12 +1,6 @@
 //! Reads Kong's routes one by one, and keeps only what is needed to attribute logged requests.
-//!
-//! - A route's *key* is the number under which its requests are counted. It is the same on all
-//!   nodes.
-//! - Its *matchers* are the fields that Kong compares with a request, such as `hosts` and `paths`.
-//! - Its *rules* are the ways to match it: one for each pair of a host and a path.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use kctl_protocol::routes::{RouteKey, RouteProtocol};
@@ -20,7 +14,7 @@ use super::rewrites::{Rewrites, Rewritten};
 use super::router::Router;
 use super::rule::{self, Rule};
 use crate::entities::store::mark_regex_paths;
-use crate::entities::{Kind, Query, Source, row};
+use crate::entities::{Kind, Query, Source, for_each_row, row};
 use crate::matching::condition::Test;
 use crate::matching::route::Route;
 use crate::matching::url::normalize;
@@ -36,6 +30,7 @@ pub struct Inventory {
 /// What a table keeps of a route.
 #[derive(Debug)]
 pub(super) struct Entry {
+    /// Its requests are counted under this number, which is the same on all nodes.
     pub key: RouteKey,
     pub identity: Identity,
     pub service: Option<Arc<Identity>>,
@@ -136,7 +131,7 @@ impl Inventory {
         let services = read_services(source).await?;
         self.row_count += services.len();
 
-        let mut add_route = |row: Value| {
+        let add_route = |row: Value| {
             self.row_count += 1;
             let service = row::parent(&row, "service").and_then(|id| services.get(id));
             if service.is_none_or(|service| service.is_enabled) {
@@ -144,9 +139,8 @@ impl Inventory {
                 self.routes
                     .push(parse_route(row, service, workspace, self.router));
             }
-            ControlFlow::Continue(())
         };
-        source.scan(Query::All(Kind::Routes), &mut add_route).await
+        for_each_row(source, Query::All(Kind::Routes), add_route).await
     }
 
     pub fn has_grpc_routes(&self) -> bool {
@@ -179,15 +173,14 @@ impl Inventory {
 /// Returns the services by their ids.
 async fn read_services(source: &dyn Source) -> Result<BTreeMap<String, Service>, Failure> {
     let mut services = BTreeMap::new();
-    let mut add = |row: Value| {
+    let add = |row: Value| {
         let service = Service {
             identity: Arc::new(Identity::of(&row)),
             is_enabled: row::is_enabled(&row),
         };
         services.insert(row::id(&row).to_owned(), service);
-        ControlFlow::Continue(())
     };
-    source.scan(Query::All(Kind::Services), &mut add).await?;
+    for_each_row(source, Query::All(Kind::Services), add).await?;
     Ok(services)
 }
 
@@ -287,15 +280,7 @@ fn matches_both_schemes(route: &Value) -> bool {
 
 /// Hashes `lists`, the headers and the expression, however the source writes an empty field.
 fn hash_matchers(row: &Value, lists: &[&str]) -> u64 {
-    let lists: Vec<&[Value]> = lists
-        .iter()
-        .map(|field| {
-            row[*field]
-                .as_array()
-                .map(Vec::as_slice)
-                .unwrap_or_default()
-        })
-        .collect();
-    let headers: BTreeMap<_, _> = row["headers"].as_object().into_iter().flatten().collect();
+    let lists = Vec::from_iter(lists.iter().map(|field| row::list_rows(row, field)));
+    let headers = row::sort_fields(&row["headers"]);
     hash(&json!([lists, headers, row["expression"]]).to_string())
 }

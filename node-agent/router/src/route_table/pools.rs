@@ -109,14 +109,10 @@ impl Pools {
 
     /// Adds a member of `set` to its pools there.
     pub fn enrol(&mut self, set: &mut RouteSet, key: RouteKey) {
-        let Some(&Membership {
-            by_config,
-            by_plugins,
-        }) = self.memberships.get(&key)
-        else {
+        let Some(&membership) = self.memberships.get(&key) else {
             return;
         };
-        for pool in BTreeSet::from([by_config, by_plugins]) {
+        for pool in BTreeSet::from([membership.by_config, membership.by_plugins]) {
             let first = *self.first_members.entry(pool).or_insert(key);
             if first == key {
                 continue;
@@ -131,12 +127,9 @@ impl Pools {
                     members: vec![first],
                 }
             };
-            set.pools
-                .entry(pool)
-                .or_insert_with(create)
-                .members
-                .push(key);
-            if pool == by_plugins {
+            let entry = set.pools.entry(pool).or_insert_with(create);
+            entry.members.push(key);
+            if pool == membership.by_plugins {
                 for member in [first, key] {
                     set.members
                         .entry(member)

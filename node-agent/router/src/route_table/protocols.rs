@@ -1,7 +1,7 @@
 //! Recognizes gRPC routes and stream routes, and attributes connections to stream routes.
 //!
-//! A log tells at most the port of a connection. So the stream routes that may match a port are a
-//! *cohort*, which is counted under one *key*. All stream routes are the cohort of an unknown port.
+//! A log tells at most the port of a connection. So the stream routes that may match a port are
+//! counted under one key. Without a port, that holds for all stream routes.
 
 use std::collections::{BTreeMap, BTreeSet};
 

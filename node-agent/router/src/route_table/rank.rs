@@ -1,6 +1,6 @@
 //! Tells which of two matching routes Kong prefers.
 //!
-//! A route has either an expression with a priority, or *matchers*: fields such as `hosts` and
+//! A route has either an expression with a priority, or matchers: fields such as `hosts` and
 //! `paths`. The order depends on the router, and differs from Kong's documentation.
 
 mod priority;

@@ -5,7 +5,6 @@
 //! matches the new value. The original stays, because a request may end before that plugin runs.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
 
 use kctl_protocol::spec::Failure;
 use serde_json::{Value, json};
@@ -13,7 +12,7 @@ use serde_json::{Value, json};
 use super::inventory::{ParsedRoute, RankedRule};
 use super::keys::{describe, hash};
 use super::rule::Methods;
-use crate::entities::{Kind, Query, Source, row};
+use crate::entities::{Kind, Query, Source, for_each_row, row};
 use crate::matching::condition::Test;
 use crate::matching::url::split_port;
 
@@ -48,7 +47,7 @@ pub(super) struct Rewrites {
 impl Rewrites {
     pub async fn read(source: &dyn Source) -> Result<Self, Failure> {
         let mut rewrites = Self::default();
-        let mut add = |plugin: Value| {
+        let add = |plugin: Value| {
             rewrites.row_count += 1;
             let owner = row::parent(&plugin, "route").or(row::parent(&plugin, "service"));
             for rewrite in list_rewrites(&plugin) {
@@ -58,9 +57,8 @@ impl Rewrites {
                     .or_default()
                     .insert(rewrite);
             }
-            ControlFlow::Continue(())
         };
-        source.scan(Query::All(Kind::Plugins), &mut add).await?;
+        for_each_row(source, Query::All(Kind::Plugins), add).await?;
         Ok(rewrites)
     }
 

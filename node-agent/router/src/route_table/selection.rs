@@ -1,9 +1,5 @@
-//! Finds and names the *keys* under which the requests are counted that a change affects.
-//!
-//! A log cannot always tell routes apart. So a key stands for one route, for a *cohort* of routes
-//! that look the same in a log, or for a *combination* of routes and cohorts that could each have
-//! won a request. A key is *affected* if one of its routes is. It is *certain* if the change
-//! affects every request that is counted under it.
+//! Finds and names the keys under which the requests are counted that a change affects. A key that
+//! stands for several routes is included if one of them is affected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,6 +28,7 @@ pub struct Selection {
 struct Affected {
     /// The position in the table of the affected route after which the key is named.
     namesake: usize,
+    /// The change affects every request that is counted under the key.
     is_certain: bool,
 }
 

@@ -1,9 +1,9 @@
 //! The order of Kong's `router/traditional.lua`.
 //!
-//! Routes with the same kinds of matchers form a *category*, and Kong tries the categories with
-//! more kinds first. It sorts the routes of each. But it first tries a *shortlist*: the routes that
-//! name one matching host or path, which it takes from any category. So a route surely wins only if
-//! it sorts first, and is on every shortlist that its rival can be on.
+//! Kong puts routes with the same kinds of matchers into one category, and tries the categories with
+//! more kinds first. It sorts the routes of each. But it first reduces them to those that name one
+//! matching host or path, which it takes from any category. So a route surely wins only if it sorts
+//! first, and stays in every reduced list that its rival can be in.
 
 use std::collections::BTreeMap;
 
@@ -56,7 +56,7 @@ fn weigh(route: &Matchers) -> Weight {
     }
 }
 
-/// Marks the paths that another route can put on the shortlist. Kong makes that list from the text
+/// Marks the paths that another route can put into the reduced list. Kong makes that list from the text
 /// of the heaviest regular expression that matches.
 pub(in crate::route_table) fn mark_promoted_paths(routes: &mut [ParsedRoute]) {
     let mut heaviest: BTreeMap<String, Weight> = BTreeMap::new();

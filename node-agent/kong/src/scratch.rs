@@ -1,9 +1,9 @@
-//! A *scratch prefix*: a temporary directory that Kong's commands get in place of the node's real
-//! prefix. The agent uses one to render a configuration, to test a list of plugins or to start a
-//! Kong for a moment, without touching the running Kong.
+//! Runs Kong's commands in a temporary prefix instead of the node's real one: to render a
+//! configuration, to test a list of plugins, or to start a *scratch Kong* for a moment. None of
+//! that touches the running Kong.
 //!
-//! Its path is short, because Kong creates unix sockets in it. Only the users of Kong's master and
-//! workers can enter it. Dropping it deletes it and ends every process in it.
+//! The prefix has a short path, because Kong creates unix sockets in it. Only the users of Kong's
+//! master and workers can enter it. Dropping it deletes it and ends every process in it.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 pub mod cpu;
@@ -72,7 +72,7 @@ impl Scratch {
     /// # Errors
     /// `SCRATCH_FAILED`.
     pub fn new(prefix: &Path, cli: &Cli) -> Result<Self, Failure> {
-        Self::create(prefix, cli.identity.rights.clone()).map_err(|error| scratch_failure(&error))
+        Self::create(prefix, cli.identity.rights.clone()).map_err(scratch_failure)
     }
 
     fn create(prefix: &Path, rights: Rights) -> io::Result<Self> {
@@ -102,10 +102,7 @@ impl Scratch {
                 .iter()
                 .try_for_each(|file| scratch.link(&template.prefix, file))
         };
-        scratch
-            .rights
-            .act(link_all)
-            .map_err(|error| scratch_failure(&error))?;
+        scratch.rights.act(link_all).map_err(scratch_failure)?;
         Ok(scratch)
     }
 
@@ -123,9 +120,7 @@ impl Scratch {
             users.extend(node_kong.workers_rights());
         }
         // This replaces the list of admitted users. The master is root, and needs no entry in it.
-        self.directory
-            .admit(&users)
-            .map_err(|error| scratch_failure(&error))
+        self.directory.admit(&users).map_err(scratch_failure)
     }
 
     /// Links `file` of the prefix `from` into this prefix. Unlike a copy, a link keeps a private
@@ -152,11 +147,11 @@ impl Scratch {
     pub fn write(&self, name: &str, text: &[u8]) -> Result<PathBuf, Failure> {
         self.directory
             .write(name, text, &self.rights)
-            .map_err(|error| scratch_failure(&error))
+            .map_err(scratch_failure)
     }
 
     /// The entry of a Lua path that finds the files of [`Self::write`].
-    fn lua_path(&self) -> PathBuf {
+    pub(crate) fn lua_path(&self) -> PathBuf {
         self.directory.path().join("?.lua")
     }
 
@@ -183,40 +178,24 @@ impl Scratch {
         environment: &Environment,
         limit: Duration,
     ) -> Result<CommandOutput, Failure> {
-        let Some(node_lmdb) = find_absolute_lmdb_path(cli, conf, environment) else {
-            return self
-                .run_command(cli, command, conf, environment, limit)
-                .await;
-        };
-
+        let node_lmdb = find_absolute_lmdb_path(cli, conf, environment);
         let scratch_lmdb = self.output("lmdb").to_string_lossy().into_owned();
         let mut environment = environment.clone();
-        environment.insert(environment::variable(LMDB_PATH_KEY), scratch_lmdb.clone());
-        let output = self
-            .run_command(cli, command, conf, &environment, limit)
-            .await?;
+        if node_lmdb.is_some() {
+            environment.insert(environment::variable(LMDB_PATH_KEY), scratch_lmdb.clone());
+        }
 
-        self.rights
-            .act(|| self.replace_rendered(&scratch_lmdb, &node_lmdb))
-            .map_err(|error| scratch_failure(&error))?;
-        Ok(output)
-    }
-
-    /// Writes `conf` to a file, and runs `kong COMMAND -c FILE -p PREFIX`.
-    async fn run_command(
-        &self,
-        cli: &Cli,
-        command: &[&str],
-        conf: &[u8],
-        environment: &Environment,
-        limit: Duration,
-    ) -> Result<CommandOutput, Failure> {
         let file = self.write("kong.conf", conf)?;
-        let prefix = self.prefix();
         let file = file.to_string_lossy();
-        let prefix = prefix.to_string_lossy();
+        let prefix = self.prefix().to_string_lossy().into_owned();
         let args = [command, &["-c", &file, "-p", &prefix]].concat();
-        cli.run(&args, environment, limit).await
+        let output = cli.run(&args, &environment, limit).await?;
+
+        if let Some(node_lmdb) = node_lmdb {
+            let restore = || self.replace_rendered(&scratch_lmdb, &node_lmdb);
+            self.rights.act(restore).map_err(scratch_failure)?;
+        }
+        Ok(output)
     }
 
     /// Replaces `from` by `to` in the files that Kong has rendered here.
@@ -275,11 +254,8 @@ pub fn remove_leftovers(prefix: &Path) {
     let owners = list_trusted_owners(prefix);
 
     for entry in list_entries(std::env::temp_dir()) {
-        if !entry
-            .file_name()
-            .to_string_lossy()
-            .starts_with(&directory_name_start)
-        {
+        let name = entry.file_name();
+        if !name.to_string_lossy().starts_with(&directory_name_start) {
             continue;
         }
         let is_own_directory = fs::symlink_metadata(entry.path())
@@ -316,15 +292,11 @@ fn list_trusted_owners(prefix: &Path) -> Vec<u32> {
 fn kill_all(prefix: &Path) {
     // A symbolic link could lead to the real prefix, whose Kong must not be killed.
     let is_real_directory = fs::symlink_metadata(prefix).is_ok_and(|metadata| metadata.is_dir());
-    if !is_real_directory {
-        return;
-    }
     let was_started = prefix.join("pids/nginx.pid").exists();
-    if !was_started {
-        return;
-    }
-
-    if let Some(tree) = ProcessTree::of(prefix) {
+    if is_real_directory
+        && was_started
+        && let Some(tree) = ProcessTree::of(prefix)
+    {
         kill_with_children(tree.master.pid);
     }
 }
@@ -343,13 +315,13 @@ fn kill_with_children(parent: i32) {
 }
 
 #[expect(clippy::disallowed_methods, reason = "it reads variables")]
-fn scratch_failure(error: &io::Error) -> Failure {
+fn scratch_failure(error: io::Error) -> Failure {
     let directory = std::env::temp_dir();
     let message = format!(
         "cannot create a scratch prefix in {} ({error}); make room there or set TMPDIR",
         directory.display()
     );
-    let code = if disk::is_full(error) {
+    let code = if disk::is_full(&error) {
         Code::DISK_FULL
     } else {
         Code::SCRATCH_FAILED
@@ -363,12 +335,8 @@ pub fn free_ports<const N: usize>() -> Result<[u16; N], Failure> {
     let mut listeners = Vec::with_capacity(N);
     let mut ports = [0; N];
     for port in &mut ports {
-        let listener =
-            TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).map_err(|error| scratch_failure(&error))?;
-        *port = listener
-            .local_addr()
-            .map_err(|error| scratch_failure(&error))?
-            .port();
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).map_err(scratch_failure)?;
+        *port = listener.local_addr().map_err(scratch_failure)?.port();
         listeners.push(listener);
     }
     Ok(ports)

@@ -5,7 +5,7 @@
 //! prints both and ends the command.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -77,8 +77,11 @@ async fn run_query_plugin(
 ) -> Result<Distribution, Failure> {
     // A temporary prefix, so that the command leaves the node's own unchanged.
     let scratch = Scratch::new(prefix, cli)?;
-    let plugin = write_query_plugin(&scratch)?;
-    let lua_path = plugin.lua_path_entry;
+    // It depends on Kong's version whether the schema or the handler is loaded first.
+    let script = QUERY_SCRIPT.as_bytes();
+    let schema_file = scratch.write(&format!("kong/plugins/{PLUGIN}/schema.lua"), script)?;
+    scratch.write(&format!("kong/plugins/{PLUGIN}/handler.lua"), script)?;
+    let lua_path = scratch.lua_path().to_string_lossy().into_owned();
     let conf = format!("{SETTINGS}plugins = {PLUGIN}\nlua_package_path = {lua_path}\n");
 
     // The node's `KONG_*` variables would override `conf`. Only Kong Enterprise's licence stays.
@@ -86,7 +89,7 @@ async fn run_query_plugin(
     cli.variables
         .retain(|name, _| !name.starts_with("KONG_") || name.starts_with("KONG_LICENSE"));
     // Any existing file will do, because the plugin ends the command before Kong parses it.
-    let command = ["config", "parse", &*plugin.schema_file.to_string_lossy()];
+    let command = ["config", "parse", &*schema_file.to_string_lossy()];
     let output = scratch
         .run(
             &cli,
@@ -106,43 +109,13 @@ async fn run_query_plugin(
     })
 }
 
-struct QueryPlugin {
-    schema_file: PathBuf,
-    /// The entry of `lua_package_path` with which Kong finds the plugin.
-    lua_path_entry: String,
-}
-
-/// Writes [`QUERY_SCRIPT`] as both the schema and the handler of a plugin, because it depends on
-/// Kong's version which one is loaded first.
-fn write_query_plugin(scratch: &Scratch) -> Result<QueryPlugin, Failure> {
-    let script = QUERY_SCRIPT.as_bytes();
-    let schema_file = scratch.write(&format!("kong/plugins/{PLUGIN}/schema.lua"), script)?;
-    scratch.write(&format!("kong/plugins/{PLUGIN}/handler.lua"), script)?;
-
-    // `Scratch::write` puts its files into the parent directory of the temporary prefix.
-    let entry = scratch.prefix().with_file_name("?.lua");
-    Ok(QueryPlugin {
-        schema_file,
-        lua_path_entry: entry.to_string_lossy().into_owned(),
-    })
-}
-
 /// The items on the line of the output that begins with `key`.
 fn parse_list(output: &CommandOutput, key: &str, separator: char) -> Result<Vec<String>, Failure> {
-    let Some(line) = output
-        .stdout
-        .expose()
-        .lines()
-        .find_map(|line| line.strip_prefix(key))
-    else {
-        return Err(Failure::new(
-            Code::KONG_NOT_RUNNABLE,
-            output.failure_reason(),
-        ));
+    let mut lines = output.stdout.expose().lines();
+    let Some(line) = lines.find_map(|line| line.strip_prefix(key)) else {
+        let reason = output.failure_reason();
+        return Err(Failure::new(Code::KONG_NOT_RUNNABLE, reason));
     };
-    Ok(line
-        .split(separator)
-        .filter(|item| !item.is_empty())
-        .map(str::to_owned)
-        .collect())
+    let items = line.split(separator).filter(|item| !item.is_empty());
+    Ok(items.map(str::to_owned).collect())
 }

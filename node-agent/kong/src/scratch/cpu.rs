@@ -1,6 +1,6 @@
 //! Finds how much processor time a process and its children may take.
 //!
-//! All processes of a container share its *quota*. Once they have used it up, the kernel stops them
+//! All processes of a container share its quota. Once they have used it up, the kernel stops them
 //! until the next period, Kong included.
 #![expect(clippy::disallowed_methods, reason = "it reads the kernel's files")]
 

@@ -1,7 +1,7 @@
 //! The directory around a scratch prefix. It stays the agent's, so other users cannot put links
 //! where the agent writes.
 //!
-//! A *scratch prefix* is a temporary directory for Kong's commands. They may run as another user
+//! Kong's commands may run as another user
 //! than the agent: `Rights::drops_root` holds if the agent is root and that user is not.
 #![expect(clippy::disallowed_methods, reason = "no other user can write here")]
 

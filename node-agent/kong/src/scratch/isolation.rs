@@ -1,12 +1,8 @@
-//! Rewrites the node's nginx configuration for a *scratch Kong*: a second Kong in a temporary
-//! prefix, which tests a change before the running Kong gets it.
+//! Rewrites the node's nginx configuration for a scratch Kong.
 //!
 //! Plugins may need the dictionaries and variables of a custom template or an included file. But
 //! these also name ports, logs and caches of the running Kong, which a second one must not touch.
 //! So [`isolate`] inlines all includes, and rewrites or deletes each such directive.
-//!
-//! The [`Entrance`] is the listeners through which kctl reaches the scratch Kong. Those on ports
-//! demand a *secret* header, so that other local users cannot call them.
 //!
 //! Call this module with the rights of Kong's user, who could otherwise include a file of root.
 
@@ -57,11 +53,8 @@ pub fn find_user_files(prefix: &Path) -> Vec<PathBuf> {
 
             let files = expand_glob(&prefix.join(path));
             if stays_inside_prefix(path) && !rendered::is_rendered_by_kong(path) {
-                user_files.extend(
-                    files
-                        .iter()
-                        .filter_map(|file| Some(file.strip_prefix(prefix).ok()?.to_owned())),
-                );
+                let relative = files.iter().flat_map(|file| file.strip_prefix(prefix));
+                user_files.extend(relative.map(Path::to_owned));
             }
             if name == "include" && depth < MAX_DEPTH {
                 to_visit.extend(files.into_iter().map(|file| (file, depth + 1)));

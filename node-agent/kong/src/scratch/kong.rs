@@ -1,13 +1,7 @@
-//! Starts a *scratch Kong*: a second Kong in a temporary prefix, beside the node's running one.
+//! Starts a scratch Kong, beside the node's running one.
 //!
 //! If the node has nginx directives of its own, they are first rewritten so that they touch nothing
 //! of the running Kong (invariant I20 in ARCHITECTURE.md).
-//!
-//! Its *entrance* is how kctl reaches it:
-//!
-//! - A *preflight* tests that the plugins load. It uses ports on loopback, which demand a *secret*
-//!   header so that other local users cannot call them.
-//! - A *rehearsal* sends requests through the plugins. It uses a Unix socket.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -87,17 +81,9 @@ impl<'a> ScratchKong<'a> {
         }
         // The secret is usually checked by an injected directive (`nginx_admin_…` in kong.conf).
         let dialect = &self.launcher.dialect;
-        if dialect.can_inject_directives() {
-            return false;
-        }
-        // For an older Kong, the rewrite adds that check, if it can run.
-        self.can_old_kong_prepare()
-    }
-
-    /// The rewrite needs `kong prepare`. Of the versions that cannot inject directives, only those
-    /// with [`ReloadMethod::Reload`] have that command.
-    fn can_old_kong_prepare(&self) -> bool {
-        self.launcher.dialect.reload_method == ReloadMethod::Reload
+        // For an older Kong, the rewrite adds that check. It needs `kong prepare`, which of those
+        // versions only the ones with `ReloadMethod::Reload` have.
+        !dialect.can_inject_directives() && dialect.reload_method == ReloadMethod::Reload
     }
 
     /// Renders an isolated configuration for nginx that listens on the entrance.
@@ -137,7 +123,7 @@ impl<'a> ScratchKong<'a> {
         self.scratch
             .rights
             .act(|| Ok(isolation::isolate(&prefix, &self.entrance, dialect)))
-            .map_err(|error| scratch_failure(&error))
+            .map_err(scratch_failure)
     }
 
     /// Makes `kong start` give `nginx_conf` to nginx unchanged.
@@ -145,12 +131,11 @@ impl<'a> ScratchKong<'a> {
         // The template only includes the text, or Kong would expand it a second time.
         let included = self.scratch.write("isolated.conf", nginx_conf.as_bytes())?;
         let template = format!("include '{}';\n", included.display());
-        self.cli.template = Some(Template {
-            path: self
-                .scratch
-                .write("isolated.template", template.as_bytes())?,
-            prefix: self.scratch.prefix(),
-        });
+        let path = self
+            .scratch
+            .write("isolated.template", template.as_bytes())?;
+        let prefix = self.scratch.prefix();
+        self.cli.template = Some(Template { path, prefix });
         Ok(())
     }
 

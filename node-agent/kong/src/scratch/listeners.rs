@@ -12,9 +12,10 @@ pub const PROXY_SOCKET: &str = "8000";
 /// How the agent reaches a scratch Kong.
 #[derive(Debug)]
 pub enum Entrance {
-    /// Ports on loopback, which demand the secret.
+    /// For a preflight: ports on loopback. They demand a secret header, so that other local users
+    /// cannot call them.
     Ports(Listeners, Secret),
-    /// Only the proxy, on [`PROXY_SOCKET`].
+    /// For a rehearsal: only the proxy, on [`PROXY_SOCKET`].
     ProxySocket,
 }
 

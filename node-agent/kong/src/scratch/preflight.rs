@@ -1,5 +1,5 @@
 //! The preflight: tests that a list of plugins loads, with the node's own Kong and settings, in a
-//! temporary (*scratch*) prefix. It also tests that new releases accept their existing
+//! temporary prefix. It also tests that new releases accept their existing
 //! configurations. The running Kong does not change.
 //!
 //! There are two checks:
@@ -45,18 +45,12 @@ pub struct Checked {
 }
 
 impl Checked {
-    const BOOTED: Self = Self {
-        check: PreflightCheck::Booted,
-        warning: None,
-    };
-    const BOOTED_WITHOUT_DATABASE: Self = Self {
-        check: PreflightCheck::BootedWithoutDatabase,
-        warning: None,
-    };
-    const PARSED: Self = Self {
-        check: PreflightCheck::Parsed,
-        warning: None,
-    };
+    fn by(check: PreflightCheck) -> Self {
+        Self {
+            check,
+            warning: None,
+        }
+    }
 
     /// The warning about skipped checks, if there were any.
     pub fn into_warning(self) -> Option<Failure> {

@@ -1,4 +1,4 @@
-//! The *reaper* cleans up a temporary directory and its Kong after their owner was killed.
+//! Cleans up a temporary directory and its Kong after their owner was killed.
 //!
 //! nginx leaves its parent and its session, so the kernel cannot end it with the owner. The reaper
 //! is this executable under another name. It reads a pipe that only the owner holds, and so wakes

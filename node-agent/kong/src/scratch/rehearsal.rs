@@ -1,4 +1,4 @@
-//! Runs a *rehearsal*: sends the same requests through the former and the new releases or
+//! Runs a rehearsal: sends the same requests through the former and the new releases or
 //! configurations, each in a sealed scratch Kong. The crate `kctl-rehearsal` plans the requests and
 //! judges the results.
 //!
@@ -10,8 +10,7 @@
 //! Each arrow is a Unix socket in the scratch directory. Each side gets its own Kong, so that no
 //! cache or counter passes from one side to the other.
 //!
-//! A *sealed* Kong has no network, and cannot write outside that directory. A *run* is the record
-//! of what one Kong did with all requests.
+//! The *seal* denies a Kong the network, and writes outside that directory.
 
 mod configs;
 mod exploration;
@@ -32,7 +31,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::rehearsal::{RehearsalReport, RehearsalTask};
 use kctl_protocol::spec::Failure;
-use kctl_rehearsal::compare::{ROUNDS, Verdict, compare};
+use kctl_rehearsal::compare::{ROUNDS, compare};
 use kctl_rehearsal::plan::Plan;
 use kctl_rehearsal::run::{Need, Run};
 use serde_json::Value;
@@ -118,15 +117,6 @@ pub struct Comparison {
     pub new_run: Run,
 }
 
-impl Comparison {
-    fn new(verdict: Verdict, mut new_runs: Vec<Run>) -> Self {
-        Self {
-            reports: verdict.reports,
-            new_run: new_runs.swap_remove(0),
-        }
-    }
-}
-
 #[derive(Debug)]
 pub struct Rehearser<'a> {
     /// The Kong to start, with its user, variables and limits.
@@ -153,29 +143,30 @@ impl Rehearser<'_> {
         let plan = &first.plan;
         let mut former_runs = vec![mem::take(&mut first.former.run)];
         let mut new_runs = vec![mem::take(&mut first.new.run)];
-        let first_verdict = compare(plan, tasks, &former_runs, &new_runs);
+        let mut verdict = compare(plan, tasks, &former_runs, &new_runs);
 
-        let differing_requests = &first_verdict.suspects;
-        if differing_requests.is_empty() && !first_verdict.needs_confirmation {
+        let suspects = &verdict.suspects;
+        if suspects.is_empty() && !verdict.needs_confirmation {
             tokio::join!(first.former.stop(), first.new.stop());
-            return Ok(Comparison::new(first_verdict, new_runs));
-        }
-
-        let schedule = Schedule::new(plan, ROUNDS).ending_with(differing_requests);
-        // The rerun of the former release repeats the requests whose results differed.
-        let with_repeats = schedule.repeating(differing_requests);
-        let rerun_former = self.rerun_and_stop(&mut first.former, former, &with_repeats);
-        if first_verdict.needs_confirmation {
-            let rerun_new = self.rerun_and_stop(&mut first.new, new, &schedule);
-            let (former_result, new_result) = run_both(rerun_former, rerun_new).await;
-            former_runs.push(former_result.map_err(blame_former)?.run);
-            new_runs.push(new_result.map_err(blame_new)?.run);
         } else {
-            let (former_result, ()) = tokio::join!(rerun_former, first.new.stop());
-            former_runs.push(former_result.map_err(blame_former)?.run);
+            let schedule = Schedule::new(plan, ROUNDS).ending_with(suspects);
+            let with_repeats = schedule.repeating(suspects);
+            let rerun_former = self.rerun_and_stop(&mut first.former, former, &with_repeats);
+            if verdict.needs_confirmation {
+                let rerun_new = self.rerun_and_stop(&mut first.new, new, &schedule);
+                let (former_result, new_result) = run_both(rerun_former, rerun_new).await;
+                former_runs.push(former_result.map_err(blame_former)?.run);
+                new_runs.push(new_result.map_err(blame_new)?.run);
+            } else {
+                let (former_result, ()) = tokio::join!(rerun_former, first.new.stop());
+                former_runs.push(former_result.map_err(blame_former)?.run);
+            }
+            verdict = compare(plan, tasks, &former_runs, &new_runs);
         }
-        let verdict = compare(plan, tasks, &former_runs, &new_runs);
-        Ok(Comparison::new(verdict, new_runs))
+        Ok(Comparison {
+            reports: verdict.reports,
+            new_run: new_runs.swap_remove(0),
+        })
     }
 
     fn has_room_for_two(&self) -> bool {

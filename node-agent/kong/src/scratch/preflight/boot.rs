@@ -1,7 +1,5 @@
 //! The boot check: starts a scratch Kong with a list of plugins, examines it, and kills it.
 //!
-//! A *scratch Kong* is a second Kong in a temporary prefix, beside the node's running one.
-//!
 //! 1. Choose free ports, and a secret that closes them to other local users.
 //! 2. Start Kong, and wait for the Admin API.
 //! 3. Read the error log, save the plugins' schemas, and validate the existing configurations.
@@ -13,7 +11,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use kctl_protocol::codes::Code;
 use kctl_protocol::runtime::{Poller, TimedOut};
-use kctl_protocol::spec::Failure;
+use kctl_protocol::spec::{Failure, PreflightCheck};
 
 use super::{Checked, PreflightRunner, Rigor};
 use crate::admin_api::AdminApi;
@@ -47,7 +45,7 @@ impl PreflightRunner<'_> {
     /// Runs the boot check. No process of the scratch Kong is left afterwards.
     pub(super) async fn boot(&self, settings: &Settings) -> Result<Checked, Failure> {
         let Err(failure) = self.boot_on_free_ports(settings, Excuse::Nothing).await else {
-            return Ok(Checked::BOOTED);
+            return Ok(Checked::by(PreflightCheck::Booted));
         };
         let may_need_database = failure.code == Code::INIT_WORKER_FAILED && settings.lacks_database;
         // The other rigors tolerate a failed `init_worker` anyway.
@@ -58,7 +56,7 @@ impl PreflightRunner<'_> {
             .boot_on_free_ports(settings, Excuse::MissingDatabase)
             .await
         {
-            Ok(()) => Ok(Checked::BOOTED_WITHOUT_DATABASE),
+            Ok(()) => Ok(Checked::by(PreflightCheck::BootedWithoutDatabase)),
             // The first error may have hidden a real one of another plugin.
             Err(unexcused) if unexcused.code == Code::INIT_WORKER_FAILED => Err(unexcused),
             Err(_) => Err(failure),
@@ -97,14 +95,10 @@ impl PreflightRunner<'_> {
         let api = AdminApi::new(endpoint, cpu::stretch(self.launcher.timeout))
             .with_secret(secret.clone());
 
-        let mut kong = ScratchKong::new(
-            &self.launcher,
-            scratch,
-            config,
-            Entrance::Ports(listeners, secret),
-        )?;
+        let entrance = Entrance::Ports(listeners, secret);
+        let mut kong = ScratchKong::new(&self.launcher, scratch, config, entrance)?;
         kong.prepare(settings).await?;
-        // This Kong gets no *seal*, which would deny it the network and the node's files.
+        // This Kong gets no seal, which would deny it the network and the node's files.
         let no_seal = None;
         kong.start(no_seal).await?;
 
@@ -149,24 +143,15 @@ impl PreflightRunner<'_> {
         if let Some((schema_store, plugins)) = self.save_schemas {
             schema_store.learn(api, plugins).await;
         }
-        let validation = self.validate_existing_configs(api).await;
+        let all_configs = self.existing_configs.iter();
+        let validation = try_join_all(all_configs.map(|configs| configs.validate(api))).await;
         match (validation, init_failure) {
             // A rejected configuration comes first. The caller may tolerate a failed `init_worker`,
             // and would then never learn of the configuration.
             (Err(rejection), _) if rejection.code == Code::CONFIG_BREAKS => Err(rejection),
             (_, Some(init_failure)) => Err(init_failure),
-            (validation, None) => validation,
+            (validation, None) => validation.map(drop),
         }
-    }
-
-    async fn validate_existing_configs(&self, api: &AdminApi) -> Result<(), Failure> {
-        try_join_all(
-            self.existing_configs
-                .iter()
-                .map(|configs| configs.validate(api)),
-        )
-        .await?;
-        Ok(())
     }
 }
 

@@ -1,6 +1,6 @@
 //! Runs the two checks of a preflight, and decides whether the list of plugins passes.
 //!
-//! The *parse check* runs `kong config parse`. The *boot check* starts a temporary Kong, which is
+//! The parse check runs `kong config parse`. The boot check starts a scratch Kong, which is
 //! more reliable, but needs memory and perhaps a licence. The first rule that applies decides:
 //!
 //! 1. The parse check rejects the node's declarative file: the list fails. If the reason is only a
@@ -10,10 +10,10 @@
 //! 4. The boot check decides. A failing `init_worker` counts only with [`Rigor::StrictBoot`], or if
 //!    the parse check has rejected the plugins too.
 //!
-//! To save time, a required boot check may run before or beside the parse check ([`CheckOrder`]).
+//! To save time, a required boot check may run before or beside the parse check.
 
 use kctl_protocol::codes::Code;
-use kctl_protocol::spec::Failure;
+use kctl_protocol::spec::{Failure, PreflightCheck};
 
 use super::parse::ParseOutcome;
 use super::{Checked, PreflightRunner, Rigor};
@@ -21,16 +21,6 @@ use crate::logs::kong_messages;
 use crate::scratch::memory;
 use crate::scratch::settings::Settings;
 use crate::scratch::share::{self, MIB};
-
-/// The order in which the two checks run.
-enum CheckOrder {
-    /// The boot check follows if it is required, or if the parse check fails.
-    ParseFirst,
-    /// The boot check is required anyway. The parse check only follows a failed start.
-    BootFirst,
-    /// Both are required, and there is room for both.
-    Concurrent,
-}
 
 /// The state of the boot check when the parse check has ended.
 enum BootCheck {
@@ -41,30 +31,32 @@ enum BootCheck {
 impl PreflightRunner<'_> {
     /// Runs the checks in the quickest order, and returns the verdict.
     pub(super) async fn run_checks(&self, settings: &Settings) -> Result<Checked, Failure> {
-        match self.choose_order(settings) {
-            CheckOrder::ParseFirst => {
-                let parsed = self.parse(&settings.for_parse()).await?;
-                self.conclude(settings, parsed, BootCheck::NotRunYet).await
+        let config = settings.for_parse();
+        let boots_at_once = self.is_boot_required(settings) && self.has_memory_for_boot();
+        // Only the parse check reads the declarative file. Without one, it follows a failed start.
+        if boots_at_once && self.declarative_file.is_none() {
+            let failure = match self.boot(settings).await {
+                Ok(checked) => return Ok(checked),
+                Err(failure) => failure,
+            };
+            if self.is_final(&failure) {
+                return Err(settings.add_environment_hint(failure));
             }
-            CheckOrder::Concurrent => {
-                let config = settings.for_parse();
-                let (parsed, booted) = tokio::join!(self.parse(&config), self.boot(settings));
-                self.conclude(settings, parsed?, BootCheck::Finished(booted))
-                    .await
-            }
-            CheckOrder::BootFirst => {
-                let failure = match self.boot(settings).await {
-                    Ok(checked) => return Ok(checked),
-                    Err(failure) => failure,
-                };
-                if self.is_final(&failure) {
-                    return Err(settings.add_environment_hint(failure));
-                }
-                let parsed = self.parse(&settings.for_parse()).await?;
-                self.conclude(settings, parsed, BootCheck::Finished(Err(failure)))
-                    .await
-            }
+            let parsed = self.parse(&config).await?;
+            self.conclude(settings, parsed, BootCheck::Finished(Err(failure)))
+                .await
+        } else if boots_at_once && share::can_overlap() {
+            let (parsed, booted) = tokio::join!(self.parse(&config), self.boot(settings));
+            self.conclude(settings, parsed?, BootCheck::Finished(booted))
+                .await
+        } else {
+            let parsed = self.parse(&config).await?;
+            self.conclude(settings, parsed, BootCheck::NotRunYet).await
         }
+    }
+
+    fn has_memory_for_boot(&self) -> bool {
+        memory::available() > self.launcher.required_memory
     }
 
     /// Applies the rules at the top of this file. Runs the boot check if they still need it.
@@ -87,12 +79,12 @@ impl PreflightRunner<'_> {
             return Err(Failure::new(Code::DECLARATIVE_CONFIG_INVALID, message));
         }
         if parsed == ParseOutcome::Passed && !self.is_boot_required(settings) {
-            return Ok(Checked::PARSED);
+            return Ok(Checked::by(PreflightCheck::Parsed));
         }
 
         let boot_result = match boot_check {
             BootCheck::Finished(result) => result,
-            BootCheck::NotRunYet if memory::available() <= self.launcher.required_memory => {
+            BootCheck::NotRunYet if !self.has_memory_for_boot() => {
                 return self
                     .decide_without_boot(settings, parsed, self.lack_of_memory())
                     .await;
@@ -101,7 +93,9 @@ impl PreflightRunner<'_> {
         };
         match boot_result {
             Ok(checked) => Ok(checked),
-            Err(failure) if self.is_tolerated(&failure, &parsed) => Ok(Checked::PARSED),
+            Err(failure) if self.is_tolerated(&failure, &parsed) => {
+                Ok(Checked::by(PreflightCheck::Parsed))
+            }
             Err(failure) if is_missing_licence(&failure) => {
                 self.decide_without_boot(settings, parsed, missing_licence())
                     .await
@@ -113,23 +107,6 @@ impl PreflightRunner<'_> {
     fn is_boot_required(&self, settings: &Settings) -> bool {
         // Only a started Kong loads the plugins in the stream subsystem too.
         self.rigor != Rigor::Parse || settings.has_stream_listener
-    }
-
-    fn choose_order(&self, settings: &Settings) -> CheckOrder {
-        if !self.is_boot_required(settings) {
-            return CheckOrder::ParseFirst;
-        }
-
-        // Only the parse check reads the declarative file.
-        let is_parse_required = self.declarative_file.is_some();
-        let has_memory_for_one = memory::available() > self.launcher.required_memory;
-        if !is_parse_required && has_memory_for_one {
-            CheckOrder::BootFirst
-        } else if has_memory_for_one && share::can_overlap() {
-            CheckOrder::Concurrent
-        } else {
-            CheckOrder::ParseFirst
-        }
     }
 
     /// Whether the list fails whatever the parse check would say.

@@ -2,9 +2,9 @@
 //!
 //! Kong itself checks them only when they are written again. kctl has two ways to check earlier:
 //!
-//! - The *boot check* starts a second, *scratch* Kong with the new release.
+//! - The boot check starts a scratch Kong with the new release.
 //!   [`ExistingConfigs::validate`] sends each configuration to its Admin API.
-//! - The *parse check* runs `kong config parse` on the file of [`to_declarative`].
+//! - The parse check runs `kong config parse` on the file of [`to_declarative`].
 
 use std::collections::{BTreeMap, BTreeSet};
 

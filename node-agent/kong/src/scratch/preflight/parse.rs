@@ -5,7 +5,7 @@
 //! the node's configurations. If it rejects that file, a second run with an empty file shows
 //! whether the plugins or their configurations are at fault.
 //!
-//! The *boot check* starts a temporary Kong instead. It is more reliable, but not always possible.
+//! The boot check starts a scratch Kong instead. It is more reliable, but not always possible.
 //! The parse check may reject what a real Kong accepts, such as a plugin's use of `kong.db`.
 
 use std::path::{Path, PathBuf};
@@ -32,12 +32,6 @@ pub(super) enum ParseOutcome {
     PluginsRejected(String),
 }
 
-/// The result of one run of the command.
-enum FileVerdict {
-    Accepted,
-    Rejected(String),
-}
-
 impl PreflightRunner<'_> {
     /// Runs the parse check. An error means that it could not run.
     pub(super) async fn parse(&self, config: &ScratchConfig) -> Result<ParseOutcome, Failure> {
@@ -46,17 +40,23 @@ impl PreflightRunner<'_> {
 
         let outcome_if_plugins_load = match self.provide_configs_file(&scratch)? {
             None => ParseOutcome::Passed,
-            Some(file) => match self.parse_file(&file, &conf_path, &scratch, config).await? {
-                FileVerdict::Accepted => return Ok(ParseOutcome::Passed),
-                FileVerdict::Rejected(reason) => ParseOutcome::ConfigsRejected(reason),
+            Some(file) => match self
+                .find_rejection(&file, &conf_path, &scratch, config)
+                .await?
+            {
+                None => return Ok(ParseOutcome::Passed),
+                Some(reason) => ParseOutcome::ConfigsRejected(reason),
             },
         };
 
         // Kong rejects an empty file only if the plugins do not load.
         let file = self.write_empty_file(&scratch)?;
-        match self.parse_file(&file, &conf_path, &scratch, config).await? {
-            FileVerdict::Accepted => Ok(outcome_if_plugins_load),
-            FileVerdict::Rejected(reason) => Ok(ParseOutcome::PluginsRejected(reason)),
+        match self
+            .find_rejection(&file, &conf_path, &scratch, config)
+            .await?
+        {
+            None => Ok(outcome_if_plugins_load),
+            Some(reason) => Ok(ParseOutcome::PluginsRejected(reason)),
         }
     }
 
@@ -66,14 +66,14 @@ impl PreflightRunner<'_> {
         scratch.write("empty.yml", text.as_bytes())
     }
 
-    /// Runs `kong config parse FILE`.
-    async fn parse_file(
+    /// Runs `kong config parse FILE`, and returns Kong's reason if it rejects the file.
+    async fn find_rejection(
         &self,
         file: &Path,
         conf: &Path,
         scratch: &Scratch,
         config: &ScratchConfig,
-    ) -> Result<FileVerdict, Failure> {
+    ) -> Result<Option<String>, Failure> {
         // All nodes of a group run this at the same moment. A low priority keeps it from slowing
         // down the requests of Kong's clients.
         let cli = Cli {
@@ -90,9 +90,9 @@ impl PreflightRunner<'_> {
 
         // A plugin that calls `os.exit(0)` ends the command before it prints its result.
         if output.succeeded() && output.stdout.contains(phrases::PARSE_SUCCESSFUL) {
-            return Ok(FileVerdict::Accepted);
+            return Ok(None);
         }
-        Ok(FileVerdict::Rejected(output.failure_reason()))
+        Ok(Some(output.failure_reason()))
     }
 
     /// Finds or writes a declarative file with the node's configurations; `None` if it has none.
@@ -111,7 +111,7 @@ impl PreflightRunner<'_> {
         let Some(new_text) = self.new_declarative_text else {
             return Ok(Some(file.to_owned()));
         };
-        // The file will be rewritten (*refitted*) before the reload, so check its future text.
+        // The file will be rewritten before the reload, so check its future text.
         // Keep its extension, by which older Kongs choose the format.
         let name = format!(
             "refitted.{}",

@@ -1,8 +1,7 @@
 //! Runs the server of a plugin in Go for one Kong of a rehearsal. It shares nothing with the
 //! servers of the node's Kong, and is not restarted.
 //!
-//! A *rehearsal* tests a release with requests in a temporary Kong. Its *seal* denies that Kong and
-//! this server the network and the node's files.
+//! The seal denies it the network and the node's files.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,10 +1,9 @@
-//! The running Kong of a *rehearsal*, which tests a change with requests before the node gets it.
-//! For each request, this file joins what the client and these three have seen:
+//! The running Kong of a rehearsal. For each request, this file joins what these have seen:
 //!
-//! - The *observer*, a Lua module inside Kong. Its *trace* lists the calls of plugins.
-//! - The *stubs*, two servers that stand for every upstream and for the services of plugins.
-//! - The *seal*, which denies Kong the network and the node's files. A plugin that asks for them
-//!   has a *need*, and its result then says nothing about the real Kong.
+//! - The client.
+//! - The observer, a Lua module inside Kong, which traces the calls of plugins.
+//! - The stubs, two servers that stand for every upstream and for the services of plugins.
+//! - The seal. If it has denied a plugin something, the result says nothing about the real Kong.
 
 mod start;
 
@@ -22,7 +21,7 @@ use kctl_rehearsal::stubs::{ServiceAnswer, StubAnswers};
 use rustix::process::Signal;
 
 use super::go_server::GoServer;
-use super::observer::{Control, Instructions, Observer, REQUEST_LIMIT, Trace};
+use super::observer::{Control, Instructions, Observer, REQUEST_LIMIT, Trace, WORKER_START_LIMIT};
 use super::stub::Stub;
 use crate::process::{ProcessTree, signal};
 use crate::scratch::listeners::PROXY_SOCKET;
@@ -34,7 +33,6 @@ pub const MAX_LOG_BYTES: usize = 64 << 10;
 const TRACE_LIMIT_AFTER_HANG: Duration = Duration::from_millis(500);
 /// Kong logs the loss of a plugin server a moment before that process is gone.
 const SERVER_EXIT_DELAY: Duration = Duration::from_millis(20);
-const WORKER_START_LIMIT: Duration = Duration::from_secs(10);
 /// A file that tells the observer that Kong is reloading, and not starting.
 const RELOAD_MARK: &str = "reloaded";
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -96,12 +94,10 @@ impl RehearsalKong {
         signal(master.pid, Signal::HUP);
 
         let handover = self.wait_for_successor(old_worker);
-        let Ok(Some(new_worker)) =
-            tokio::time::timeout(cpu::stretch(WORKER_START_LIMIT), handover).await
-        else {
-            return None;
+        let outcome = tokio::time::timeout(cpu::stretch(WORKER_START_LIMIT), handover).await;
+        self.worker = Worker::Answered {
+            pid: outcome.ok()??,
         };
-        self.worker = Worker::Answered { pid: new_worker };
         Some(self)
     }
 
@@ -114,14 +110,7 @@ impl RehearsalKong {
         {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let control = Control::Background {
-            wants_sources: false,
-        };
-        let trace = self
-            .observer
-            .control(control, WORKER_START_LIMIT)
-            .await
-            .ok()?;
+        let trace = self.observer.ask_after_start().await.ok()?;
         (trace.worker != old_worker).then_some(trace.worker)
     }
 
@@ -161,22 +150,22 @@ impl RehearsalKong {
         }
         self.is_responsive = !matches!(answer, Answer::TimedOut | Answer::Crashed);
 
-        // Add the needs that the observer could not report. It never sees that a file is denied,
-        // and a hang or crash loses its record of a denied connection.
-        let plugin = request.plugin.as_str();
-        let has_lost_network_need = trace.is_none() && self.count_refusals() > refusals_before;
-        let has_lost_service_need = trace.is_none() && self.service.take_request().is_some();
-        let unreported_needs = if self.seal.is_none() {
-            Vec::new()
-        } else if has_lost_service_need {
-            vec![call_with_need(plugin, Need::Service)]
-        } else if has_lost_network_need {
-            vec![call_with_need(plugin, Need::Network)]
-        } else {
-            find_needs_for_files(&log, &answer, plugin)
-        };
+        let has_lost_trace = trace.is_none();
         let mut trace = trace.unwrap_or_default();
-        trace.calls.extend(unreported_needs);
+        if self.seal.is_some() {
+            // The observer never sees that a file is denied, and a hang or crash loses its record
+            // of a denied connection.
+            let plugin = request.plugin.as_str();
+            if has_lost_trace && self.service.take_request().is_some() {
+                trace.calls.push(call_with_need(plugin, Need::Service));
+            } else if has_lost_trace && self.count_refusals() > refusals_before {
+                trace.calls.push(call_with_need(plugin, Need::Network));
+            } else {
+                trace
+                    .calls
+                    .extend(find_needs_for_files(&log, &answer, plugin));
+            }
+        }
 
         let upstream = self.upstream.take_request().map(|request| UpstreamRequest {
             address: trace.address.unwrap_or_default(),

@@ -1,8 +1,7 @@
-//! Talks to the temporary Kong of a rehearsal: as a client of its proxy, and to the *observer*.
+//! Talks to the Kong of a rehearsal: as a client of its proxy, and to the *observer*.
 //!
 //! The observer, `observer.lua`, runs inside that Kong and records every call of a plugin. It
-//! answers *control requests*, which carry a special header. Each of them brings a [`Control`], and
-//! returns a [`Trace`].
+//! answers requests that have a [`Control`] in a special header, and returns a [`Trace`].
 
 mod source;
 
@@ -25,6 +24,7 @@ const CONTROL_HEADER: &str = "Kctl-Rehearsal";
 const BASE_URL: &str = "http://localhost";
 /// A request without an answer for so long hangs.
 pub const REQUEST_LIMIT: Duration = Duration::from_secs(5);
+pub const WORKER_START_LIMIT: Duration = Duration::from_secs(10);
 
 /// What a control request asks for.
 #[derive(Serialize)]
@@ -157,6 +157,14 @@ impl Observer {
         let body = response.bytes().await.map_err(to_answer)?;
         // Lua's errors may have any bytes.
         serde_json::from_str(&String::from_utf8_lossy(&body)).map_err(|_| Answer::Broken)
+    }
+
+    /// Waits for a new worker, and returns the calls of plugins during its start.
+    pub async fn ask_after_start(&self) -> Result<Trace, Answer> {
+        let control = Control::Background {
+            wants_sources: false,
+        };
+        self.control(control, WORKER_START_LIMIT).await
     }
 
     pub async fn send(&self, request: &Request) -> Answer {

@@ -38,7 +38,6 @@ impl Recorder {
     pub async fn begin(kong: RehearsalKong) -> Self {
         let mut kong = Box::new(kong);
         let mut run = Run::default();
-        // The *background* is what plugins do outside of requests, as in `init_worker`.
         kong.record_background(&mut run).await;
         run.start_log = kong.take_log();
         Self {

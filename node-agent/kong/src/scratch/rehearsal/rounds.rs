@@ -1,10 +1,9 @@
 //! Decides in which order a rehearsal sends its requests to one Kong.
 //!
-//! 1. The *rounds*, each of which sends every request of the planner once.
-//! 2. Their *bypasses*. If another plugin than the tested one has answered a request, and no
-//!    invented credential gets past it, the request is sent again with that plugin turned off.
-//! 3. For each [`Stage`], its *variants* and then its *repeats*. These are requests that the two
-//!    sides seem to treat differently. They show whether the former side's own answers vary.
+//! 1. Every request of the planner, once in each round.
+//! 2. Those that another plugin than the tested one has answered, again with that plugin turned off.
+//! 3. For each [`Stage`], its variants. Then, many times, the requests that the two sides seem to
+//!    treat differently. That shows whether the former side's own answers vary.
 //!
 //! A hang, a crash or the time limit ends the run early.
 
@@ -88,13 +87,11 @@ impl<'a> Schedule<'a> {
 
         let deadline = Deadline::after(VARIANTS_LIMIT);
         for stage in Stage::ALL {
-            for index in self.select(&self.variants, stage) {
-                recorder
-                    .send_with_bypass(self.plan, index, deadline)
-                    .await?;
-            }
+            self.send_stage(recorder, &self.variants, stage, deadline)
+                .await?;
             // The run keeps the repeats that fit into the time, and is complete without the others.
-            let _ended_early = self.send_repeats(recorder, stage).await;
+            let soon = Deadline::after(REPEATS_LIMIT);
+            let _ended_early = self.send_stage(recorder, &self.repeats, stage, soon).await;
         }
         Ok(())
     }
@@ -114,18 +111,20 @@ impl<'a> Schedule<'a> {
         .concat()
     }
 
-    fn select(&self, positions: &[usize], stage: Stage) -> Vec<usize> {
-        let mut selected = positions.to_vec();
-        selected.retain(|index| self.plan.requests[*index].stubs.service.stage() == stage);
-        selected
-    }
-
-    async fn send_repeats(&self, recorder: &mut Recorder, stage: Stage) -> Result<(), EarlyEnd> {
-        let deadline = Deadline::after(REPEATS_LIMIT);
-        for index in self.select(&self.repeats, stage) {
-            recorder
-                .send_with_bypass(self.plan, index, deadline)
-                .await?;
+    /// Sends those of `positions` that belong to `stage`.
+    async fn send_stage(
+        &self,
+        recorder: &mut Recorder,
+        positions: &[usize],
+        stage: Stage,
+        deadline: Deadline,
+    ) -> Result<(), EarlyEnd> {
+        for &index in positions {
+            if self.plan.requests[index].stubs.service.stage() == stage {
+                recorder
+                    .send_with_bypass(self.plan, index, deadline)
+                    .await?;
+            }
         }
         Ok(())
     }

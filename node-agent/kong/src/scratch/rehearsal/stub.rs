@@ -1,7 +1,5 @@
 //! A server that stands for every upstream of a rehearsal, or for every service that plugins call.
 //! It records the request, and gives the reply that the plan has chosen.
-//!
-//! A *rehearsal* sends test requests through a new release or configuration in a temporary Kong.
 
 use std::convert::Infallible;
 use std::fs::{self, Permissions};

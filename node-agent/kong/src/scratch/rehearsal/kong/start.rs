@@ -1,13 +1,11 @@
-//! Starts the temporary Kong of a *rehearsal*, which tests a change with requests.
+//! Starts the Kong of a rehearsal.
 //!
-//! 1. Create the *seal*, which denies Kong the network and counts these *refusals*.
-//! 2. Write the declarative file and the *observer*, a Lua module that records the calls of
-//!    plugins.
-//! 3. Start the *stubs*, which stand for upstreams and services, and the servers of plugins in Go.
+//! 1. Create the seal, which denies Kong the network and counts its attempts.
+//! 2. Write the declarative file and the observer.
+//! 3. Start the stubs for upstreams and services, and the servers of plugins in Go.
 //! 4. Start Kong, and wait until the observer answers.
 //!
-//! A plugin is *unserved* if it has neither files in Lua nor a plugin server that kctl starts.
-//! Kong runs without it.
+//! Kong runs without the plugins that have neither files in Lua nor a server that kctl starts.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -23,7 +21,7 @@ use kctl_rehearsal::run::{Answer, Call, Need, Phase};
 use kctl_rehearsal::stubs::ServiceAnswer;
 use serde_json::Value;
 
-use super::{POLL_INTERVAL, RELOAD_MARK, RehearsalKong, WORKER_START_LIMIT, Worker};
+use super::{POLL_INTERVAL, RELOAD_MARK, RehearsalKong, Worker};
 use crate::conf::inheritance::ScratchConfig;
 use crate::logs::error_log::ErrorLog;
 use crate::logs::load_errors::find_init_failure;
@@ -31,7 +29,7 @@ use crate::process::plugin_servers::PluginServer;
 use crate::scratch::kong::ScratchKong;
 use crate::scratch::listeners::{Entrance, PROXY_SOCKET};
 use crate::scratch::rehearsal::go_server::GoServer;
-use crate::scratch::rehearsal::observer::{Control, Observer, ObserverSetup};
+use crate::scratch::rehearsal::observer::{Observer, ObserverSetup};
 use crate::scratch::rehearsal::stub::{Role, Stub};
 use crate::scratch::rehearsal::{Confinement, Rehearser, Setup, StartError};
 use crate::scratch::settings::Settings;
@@ -103,21 +101,21 @@ impl Launch<'_> {
         let mut kong = ScratchKong::new(launcher, &self.scratch, config, Entrance::ProxySocket)?;
         let workers_rights = kong.prepare(&settings).await?;
 
-        let io_failure = |error| scratch_failure(&error);
         let directory = &self.scratch.directory;
         directory
             .create_subdirectory_for(WORKERS_DIR, &workers_rights)
-            .map_err(io_failure)?;
+            .map_err(scratch_failure)?;
         let upstream =
-            Stub::listen(&self.path(UPSTREAM_SOCKET), Role::Upstream).map_err(io_failure)?;
+            Stub::listen(&self.path(UPSTREAM_SOCKET), Role::Upstream).map_err(scratch_failure)?;
         let service =
-            Stub::listen(&self.path(SERVICE_SOCKET), Role::Service).map_err(io_failure)?;
+            Stub::listen(&self.path(SERVICE_SOCKET), Role::Service).map_err(scratch_failure)?;
         let servers = self.start_go_servers(&workers_rights).await?;
         kong.start(self.seal.clone()).await?;
 
         let observer = Observer::connect(&self.scratch.prefix().join(PROXY_SOCKET))
             .map_err(|error| Failure::new(Code::SCRATCH_FAILED, error.to_string()))?;
         let worker = self.wait_for_worker(&observer, &kong).await?;
+        let error_log = self.scratch.rights.open(&kong.error_log());
         Ok(RehearsalKong {
             observer,
             instructions: None,
@@ -127,11 +125,7 @@ impl Launch<'_> {
             service_generation: 0,
             server_needs: servers.iter().filter_map(find_need_at_start).collect(),
             servers,
-            error_log: self
-                .scratch
-                .rights
-                .open(&kong.error_log())
-                .map_err(io_failure)?,
+            error_log: error_log.map_err(scratch_failure)?,
             worker,
             is_responsive: true,
             unserved_plugins: BTreeSet::from_iter(unserved_plugins),
@@ -219,12 +213,8 @@ impl Launch<'_> {
         observer: &Observer,
         kong: &ScratchKong<'_>,
     ) -> Result<Worker, Failure> {
-        // Ask for the calls of plugins outside of requests, such as those during the start.
-        let control = Control::Background {
-            wants_sources: false,
-        };
         let ask = async {
-            let trace = observer.control(control, WORKER_START_LIMIT).await;
+            let trace = observer.ask_after_start().await;
             if matches!(trace, Err(Answer::Broken)) {
                 tokio::time::sleep(CRASH_LOG_LIMIT).await;
             }

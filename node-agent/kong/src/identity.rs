@@ -1,4 +1,4 @@
-//! Finds the *identity* of Kong's master: its user, groups, capabilities and variables.
+//! Finds the user, groups, capabilities and variables of Kong's master.
 //!
 //! Every command of Kong runs with that identity (invariant I26 in ARCHITECTURE.md). While Kong
 //! runs, it is read from the master. While Kong is down, it comes from the best available

@@ -1,10 +1,8 @@
-//! The Kong on a node's disk: the files that an upgrade replaces, and its LuaRocks tree.
+//! The Kong on a node's disk: the files that an upgrade replaces, and its LuaRocks tree, such as
+//! `/usr/local`.
 //!
 //! Kong's executable does not say where the rest is. Packages put it into the `bin` of the tree.
 //! Other installations start it through a script, which names the tree or the next executable.
-//!
-//! A *tree* is a directory such as `/usr/local`, in which LuaRocks installs packages (*rocks*). Its
-//! *manifest* lists them. A *stamp* is a hash of files' metadata, to notice that they changed.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 pub mod cli;

@@ -27,7 +27,7 @@ use std::path::{Path, PathBuf};
 use kctl_host::guarded;
 use kctl_host::rights::Rights;
 use procfs::net::TcpState;
-use procfs::process::{FDTarget, Process};
+use procfs::process::{FDTarget, Process, Stat};
 use rustix::process::{Pid, Signal};
 use serde::{Deserialize, Serialize};
 
@@ -52,6 +52,15 @@ pub struct ProcessId {
     pub pid: i32,
     /// Clock ticks since boot.
     pub started: u64,
+}
+
+impl ProcessId {
+    fn of(stat: &Stat) -> Self {
+        Self {
+            pid: stat.pid,
+            started: stat.starttime,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,10 +89,7 @@ impl ProcessTree {
         let (master, rights) = find_master(prefix)?;
         let stat = master.stat().ok()?;
         let mut tree = Self {
-            master: ProcessId {
-                pid: stat.pid,
-                started: stat.starttime,
-            },
+            master: ProcessId::of(&stat),
             rights,
             stopped: STOPPED.contains(&stat.state),
             workers: Vec::new(),
@@ -93,12 +99,8 @@ impl ProcessTree {
             let Ok(stat) = child.stat() else { continue };
             let title = title(&child);
             if title.starts_with(WORKER_TITLE) {
-                let id = ProcessId {
-                    pid: stat.pid,
-                    started: stat.starttime,
-                };
                 tree.workers.push(Worker {
-                    id,
+                    id: ProcessId::of(&stat),
                     draining: title.starts_with(DRAINING_TITLE),
                 });
             } else if title.starts_with(MASTER_TITLE) {
@@ -164,17 +166,17 @@ pub fn kill_hung(worker: ProcessId) {
 /// Whether the process exists and is not idle, that is, not waiting for an event. A stopped process
 /// counts as busy, because it may have been stopped in the middle of its work.
 pub fn is_busy(process: ProcessId) -> bool {
-    Process::new(process.pid)
-        .and_then(|process| process.stat())
-        .is_ok_and(|stat| {
-            stat.starttime == process.started && !matches!(stat.state, SLEEPING | ZOMBIE)
-        })
+    read_stat(process.pid).is_some_and(|stat| {
+        stat.starttime == process.started && !matches!(stat.state, SLEEPING | ZOMBIE)
+    })
 }
 
 pub fn is_child(pid: i32, parent: i32) -> bool {
-    Process::new(pid)
-        .and_then(|process| process.stat())
-        .is_ok_and(|stat| stat.ppid == parent)
+    read_stat(pid).is_some_and(|stat| stat.ppid == parent)
+}
+
+fn read_stat(pid: i32) -> Option<Stat> {
+    Process::new(pid).ok()?.stat().ok()
 }
 
 /// Bytes that a process has in memory, without files and shared memory.
@@ -356,13 +358,8 @@ pub fn credentials(pid: i32) -> Option<(u32, Vec<u32>)> {
 
 /// Soft limit on open files of a process; `None` if it is unlimited or cannot be read.
 pub fn open_files_limit(pid: i32) -> Option<u64> {
-    match Process::new(pid)
-        .ok()?
-        .limits()
-        .ok()?
-        .max_open_files
-        .soft_limit
-    {
+    let limits = Process::new(pid).ok()?.limits().ok()?;
+    match limits.max_open_files.soft_limit {
         procfs::process::LimitValue::Value(value) => Some(value),
         procfs::process::LimitValue::Unlimited => None,
     }

@@ -5,13 +5,12 @@
 //! quote a replaced one.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
 use std::sync::LazyLock;
 
 use kctl_kong_config::secret::{KongText, MIN_DISTINCTIVE_BYTES, Masker, Secrets, signs};
 use kctl_protocol::configs::SecretFields;
 use kctl_protocol::spec::Failure;
-use kctl_router::entities::{Kind, Query, Source};
+use kctl_router::entities::{Kind, Query, Source, for_each_row, stop_if};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
@@ -64,19 +63,13 @@ impl Reading {
         // As text, they take little memory, and equal ones count once.
         let mut configs = BTreeMap::<String, BTreeSet<String>>::new();
         for workspace in workspaces {
-            let mut collect = |row: Value| {
+            let collect = |row: Value| {
                 reading.rows += 1;
                 let plugin = row["name"].as_str().unwrap_or_default().to_owned();
-                let config = json!({ "name": plugin, "config": row["config"] });
-                configs
-                    .entry(plugin)
-                    .or_default()
-                    .insert(config.to_string());
-                ControlFlow::Continue(())
+                let config = json!({ "name": plugin, "config": row["config"] }).to_string();
+                configs.entry(plugin).or_default().insert(config);
             };
-            workspace
-                .scan(Query::All(Kind::Plugins), &mut collect)
-                .await?;
+            for_each_row(workspace, Query::All(Kind::Plugins), collect).await?;
             reading.learn_credentials(workspace).await;
         }
         for (plugin, configs) in configs {
@@ -110,10 +103,7 @@ impl Reading {
             let mut add = |row: Value| {
                 KNOWN.lock().add_entity(&row, &Secrets::NONE);
                 self.rows += 1;
-                if self.rows == last_row {
-                    return ControlFlow::Break(());
-                }
-                ControlFlow::Continue(())
+                stop_if(self.rows == last_row)
             };
             let result = workspace.scan(Query::All(kind), &mut add).await;
             self.lacks_credentials |= result.is_err() || self.rows == last_row;

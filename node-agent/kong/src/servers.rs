@@ -4,7 +4,7 @@
 //! gets a server that no older worker uses (invariant I23), so one release can have several.
 //!
 //! A small supervisor, the *keeper*, runs each server. Before Kong forks its workers, it runs the
-//! server's *query command* to learn about the plugin. kctl sets that command to the keeper, so the
+//! server's query command to learn about the plugin. kctl sets that command to the keeper, so the
 //! query also starts the server.
 //!
 //! This file reads the directory of a server, its *home*, which `setup` creates:
@@ -39,7 +39,7 @@ use std::time::SystemTime;
 use kctl_conf_editor::dialect::KongVersion;
 use kctl_conf_editor::kong_conf::servers::ServerSettings;
 use kctl_host::directory_lock::lock_with_timeout;
-use kctl_host::durable::read_json;
+use kctl_host::durable::{read_json, sorted_entries};
 use kctl_host::rights::Rights;
 use kctl_host::{disk, guarded};
 use kctl_protocol::digest::Digest;
@@ -185,25 +185,16 @@ impl Server {
 
     /// The home that a query command of kctl's names.
     pub fn home_in_query(command: &str) -> Option<PathBuf> {
-        let program = shlex::split(command)?
-            .into_iter()
-            .next()
-            .map(PathBuf::from)?;
-        if program.ends_with(keeper::PROGRAM) {
-            program.parent().map(Path::to_owned)
-        } else {
-            None
+        let program = PathBuf::from(shlex::split(command)?.first()?);
+        if !program.ends_with(keeper::PROGRAM) {
+            return None;
         }
+        program.parent().map(Path::to_owned)
     }
 
     /// The homes in a Lua directory, including unfinished ones.
     pub fn homes(lua_dir: &Path) -> Vec<PathBuf> {
-        fs::read_dir(lua_dir.join(HOMES_DIR))
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|entry| entry.path())
-            .collect()
+        sorted_entries(&lua_dir.join(HOMES_DIR))
     }
 
     pub fn home(&self) -> PathBuf {
@@ -309,7 +300,7 @@ impl Server {
         *found == with_start_command
     }
 
-    /// A query command that starts no server. It prints the *dump*: the answer to the query, which
+    /// A query command that starts no server. It prints the answer to the query, which
     /// is stored with the release.
     pub fn passive_query(&self) -> String {
         dump::build_query(&self.files().join(DUMP_FILE))

@@ -5,11 +5,11 @@
 //! |---|---|
 //! | `store/<plugin>/<sha256>` | The release's files, in `kong/plugins/<plugin>` |
 //! | `luarocks/<plugin>/<sha256>` | A separate LuaRocks tree for the release |
-//! | `luarocks/<plugin>/<sha256>.<tag>` | The sources for a shared tree, laid out as for `store` |
-//! | `path/<plugin>/<sha256>.<tag>` | Only the note |
+//! | `luarocks/<plugin>/<sha256>.<hash of options>` | The sources for a shared tree, laid out as for `store` |
+//! | `path/<plugin>/<sha256>.<hash of options>` | Only the note |
 //!
-//! The *tag* is a hash of the method's options. The *note* (`release.json`) has what the slot's
-//! name does not tell, and is left out if there is nothing.
+//! The file `release.json`, a [`Note`], has what the slot's name does not tell. It is left out if
+//! there is nothing.
 //!
 //! A slot is made in the staging directory and then renamed, together with its note. So an existing
 //! slot is always complete.

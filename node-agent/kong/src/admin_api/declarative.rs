@@ -84,23 +84,14 @@ fn parse_rejected_plugins(body: &[u8]) -> Result<BTreeMap<String, KongText>, Fai
     let json: Value = serde_json::from_slice(body).unwrap_or_default();
     let errors = json["flattened_errors"].as_array().into_iter().flatten();
     let entities: Vec<_> = errors.filter_map(RejectedEntity::parse).collect();
+    let invalid = |why: String| Err(Failure::new(Code::DECLARATIVE_CONFIG_INVALID, why));
     if entities.is_empty() {
-        return Err(Failure::new(
-            Code::DECLARATIVE_CONFIG_INVALID,
-            error_excerpt(body),
-        ));
+        return invalid(error_excerpt(body));
     }
-
-    let other_errors: Vec<_> = entities
-        .iter()
-        .filter(|entity| entity.kind != "plugin")
-        .map(RejectedEntity::describe)
-        .collect();
+    let others = entities.iter().filter(|entity| entity.kind != "plugin");
+    let other_errors = Vec::from_iter(others.map(RejectedEntity::describe));
     if !other_errors.is_empty() {
-        return Err(Failure::new(
-            Code::DECLARATIVE_CONFIG_INVALID,
-            other_errors.join("; "),
-        ));
+        return invalid(other_errors.join("; "));
     }
     let plugins = entities.into_iter();
     Ok(plugins.map(|plugin| (plugin.id, plugin.messages)).collect())

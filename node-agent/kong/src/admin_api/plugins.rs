@@ -93,16 +93,9 @@ impl AdminApi {
         check_id(id)?;
         let path = self.open(workspace).path(&format!("{kind}s/{id}"));
         let object = self.get_json(&path).await?;
-        let text = |key: &str| {
-            object
-                .get(key)
-                .and_then(Value::as_str)
-                .filter(|name| !name.is_empty())
-        };
-        Ok(["name", "username", "custom_id"]
-            .into_iter()
-            .find_map(text)
-            .map(to_printable_line))
+        let names = ["name", "username", "custom_id"].into_iter();
+        let mut names = names.filter_map(|key| object[key].as_str());
+        Ok(names.find(|name| !name.is_empty()).map(to_printable_line))
     }
 
     /// The plugin entity with this id in the default workspace.

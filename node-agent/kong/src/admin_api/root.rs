@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
+use kctl_router::entities::row::texts;
 use serde_json::Value;
 
 use super::{AdminApi, bad_response};
@@ -153,13 +154,12 @@ impl AdminApi {
         Ok(Root {
             version: value["version"].as_str().unwrap_or_default().to_owned(),
             available: parse_loaded_plugins(available),
-            enabled: strings(plugins.get("enabled_in_cluster"))
-                .into_iter()
-                .collect(),
+            enabled: strings(&value["plugins"]["enabled_in_cluster"]),
             configured_plugins: object.get("configuration").map(|settings| {
                 // Before Kong 0.14, the user's list is `custom_plugins`. `plugins` is then an
                 // object, of which `strings` returns nothing.
-                let lists = ["plugins", "custom_plugins"].map(|key| strings(settings.get(key)));
+                let lists: [Vec<_>; 2] =
+                    ["plugins", "custom_plugins"].map(|key| strings(&settings[key]));
                 lists.concat()
             }),
             lua_package_path: value["configuration"]["lua_package_path"]
@@ -174,17 +174,10 @@ impl AdminApi {
 /// 0.9 to `true`. Before, they are a list of names.
 fn parse_loaded_plugins(value: &Value) -> BTreeMap<String, Option<String>> {
     let Some(object) = value.as_object() else {
-        return strings(Some(value))
-            .into_iter()
-            .map(|name| (name, None))
-            .collect();
+        let names = texts(value).into_iter();
+        return names.map(|name| (name.to_owned(), None)).collect();
     };
-    let version = |details: &Value| {
-        details
-            .get("version")
-            .and_then(Value::as_str)
-            .map(str::to_owned)
-    };
+    let version = |details: &Value| details["version"].as_str().map(str::to_owned);
     object
         .iter()
         .map(|(name, details)| (name.clone(), version(details)))
@@ -192,14 +185,6 @@ fn parse_loaded_plugins(value: &Value) -> BTreeMap<String, Option<String>> {
 }
 
 /// An array of strings; Lua's empty table is an empty object in JSON.
-fn strings(value: Option<&Value>) -> Vec<String> {
-    let array = value
-        .and_then(Value::as_array)
-        .map(Vec::as_slice)
-        .unwrap_or_default();
-    array
-        .iter()
-        .filter_map(Value::as_str)
-        .map(str::to_owned)
-        .collect()
+fn strings<C: FromIterator<String>>(list: &Value) -> C {
+    texts(list).into_iter().map(str::to_owned).collect()
 }

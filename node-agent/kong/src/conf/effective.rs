@@ -7,8 +7,8 @@
 //! gets it as `KONG_<KEY>`. A line that was edited but never loaded looks the same and is treated
 //! the same: the running setting stays, and the difference is reported.
 //!
-//! [`EnvironmentCache::infer`] finds these settings by *rendering*: it runs `kong prepare` in a
-//! temporary prefix, and compares the result with the *prepared* settings of the real prefix.
+//! [`EnvironmentCache::infer`] finds these settings by running `kong prepare` in a
+//! temporary prefix, and comparing the result with the settings of the real prefix.
 
 mod renderer;
 
@@ -166,7 +166,7 @@ impl EnvironmentCache {
 
 /// Fails if a setting is a `{vault://env/…}` reference that the agent's commands cannot resolve.
 fn check_secrets_survive_reload(prepared: &KongEnv) -> Result<(), Failure> {
-    // An agent in Kong's container (*supervised*) has Kong's variables. Any other lacks them.
+    // An agent in Kong's container has Kong's variables. Any other lacks them.
     if !supervised::is_supervised()
         && let Some(key) = prepared.secret_from_environment()
     {

@@ -63,18 +63,19 @@ impl ConfFile {
     /// `CONF_UNPARSABLE`, `CONF_YAML_UNSAFE`.
     pub fn read(path: &Path, grammar: Grammar) -> Result<Self, Failure> {
         let shown = path.display();
-        let place = Place::resolve(path).map_err(|e| read_failure(path, &e))?;
-        let metadata = place.metadata().map_err(|e| read_failure(path, &e))?;
+        let failed = |error| read_failure(path, &error);
+        let place = Place::resolve(path).map_err(failed)?;
+        let metadata = place.metadata().map_err(failed)?;
         check_kind_and_size(path, &metadata)?;
 
         let mut text = Vec::new();
-        let file = place.open().map_err(|e| read_failure(path, &e))?;
+        let file = place.open().map_err(failed)?;
         // Take the metadata of the opened file, in case the path was replaced since the check.
-        let metadata = file.metadata().map_err(|e| read_failure(path, &e))?;
+        let metadata = file.metadata().map_err(failed)?;
         // One more byte lets the parser reject a file that has grown too large since the check.
         file.take(MAX_BYTES as u64 + 1)
             .read_to_end(&mut text)
-            .map_err(|e| read_failure(path, &e))?;
+            .map_err(failed)?;
         if text.is_empty() {
             let message = format!(
                 "{shown} is empty, as after an interrupted write; \

@@ -103,7 +103,7 @@ impl ScratchConfig {
     }
 
     /// Lets Kong learn the plugins of `servers` without starting a server. Kong learns them from
-    /// each server's *query* command, which runs in `directory`.
+    /// each server's query command, which runs in `directory`.
     ///
     /// Kong rejects an empty start command. Without any, it runs the program that has the server's
     /// name. So each server gets no start command, and a new name that no program has.

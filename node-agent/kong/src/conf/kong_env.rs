@@ -2,7 +2,7 @@
 //! command line.
 //!
 //! The file has kong.conf's format, in random order and without empty values. It describes what the
-//! *next* HUP loads. Kong deletes and re-creates it with every `prepare` and `reload`. Kong 0.9
+//! next HUP loads. Kong deletes and re-creates it with every `prepare` and `reload`. Kong 0.9
 //! calls it `kong.conf`. Older versions have none: there, the next reload loads the node's own
 //! file.
 
@@ -35,7 +35,7 @@ pub(super) fn is_managed_key(key: &str) -> bool {
     ["plugins", "custom_plugins", "lua_package_path"].contains(&key) || servers::is_own_key(key)
 }
 
-/// The *prepared* configuration of a prefix.
+/// The settings that `kong prepare` has written into a prefix.
 #[derive(Clone, Debug)]
 pub struct KongEnv {
     pub(super) values: BTreeMap<String, String>,

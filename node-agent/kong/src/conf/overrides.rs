@@ -1,6 +1,6 @@
 //! Checks that the settings which kctl edits in kong.conf are the ones that the running Kong has.
 //!
-//! The running settings are read from the *prepared* configuration, the output of `kong prepare`.
+//! The running settings are read from the output of `kong prepare`.
 //! If they differ, the age of the file tells why. A kong.conf that is newer than the prepared
 //! configuration has an edit that Kong never loaded. Otherwise a `KONG_*` variable overrides the
 //! file, and would override kctl's edit too.
@@ -16,6 +16,8 @@ use kctl_reconcile::wanted::WantedPlugins;
 use super::file::ConfFile;
 use super::kong_env::KongEnv;
 use crate::environment::variable;
+
+const UNSET: &str = "unset it there";
 
 /// Returns an error when `plugins` or `lua_package_path` of the running Kong do not come from
 /// kong.conf. An edit would then have no effect, or a wrong one. Ignores the plugins in
@@ -80,17 +82,7 @@ fn check_lua_path(
     if prepared.conf.users_lua_path(path) == file.conf.users_lua_path(path) {
         return Ok(());
     }
-    let (code, why) = if file.modified > prepared.modified {
-        (
-            Code::EFFECTIVE_CONFIG_DIFFERS,
-            "kong.conf was edited after Kong last read it; reload Kong by hand",
-        )
-    } else {
-        (
-            Code::ENV_OVERRIDES_CONF,
-            "KONG_LUA_PACKAGE_PATH is set in Kong's start environment; unset it there",
-        )
-    };
+    let (code, why) = explain(file, prepared, "kong.conf", "lua_package_path", UNSET);
     let message = format!("the running `lua_package_path` differs from kong.conf: {why}");
     Err(Failure::new(code, message))
 }
@@ -122,21 +114,11 @@ pub fn check_servers(
         return Ok(());
     };
 
-    let (code, why) = if file.modified > prepared.modified {
-        (
-            Code::EFFECTIVE_CONFIG_DIFFERS,
-            "the file was edited after Kong last read it; reload Kong by hand",
-        )
-    } else {
-        (
-            Code::ENV_OVERRIDES_CONF,
-            "KONG_PLUGINSERVER_NAMES is set in Kong's start environment; move it into the file",
-        )
-    };
-    Err(Failure::new(
-        code,
-        format!("the running Kong and kong.conf differ in the plugin server `{server}`: {why}"),
-    ))
+    let remedy = "move it into the file";
+    let (code, why) = explain(file, prepared, "the file", "pluginserver_names", remedy);
+    let message =
+        format!("the running Kong and kong.conf differ in the plugin server `{server}`: {why}");
+    Err(Failure::new(code, message))
 }
 
 /// Finds a plugin server of the user that is in `conf` but not in `other`. A server does not count
@@ -180,21 +162,25 @@ pub fn check_nginx(
     let Some(setting) = foreign else {
         return Ok(());
     };
-    let key = &setting.key;
-    let (code, why) = if file.modified > prepared.modified {
-        (
-            Code::EFFECTIVE_CONFIG_DIFFERS,
-            "the file was edited after Kong last read it; reload Kong by hand".to_owned(),
-        )
-    } else {
-        let variable = variable(key);
-        (
-            Code::ENV_OVERRIDES_CONF,
-            format!("{variable} is set in Kong's start environment; unset it there"),
-        )
-    };
-    Err(Failure::new(
-        code,
-        format!("the running Kong has `{setting}`, which is not in kong.conf: {why}"),
-    ))
+    let (code, why) = explain(file, prepared, "the file", &setting.key, UNSET);
+    let message = format!("the running Kong has `{setting}`, which is not in kong.conf: {why}");
+    Err(Failure::new(code, message))
+}
+
+/// Says why the running Kong has another value for `key` than `file`, which the message calls
+/// `file_name`. `remedy` is what to do about a variable.
+fn explain(
+    file: &ConfFile,
+    prepared: &KongEnv,
+    file_name: &str,
+    key: &str,
+    remedy: &str,
+) -> (Code, String) {
+    if file.modified > prepared.modified {
+        let why = format!("{file_name} was edited after Kong last read it; reload Kong by hand");
+        return (Code::EFFECTIVE_CONFIG_DIFFERS, why);
+    }
+    let name = variable(key);
+    let why = format!("{name} is set in Kong's start environment; {remedy}");
+    (Code::ENV_OVERRIDES_CONF, why)
 }

@@ -2,7 +2,7 @@
 //! Kong keeps no record of a custom template, and every `prepare` and `reload` overwrites these
 //! files.
 //!
-//! So before a change, the agent renders the files into a temporary (*scratch*) prefix. It refuses
+//! So before a change, the agent renders the files into a temporary prefix. It refuses
 //! the change if a reload would lose or add a directive that has nothing to do with plugins.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -115,7 +115,7 @@ impl NginxFiles {
         for old in self.directives_to_compare(running) {
             let counterpart = added
                 .iter()
-                .position(|new| is_same(&old, new) && is_in_same_block(&old, new));
+                .position(|new| is_same(&old, new) && old.context == new.context);
             if let Some(index) = counterpart {
                 added.remove(index);
             } else {
@@ -123,21 +123,13 @@ impl NginxFiles {
             }
         }
 
-        let lost_texts = lost
+        let lost = lost.iter().map(|old| describe_with_line(old, running));
+        let added = added
             .iter()
-            .map(|directive| describe_with_line(directive, running))
-            .collect();
-        let added_texts = added
-            .iter()
-            .map(|directive| format!("`{}`", describe_directive(directive)))
-            .collect();
-        let parts: Vec<String> = [
-            format_list("lose", lost_texts),
-            format_list("add", added_texts),
-        ]
-        .into_iter()
-        .flatten()
-        .collect();
+            .map(|new| format!("`{}`", describe_directive(new)));
+        let mut parts = Vec::new();
+        parts.extend(format_list("lose", lost.collect()));
+        parts.extend(format_list("add", added.collect()));
         (!parts.is_empty()).then(|| parts.join(", and "))
     }
 
@@ -197,10 +189,6 @@ fn is_same(a: &Directive, b: &Directive) -> bool {
     }
     // A script around Kong may repeat entries of this path that its caller has set already.
     a.args == b.args || (a.name == "lua_package_cpath" && path_entries(a) == path_entries(b))
-}
-
-fn is_in_same_block(a: &Directive, b: &Directive) -> bool {
-    a.context == b.context
 }
 
 fn path_entries(directive: &Directive) -> BTreeSet<&str> {

@@ -38,25 +38,7 @@ const LEGACY_FILE: &str = "config.cache.json.gz";
 /// Remembers the plugins' names until Kong writes another [`Version`] of its file.
 #[derive(Debug, Default)]
 pub struct ConfigCache {
-    names: Mutex<Option<PluginNames>>,
-}
-
-/// The plugins that have entities in one version of Kong's file.
-#[derive(Debug)]
-struct PluginNames {
-    version: Version,
-    names: BTreeSet<String>,
-}
-
-impl PluginNames {
-    fn read(path: &Path) -> Option<Self> {
-        let (version, rows) = read_rows(path)?;
-        let names = rows
-            .values()
-            .filter_map(|row| row["name"].as_str().map(str::to_owned))
-            .collect();
-        Some(Self { version, names })
-    }
+    names: Mutex<Option<(Version, BTreeSet<String>)>>,
 }
 
 impl ConfigCache {
@@ -68,15 +50,18 @@ impl ConfigCache {
         let version = Snapshot::open(&path).map(|snapshot| snapshot.version);
 
         let mut cache = self.names.lock();
-        let cached_version = cache.as_ref().map(|cached| cached.version);
-        if cached_version != version {
-            *cache = PluginNames::read(&path);
+        if cache.as_ref().map(|(cached, _)| *cached) != version {
+            *cache = read_plugin_names(&path);
         }
-        cache
-            .as_ref()
-            .map(|cached| cached.names.clone())
-            .unwrap_or_default()
+        let (_, names) = cache.clone().unwrap_or_default();
+        names
     }
+}
+
+fn read_plugin_names(path: &Path) -> Option<(Version, BTreeSet<String>)> {
+    let (version, rows) = read_rows(path)?;
+    let names = rows.values().filter_map(|row| row["name"].as_str());
+    Some((version, names.map(str::to_owned).collect()))
 }
 
 /// The entities of `plugin`; empty if the node is no data plane.

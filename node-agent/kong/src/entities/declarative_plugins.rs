@@ -111,13 +111,9 @@ pub(super) fn unreadable(path: &Path, why: impl Display) -> Failure {
 fn to_entity(entities: &Entities, row: &declarative::Entity) -> Entity {
     let parts = entities.scope(row);
     let (scope, target) = format_scope(|kind| parts.get(kind));
+    let id = row.fields.get("id").and_then(|id| id.as_str());
     Entity {
-        id: row
-            .fields
-            .get("id")
-            .and_then(|id| id.as_str())
-            .unwrap_or_default()
-            .to_owned(),
+        id: id.unwrap_or_default().to_owned(),
         scope,
         target,
         // Only the tags are kept, which show whether the ingress controller made the entity.

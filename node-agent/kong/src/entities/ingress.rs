@@ -1,14 +1,14 @@
 //! Recognizes the entities of the Kong Ingress Controller by their tags, and names their Kubernetes
 //! objects.
 //!
-//! An *entity* is a plugin configuration in Kong, and a *row* is its JSON from the Admin API. The
-//! controller makes entities from Kubernetes objects, so a removal asks the user to delete those
+//! The controller makes entities from Kubernetes objects, so a removal asks the user to delete those
 //! objects.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::BTreeSet;
 
 use kctl_protocol::spec::Entity;
+use kctl_router::entities::row::texts;
 use serde_json::Value;
 
 /// The controller's default tag for its entities in a database.
@@ -42,11 +42,7 @@ pub fn delete_command(row: &Value) -> Option<String> {
 }
 
 fn tags(row: &Value) -> impl Iterator<Item = &str> {
-    row["tags"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
+    texts(&row["tags"]).into_iter()
 }
 
 /// The value of the tag `key`, if it has exactly one. An annotation can add any tag, so a second
@@ -102,12 +98,7 @@ impl Objects {
             return self.has_unnamed.then(|| search.to_owned());
         }
 
-        let commands: Vec<&str> = self
-            .commands
-            .iter()
-            .take(MAX_NAMED)
-            .map(String::as_str)
-            .collect();
+        let commands = Vec::from_iter(self.commands.iter().take(MAX_NAMED).cloned());
         let count_note = match self.commands.len() {
             all if all > MAX_NAMED => format!(" ({MAX_NAMED} of {all})"),
             _ => String::new(),

@@ -2,9 +2,9 @@
 //! plane.
 //!
 //! A data plane reports a hash of its configuration, but the control plane does not say which hash
-//! is right. So before a write, the agent records a *baseline* on disk: which entities each
+//! is right. So before a write, the agent records on disk which entities each
 //! reported hash stands for. A data plane that still reports that hash after the entities have
-//! changed is *late*.
+//! changed lacks the change.
 
 use std::collections::BTreeMap;
 
@@ -36,12 +36,8 @@ impl PlaneBaselines {
     /// Whether the data plane needs no new baseline. It needs one if it reports another hash, or if
     /// it was incompatible at the last recording and no longer is.
     pub fn is_up_to_date(&self, plane: &DataPlane) -> bool {
-        let Some(baseline) = self.baseline(plane) else {
-            return false;
-        };
-        let was_incompatible = baseline.entities.is_none();
-        let has_become_compatible = was_incompatible && plane.incompatible.is_none();
-        !has_become_compatible
+        self.baseline(plane)
+            .is_some_and(|baseline| baseline.entities.is_some() || plane.incompatible.is_some())
     }
 
     /// The baselines to record before a write. `entities` is the digest of the control plane's

@@ -1,11 +1,10 @@
-//! Runs `kong migrations` for the plugins that the caller names (the *planned* ones), and no
-//! others.
+//! Runs `kong migrations` for the plugins that the caller names, and no others.
 //!
 //! Kong's command takes no names: it migrates its core and every listed plugin. So it gets a list
 //! of only the planned plugins, and does not run while Kong has migrations of its own left.
 //!
-//! A migration has two parts. It is *new* until `kong migrations up` has run the first, and then
-//! *pending* until `kong migrations finish` has run the second.
+//! A migration has two parts. Kong lists it as new until `kong migrations up` has run the first, and then
+//! as pending until `kong migrations finish` has run the second.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -229,14 +228,9 @@ impl Migrations<'_> {
     /// file.
     async fn run(&self, verb: &str, environment: &Environment) -> Result<CommandOutput, Failure> {
         let scratch = Scratch::new(self.prefix, self.cli)?;
+        let command = ["migrations", verb];
         scratch
-            .run(
-                self.cli,
-                &["migrations", verb],
-                self.conf,
-                environment,
-                self.limit,
-            )
+            .run(self.cli, &command, self.conf, environment, self.limit)
             .await
     }
 }

@@ -1,7 +1,4 @@
 //! Lists the modules on Kong's own search path, and separates Kong's from those that people added.
-//!
-//! A module is *shipped* if it came with Kong's installation. A *rock* is a LuaRocks package, and a
-//! *root* is a directory that Lua searches for modules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

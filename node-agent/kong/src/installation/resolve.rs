@@ -1,8 +1,7 @@
 //! Finds the files that Lua loads for a plugin. Checks that they are the expected release and that
 //! Kong's workers can read them.
 //!
-//! A release's *extras* are the modules that come with it, but are outside the plugin's directory.
-//! The *link directory* is the directory on Kong's Lua path in which kctl links the releases.
+//! `link_dir` is the directory on Kong's Lua path in which kctl links the releases.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -51,23 +50,15 @@ pub fn resolve(lua_path: &str, directory: &Path, module: &str) -> Option<PathBuf
 
 /// The handler that Kong loads for `plugin`. `lua_path` includes Lua's default entries.
 pub fn find_handler(lua_path: &str, directory: &Path, plugin: &str) -> Option<PathBuf> {
-    resolve(
-        lua_path,
-        directory,
-        &format!("kong.plugins.{plugin}.handler"),
-    )
+    let module = format!("kong.plugins.{plugin}.handler");
+    resolve(lua_path, directory, &module)
 }
 
 /// A Lua path with its relative entries made absolute from `directory`.
 pub fn absolute(lua_path: &str, directory: &Path) -> String {
     let entries = lua_path.split(';').filter(|entry| !entry.is_empty());
-    let entries = entries.map(|entry| {
-        directory
-            .join(entry.trim_start_matches("./"))
-            .to_string_lossy()
-            .into_owned()
-    });
-    entries.collect::<Vec<_>>().join(";")
+    let paths = entries.map(|entry| directory.join(entry.trim_start_matches("./")));
+    Vec::from_iter(paths.map(|path| path.display().to_string())).join(";")
 }
 
 /// Environment for a test run of the text `conf` in another directory. Makes relative Lua paths
@@ -250,11 +241,7 @@ pub fn plugin_changed_at(
     working_dir: &Path,
     plugin: &PluginName,
 ) -> Option<SystemTime> {
-    let handler = resolve(
-        lua_path,
-        working_dir,
-        &format!("kong.plugins.{plugin}.handler"),
-    )?;
+    let handler = find_handler(lua_path, working_dir, plugin.as_str())?;
     let directory = handler.parent()?;
     let files_ctime = newest_ctime(&fs::canonicalize(directory).ok()?);
     let link_ctimes = directory
@@ -286,6 +273,7 @@ pub fn extras_list_path(plugin: &PluginName) -> String {
     format!(".kctl/{plugin}.json")
 }
 
+/// The files of those modules.
 pub fn extras_of(link_dir: &Path, plugin: &PluginName) -> Vec<String> {
     let list = guarded::read(link_dir.join(extras_list_path(plugin))).ok();
     list.and_then(|bytes| serde_json::from_slice(&bytes).ok())

@@ -1,8 +1,6 @@
-//! Separates the rocks that come with Kong from rocks added to its tree later.
+//! Separates the LuaRocks packages that come with Kong from rocks added to its tree later.
 //!
 //! It reads the tree's LuaRocks manifest, and follows the dependencies of the rock `kong`.
-//!
-//! A *rock* is a package of LuaRocks, and a *tree* is a directory in which rocks are installed.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::BTreeMap;

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! nginx escapes nothing here. Clients control most of the context and any text that the message
-//! quotes. So a reader decides by the header and by the *beginning* of the message, and never
+//! quotes. So a reader decides by the header and by the beginning of the message, and never
 //! searches an entry.
 //!
 //! An entry may have several lines. [`entries`] finds where each one begins.
@@ -89,17 +89,10 @@ pub struct LuaMessage<'a> {
     pub text: &'a str,
 }
 
-/// The beginning of an entry: `TIME [LEVEL] PID#THREAD: `, and perhaps `*CONNECTION `.
-struct Header<'a> {
-    text: &'a str,
-    level: Level,
-    pid: i32,
-    has_connection: bool,
-}
-
-impl<'a> Header<'a> {
-    /// Parses the header that `text` begins with.
-    fn parse(text: &'a str) -> Option<Self> {
+impl<'a> Entry<'a> {
+    /// Parses the text of one entry; `None` unless it begins with a header:
+    /// `TIME [LEVEL] PID#THREAD: `, and perhaps `*CONNECTION `.
+    pub fn parse(text: &'a str) -> Option<Self> {
         if !begins_with_time(text.as_bytes()) {
             return None;
         }
@@ -110,34 +103,20 @@ impl<'a> Header<'a> {
         let after_connection = after_thread
             .strip_prefix('*')
             .and_then(|rest| skip_digits(rest).strip_prefix(' '));
-
         let body = after_connection.unwrap_or(after_thread);
-        Some(Self {
-            text: &text[..text.len() - body.len()],
-            level: Level::parse(level)?,
-            pid: pid.parse().ok()?,
-            has_connection: after_connection.is_some(),
-        })
-    }
-}
+        let header = &text[..text.len() - body.len()];
 
-impl<'a> Entry<'a> {
-    /// Parses the text of one entry; `None` unless it begins with a header.
-    pub fn parse(text: &'a str) -> Option<Self> {
-        let header = Header::parse(text)?;
-        let body = &text[header.text.len()..];
         let body_end = body.trim_end_matches('\n').len();
         let context = find_context(body).unwrap_or(body_end..body_end);
-
-        let end = find_entry_end(text, header.text.len() + context.end);
+        let end = find_entry_end(text, header.len() + context.end);
         Some(Self {
-            level: header.level,
-            pid: header.pid,
+            level: Level::parse(level)?,
+            pid: pid.parse().ok()?,
             message: &body[..context.start],
             text: &text[..end],
             context: &body[context],
-            header: header.text,
-            has_connection: header.has_connection,
+            header,
+            has_connection: after_connection.is_some(),
         })
     }
 

@@ -62,10 +62,7 @@ impl ErrorLog {
     /// Starts at the current end of each file. Files that are not regular, such as pipes, cannot be
     /// read back.
     pub fn from_now(paths: &[PathBuf]) -> Self {
-        let files = paths
-            .iter()
-            .map(|path| LogFile::near_end(path, 0))
-            .collect();
+        let files = Vec::from_iter(paths.iter().map(|path| LogFile::near_end(path, 0)));
         Self {
             files,
             ignored_pids: BTreeSet::new(),

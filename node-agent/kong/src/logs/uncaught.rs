@@ -20,6 +20,7 @@ use kctl_conf_editor::dialect::KongVersion;
 use kctl_kong_config::secret::KongText;
 use kctl_protocol::traffic::SCRUBBED;
 use kctl_reconcile::gateway::UncaughtError;
+use kctl_router::matching::url::split_target;
 
 use super::entry::{Entry, Level, LuaMessage, first_line};
 use crate::secrets::{self, Reading, to_line};
@@ -78,7 +79,7 @@ impl RawError {
     pub fn mask(&self, reading: Option<&Reading>) -> String {
         let mut message = secrets::mask_words_of(&self.place.plugin, &self.text, reading);
         let [target, host] = self.request.each_ref().map(KongText::expose);
-        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        let (path, query) = split_target(target);
         let values = query
             .split('&')
             .filter_map(|pair| Some(pair.split_once('=')?.1));
@@ -103,7 +104,7 @@ impl RawError {
     }
 }
 
-/// A Lua file of a plugin, with its path below a *Lua root*: a directory on Kong's Lua path.
+/// A Lua file of a plugin, with its path below a directory on Kong's Lua path.
 #[derive(Clone, Debug)]
 pub struct Module {
     pub plugin: String,

@@ -1,4 +1,4 @@
-//! Converts between the wall clock and *ticks since boot*, the unit of a process's start time.
+//! Converts between the wall clock and ticks since boot, the unit of a process's start time.
 
 use std::time::{Duration, SystemTime};
 

@@ -14,13 +14,9 @@ const READ_BUFFER_BYTES: usize = 256;
 
 /// Environment of a process's parent, if the parent still runs and the agent may read it.
 pub fn parent_environment(pid: i32) -> Vec<(String, String)> {
-    let parent = Process::new(pid)
-        .and_then(|p| p.stat())
-        .and_then(|stat| Process::new(stat.ppid));
-    let Ok(environment) = parent.and_then(|parent| parent.environ()) else {
-        return Vec::new();
-    };
-    utf8_variables(environment).collect()
+    let parent = super::read_stat(pid).and_then(|stat| Process::new(stat.ppid).ok());
+    let environment = parent.and_then(|parent| parent.environ().ok());
+    utf8_variables(environment.unwrap_or_default()).collect()
 }
 
 /// The variables that a master was started with; `None` if the agent may not read its memory.

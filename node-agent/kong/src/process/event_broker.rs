@@ -1,12 +1,12 @@
 //! Waits until the workers of a reloaded Kong get each other's events.
 //!
-//! From Kong 3.0, one worker is the *broker*, which passes events on through a socket in the
+//! From Kong 3.0, one worker is the event broker, which passes events on through a socket in the
 //! prefix. In a reload, new workers often connect to the old broker first, which drops their
 //! events. If Kong gets a configuration then, it reports the new one, but its workers may keep
 //! serving the old one.
 //!
-//! The broker's *clients* are all workers and nginx's privileged agent. They have left the old
-//! broker once the new workers hold one accepted connection for each of them.
+//! All workers and nginx's privileged agent connect to the broker. They have left the old one once
+//! the new workers hold one accepted connection for each of them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 //! container.
 //!
 //! Such an agent has Kong's own environment, and its supervisor ends it when Kong stops. Kong
-//! usually logs to its standard streams there, so the supervisor writes a *copy* of each to a file.
+//! usually logs to its standard streams there, so the supervisor writes a copy of each to a file.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -137,12 +137,8 @@ impl Unit {
     /// The directory in which it starts Kong; `None` if that is no absolute path, such as `~`.
     pub fn directory(&self) -> Option<PathBuf> {
         // `!` marks a directory that may be missing.
-        match self
-            .values("WorkingDirectory")
-            .next()
-            .unwrap_or_default()
-            .trim_start_matches('!')
-        {
+        let value = self.values("WorkingDirectory").next().unwrap_or_default();
+        match value.trim_start_matches('!') {
             // systemd's default for a system service.
             "" => Some("/".into()),
             folder => Some(PathBuf::from(folder)).filter(|folder| folder.is_absolute()),

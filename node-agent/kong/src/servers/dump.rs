@@ -1,5 +1,5 @@
-//! The query command of a plugin server in a scratch Kong. It prints the *dump*, in which the plugin
-//! describes itself, and starts nothing.
+//! The query command of a plugin server in a scratch Kong. It prints the stored output of go-pdk's
+//! `-dump`, in which the plugin describes itself, and starts nothing.
 //!
 //! Kong's distroless images have neither a shell nor `cat`. There Kong splits the command into words
 //! itself, and kctl's executable prints the file.

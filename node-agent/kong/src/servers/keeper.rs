@@ -1,5 +1,5 @@
 //! `kctl-keeper`: the small supervisor that runs the server of one plugin in Go, restarts it, and
-//! rotates its output. It is a copy of kctl's executable in the server's directory, its *home*.
+//! rotates its output. It is a copy of kctl's executable in the server's directory.
 //! Three of its subcommands start each other:
 //!
 //! ```text
@@ -9,7 +9,7 @@
 //! ```
 //!
 //! `detach` leaves the caller's session and changes the user, and `keep` is the restart loop. The
-//! *boot gate* is the command that corrects a node's plugins before Kong starts.
+//! boot gate is the command that corrects a node's plugins before Kong starts.
 //!
 //! Kong's master runs `query` before it forks workers, at every start and reload. So the server
 //! listens before the first request, whatever starts Kong. If it does not listen, `query` prints
@@ -205,11 +205,9 @@ fn keep(server: &Server) -> io::Result<()> {
 
 /// Finds a process of `program`, provided that the server's socket accepts connections.
 fn find_listening_process(server: &Server, program: &Path) -> Option<Pid> {
-    server
-        .find_processes(program)
-        .into_iter()
-        // The test is about the socket, and does not tell which of the processes listens on it.
-        .find(|_| server.connect().is_ok())
+    let mut processes = server.find_processes(program).into_iter();
+    // The test is about the socket, and does not tell which of the processes listens on it.
+    processes.find(|_| server.connect().is_ok())
 }
 
 /// Why one run of the server is over.

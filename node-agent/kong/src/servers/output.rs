@@ -1,6 +1,6 @@
 //! Keeps the output of a plugin server in a rotated log, and finds in it why the server exited.
 //!
-//! The server appends to the file itself. With a pipe, it would block or end when its *keeper*, the
+//! The server appends to the file itself. With a pipe, it would block or end when its keeper, the
 //! process that restarts it, is killed.
 
 use std::fs::{self, File};

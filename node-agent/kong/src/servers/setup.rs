@@ -1,7 +1,7 @@
-//! Creates or updates the directory of a plugin server in Go, its *home*, before Kong uses it.
+//! Creates or updates the directory of a plugin server in Go, its home, before Kong uses it.
 //!
 //! The home gets a working directory for the server, its variables, a record of its release and
-//! user, and the *keeper*: the program that starts and restarts the server.
+//! user, and the keeper: the program that starts and restarts the server.
 
 use std::fs::{self, Permissions};
 use std::io::{self, Write as _};

@@ -1,7 +1,7 @@
 //! Checks the server of a plugin in Go: that a new release starts, and that a running server is
 //! the expected executable. Every function may block.
 //!
-//! A *dump* is the JSON with which the executable describes its plugin when it is run with `-dump`.
+//! With `-dump`, the executable describes its plugin as JSON.
 //! Each release also stores its dump in a file, and Kong gets that stored one.
 
 use std::fs::{self, File};

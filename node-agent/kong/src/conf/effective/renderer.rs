@@ -1,4 +1,4 @@
-//! Runs `kong prepare` in a temporary (*scratch*) prefix, to see what a reload would change.
+//! Runs `kong prepare` in a temporary prefix, to see what a reload would change.
 //!
 //! `text` is the kong.conf to render. `prepared` has the settings of the running Kong, from the
 //! `.kong_env` in its real prefix.

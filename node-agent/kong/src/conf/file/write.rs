@@ -1,7 +1,7 @@
 //! Backs up kong.conf and replaces it atomically, with the same owner and mode.
 //!
 //! The agent may be root while Kong's user owns the directory. So it writes through a [`Place`]: a
-//! name in an open directory. No link can redirect the *pinned* path of a place.
+//! name in an open directory. No link can redirect its path.
 
 use std::fs;
 use std::io::{self, Write};

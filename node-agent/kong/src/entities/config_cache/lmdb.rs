@@ -1,9 +1,9 @@
 //! Reads an LMDB file of a 64-bit machine without taking part in its locks, so that Kong never
 //! notices.
 //!
-//! The file is an array of pages. The first two are *meta pages*, which describe the last two
+//! The file is an array of pages. The first two are meta pages, which describe the last two
 //! transactions. Each names the root of a B+ tree that lists the named databases, and each of those
-//! is a B+ tree too. *Branch* pages point to other pages, and *leaf* pages hold the values.
+//! is a B+ tree too. Branch pages point to other pages, and leaf pages hold the values.
 //!
 //! LMDB does not overwrite the pages of its newest transaction. So what was read is consistent if
 //! the [`Version`] is still the same afterwards. Every function returns `None` for a file that is

@@ -1,6 +1,6 @@
 //! Chooses the most useful of the proxy's access logs, or says why the agent can read none.
 //!
-//! After a change, kctl *watches* Kong's traffic for a short time. It needs the status of each
+//! After a change, kctl watches Kong's traffic for a short time. It needs the status of each
 //! request, soon, and if possible also the path and host that tell its route.
 
 use std::cmp::Reverse;
@@ -210,14 +210,20 @@ pub fn choose_readable<'a>(
     is_readable: impl Fn(&str) -> bool,
 ) -> Result<ChosenLog, NoLog> {
     let conf = includes::read_all(prefix);
-    let default_log = directives::from_settings([DEFAULT_LOG]);
-    let configured = ConfiguredLogs::read(&setting);
+    let default_log = directives::from_settings([Some(DEFAULT_LOG)]);
+    let proxy_settings = [
+        setting("proxy_access_log").or(Some(DEFAULT_LOG)),
+        setting("nginx_proxy_access_log"),
+    ];
+    let proxy_logs = directives::from_settings(proxy_settings);
+    let api_logs =
+        directives::from_settings(["admin_access_log", "status_access_log"].map(&setting));
 
     let mut servers = Servers::find(&conf, &default_log);
     if servers.proxy.is_empty() {
         // The files do not show the proxy, so assume that it follows the settings.
-        servers.proxy.push(configured.proxy.iter().collect());
-        servers.others = configured.apis.iter().collect();
+        servers.proxy.push(proxy_logs.iter().collect());
+        servers.others = api_logs.iter().collect();
     }
 
     let logs = servers.main_proxy_logs();
@@ -233,26 +239,6 @@ pub fn choose_readable<'a>(
         })
     });
     pick_most_useful(candidates.collect())
-}
-
-/// The `access_log` directives that the settings in kong.conf stand for.
-struct ConfiguredLogs {
-    proxy: Vec<Directive>,
-    apis: Vec<Directive>,
-}
-
-impl ConfiguredLogs {
-    fn read<'a>(setting: &dyn Fn(&str) -> Option<&'a str>) -> Self {
-        let proxy = [
-            setting("proxy_access_log").or(Some(DEFAULT_LOG)),
-            setting("nginx_proxy_access_log"),
-        ];
-        let apis = [setting("admin_access_log"), setting("status_access_log")];
-        Self {
-            proxy: directives::from_settings(proxy.into_iter().flatten()),
-            apis: directives::from_settings(apis.into_iter().flatten()),
-        }
-    }
 }
 
 /// The best usable log, or else the problem of the first candidate.

@@ -1,10 +1,10 @@
 //! Finds the `access_log` directives that apply to Kong's proxy.
 //!
-//! A *level* is the block `http`, a `server` in it, or a `location`. A level inherits the logs of
-//! the one around it only if it has no `access_log` of its own. `off` cancels its whole level.
+//! A `server` or a `location` inherits the logs of the block around it only if it has no
+//! `access_log` of its own. `off` cancels all logs of its block.
 //!
-//! nginx's configuration comes as a flat list of directives. The *head* of a block is followed by
-//! its *body*, and each directive's `context` names the blocks around it:
+//! nginx's configuration comes as a flat list of directives. A block is followed by its
+//! content, and each directive's `context` names the blocks around it:
 //!
 //! ```text
 //! http {                  context: []
@@ -116,9 +116,12 @@ pub(super) fn is_off(logs: &[&Directive]) -> bool {
 }
 
 /// The directives that the values of settings such as `proxy_access_log` stand for.
-pub(super) fn from_settings<'a>(values: impl IntoIterator<Item = &'a str>) -> Vec<Directive> {
+pub(super) fn from_settings<'a>(
+    values: impl IntoIterator<Item = Option<&'a str>>,
+) -> Vec<Directive> {
     values
         .into_iter()
+        .flatten()
         .flat_map(|value| nginx_conf::parse(&format!("access_log {value};")))
         .filter(|directive| directive.name == "access_log" && !directive.args.is_empty())
         .collect()

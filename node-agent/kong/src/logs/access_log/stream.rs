@@ -1,4 +1,4 @@
-//! Chooses the access log of Kong's *stream proxy*, which serves TCP, TLS and UDP.
+//! Chooses the access log of Kong's stream proxy, which serves TCP, TLS and UDP.
 
 use std::path::Path;
 
@@ -25,7 +25,7 @@ pub fn choose_stream_log<'a>(
         setting(MAIN_LOG_KEY).or(Some(DEFAULT_LOG)),
         setting(SECOND_LOG_KEY),
     ];
-    let configured = directives::from_settings(values.into_iter().flatten());
+    let configured = directives::from_settings(values);
     // If the files do not show the stream proxy, assume that it follows the settings.
     let logs = directives::find_stream_logs(&conf).unwrap_or_else(|| configured.iter().collect());
     if directives::is_off(&logs) {

@@ -1,7 +1,7 @@
 //! Finds where the entries of nginx's error log begin and end.
 //!
-//! An entry begins with a *header* (`TIME [error] 77#0: `). If it is about a request, it ends with
-//! a *context* (`, client: ::1, request: "…"`).
+//! An entry begins with a header (`TIME [error] 77#0: `). If it is about a request, it ends with
+//! a context (`, client: ::1, request: "…"`).
 //!
 //! An entry may have several lines, so only a header shows where the next one begins. But if a
 //! message quotes a line break, a client can forge a header:
@@ -13,7 +13,7 @@
 //!
 //! So [`entries`] works in three steps:
 //!
-//! 1. Split the log at every header, real or forged. Each part is a *piece*.
+//! 1. Split the log into pieces at every header, real or forged.
 //! 2. If a piece's header also appears percent-encoded in a URL, join it to the piece before.
 //! 3. If a piece lacks the context that it should end with, join it to the pieces that follow.
 //!

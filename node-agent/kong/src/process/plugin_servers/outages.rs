@@ -3,8 +3,7 @@
 //! Kong lists such a plugin as loaded even if its server never started, so only the socket and the
 //! log show its health.
 //!
-//! A server is *managed* if kctl runs it. The others are the user's. `prepared` has Kong's
-//! settings, as the last `kong prepare` wrote them.
+//! `prepared` has Kong's settings, as the last `kong prepare` wrote them.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -34,7 +33,7 @@ const LOG_TAIL: u64 = 256 << 10;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outage {
     pub server: String,
-    /// Whether the server is managed. The failure then names the file with its output.
+    /// Whether kctl runs the server. The failure then names the file with its output.
     pub is_own: bool,
     pub failure: Failure,
 }

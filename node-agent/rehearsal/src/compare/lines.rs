@@ -82,14 +82,10 @@ fn list_hunks<'a>(former: &'a Run, new: &'a Run, plugin: &str) -> Vec<Hunk<'a>> 
 /// Finds the former file that has most of the lines of a file with a new name.
 fn find_origin<'a>(file: &SourceFile, former_files: &'a Files) -> Option<&'a str> {
     let lines = list_distinct_lines(file);
+    let count_shared = |former| list_distinct_lines(former).intersection(&lines).count();
     let (shared, origin) = former_files
         .iter()
-        .map(|(name, former)| {
-            (
-                list_distinct_lines(former).intersection(&lines).count(),
-                name,
-            )
-        })
+        .map(|(name, former)| (count_shared(former), name))
         .max_by_key(|(shared, _)| *shared)?;
     (shared * 2 > lines.len()).then_some(origin)
 }

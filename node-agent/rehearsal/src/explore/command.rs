@@ -1,7 +1,7 @@
 //! Writes the curl command that repeats a request on the node's Kong.
 //!
 //! Secrets become shell variables, and large values become `printf`. For that, the request is
-//! assembled again with *placeholders*, which survive the escaping of URLs and JSON.
+//! assembled again with placeholders, which survive the escaping of URLs and JSON.
 
 mod shell;
 
@@ -62,11 +62,8 @@ pub fn write_command(plan: &Plan, request: &Request) -> String {
 }
 
 fn mask(plan: &Plan, request: &Request, shell: &mut Shell) -> Request {
-    let Some(variant) = request
-        .variant
-        .as_ref()
-        .filter(|variant| !variant.edits.is_empty())
-    else {
+    let variant = request.variant.as_ref();
+    let Some(variant) = variant.filter(|variant| !variant.edits.is_empty()) else {
         return mask_base(plan, request, shell);
     };
     let base = mask_base(plan, &plan.requests[variant.base], shell);

@@ -1,4 +1,4 @@
-//! Lists bodies and values on both sides of a *size*: a number in the code or the configuration that
+//! Lists bodies and values on both sides of a number in the code or the configuration that
 //! may limit their length.
 
 use std::ops::RangeInclusive;

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | See what a request has shown | `observation`, `novelty`, `search` |
 //! | Collect values from the code and the configuration | `constants`, `configured`, `lua_pattern` |
-//! | List the variants of a parent | `inputs`, `choices`, `formats`, `sizes`, `offspring`, `upstream`, `service` |
+//! | List the variants of a parent | `inputs`, `choices`, `formats`, `sizes`, `parent`, `upstream`, `service` |
 //! | Take the most promising variant that is safe to send | `queue`, `base`, `hazards` |
 //! | Repeat a request for a plugin that keeps state | `series` |
 //! | Turn it into a request | `edit`, `text`, `assemble`, `fields` |
@@ -29,7 +29,7 @@ mod lua_pattern;
 mod naming;
 mod novelty;
 mod observation;
-mod offspring;
+mod parent;
 mod queue;
 mod search;
 mod series;

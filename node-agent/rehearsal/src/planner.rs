@@ -27,7 +27,7 @@ mod probes;
 mod route_search;
 mod routing;
 mod samples;
-mod stand_ins;
+mod substitutes;
 mod variety;
 
 use std::collections::BTreeMap;
@@ -46,7 +46,7 @@ pub use document::id_of_copy;
 use gaps::{Gaps, Reason};
 use login::{Attempt, Logins};
 use lookup::Lookup;
-use samples::Choice;
+use samples::ChosenSample;
 
 pub(crate) use bundled::replaces_upstream;
 pub use catalog::GatewayChange;
@@ -128,7 +128,7 @@ pub async fn plan_change(source: &impl Source, change: &GatewayChange) -> Result
 
 async fn describe_coverage(
     lookup: &Lookup<'_>,
-    samples: &[Choice],
+    samples: &[ChosenSample],
     gaps_by_plugin: BTreeMap<PluginName, Gaps>,
 ) -> Result<BTreeMap<PluginName, Coverage>, Failure> {
     let mut coverage = BTreeMap::new();
@@ -195,17 +195,17 @@ async fn plan_workspace(
 /// Returns the requests for `samples`, and adds their routes and consumers to `contents`.
 async fn plan_samples(
     mut logins: Logins<'_>,
-    samples: &[Choice],
+    samples: &[ChosenSample],
     probes: &[Request],
     contents: &mut Contents,
 ) -> Vec<Request> {
-    let visits = routing::plan_visits(samples, probes, &contents.routes);
+    let by_route = routing::plan_requests(samples, probes, &contents.routes);
     let mut requests = Vec::new();
     for sample in samples {
-        let visit = &visits[&sample.route.real_id];
-        contents.add_route(visit.route.clone());
+        let planned = &by_route[&sample.route.real_id];
+        contents.add_route(planned.route.clone());
         contents.consumer_ids.extend(sample.consumer_id.clone());
-        let mut drafts = visit.requests.clone();
+        let mut drafts = planned.requests.clone();
         if sample.is_spare {
             drafts.truncate(1);
         }
@@ -217,13 +217,13 @@ async fn plan_samples(
         } else {
             logins.plan_attempts(&sample, &drafts).await
         };
-        requests.extend(list_requests(&sample, visit.route.id(), attempts));
+        requests.extend(list_requests(&sample, planned.route.id(), attempts));
     }
     contents.inventions = logins.inventions;
     requests
 }
 
-fn list_requests(choice: &Choice, route_id: &str, attempts: Vec<Attempt>) -> Vec<Request> {
+fn list_requests(choice: &ChosenSample, route_id: &str, attempts: Vec<Attempt>) -> Vec<Request> {
     let sample = Sample {
         route_id: route_id.to_owned(),
         consumer_id: choice.consumer_id.clone(),

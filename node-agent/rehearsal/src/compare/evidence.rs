@@ -13,7 +13,7 @@ use crate::stubs::Reply;
 
 /// The result whose assumptions are wanted.
 #[derive(Clone, Copy)]
-pub(super) enum Effect<'a> {
+pub(super) enum Aspect<'a> {
     /// Whether the request reached the upstream.
     Passage,
     /// What the client got.
@@ -26,16 +26,16 @@ pub(super) fn derive(
     case: &Case<'_>,
     run: &Run,
     exchange: &Exchange,
-    effect: Effect<'_>,
+    aspect: Aspect<'_>,
 ) -> Assumptions {
     let evidence = Evidence {
         case,
         run,
         exchange,
-        effect,
+        aspect,
     };
     let mut assumptions = evidence.assume_from_plan();
-    if let Effect::Error(call) = effect
+    if let Aspect::Error(call) = aspect
         && evidence.changes_configs()
         && blame::is_about_configured_value(run, call)
     {
@@ -50,7 +50,7 @@ pub(super) fn derive(
             assumptions.extend(evidence.assume_from_call(call));
         }
     }
-    if let Effect::Error(call) = effect
+    if let Aspect::Error(call) = aspect
         && typos::is_typo(run, call)
     {
         assumptions
@@ -79,7 +79,7 @@ struct Evidence<'a> {
     case: &'a Case<'a>,
     run: &'a Run,
     exchange: &'a Exchange,
-    effect: Effect<'a>,
+    aspect: Aspect<'a>,
 }
 
 impl Evidence<'_> {
@@ -116,18 +116,18 @@ impl Evidence<'_> {
     }
 
     fn last_phase(&self) -> Phase {
-        match self.effect {
-            Effect::Passage => Phase::Access,
+        match self.aspect {
+            Aspect::Passage => Phase::Access,
             // The client has its answer by then, but a plugin server may still crash.
             _ if self.exchange.answer == Answer::Crashed => Phase::Log,
-            Effect::Error(call) => call.phase,
-            Effect::Answer if self.exchange.answered_by().is_some() => Phase::Access,
-            Effect::Answer => Phase::BodyFilter,
+            Aspect::Error(call) => call.phase,
+            Aspect::Answer if self.exchange.answered_by().is_some() => Phase::Access,
+            Aspect::Answer => Phase::BodyFilter,
         }
     }
 
     fn is_thrower(&self, call: &Call) -> bool {
-        matches!(self.effect, Effect::Error(thrower) if std::ptr::eq(thrower, call))
+        matches!(self.aspect, Aspect::Error(thrower) if std::ptr::eq(thrower, call))
     }
 
     fn follows_thrower(&self, call: &Call) -> bool {
@@ -144,7 +144,7 @@ impl Evidence<'_> {
             return false;
         }
         let outcome = self.case.outcome_of(self.exchange);
-        let has_failed = matches!(self.effect, Effect::Answer) && outcome.is_failure();
+        let has_failed = matches!(self.aspect, Aspect::Answer) && outcome.is_failure();
         if call.is_timer {
             // Most timers only report. But a plugin may answer 503 until a timer has its data.
             has_failed || self.exchange.answer == Answer::Crashed
@@ -158,7 +158,7 @@ impl Evidence<'_> {
             self.case.request.is_probe() || !outcome.is_denied()
         } else {
             // It let the request pass, perhaps without data that the tested plugin reads.
-            has_failed || matches!(self.effect, Effect::Error(_))
+            has_failed || matches!(self.aspect, Aspect::Error(_))
         }
     }
 
@@ -216,7 +216,7 @@ impl Evidence<'_> {
 
     /// Whether an invented part that `call` has read cannot explain the effect of new values.
     fn is_irrelevant_to_configs(&self, call: &Call, need: Need) -> bool {
-        let Effect::Error(thrower) = self.effect else {
+        let Aspect::Error(thrower) = self.aspect else {
             // Another answer stops nothing, and the request's name mentions its credential.
             return self.exchange.status().is_some()
                 && matches!(
@@ -259,7 +259,7 @@ impl Evidence<'_> {
     /// In an upgrade, bodies and headers get no such rule: new code may read a field that every
     /// invented answer lacks.
     fn throws_for_every_answer(&self) -> bool {
-        let Effect::Error(thrower) = self.effect else {
+        let Aspect::Error(thrower) = self.aspect else {
             return false;
         };
         let own = self.case.request;

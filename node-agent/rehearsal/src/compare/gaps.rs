@@ -4,7 +4,7 @@
 use kctl_protocol::rehearsal::Gap;
 
 use super::assumptions::Assumption;
-use super::evidence::{self, Effect};
+use super::evidence::{self, Aspect};
 use super::history::has_need;
 use super::rounds::explain_inconclusive;
 use super::upgrade::{Case, Round};
@@ -85,7 +85,7 @@ fn has_sibling_that_met_change(case: &Case<'_>) -> bool {
 
 fn explain_doubt(case: &Case<'_>) -> Option<String> {
     case.rounds.iter().find_map(|&round| {
-        let assumptions = evidence::derive(case, case.upgrade.new, round.new, Effect::Answer);
+        let assumptions = evidence::derive(case, case.upgrade.new, round.new, Aspect::Answer);
         let lack = assumptions.iter().find_map(Assumption::describe_gap);
         lack.or_else(|| explain_inconclusive(case, round))
     })

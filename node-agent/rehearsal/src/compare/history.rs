@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::assumptions::{Assumption, Assumptions};
 use super::errors;
-use super::evidence::{self, Effect};
+use super::evidence::{self, Aspect};
 use super::outcome::{End, Outcome};
 use super::upgrade::{Case, Round};
 use crate::run::{Exchange, Lines, Need};
@@ -42,12 +42,12 @@ impl History {
         let mut earlier_lookups = Assumptions::new();
         for round in &case.rounds {
             if case.is_denied(round.former) {
-                let denial = evidence::derive(case, upgrade.former, round.former, Effect::Passage);
+                let denial = evidence::derive(case, upgrade.former, round.former, Aspect::Passage);
                 self.former_denials.extend(denial);
             }
             self.has_asked_service |= has_need(round.new, upgrade.plugin, Need::Service);
 
-            let mut lookups = evidence::derive(case, upgrade.new, round.new, Effect::Answer);
+            let mut lookups = evidence::derive(case, upgrade.new, round.new, Aspect::Answer);
             lookups.retain(Assumption::may_be_cached);
             let cached = &earlier_lookups - &lookups;
             if !round.new.lines.is_empty() {
@@ -68,8 +68,8 @@ impl History {
     }
 
     /// The assumptions of an effect of the new release, including the inherited ones.
-    pub fn assume(&mut self, case: &Case<'_>, round: Round<'_>, effect: Effect<'_>) -> Assumptions {
-        let mut assumptions = evidence::derive(case, case.upgrade.new, round.new, effect);
+    pub fn assume(&mut self, case: &Case<'_>, round: Round<'_>, aspect: Aspect<'_>) -> Assumptions {
+        let mut assumptions = evidence::derive(case, case.upgrade.new, round.new, aspect);
         let answer = &case.request.stubs.service;
         if self.has_asked_service && *answer != ServiceAnswer::Refuses {
             assumptions.insert(Assumption::Service {
@@ -77,7 +77,7 @@ impl History {
                 answer: answer.clone(),
             });
         }
-        let Some(symptom) = find_symptom(case, round, effect) else {
+        let Some(symptom) = find_symptom(case, round, aspect) else {
             return assumptions;
         };
         let mut lookups = assumptions.clone();
@@ -104,12 +104,12 @@ impl History {
     }
 }
 
-fn find_symptom(case: &Case<'_>, round: Round<'_>, effect: Effect<'_>) -> Option<Symptom> {
+fn find_symptom(case: &Case<'_>, round: Round<'_>, aspect: Aspect<'_>) -> Option<Symptom> {
     let former = case.outcome_of(round.former).generalize();
     let new = case.outcome_of(round.new).generalize();
-    match effect {
-        Effect::Error(call) => Some(Symptom::Error(errors::locate(call))),
-        Effect::Answer if new.is_failure() => Some(Symptom::Failure(new.end)),
+    match aspect {
+        Aspect::Error(call) => Some(Symptom::Error(errors::locate(call))),
+        Aspect::Answer if new.is_failure() => Some(Symptom::Failure(new.end)),
         _ => (former != new).then_some(Symptom::Change(former, new)),
     }
 }

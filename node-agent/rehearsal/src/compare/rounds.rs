@@ -6,7 +6,7 @@
 use kctl_protocol::rehearsal::{DifferenceKind, Severity};
 
 use super::assumptions::{Assumption, Assumptions};
-use super::evidence::{self, Effect};
+use super::evidence::{self, Aspect};
 use super::findings::{Cause, Change, Quote};
 use super::history::{History, has_need};
 use super::outcome::{End, Outcome};
@@ -27,7 +27,7 @@ pub(super) fn compare(case: &Case<'_>, history: &mut History) -> Vec<Change> {
     let mut changes = Vec::new();
     for &round in &case.rounds {
         // The history must also learn from the rounds without a change.
-        let assumptions = history.assume(case, round, case.find_effect(round.new));
+        let assumptions = history.assume(case, round, case.find_aspect(round.new));
         if explain_inconclusive(case, round).is_some() {
             continue;
         }
@@ -52,7 +52,7 @@ pub(super) fn compare(case: &Case<'_>, history: &mut History) -> Vec<Change> {
         for change in &mut changes {
             change
                 .assumptions
-                .extend(history.assume(case, round, Effect::Answer));
+                .extend(history.assume(case, round, Aspect::Answer));
         }
     }
     for &round in &case.rounds {
@@ -136,12 +136,12 @@ fn replaces_doubtful_error(case: &Case<'_>, round: Round<'_>) -> bool {
 }
 
 fn assume_for_former(case: &Case<'_>, round: Round<'_>) -> Assumptions {
-    let effect = case.find_effect(round.former);
-    evidence::derive(case, case.upgrade.former, round.former, effect)
+    let aspect = case.find_aspect(round.former);
+    evidence::derive(case, case.upgrade.former, round.former, aspect)
 }
 
 fn assume_for_opening(case: &Case<'_>, round: Round<'_>, history: &mut History) -> Assumptions {
-    let mut assumptions = history.assume(case, round, Effect::Passage);
+    let mut assumptions = history.assume(case, round, Aspect::Passage);
     let should_pass =
         case.request.is_probe() && case.request.head.status.is_none_or(|status| status < 400);
     // A release that now verifies a real token by itself is right to let it pass.
@@ -238,7 +238,7 @@ pub(super) fn find_timer_error(
     let mut timers =
         calls.filter(|call| call.is_timer && (changes_configs || call.plugin == upgrade.plugin));
     let call = timers.find(|call| call.error.is_some() && !upgrade.noise.errors.contains(call))?;
-    let assumptions = history.assume(case, round, Effect::Error(call));
+    let assumptions = history.assume(case, round, Aspect::Error(call));
     let mut change = Change::for_background_error(call, assumptions);
     if changes_configs && !configs::is_due_to_change(case, call) {
         change.demote_failure();

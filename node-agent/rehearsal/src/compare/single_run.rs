@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use kctl_protocol::rehearsal::{Difference, DifferenceKind, IntendedEffects};
 
-use super::evidence::Effect;
+use super::evidence::Aspect;
 use super::findings::{Change, Findings};
 use super::history::History;
 use super::noise::Noise;
@@ -59,12 +59,12 @@ fn list_faults(case: &Case<'_>, history: &mut History) -> Vec<Change> {
     history.record(case);
     let mut faults = Vec::new();
     for &round in &case.rounds {
-        let effect = case.find_effect(round.new);
-        let assumptions = history.assume(case, round, effect);
+        let aspect = case.find_aspect(round.new);
+        let assumptions = history.assume(case, round, aspect);
         let outcome = case.outcome_of(round.new);
         if outcome.has_thrown || outcome.is_breakdown() {
-            let kind = match (effect, outcome.end) {
-                (Effect::Answer, End::TimedOut) => DifferenceKind::Hang,
+            let kind = match (aspect, outcome.end) {
+                (Aspect::Answer, End::TimedOut) => DifferenceKind::Hang,
                 _ => DifferenceKind::Error,
             };
             faults.push(Change {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use kctl_protocol::rehearsal::IntendedEffects;
 
-use super::evidence::Effect;
+use super::evidence::Aspect;
 use super::noise::Noise;
 use super::outcome::Outcome;
 use super::{ROUNDS, errors};
@@ -161,9 +161,9 @@ impl<'a> Case<'a> {
     }
 
     /// The uncaught error of `exchange`, or else its answer.
-    pub fn find_effect<'e>(&self, exchange: &'e Exchange) -> Effect<'e> {
+    pub fn find_aspect<'e>(&self, exchange: &'e Exchange) -> Aspect<'e> {
         self.find_error(exchange)
-            .map_or(Effect::Answer, Effect::Error)
+            .map_or(Aspect::Answer, Aspect::Error)
     }
 
     /// Whether Kong itself answered 401 or 403, or sent the client to a login.

@@ -1,11 +1,11 @@
 //! Lists the edits for one input, the most telling first.
 
-use super::constants::{Ranked, extend_distinct};
+use super::constants::{RankedConstants, extend_distinct};
 use super::edit::{Edit, FORM, Framing, JSON, OBJECT, Payload};
 use super::inputs::is_named_by_client;
-use super::service::Stance;
+use super::service::AnswerKind;
 use super::sizes::{Size, wrap_in_json};
-use super::text::{Claims, Core, Text};
+use super::text::{Claims, Content, Text};
 use super::upstream;
 use crate::run::Input;
 
@@ -47,7 +47,7 @@ const PREREAD_BYTES: usize = 10 << 10;
 /// The values for the variants of one parent.
 #[derive(Debug)]
 pub struct Choices {
-    pub constants: Ranked,
+    pub constants: RankedConstants,
     pub configured: Vec<Text>,
     /// The most promising come first.
     pub sizes: Vec<Size>,
@@ -69,13 +69,13 @@ impl Choices {
                 .into_iter()
                 .map(Edit::Upstream)
                 .collect(),
-            Input::Service => Stance::list(self.list_statuses())
+            Input::Service => AnswerKind::list(self.list_statuses())
                 .map(Edit::Service)
                 .collect(),
             _ => interleave([
                 list_general(input),
                 self.list_words().into_iter().map(Edit::Set).collect(),
-                self.list_shaped(input),
+                self.list_prefixed_and_near(input),
             ]),
         }
     }
@@ -98,7 +98,7 @@ impl Choices {
     }
 
     /// `text` in the form that `input` most likely needs.
-    pub fn dress(&self, input: &Input, text: &Text) -> Edit {
+    pub fn with_scheme(&self, input: &Input, text: &Text) -> Edit {
         if !is_authorization(input) {
             return Edit::Set(text.clone());
         }
@@ -111,7 +111,7 @@ impl Choices {
     }
 
     /// Values behind a prefix, tokens, and near misses of configured values.
-    fn list_shaped(&self, input: &Input) -> Vec<Edit> {
+    fn list_prefixed_and_near(&self, input: &Input) -> Vec<Edit> {
         let scheme = if is_authorization(input) { BEARER } else { "" };
         let mut prefixes = vec![scheme];
         prefixes.extend(
@@ -122,11 +122,11 @@ impl Choices {
                 .map(String::as_str),
         );
         let configured = Vec::from_iter(self.configured.iter().take(MAX_COMBINED).cloned());
-        let mut cores = vec![Text::from(Core::Word)];
-        cores.extend(configured.clone());
-        let prefixed = cores
+        let mut contents = vec![Text::from(Content::Word)];
+        contents.extend(configured.clone());
+        let prefixed = contents
             .iter()
-            .flat_map(|core| prefixes.iter().map(move |prefix| core.after(prefix)));
+            .flat_map(|content| prefixes.iter().map(move |prefix| content.after(prefix)));
 
         let mut texts = Vec::from_iter(prefixed);
         if matches!(
@@ -140,8 +140,8 @@ impl Choices {
         texts = interleave([texts, sizes.flat_map(Size::list_values).collect()]);
         let mut edits = Vec::from_iter(texts.into_iter().map(Edit::Set));
         for text in configured.into_iter().filter(|text| !text.is_number()) {
-            edits.push(self.dress(input, &text.before("x")));
-            edits.push(self.dress(input, &text.after("x")));
+            edits.push(self.with_scheme(input, &text.before("x")));
+            edits.push(self.with_scheme(input, &text.after("x")));
             edits.push(Edit::Repeated(text));
         }
         edits
@@ -175,8 +175,8 @@ impl Choices {
             }
         }
         let invented = [
-            Core::Word.into(),
-            Core::Empty.into(),
+            Content::Word.into(),
+            Content::Empty.into(),
             Text::fixed("a/0/b.json"),
             Text::fixed(SPECIAL),
             Text::fixed("0"),
@@ -187,7 +187,7 @@ impl Choices {
     }
 
     fn list_bodies(&self) -> Vec<Edit> {
-        let padding = Text::from(Core::Padding(self.choose_large_body_bytes()));
+        let padding = Text::from(Content::Padding(self.choose_large_body_bytes()));
         let bodies = [
             ("a JSON body", Some(JSON), Text::fixed(OBJECT)),
             ("a large body", Some(JSON), wrap_in_json(&padding)),
@@ -249,10 +249,10 @@ pub fn is_authorization(input: &Input) -> bool {
 /// The edits that depend on neither the code nor the configuration.
 fn list_general(input: &Input) -> Vec<Edit> {
     let mut edits = vec![
-        Edit::Set(Core::Word.into()),
+        Edit::Set(Content::Word.into()),
         Edit::Absent,
-        Edit::Repeated(Core::Word.into()),
-        Edit::Set(Core::Empty.into()),
+        Edit::Repeated(Content::Word.into()),
+        Edit::Set(Content::Empty.into()),
         Edit::Set(Text::fixed("0")),
         Edit::Set(Text::fixed(SPECIAL)),
     ];
@@ -271,14 +271,15 @@ fn list_general(input: &Input) -> Vec<Edit> {
 }
 
 fn list_tokens(scheme: &str) -> Vec<Text> {
-    let mut tokens = vec![Text::from(Core::Jwt(Claims::Usual)).after(scheme)];
+    let mut tokens = vec![Text::from(Content::Jwt(Claims::Usual)).after(scheme)];
     if scheme == BEARER {
-        tokens.push(Text::of_login(Core::Word.into(), Core::Word.into()));
-        tokens.push(Text::from(Core::Word).after("Basic "));
+        tokens.push(Text::of_login(Content::Word.into(), Content::Word.into()));
+        tokens.push(Text::from(Content::Word).after("Basic "));
         tokens.push(Text::fixed(BEARER));
     }
     tokens.extend(
-        [Claims::OnlyId, Claims::Expired].map(|claims| Text::from(Core::Jwt(claims)).after(scheme)),
+        [Claims::OnlyId, Claims::Expired]
+            .map(|claims| Text::from(Content::Jwt(claims)).after(scheme)),
     );
     tokens
 }

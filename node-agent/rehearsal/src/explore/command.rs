@@ -15,7 +15,7 @@ use super::assemble::{self, join_target};
 use super::base::{OWN_HEADERS, has_default_header};
 use super::edit::Edit;
 use super::fields::{edit_json, find_header};
-use super::text::{Core, Text, join_login};
+use super::text::{Content, Text, join_login};
 use crate::plan::{Plan, Request};
 use crate::run::Input;
 
@@ -76,18 +76,18 @@ fn mask(plan: &Plan, request: &Request, shell: &mut Shell) -> Request {
 
 fn mask_text(text: &mut Text, serial: Option<usize>, shell: &mut Shell) {
     let has_secret = !text.list_secrets(serial).is_empty();
-    let placeholder = match &mut text.core {
-        Core::Secret { source, value } => shell.hide(source, value),
-        Core::Padding(bytes) => shell.generate_zeros(*bytes),
-        Core::ConfiguredPadding(padding) => shell.generate_configured_zeros(padding),
-        Core::Login { user, password } if has_secret => {
+    let placeholder = match &mut text.content {
+        Content::Secret { source, value } => shell.hide(source, value),
+        Content::Padding(bytes) => shell.generate_zeros(*bytes),
+        Content::ConfiguredPadding(padding) => shell.generate_configured_zeros(padding),
+        Content::Login { user, password } if has_secret => {
             mask_text(user, serial, shell);
             mask_text(password, serial, shell);
             shell.encode_base64(&join_login(user, password, serial))
         }
         _ => return,
     };
-    text.core = Core::Fixed(placeholder);
+    text.content = Content::Fixed(placeholder);
 }
 
 fn is_read(plan: &Plan, header: &str) -> bool {

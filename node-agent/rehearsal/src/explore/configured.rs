@@ -12,7 +12,7 @@ use super::constants::extend_distinct;
 use super::inputs::find_name;
 use super::lua_pattern::invent_match;
 use super::sizes::Size;
-use super::text::{Core, Text, list_neighbours};
+use super::text::{Content, Text, list_neighbours};
 use crate::plan::{Plan, Request};
 use crate::run::{Input, Run};
 
@@ -114,7 +114,7 @@ impl Configured {
     /// A default stands in the code, so a report may quote it.
     fn reveal(mut self) -> Self {
         for text in &mut self.values {
-            text.core = Core::Constant(text.spell(None));
+            text.content = Content::Constant(text.spell(None));
         }
         self
     }
@@ -226,7 +226,7 @@ fn find_entity<'a>(
 
 /// The value of `text`, if it is unchanged and from a field with a name like `allow_paths`.
 pub fn read_allowed_value(text: &Text) -> Option<&str> {
-    let Core::Secret { source, value } = &text.core else {
+    let Content::Secret { source, value } = &text.content else {
         return None;
     };
     let is_allowed = ALLOW_WORDS.iter().any(|word| source.contains(word));
@@ -316,7 +316,7 @@ fn derive_texts(source: &str, value: &str) -> Vec<Text> {
     }
     forms
         .into_iter()
-        .map(|(source, value)| Text::from(Core::Secret { source, value }))
+        .map(|(source, value)| Text::from(Content::Secret { source, value }))
         .collect()
 }
 
@@ -332,7 +332,7 @@ fn list_literals(source: &str, code: &str) -> Vec<Text> {
     literals
         .filter(|literal| (1..=MAX_VALUE_BYTES).contains(&literal.len()))
         .map(|literal| {
-            Text::from(Core::Secret {
+            Text::from(Content::Secret {
                 source: format!("a text in {source}"),
                 value: literal.to_owned(),
             })

@@ -7,7 +7,7 @@ use super::configured::list_secrets;
 use super::lua_pattern::{invent_match, invent_prefix};
 use super::observation::Line;
 use super::sizes::Size;
-use super::text::{Core, Text, list_neighbours};
+use super::text::{Content, Text, list_neighbours};
 use crate::compare::find_changed_lines;
 use crate::plan::Plan;
 use crate::run::{Constant, Run};
@@ -46,7 +46,7 @@ pub struct Constants {
 
 /// The constants for one parent, the most promising first.
 #[derive(Debug, Default)]
-pub struct Ranked {
+pub struct RankedConstants {
     pub values: Vec<Text>,
     /// Such as `Token `.
     pub prefixes: Vec<String>,
@@ -93,10 +93,10 @@ impl Constants {
     }
 
     /// `ran` has the lines of the parent.
-    pub fn rank(&self, ran: &BTreeSet<Line>) -> Ranked {
+    pub fn rank(&self, ran: &BTreeSet<Line>) -> RankedConstants {
         let mut entries = Vec::from_iter(&self.entries);
         entries.sort_by_cached_key(|entry| entry.rank(ran));
-        let mut ranked = Ranked::default();
+        let mut ranked = RankedConstants::default();
         for entry in entries {
             if entry.is_pattern && ranked.matches.len() < MAX_MATCHES {
                 extend_distinct(&mut ranked.matches, entry.values.first().cloned());
@@ -135,7 +135,7 @@ impl Entry {
         for text in self.values.iter_mut().filter(|text| !text.is_number()) {
             let value = text.spell(None);
             if let Some(source) = secrets.get(&value).cloned() {
-                *text = Core::Secret { source, value }.into();
+                *text = Content::Secret { source, value }.into();
             }
         }
         self
@@ -184,7 +184,7 @@ fn derive_values(text: &str, may_be_limit: bool) -> Vec<Text> {
     }
     values
         .into_iter()
-        .map(|value| Text::from(Core::Constant(value)))
+        .map(|value| Text::from(Content::Constant(value)))
         .chain(lengths)
         .collect()
 }

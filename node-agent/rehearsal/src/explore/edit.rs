@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::service::Stance;
-use super::text::{Claims, Core, Text};
+use super::service::AnswerKind;
+use super::text::{Claims, Content, Text};
 use super::{Variant, keys_in_code};
 use crate::run::Input;
 use crate::stubs::{Reply, Stage};
@@ -31,7 +31,7 @@ pub enum Edit {
     Body(Payload),
     /// The upstream's whole reply. Its input is [`Input::UpstreamStatus`].
     Upstream(Reply),
-    Service(Stance),
+    Service(AnswerKind),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -85,12 +85,12 @@ impl Edit {
                     || payload.text != Text::fixed(OBJECT)
             }
             Self::Set(text) | Self::WholePath(text) => matches!(
-                text.core,
-                Core::Empty
-                    | Core::Fixed(_)
-                    | Core::Padding(_)
-                    | Core::ConfiguredPadding(_)
-                    | Core::Jwt(Claims::OnlyId)
+                text.content,
+                Content::Empty
+                    | Content::Fixed(_)
+                    | Content::Padding(_)
+                    | Content::ConfiguredPadding(_)
+                    | Content::Jwt(Claims::OnlyId)
             ),
             Self::Absent | Self::Upstream(_) | Self::Service(_) => false,
         }
@@ -136,14 +136,14 @@ impl Variant {
         variant
     }
 
-    pub(super) fn stance(&self) -> Option<Stance> {
+    pub(super) fn answer_kind(&self) -> Option<AnswerKind> {
         match self.edits.get(&Input::Service) {
-            Some(Edit::Service(stance)) => Some(*stance),
+            Some(Edit::Service(answer_kind)) => Some(*answer_kind),
             _ => None,
         }
     }
 
     pub(super) fn stage(&self) -> Stage {
-        self.stance().map_or(Stage::Refusal, Stance::stage)
+        self.answer_kind().map_or(Stage::Refusal, AnswerKind::stage)
     }
 }

@@ -1,16 +1,16 @@
 //! Lists values in the formats that the code parses: matches of its patterns, and credentials of
-//! two halves. No other value gets past such a parser.
+//! two parts. No other value gets past such a parser.
 
 use super::choices::{Choices, is_authorization};
 use super::edit::Edit;
 use super::inputs::{find_name, is_named_by_client};
-use super::text::{Core, Text};
+use super::text::{Content, Text};
 use crate::run::Input;
 
 /// Each is paired with all others.
-const MAX_HALVES: usize = 3;
-/// Parts of the names of fields that hold a half of a credential.
-const HALF_WORDS: [&str; 6] = ["user", "login", "client", "pass", "secret", "key"];
+const MAX_LOGIN_PARTS: usize = 3;
+/// Parts of the names of fields that hold a part of a credential.
+const LOGIN_WORDS: [&str; 6] = ["user", "login", "client", "pass", "secret", "key"];
 
 /// `prefix` is the scheme that has taken the parent this far, or empty.
 pub fn list_edits(choices: &Choices, input: &Input, prefix: &str) -> Vec<Edit> {
@@ -27,8 +27,8 @@ pub fn list_edits(choices: &Choices, input: &Input, prefix: &str) -> Vec<Edit> {
     }
     let mut texts = matches.clone();
     if is_named_by_client(input) && matches.iter().any(|text| text.spell(None).contains(':')) {
-        for half in list_halves(choices) {
-            texts.extend([half.before(":x"), half.after("x:")]);
+        for part in list_login_parts(choices) {
+            texts.extend([part.before(":x"), part.after("x:")]);
         }
     }
     // These tell whether a pattern is still anchored.
@@ -47,7 +47,7 @@ pub fn list_edits(choices: &Choices, input: &Input, prefix: &str) -> Vec<Edit> {
     edits
 }
 
-/// Logins with one configured half and then with two, if the code knows Basic authentication.
+/// Logins with one configured part and then with two, if the code knows Basic authentication.
 pub fn list_logins(choices: &Choices, input: &Input) -> Vec<Edit> {
     let mut prefixes = choices.constants.prefixes.iter().cloned();
     let mut words = choices.constants.values.iter().map(|text| text.spell(None));
@@ -56,11 +56,11 @@ pub fn list_logins(choices: &Choices, input: &Input) -> Vec<Edit> {
     if !is_authorization(input) || !knows_basic {
         return Vec::new();
     }
-    let mut halves = vec![Text::from(Core::Word)];
-    halves.extend(list_halves(choices));
+    let mut login_parts = vec![Text::from(Content::Word)];
+    login_parts.extend(list_login_parts(choices));
     let mut logins = Vec::new();
-    for (position, one) in halves.iter().enumerate() {
-        for other in &halves[position + 1..] {
+    for (position, one) in login_parts.iter().enumerate() {
+        for other in &login_parts[position + 1..] {
             logins.push(Edit::Set(Text::of_login(other.clone(), one.clone())));
             logins.push(Edit::Set(Text::of_login(one.clone(), other.clone())));
         }
@@ -68,16 +68,16 @@ pub fn list_logins(choices: &Choices, input: &Input) -> Vec<Edit> {
     logins
 }
 
-fn list_halves(choices: &Choices) -> Vec<Text> {
-    let mut halves = choices.configured.clone();
-    halves.sort_by_key(|text| !is_named_like_half(text));
-    halves.truncate(MAX_HALVES);
-    halves
+fn list_login_parts(choices: &Choices) -> Vec<Text> {
+    let mut login_parts = choices.configured.clone();
+    login_parts.sort_by_key(|text| !is_named_like_login_part(text));
+    login_parts.truncate(MAX_LOGIN_PARTS);
+    login_parts
 }
 
-fn is_named_like_half(text: &Text) -> bool {
-    let Core::Secret { source, .. } = &text.core else {
+fn is_named_like_login_part(text: &Text) -> bool {
+    let Content::Secret { source, .. } = &text.content else {
         return false;
     };
-    HALF_WORDS.iter().any(|word| source.contains(word))
+    LOGIN_WORDS.iter().any(|word| source.contains(word))
 }

@@ -2,7 +2,7 @@
 
 use super::base::{Base, is_token};
 use super::constants::extend_distinct;
-use super::text::{Core, INVENTED, Text};
+use super::text::{Content, INVENTED, Text};
 use crate::run::Input;
 
 /// How many constants are tried as names, if a plugin walks through all headers or arguments.
@@ -118,8 +118,8 @@ pub fn guess(read: &[Input], base: &Base, constants: &[Text]) -> Vec<Input> {
 }
 
 fn read_as_name(text: &Text) -> Option<String> {
-    match &text.core {
-        Core::Constant(name) if is_token(name) && !text.is_number() => Some(name.clone()),
+    match &text.content {
+        Content::Constant(name) if is_token(name) && !text.is_number() => Some(name.clone()),
         _ => None,
     }
 }

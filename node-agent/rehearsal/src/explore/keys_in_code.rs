@@ -4,7 +4,7 @@
 use kctl_kong_config::secret::signs::names_secret;
 
 use super::inputs::find_name;
-use super::text::{Core, Text};
+use super::text::{Content, Text};
 use crate::run::Input;
 
 /// Shorter values are switches such as `true`, or matches of a pattern.
@@ -14,10 +14,10 @@ const MIN_GENERATED_BYTES: usize = 12;
 
 /// Turns a constant into a secret if it may be a key.
 pub fn hide(input: &Input, text: &mut Text) {
-    if let Core::Constant(value) = &text.core
+    if let Content::Constant(value) = &text.content
         && (is_sent_as_credential(input, value) || looks_generated(value))
     {
-        text.core = Core::Secret {
+        text.content = Content::Secret {
             source: "a hard-coded key".into(),
             value: value.clone(),
         };

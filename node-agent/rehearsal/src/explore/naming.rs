@@ -3,7 +3,7 @@
 
 use super::edit::Edit;
 use super::inputs::{find_name, is_of_client};
-use super::text::{Claims, Core, Text};
+use super::text::{Claims, Content, Text};
 use crate::plan::{Holder, InventedCredential, Request};
 use crate::run::Input;
 use crate::stubs::StubAnswers;
@@ -91,12 +91,12 @@ fn rate_oddity(edit: &Edit) -> usize {
     let Some(text) = edit.text() else {
         return 0;
     };
-    let of_value = match text.core {
-        Core::Word => 0,
-        Core::Empty | Core::Fixed(_) | Core::Constant(_) => 1,
-        Core::Jwt(_) | Core::Padding(_) => 2,
-        Core::Login { .. } => 2 + text.list_secrets(None).len(),
-        Core::Secret { .. } | Core::ConfiguredPadding(_) => 3,
+    let of_value = match text.content {
+        Content::Word => 0,
+        Content::Empty | Content::Fixed(_) | Content::Constant(_) => 1,
+        Content::Jwt(_) | Content::Padding(_) => 2,
+        Content::Login { .. } => 2 + text.list_secrets(None).len(),
+        Content::Secret { .. } | Content::ConfiguredPadding(_) => 3,
     };
     of_value + usize::from(matches!(edit, Edit::Repeated(_)))
 }
@@ -129,12 +129,12 @@ pub(super) fn describe_edit(input: &Input, edit: &Edit) -> String {
         Edit::Absent => format!("no {place}"),
         Edit::Set(text) if *input == Input::Method => format!("the method {}", text.spell(None)),
         Edit::Set(_) if *input == Input::Arguments => "several arguments".into(),
-        Edit::Set(text) if *input == Input::Path && text.core == Core::Empty => {
+        Edit::Set(text) if *input == Input::Path && text.content == Content::Empty => {
             "a slash after the path".into()
         }
         Edit::Set(text) | Edit::WholePath(text) => describe_text(text, &place),
         Edit::Repeated(text) if is_field(input) => describe_text(text, &format!("list {place}")),
-        Edit::Repeated(text) if text.core == Core::Word => format!("a repeated {place}"),
+        Edit::Repeated(text) if text.content == Content::Word => format!("a repeated {place}"),
         Edit::Repeated(text) => describe_text(text, &format!("repeated {place}")),
         Edit::Valueless => format!("a valueless {place}"),
         Edit::Json(json) => format!("{json} in the {place}"),
@@ -162,35 +162,35 @@ fn name_place(input: &Input) -> String {
 }
 
 fn describe_text(text: &Text, place: &str) -> String {
-    let value = match &text.core {
-        Core::Word => return format!("an invented {place}"),
-        Core::Empty => return format!("an empty {place}"),
-        Core::Padding(LARGE_BYTES..) => return format!("a large {place}"),
-        Core::Padding(_) => format!("{} characters", text.spell(None).len()),
-        Core::ConfiguredPadding(padding) if padding.fewer == 0 => {
+    let value = match &text.content {
+        Content::Word => return format!("an invented {place}"),
+        Content::Empty => return format!("an empty {place}"),
+        Content::Padding(LARGE_BYTES..) => return format!("a large {place}"),
+        Content::Padding(_) => format!("{} characters", text.spell(None).len()),
+        Content::ConfiguredPadding(padding) if padding.fewer == 0 => {
             format!("more than {} characters", padding.source)
         }
-        Core::ConfiguredPadding(padding) => format!("{} characters", padding.source),
-        Core::Login { user, password } => describe_login(user, password),
-        Core::Jwt(Claims::Usual) => "an invented JWT".into(),
-        Core::Jwt(Claims::Expired) => "an expired JWT".into(),
-        Core::Jwt(Claims::OnlyId) => "a JWT without the usual claims".into(),
-        Core::Fixed(_) | Core::Constant(_) => format!("'{}'", text.spell(None)),
-        Core::Secret { source, .. } if text.prefix.is_empty() && text.suffix.is_empty() => {
+        Content::ConfiguredPadding(padding) => format!("{} characters", padding.source),
+        Content::Login { user, password } => describe_login(user, password),
+        Content::Jwt(Claims::Usual) => "an invented JWT".into(),
+        Content::Jwt(Claims::Expired) => "an expired JWT".into(),
+        Content::Jwt(Claims::OnlyId) => "a JWT without the usual claims".into(),
+        Content::Fixed(_) | Content::Constant(_) => format!("'{}'", text.spell(None)),
+        Content::Secret { source, .. } if text.prefix.is_empty() && text.suffix.is_empty() => {
             source.clone()
         }
-        Core::Secret { source, .. } => format!("'{}<{source}>{}'", text.prefix, text.suffix),
+        Content::Secret { source, .. } => format!("'{}<{source}>{}'", text.prefix, text.suffix),
     };
     format!("{value} in the {place}")
 }
 
 fn describe_login(user: &Text, password: &Text) -> String {
-    let password = match &password.core {
-        Core::Secret { source, .. } => format!("the password {source}"),
+    let password = match &password.content {
+        Content::Secret { source, .. } => format!("the password {source}"),
         _ => "an invented password".to_owned(),
     };
-    match &user.core {
-        Core::Secret { source, .. } => format!("{password} for {source}"),
+    match &user.content {
+        Content::Secret { source, .. } => format!("{password} for {source}"),
         _ => format!("{password} for an invented user"),
     }
 }

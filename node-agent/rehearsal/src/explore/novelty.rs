@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Variant;
-use super::observation::{Divergence, Ending, Line, Observation};
+use super::observation::{Ending, Line, Mismatch, Observation};
 use super::queue::Cost;
 use crate::plan::{Plan, Request};
 use crate::run::Input;
@@ -42,7 +42,7 @@ impl Doubts {
             .as_ref()
             .and_then(|id| plan.routes.get(id));
         Self {
-            is_bypassed: observation.is_intercepted,
+            is_bypassed: observation.is_answered_by_other,
             is_of_consumer: request.consumer_id().is_some(),
             lacks_plugins: route.is_some_and(|route| !route.left_out.is_empty()),
             has_credentials: !request.credentials.is_empty(),
@@ -67,7 +67,7 @@ pub struct Novelty {
     /// By the position of the base.
     kinds: BTreeMap<usize, BaseKind>,
     facts: BTreeMap<BaseKind, BTreeSet<Fact>>,
-    fewest_edits: BTreeMap<Divergence, usize>,
+    fewest_edits: BTreeMap<Mismatch, usize>,
     /// How often an input was varied: by stage, and by whether the parent reached the upstream.
     variations: BTreeMap<(Input, Stage, bool), usize>,
 }
@@ -94,10 +94,10 @@ impl Novelty {
     }
 
     /// Returns whether no request with as few edits has differed in this way.
-    pub fn record_divergence(&mut self, variant: &Variant, divergence: &Divergence) -> bool {
+    pub fn record_mismatch(&mut self, variant: &Variant, mismatch: &Mismatch) -> bool {
         let fewest = self
             .fewest_edits
-            .entry(divergence.clone())
+            .entry(mismatch.clone())
             .or_insert(usize::MAX);
         let is_smallest = variant.edits.len() < *fewest;
         *fewest = variant.edits.len().min(*fewest);

@@ -28,7 +28,7 @@ pub enum Ending {
 
 /// Requests that differ in the same way probably share a cause.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Divergence {
+pub struct Mismatch {
     endings: [Ending; 2],
     /// The file and line of the new release's error.
     error_site: Option<String>,
@@ -41,12 +41,12 @@ pub struct Observation {
     pub inputs: Vec<Input>,
     pub lines: BTreeSet<Line>,
     pub endings: [Ending; 2],
-    pub divergence: Option<Divergence>,
+    pub mismatch: Option<Mismatch>,
     pub route_id: Option<String>,
     /// A plugin has answered in place of the upstream.
     pub is_answered: bool,
     /// With both releases, another plugin has answered the request as it was sent.
-    pub is_intercepted: bool,
+    pub is_answered_by_other: bool,
 }
 
 impl Observation {
@@ -66,14 +66,14 @@ impl Observation {
             inputs: Vec::new(),
             lines: BTreeSet::new(),
             endings,
-            divergence: find_divergence(exchanges, compared),
+            mismatch: find_mismatch(exchanges, compared),
             route_id: exchanges
                 .iter()
                 .find_map(|exchange| exchange.route_id.clone()),
             is_answered: exchanges
                 .iter()
                 .any(|exchange| exchange.answered_by().is_some()),
-            is_intercepted: as_sent
+            is_answered_by_other: as_sent
                 .iter()
                 .all(|exchange| exchange.answered_by().is_some_and(|name| name != plugin)),
         };
@@ -140,13 +140,13 @@ fn find_error(exchange: &Exchange) -> Option<&str> {
     exchange.handler_calls().find_map(Call::expose_error)
 }
 
-fn find_divergence([former, new]: [&Exchange; 2], endings: [Ending; 2]) -> Option<Divergence> {
+fn find_mismatch([former, new]: [&Exchange; 2], endings: [Ending; 2]) -> Option<Mismatch> {
     let header_names = &list_header_names(former) ^ &list_header_names(new);
     if endings[0] == endings[1] && header_names.is_empty() {
         return None;
     }
     let error = find_error(new).and_then(|error| error.split_once(": "));
-    Some(Divergence {
+    Some(Mismatch {
         endings,
         error_site: error.map(|(site, _)| site.to_owned()),
         header_names,

@@ -12,7 +12,7 @@ pub type Cost = usize;
 /// The cost of a smaller form of a request that differs.
 pub const SHRINKING: Cost = 0;
 /// The lowest cost of all other variants.
-pub const DECISIVE: Cost = 1;
+pub const BEST: Cost = 1;
 /// Dearer variants are dropped, so a plugin that reads little spends little.
 pub const MAX_COST: Cost = 50;
 /// Bounds the memory if a plugin reads hundreds of inputs. It exceeds the budget, because many

@@ -11,17 +11,17 @@ use super::edit::Edit;
 use super::hazards::Hazards;
 use super::novelty::{Discovery, Doubts, Novelty};
 use super::observation::Observation;
-use super::offspring::Parent;
-use super::queue::{Cost, DECISIVE, Queue, SHRINKING};
-use super::series::Repeater;
-use super::service::{ServiceFields, Stance};
+use super::parent::Parent;
+use super::queue::{BEST, Cost, Queue, SHRINKING};
+use super::series::SeriesPlanner;
+use super::service::{AnswerKind, ServiceFields};
 use super::{Variant, assemble, inputs, upstream};
 use crate::plan::{Plan, Request, Sample};
 use crate::run::{Input, Run};
 use crate::stubs::{Stage, StubAnswers};
 
 /// Like configurations get the service's answers after the first has shown the fields.
-const SERVICE_COST_OF_SAMPLE: Cost = DECISIVE + Stance::ALL.len();
+const SERVICE_COST_OF_SAMPLE: Cost = BEST + AnswerKind::ALL.len();
 /// For a further route of a configuration that another sample has too.
 const SURCHARGE_OF_COPY: Cost = 35;
 /// For an input that the changed values of a configuration do not name.
@@ -41,7 +41,7 @@ pub struct Search {
     service_fields: ServiceFields,
     novelty: Novelty,
     queue: Queue,
-    repeater: Repeater,
+    series: SeriesPlanner,
     /// In all variants so far.
     padding_bytes: usize,
     /// The fingerprints of all requests so far. Different edits can give the same request.
@@ -65,7 +65,7 @@ impl Search {
             service_fields: ServiceFields::default(),
             novelty: Novelty::default(),
             queue: Queue::default(),
-            repeater: Repeater::default(),
+            series: SeriesPlanner::default(),
             padding_bytes: 0,
             sent: BTreeSet::new(),
             service_users: BTreeSet::new(),
@@ -77,7 +77,7 @@ impl Search {
             if !search.is_observed {
                 observation.inputs = inputs::list_usual(&base);
             }
-            search.repeater.learn(&base, position, &observation);
+            search.series.learn(&base, position, &observation);
             search.bases.insert(position, base);
             // Timers run only after a variant, so the same request then shows more.
             if !observation.inputs.contains(&Input::Timers) {
@@ -91,7 +91,7 @@ impl Search {
                 .sample()
                 .is_none_or(|sample| filled_samples.insert((sample, doubts)))
             {
-                search.queue_decisive(plan, &variant, &observation);
+                search.queue_wrong_and_right(plan, &variant, &observation);
             }
         }
         search
@@ -112,7 +112,7 @@ impl Search {
         };
         self.hazards.note_answer(&variant.edits);
         if variant.edits.values().all(|edit| !edit.is_large()) {
-            self.repeater
+            self.series
                 .learn(&self.bases[&variant.base], position, &observation);
         }
         self.learn(plan, variant, &observation)
@@ -142,8 +142,8 @@ impl Search {
 
     /// Tries a request that differs without each of its edits, so that the report has the smallest.
     fn shrink(&mut self, variant: &Variant, observation: &Observation) {
-        if let Some(divergence) = &observation.divergence
-            && self.novelty.record_divergence(variant, divergence)
+        if let Some(mismatch) = &observation.mismatch
+            && self.novelty.record_mismatch(variant, mismatch)
         {
             for input in variant.edits.keys() {
                 self.queue.push(SHRINKING, variant.without(input));
@@ -152,7 +152,7 @@ impl Search {
     }
 
     /// Each sample gets a wrong and a right value, even if it has shown nothing new.
-    fn queue_decisive(&mut self, plan: &Plan, variant: &Variant, observation: &Observation) {
+    fn queue_wrong_and_right(&mut self, plan: &Plan, variant: &Variant, observation: &Observation) {
         let base = &self.bases[&variant.base];
         let constants = self.constants.rank(&observation.lines);
         let parent = Parent::new(plan, variant, base, &observation.inputs, constants);
@@ -170,8 +170,8 @@ impl Search {
         if observation.inputs.contains(&Input::Service)
             && self.service_users.insert(sample.cloned())
         {
-            for stance in [Stance::FalseVerdict, Stance::Plausible] {
-                let child = variant.with(&Input::Service, Edit::Service(stance));
+            for answer_kind in [AnswerKind::FalseVerdict, AnswerKind::Plausible] {
+                let child = variant.with(&Input::Service, Edit::Service(answer_kind));
                 self.queue.push(SERVICE_COST_OF_SAMPLE, child);
             }
         }
@@ -188,7 +188,7 @@ impl Search {
         let constants = self.constants.rank(&observation.lines);
         let parent = Parent::new(plan, variant, base, &observation.inputs, constants);
         if !self.is_observed {
-            parent.vary_blindly(&mut self.queue);
+            parent.vary_unobserved(&mut self.queue);
             return;
         }
         for input in parent.inputs.iter().chain(&parent.guessed_inputs) {
@@ -209,7 +209,7 @@ impl Search {
 
     /// The requests of the next series, which has at most `budget`.
     pub fn take_series(&mut self, plan: &Plan, budget: usize) -> Vec<Request> {
-        self.repeater.take(plan, &self.bases, budget)
+        self.series.take(plan, &self.bases, budget)
     }
 
     /// The cheapest variant of `stage` that is valid, safe and new.
@@ -232,7 +232,10 @@ impl Search {
             {
                 self.spent += 1;
                 self.padding_bytes = padding_bytes;
-                let serial = variant.stance().is_some().then_some(plan.requests.len());
+                let serial = variant
+                    .answer_kind()
+                    .is_some()
+                    .then_some(plan.requests.len());
                 return Some(self.build(base, &variant, serial));
             }
         }
@@ -280,7 +283,7 @@ fn observe_bases(
     for (position, request) in plan.requests.iter().enumerate() {
         if request.plugin == *plugin
             && let Some(observation) = Observation::of(request, position, runs)
-            && !(observation.is_intercepted && plan.is_also_sent_with_credentials(position))
+            && !(observation.is_answered_by_other && plan.is_also_sent_with_credentials(position))
         {
             bases.insert(
                 (Doubts::of(plan, request, &observation), position),

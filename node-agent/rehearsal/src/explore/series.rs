@@ -25,17 +25,17 @@ pub struct Series {
 }
 
 #[derive(Default)]
-pub struct Repeater {
+pub struct SeriesPlanner {
     /// Each sample gets a series with a request that passes, and one with a request that does not.
     seen: BTreeSet<(Option<Sample>, bool)>,
     /// The positions of the requests to repeat, by their lowest limit.
     waiting: BTreeSet<(usize, usize)>,
 }
 
-impl Repeater {
+impl SeriesPlanner {
     pub fn learn(&mut self, base: &Base, position: usize, observation: &Observation) {
         if observation.inputs.contains(&Input::State)
-            && !observation.is_intercepted
+            && !observation.is_answered_by_other
             && let Some(lowest) = base.configured.limits.first()
             && self
                 .seen

@@ -38,7 +38,7 @@ const LIFETIME_SECONDS: u32 = 3600;
 
 /// A kind of answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Stance {
+pub enum AnswerKind {
     Unauthorized,
     Forbidden,
     Failure,
@@ -52,7 +52,7 @@ pub enum Stance {
     Status(u16),
 }
 
-impl Stance {
+impl AnswerKind {
     /// The most telling come first.
     pub const ALL: [Self; 7] = [
         Self::AllFalse,
@@ -119,14 +119,14 @@ impl ServiceFields {
     }
 
     pub fn build_answer(&self, variant: &Variant) -> ServiceAnswer {
-        let Some(stance) = variant.stance() else {
+        let Some(answer_kind) = variant.answer_kind() else {
             return ServiceAnswer::Refuses;
         };
-        let mut reply = self.build_reply(stance);
-        if stance == Stance::Failure {
+        let mut reply = self.build_reply(answer_kind);
+        if answer_kind == AnswerKind::Failure {
             return ServiceAnswer::Fails(reply);
         }
-        if stance.stage() != Stage::Approval {
+        if answer_kind.stage() != Stage::Approval {
             return ServiceAnswer::Denies(reply);
         }
         for (input, edit) in &variant.edits {
@@ -137,45 +137,52 @@ impl ServiceFields {
         ServiceAnswer::Agrees(reply)
     }
 
-    fn build_reply(&self, stance: Stance) -> Reply {
+    fn build_reply(&self, answer_kind: AnswerKind) -> Reply {
         let reads_verdict = self.0.iter().any(|path| is_verdict(path));
         let reads_veto = self.0.iter().any(|path| is_veto(path));
-        match stance {
-            Stance::Unauthorized => Reply::new(401, JSON, ERROR, "with an error"),
-            Stance::Forbidden => Reply::without_body(403),
-            Stance::Failure => Reply::new(500, "text/html", HTML, "with HTML"),
-            Stance::FalseVerdict if reads_verdict => self.fill(stance, "with a negative decision"),
-            Stance::FalseVerdict if reads_veto => self.fill_with_vetoes(),
-            // Plausible values deny nothing if the plugin reads no decision beside them.
-            Stance::AllFalse | Stance::FalseVerdict => {
-                self.fill(Stance::AllFalse, "with false fields")
+        match answer_kind {
+            AnswerKind::Unauthorized => Reply::new(401, JSON, ERROR, "with an error"),
+            AnswerKind::Forbidden => Reply::without_body(403),
+            AnswerKind::Failure => Reply::new(500, "text/html", HTML, "with HTML"),
+            AnswerKind::FalseVerdict if reads_verdict => {
+                self.fill(answer_kind, "with a negative decision")
             }
-            Stance::Plausible => self.fill(stance, "with invented fields"),
-            Stance::NoJson => Reply::new(200, "text/html", HTML, "with HTML"),
-            Stance::Status(status) => reply_with_status(status),
+            AnswerKind::FalseVerdict if reads_veto => self.fill_with_vetoes(),
+            // Plausible values deny nothing if the plugin reads no decision beside them.
+            AnswerKind::AllFalse | AnswerKind::FalseVerdict => {
+                self.fill(AnswerKind::AllFalse, "with false fields")
+            }
+            AnswerKind::Plausible => self.fill(answer_kind, "with invented fields"),
+            AnswerKind::NoJson => Reply::new(200, "text/html", HTML, "with HTML"),
+            AnswerKind::Status(status) => reply_with_status(status),
         }
     }
 
-    fn fill(&self, stance: Stance, content: &str) -> Reply {
-        Reply::new(200, JSON, &self.invent_body(stance).to_string(), content)
+    fn fill(&self, answer_kind: AnswerKind, content: &str) -> Reply {
+        Reply::new(
+            200,
+            JSON,
+            &self.invent_body(answer_kind).to_string(),
+            content,
+        )
     }
 
     fn fill_with_vetoes(&self) -> Reply {
-        let mut body = self.invent_body(Stance::FalseVerdict);
+        let mut body = self.invent_body(AnswerKind::FalseVerdict);
         for path in self.0.iter().filter(|path| is_veto(path)) {
             set_field(&mut body, path, Some(json!(true)));
         }
         Reply::new(200, JSON, &body.to_string(), "with a negative decision")
     }
 
-    fn invent_body(&self, stance: Stance) -> Value {
+    fn invent_body(&self, answer_kind: AnswerKind) -> Value {
         let mut body = json!({});
         for name in VERDICTS {
-            set_field(&mut body, name, stance.invent_value(name));
+            set_field(&mut body, name, answer_kind.invent_value(name));
         }
         // An inner field follows its parent, and turns that into an object.
         for path in &self.0 {
-            if let Some(value) = stance.invent_value(path) {
+            if let Some(value) = answer_kind.invent_value(path) {
                 set_field(&mut body, path, Some(value));
             }
         }

@@ -4,7 +4,7 @@
 use std::ops::RangeInclusive;
 
 use super::edit::{Edit, Framing, JSON, Payload};
-use super::text::{Core, Text};
+use super::text::{Content, Text};
 
 /// A smaller body has no room for JSON, and a larger one takes too much time and memory.
 const BODY_BYTES: RangeInclusive<usize> = 16..=10 << 20;
@@ -81,13 +81,13 @@ impl Size {
     fn pad(&self, unit: usize, fewer: usize) -> Text {
         let number = self.number;
         Text::from(match self.source.clone() {
-            Some(source) => Core::ConfiguredPadding(ConfiguredPadding {
+            Some(source) => Content::ConfiguredPadding(ConfiguredPadding {
                 source,
                 number,
                 unit,
                 fewer,
             }),
-            None => Core::Padding(number * unit - fewer),
+            None => Content::Padding(number * unit - fewer),
         })
     }
 }

@@ -15,12 +15,12 @@ pub const FAR_FUTURE: u64 = 4_102_444_800;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Text {
     pub prefix: String,
-    pub core: Core,
+    pub content: Content,
     pub suffix: &'static str,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Core {
+pub enum Content {
     /// An invented word.
     Word,
     /// A name and a password, in Base64.
@@ -52,11 +52,11 @@ pub enum Claims {
     OnlyId,
 }
 
-impl From<Core> for Text {
-    fn from(core: Core) -> Self {
+impl From<Content> for Text {
+    fn from(content: Content) -> Self {
         Self {
             prefix: String::new(),
-            core,
+            content,
             suffix: "",
         }
     }
@@ -64,12 +64,12 @@ impl From<Core> for Text {
 
 impl Text {
     pub fn fixed(value: &str) -> Self {
-        Core::Fixed(value.into()).into()
+        Content::Fixed(value.into()).into()
     }
 
     /// The value of a header for Basic authentication.
     pub fn of_login(user: Self, password: Self) -> Self {
-        let login = Core::Login {
+        let login = Content::Login {
             user: Box::new(user),
             password: Box::new(password),
         };
@@ -78,7 +78,7 @@ impl Text {
 
     /// It begins with a letter, so that it is no number.
     pub fn of_length(bytes: usize) -> Self {
-        Self::from(Core::Padding(bytes - 1)).after("x")
+        Self::from(Content::Padding(bytes - 1)).after("x")
     }
 
     pub fn after(&self, prefix: &str) -> Self {
@@ -101,31 +101,31 @@ impl Text {
             Some(serial) => format!("{INVENTED}{serial}"),
             None => INVENTED.to_owned(),
         };
-        let core = match &self.core {
-            Core::Word => word,
-            Core::Login { user, password } => {
+        let content = match &self.content {
+            Content::Word => word,
+            Content::Login { user, password } => {
                 BASE64_STANDARD.encode(join_login(user, password, serial))
             }
-            Core::Jwt(claims) => write_jwt(*claims, &word),
-            Core::Empty => String::new(),
-            Core::Fixed(value) | Core::Constant(value) | Core::Secret { value, .. } => {
+            Content::Jwt(claims) => write_jwt(*claims, &word),
+            Content::Empty => String::new(),
+            Content::Fixed(value) | Content::Constant(value) | Content::Secret { value, .. } => {
                 value.clone()
             }
-            Core::Padding(bytes) => "0".repeat(*bytes),
-            Core::ConfiguredPadding(padding) => "0".repeat(padding.count_bytes()),
+            Content::Padding(bytes) => "0".repeat(*bytes),
+            Content::ConfiguredPadding(padding) => "0".repeat(padding.count_bytes()),
         };
-        format!("{}{core}{}", self.prefix, self.suffix)
+        format!("{}{content}{}", self.prefix, self.suffix)
     }
 
     /// Its secrets, both plain and encoded.
     pub fn list_secrets(&self, serial: Option<usize>) -> Vec<String> {
-        match &self.core {
-            Core::Secret { value, .. } => vec![value.clone()],
-            Core::Login { user, password } => {
+        match &self.content {
+            Content::Secret { value, .. } => vec![value.clone()],
+            Content::Login { user, password } => {
                 let mut secrets = user.list_secrets(serial);
                 secrets.extend(password.list_secrets(serial));
                 if !secrets.is_empty() {
-                    secrets.push(Self::from(self.core.clone()).spell(serial));
+                    secrets.push(Self::from(self.content.clone()).spell(serial));
                 }
                 secrets
             }
@@ -134,9 +134,9 @@ impl Text {
     }
 
     pub fn count_padding_bytes(&self) -> usize {
-        match &self.core {
-            Core::Padding(bytes) => *bytes,
-            Core::ConfiguredPadding(padding) => padding.count_bytes(),
+        match &self.content {
+            Content::Padding(bytes) => *bytes,
+            Content::ConfiguredPadding(padding) => padding.count_bytes(),
             _ => 0,
         }
     }

@@ -12,7 +12,7 @@ use kctl_router::entities::Kind;
 use super::catalog::Config;
 use super::gaps::{Gaps, Reason};
 use super::lookup::{CONCURRENT_LOOKUPS, Lookup, MAX_SCANNED_ROUTES, concurrently};
-use super::samples::{self, Choice};
+use super::samples::{self, ChosenSample};
 use super::{bundled, route_search};
 
 /// A person waits for this rehearsal. A route counts again for each consumer's configuration.
@@ -26,7 +26,7 @@ const MAX_CANDIDATES: usize = 4 * MAX_ROUTES;
 pub async fn choose(
     lookup: &Lookup<'_>,
     gaps: &mut BTreeMap<PluginName, Gaps>,
-) -> Result<Vec<Choice>, Failure> {
+) -> Result<Vec<ChosenSample>, Failure> {
     let limit = MAX_CANDIDATES.div_ceil(gaps.len().max(1)).min(MAX_ROUTES);
     let mut configs_by_plugin = Vec::new();
     let mut candidates = Vec::new();
@@ -62,8 +62,8 @@ pub async fn find_spares(
     lookup: &Lookup<'_>,
     plugin: &PluginName,
     configs: &[&Config],
-    samples: &[Choice],
-) -> Result<Vec<Choice>, Failure> {
+    samples: &[ChosenSample],
+) -> Result<Vec<ChosenSample>, Failure> {
     let room = MAX_WITH_SPARES.saturating_sub(samples.len());
     if room == 0 {
         return Ok(Vec::new());
@@ -125,13 +125,13 @@ async fn lacks_parent(lookup: &Lookup<'_>, config: &Config) -> Result<bool, Fail
 #[derive(Default)]
 struct Selection {
     /// One for each route and consumer. Its requests pass all changed plugins of the route.
-    choices: Vec<Choice>,
+    choices: Vec<ChosenSample>,
     /// The plugins whose change may affect more routes.
     incomplete_plugins: BTreeSet<PluginName>,
 }
 
 impl Selection {
-    fn add(&mut self, choice: Choice) {
+    fn add(&mut self, choice: ChosenSample) {
         let position = self.choices.iter().position(|other| {
             other.route.real_id == choice.route.real_id && other.consumer_id == choice.consumer_id
         });
@@ -166,7 +166,11 @@ impl Selection {
     }
 
     /// `choices` belong to one plugin. Each may cost a lookup of its service.
-    async fn add_usable(&mut self, lookup: &Lookup<'_>, choices: &[Choice]) -> Result<(), Failure> {
+    async fn add_usable(
+        &mut self,
+        lookup: &Lookup<'_>,
+        choices: &[ChosenSample],
+    ) -> Result<(), Failure> {
         for batch in choices.chunks(CONCURRENT_LOOKUPS) {
             if self.incomplete_plugins.contains(&batch[0].plugin) {
                 break;
@@ -186,7 +190,7 @@ impl Selection {
     }
 }
 
-fn merge(kept: &mut Choice, other: Choice) {
+fn merge(kept: &mut ChosenSample, other: ChosenSample) {
     kept.configurations += other.configurations;
     // The rehearsal takes a request as far as its plugin, so name the plugin behind the login.
     if bundled::demands_credentials(kept.plugin.as_str()) {
@@ -198,7 +202,7 @@ async fn list_further_choices(
     lookup: &Lookup<'_>,
     plugin: &PluginName,
     configs: &[&Config],
-) -> Result<Vec<Choice>, Failure> {
+) -> Result<Vec<ChosenSample>, Failure> {
     let lookups = configs
         .iter()
         .map(|config| route_search::list_affected(lookup, config))
@@ -206,7 +210,7 @@ async fn list_further_choices(
     let routes_by_config = concurrently(lookups).await?;
     let mut choices = Vec::new();
     for (config, routes) in configs.iter().zip(routes_by_config) {
-        choices.extend(routes.into_iter().map(|route| Choice {
+        choices.extend(routes.into_iter().map(|route| ChosenSample {
             plugin: plugin.clone(),
             route,
             consumer_id: config.scope.consumer.clone(),

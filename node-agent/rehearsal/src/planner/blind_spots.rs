@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use kctl_protocol::rehearsal::Gap;
 
 use super::catalog::{Catalog, Config};
-use super::samples::Choice;
+use super::samples::ChosenSample;
 use super::{bundled, login};
 
-pub fn list(catalog: &Catalog, plugin: &str, samples: &[Choice]) -> Vec<Gap> {
+pub fn list(catalog: &Catalog, plugin: &str, samples: &[ChosenSample]) -> Vec<Gap> {
     let mut is_rehearsed = false;
     let mut hidden_fields = BTreeSet::new();
     for sample in samples {
@@ -36,7 +36,11 @@ pub fn list(catalog: &Catalog, plugin: &str, samples: &[Choice]) -> Vec<Gap> {
 }
 
 /// Names the other plugins on the sampled routes that run without the values of a partial.
-pub fn list_missing_partials(catalog: &Catalog, plugin: &str, samples: &[Choice]) -> Vec<Gap> {
+pub fn list_missing_partials(
+    catalog: &Catalog,
+    plugin: &str,
+    samples: &[ChosenSample],
+) -> Vec<Gap> {
     let neighbours: BTreeSet<_> = samples
         .iter()
         .filter(|sample| sample.plugin.as_str() == plugin)

@@ -17,7 +17,7 @@ use super::catalog::{Catalog, Config, Side};
 use super::credentials::Credential;
 use super::login::Inventions;
 use super::lookup::{Lookup, concurrently};
-use super::{bundled, stand_ins};
+use super::{bundled, substitutes};
 use crate::plan;
 
 /// The document has no certificates and no workspaces. `ttl` is a duration in the Admin API, but a
@@ -161,7 +161,7 @@ impl Contents {
             self.inventions.relax(&config.id, &mut row);
             // A fork may have the name of one of Kong's plugins, and another schema.
             if !catalog.is_upgraded(&config.plugin) {
-                stand_ins::substitute(&config.plugin, &mut row);
+                substitutes::substitute(&config.plugin, &mut row);
             }
             rows.push(row);
         }

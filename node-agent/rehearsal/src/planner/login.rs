@@ -30,7 +30,7 @@ use self::auth_plugin::{AuthFinder, AuthPlugin, Mechanism};
 pub use self::demands::list_hidden_changes;
 use super::catalog::Side;
 use super::lookup::Lookup;
-use super::samples::Choice;
+use super::samples::ChosenSample;
 use crate::plan::{Holder, InventedCredential};
 
 /// A request, and the invented credentials in it.
@@ -110,7 +110,7 @@ impl<'a> Logins<'a> {
     }
 
     /// Returns the requests of a sample: first without credentials, and then with them.
-    pub async fn plan_attempts(&mut self, sample: &Choice, drafts: &[Draft]) -> Vec<Attempt> {
+    pub async fn plan_attempts(&mut self, sample: &ChosenSample, drafts: &[Draft]) -> Vec<Attempt> {
         let mut attempts = Vec::from_iter(drafts.iter().map(Attempt::without_credentials));
         let former = self.finder.find(&sample.route, Side::Former).await;
         let new = self.finder.find(&sample.route, Side::New).await;
@@ -177,7 +177,7 @@ impl<'a> Logins<'a> {
     /// another algorithm. A plugin gets them on one route, unless it checks the credential itself.
     async fn vary_logins(
         &mut self,
-        sample: &Choice,
+        sample: &ChosenSample,
         auth_plugins: &[AuthPlugin],
         account: &Account,
         drafts: &[Draft],
@@ -208,7 +208,7 @@ impl<'a> Logins<'a> {
         logins
     }
 
-    fn list_accounts(&mut self, sample: &Choice) -> Vec<(Holder, Account)> {
+    fn list_accounts(&mut self, sample: &ChosenSample) -> Vec<(Holder, Account)> {
         if let Some(id) = &sample.consumer_id {
             return vec![(Holder::Usual, Account::of(id))];
         }
@@ -219,7 +219,7 @@ impl<'a> Logins<'a> {
     }
 
     /// Whether the sample belongs to the consumer that stands for clients without credentials.
-    pub async fn is_for_anonymous(&mut self, sample: &Choice) -> bool {
+    pub async fn is_for_anonymous(&mut self, sample: &ChosenSample) -> bool {
         let Some(id) = &sample.consumer_id else {
             return false;
         };

@@ -13,24 +13,24 @@ use kctl_router::matching::route::Route;
 use serde_json::json;
 
 use super::pin::Pin;
-use super::samples::Choice;
+use super::samples::ChosenSample;
 use crate::plan::Request;
 
 const USUAL_METHODS: [&str; 2] = ["GET", "POST"];
 const MAX_REQUESTS_OF_ROUTE: usize = 2;
 
 /// A sampled route as the rehearsal's Kongs get it, with the requests that reach it.
-pub struct Visit {
+pub struct RouteRequests {
     pub route: Route,
     pub requests: Vec<Draft>,
 }
 
-/// Plans a visit for each sampled route. Both maps are keyed by the routes' ids on the real gateway.
-pub fn plan_visits(
-    samples: &[Choice],
+/// Plans the requests for each sampled route. Both maps are keyed by the routes' ids on the real gateway.
+pub fn plan_requests(
+    samples: &[ChosenSample],
     probes: &[Request],
     probed_routes: &BTreeMap<String, Route>,
-) -> BTreeMap<String, Visit> {
+) -> BTreeMap<String, RouteRequests> {
     // Several configurations may be sampled on one route.
     let sampled_routes: BTreeMap<&str, &Route> = samples
         .iter()
@@ -57,7 +57,7 @@ pub fn plan_visits(
     };
     sampled_routes
         .iter()
-        .map(|(id, route)| (id.to_string(), routing.plan_visit(route)))
+        .map(|(id, route)| (id.to_string(), routing.plan_route(route)))
         .collect()
 }
 
@@ -73,7 +73,7 @@ struct Routing<'a> {
 }
 
 impl Routing<'_> {
-    fn plan_visit(&self, route: &Route) -> Visit {
+    fn plan_route(&self, route: &Route) -> RouteRequests {
         let condition = route.condition();
         let mut requests = self.requests[route.id()].clone();
 
@@ -92,7 +92,7 @@ impl Routing<'_> {
             }
             self.pin.apply(&mut route, &mut requests);
         }
-        Visit { route, requests }
+        RouteRequests { route, requests }
     }
 
     /// Whether `route` may take the requests of another sampled route, even if that is pinned. Two

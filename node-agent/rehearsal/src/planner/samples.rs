@@ -25,9 +25,8 @@ pub const MAX_SAMPLES: usize = 50;
 /// Limits the lookups if most configurations turn out to have no route.
 const SEARCHES_PER_SAMPLE: usize = 4;
 
-/// A chosen sample.
 #[derive(Clone)]
-pub struct Choice {
+pub struct ChosenSample {
     pub plugin: PluginName,
     pub route: Route,
     pub consumer_id: Option<String>,
@@ -38,7 +37,7 @@ pub struct Choice {
     pub is_spare: bool,
 }
 
-impl Choice {
+impl ChosenSample {
     /// The route, service and consumer of its requests.
     pub fn scope(&self) -> Scope {
         Scope {
@@ -55,7 +54,7 @@ pub async fn choose<'a>(
     configs: &[&'a Config],
     limit: usize,
     gaps: &mut Gaps,
-) -> Result<Vec<Choice>, Failure> {
+) -> Result<Vec<ChosenSample>, Failure> {
     let groups = variety::group_and_order(lookup.catalog, configs);
     let mut searches = find_first_routes(lookup, groups, limit, gaps).await?;
     find_further_routes(lookup, &mut searches, limit).await?;
@@ -143,7 +142,7 @@ async fn find_further_routes<'a>(
 }
 
 /// Takes the best route of every group, then the second best of every group, and so on.
-fn take_in_turns(searches: &[Search<'_>], plugin: &PluginName, limit: usize) -> Vec<Choice> {
+fn take_in_turns(searches: &[Search<'_>], plugin: &PluginName, limit: usize) -> Vec<ChosenSample> {
     let mut choices = Vec::new();
     for turn in 0..limit {
         for search in searches {
@@ -151,7 +150,7 @@ fn take_in_turns(searches: &[Search<'_>], plugin: &PluginName, limit: usize) -> 
                 continue;
             };
             let configurations = if turn == 0 { search.group.len() } else { 0 };
-            choices.push(Choice {
+            choices.push(ChosenSample {
                 plugin: plugin.clone(),
                 route: route.clone(),
                 consumer_id: config.scope.consumer.clone(),

@@ -1,4 +1,4 @@
-//! Slips behind a pattern, and in the check of a credential of two halves.
+//! Slips behind a pattern, and in the check of a credential of two parts.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 

@@ -9,7 +9,7 @@ use kctl_router::entities::{Source, row};
 use serde_json::Value;
 
 use super::{Catalog, Config, Role, Side};
-use crate::planner::{bundled, stand_ins};
+use crate::planner::{bundled, substitutes};
 
 /// Edited configurations, removed plugins and coming releases, in any mix.
 #[derive(Clone, Debug, Default)]
@@ -81,7 +81,7 @@ impl Catalog {
             }
             let mut row = row.clone();
             if let Some(former) = former {
-                stand_ins::keep_generated_secret(former, &mut row);
+                substitutes::keep_generated_secret(former, &mut row);
             }
             config.settings = Some(self.intern_settings(row));
             written.push(config);

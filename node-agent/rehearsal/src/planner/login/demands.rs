@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::auth_plugin::Mechanism;
 use super::present::LIFETIME;
-use crate::planner::stand_ins::open_fields;
+use crate::planner::substitutes::open_fields;
 
 pub fn relax(mechanism: Mechanism, plugin_row: &mut Value) {
     let fields = open_fields(plugin_row);

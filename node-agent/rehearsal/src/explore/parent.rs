@@ -5,11 +5,11 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::base::Base;
 use super::choices::Choices;
-use super::constants::Ranked;
+use super::constants::RankedConstants;
 use super::edit::Edit;
 use super::inputs::{self, find_name, is_named_by_client};
-use super::queue::{Cost, DECISIVE, MAX_COST, Queue};
-use super::text::{Core, Text};
+use super::queue::{BEST, Cost, MAX_COST, Queue};
+use super::text::{Content, Text};
 use super::{Variant, formats};
 use crate::plan::Plan;
 use crate::run::Input;
@@ -41,7 +41,7 @@ impl<'a> Parent<'a> {
         variant: &'a Variant,
         base: &'a Base,
         read: &[Input],
-        constants: Ranked,
+        constants: RankedConstants,
     ) -> Self {
         let configured = Vec::from_iter(base.configured.values.iter().take(MAX_COST).cloned());
         let mut settable = inputs::list_settable(read, base);
@@ -75,14 +75,14 @@ impl<'a> Parent<'a> {
             formats::list_edits(&self.choices, input, prefix),
             formats::list_logins(&self.choices, input),
         ] {
-            for (cost, edit) in (DECISIVE + surcharge..=MAX_COST).zip(edits) {
+            for (cost, edit) in (BEST + surcharge..=MAX_COST).zip(edits) {
                 queue.push(cost, self.add_edit(self.variant, input, edit));
             }
         }
     }
 
     /// Queues the fixed set for a plugin whose reading is not observed.
-    pub fn vary_blindly(&self, queue: &mut Queue) {
+    pub fn vary_unobserved(&self, queue: &mut Queue) {
         for input in &self.inputs {
             self.vary_in_steps(input, 0, USUAL_FACTOR, queue);
         }
@@ -92,7 +92,7 @@ impl<'a> Parent<'a> {
         if surcharge >= MAX_COST {
             return;
         }
-        let costs = (DECISIVE + surcharge..=MAX_COST).step_by(step);
+        let costs = (BEST + surcharge..=MAX_COST).step_by(step);
         for (cost, edit) in costs.zip(self.choices.list_edits(input)) {
             queue.push(cost, self.add_edit(self.variant, input, edit));
         }
@@ -100,7 +100,7 @@ impl<'a> Parent<'a> {
 
     /// Queues an invented value, and the configuration's own values, in all unset inputs at once.
     pub fn fill_all(&self, surcharge: Cost, queue: &mut Queue) {
-        queue.push(DECISIVE + surcharge, self.fill(|| Core::Word.into()));
+        queue.push(BEST + surcharge, self.fill(|| Content::Word.into()));
         for (cost, text) in OWN_VALUE_COSTS.into_iter().zip(&self.choices.configured) {
             queue.push(cost + surcharge, self.fill(|| text.clone()));
         }
@@ -138,7 +138,7 @@ impl<'a> Parent<'a> {
     fn fill(&self, mut choose: impl FnMut() -> Text) -> Variant {
         let mut variant = self.variant.clone();
         for input in self.list_unset() {
-            variant = self.add_edit(&variant, input, self.choices.dress(input, &choose()));
+            variant = self.add_edit(&variant, input, self.choices.with_scheme(input, &choose()));
         }
         variant
     }

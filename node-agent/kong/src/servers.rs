@@ -300,8 +300,8 @@ impl Server {
         *found == with_start_command
     }
 
-    /// A query command that starts no server. It prints the answer to the query, which
-    /// is stored with the release.
+    /// A query command that starts no server. It prints the answer to the query, which is stored
+    /// with the release.
     pub fn passive_query(&self) -> String {
         dump::build_query(&self.files().join(DUMP_FILE))
     }

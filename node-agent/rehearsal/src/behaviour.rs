@@ -1,5 +1,5 @@
-//! Saves what plugins did with the requests of a trial as a file. To check a later run, it reads the
-//! file as a run too, and [`crate::compare`] compares the two.
+//! Saves what plugins did with the requests of a trial as a file. To check a later run, it reads
+//! the file as a run too, and [`crate::compare`] compares the two.
 //!
 //! Each side also has a *control*: a run of the same requests without the tried plugins. What the
 //! control shows too is Kong's own work, so it may change with Kong's version.

@@ -1,7 +1,8 @@
 //! Attributes logged requests to routes, and finds the routes that a change affects.
 //!
 //! This is not Kong's router. A log has no headers and often no host, so it cannot always tell
-//! routes apart. Requests are therefore counted under a [`RouteKey`], which stands for one of these:
+//! routes apart. Requests are therefore counted under a [`RouteKey`], which stands for one of
+//! these:
 //!
 //! - One route.
 //! - A *cohort*: routes that look the same in a log, such as those that differ only in a header.
@@ -69,8 +70,8 @@ pub struct RouteTable {
     router: Router,
 
     combinations: Combinations,
-    /// For each group, whether a request that it may match went uncounted, because too many
-    /// routes may match it. Empty until that happens.
+    /// For each group, whether a request that it may match went uncounted, because too many routes
+    /// may match it. Empty until that happens.
     crowded: Vec<bool>,
 
     // Kept between requests to save allocations.

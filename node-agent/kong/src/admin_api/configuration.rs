@@ -170,8 +170,8 @@ async fn add_schemas(
     Ok(())
 }
 
-/// Like [`read_objects`], but a 403 also counts as no rows. Kong Enterprise answers that
-/// without a licence for consumer groups, or without the right to read them.
+/// Like [`read_objects`], but a 403 also counts as no rows. Kong Enterprise answers that without a
+/// licence for consumer groups, or without the right to read them.
 async fn read_consumer_groups(workspace: &Workspace<'_>) -> Result<Vec<Object>, Failure> {
     match probe_collection(workspace, "consumer_groups").await? {
         StatusCode::FORBIDDEN | StatusCode::NOT_FOUND => Ok(Vec::new()),

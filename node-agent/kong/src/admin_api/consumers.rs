@@ -1,6 +1,6 @@
 //! Reads the consumers that plugin configurations refer to. A Kong can have millions of others.
 //!
-//! They refer to one by its id, username or custom id. The search has three stages: read pages while
+//! A reference is an id, a username or a custom id. The search has three stages: read pages while
 //! that is cheaper, look up the remaining references one by one, and scan all consumers only for a
 //! reference that a lookup cannot express.
 //!
@@ -105,8 +105,7 @@ pub(super) async fn find(
     Ok(search.consumers.into_values().collect())
 }
 
-/// Looks one consumer up by id or username, and then by custom id. Returns null if there is
-/// none.
+/// Looks one consumer up by id or username, and then by custom id. Returns null if there is none.
 async fn look_up(api: &AdminApi, path: &str, reference: &str) -> Result<Value, Failure> {
     if is_safe_in_path(reference)
         && let Some(row) = api

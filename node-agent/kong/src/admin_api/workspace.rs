@@ -55,8 +55,8 @@ impl AdminApi {
         self.open(NO_WORKSPACE)
     }
 
-    /// The workspace whose configurations kctl manages: `default`, or the first one if Kong does not
-    /// list that.
+    /// The workspace whose configurations kctl manages: `default`, or the first one if Kong does
+    /// not list that.
     pub async fn open_default_workspace(&self) -> Result<Workspace<'_>, Failure> {
         let names = self.list_workspaces().await?;
         let default = names.iter().find(|name| *name == DEFAULT_WORKSPACE);

@@ -7,8 +7,8 @@
 //! gets it as `KONG_<KEY>`. A line that was edited but never loaded looks the same and is treated
 //! the same: the running setting stays, and the difference is reported.
 //!
-//! [`EnvironmentCache::infer`] finds these settings by running `kong prepare` in a
-//! temporary prefix, and comparing the result with the settings of the real prefix.
+//! [`EnvironmentCache::infer`] finds these settings by running `kong prepare` in a temporary
+//! prefix, and comparing the result with the settings of the real prefix.
 
 mod renderer;
 

@@ -2,9 +2,8 @@
 //! command line.
 //!
 //! The file has kong.conf's format, in random order and without empty values. It describes what the
-//! next HUP loads. Kong deletes and re-creates it with every `prepare` and `reload`. Kong 0.9
-//! calls it `kong.conf`. Older versions have none: there, the next reload loads the node's own
-//! file.
+//! next HUP loads. Kong deletes and re-creates it with every `prepare` and `reload`. Kong 0.9 calls
+//! it `kong.conf`. Older versions have none: there, the next reload loads the node's own file.
 
 mod delays;
 mod differences;

@@ -1,9 +1,9 @@
 //! Checks that the settings which kctl edits in kong.conf are the ones that the running Kong has.
 //!
-//! The running settings are read from the output of `kong prepare`.
-//! If they differ, the age of the file tells why. A kong.conf that is newer than the prepared
-//! configuration has an edit that Kong never loaded. Otherwise a `KONG_*` variable overrides the
-//! file, and would override kctl's edit too.
+//! The running settings are read from the output of `kong prepare`. If they differ, the age of the
+//! file tells why. A kong.conf that is newer than the prepared configuration has an edit that Kong
+//! never loaded. Otherwise a `KONG_*` variable overrides the file, and would override kctl's edit
+//! too.
 
 use std::collections::BTreeSet;
 

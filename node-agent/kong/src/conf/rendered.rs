@@ -2,8 +2,8 @@
 //! Kong keeps no record of a custom template, and every `prepare` and `reload` overwrites these
 //! files.
 //!
-//! So before a change, the agent renders the files into a temporary prefix. It refuses
-//! the change if a reload would lose or add a directive that has nothing to do with plugins.
+//! So before a change, the agent renders the files into a temporary prefix. It refuses the change
+//! if a reload would lose or add a directive that has nothing to do with plugins.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

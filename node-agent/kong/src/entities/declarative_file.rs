@@ -1,10 +1,10 @@
 //! Replaces the user's declarative file. Links to it, its owner and its mode stay as they are.
 //!
-//! The new text is first written beside the file, and later renamed. In between,
-//! the caller can let Kong load it.
+//! The new text is first written beside the file, and later renamed. In between, the caller can let
+//! Kong load it.
 //!
-//! The agent may run as root in a directory that other users can change. So it writes through
-//! paths that lead through the open directory and cannot be redirected by a link.
+//! The agent may run as root in a directory that other users can change. So it writes through paths
+//! that lead through the open directory and cannot be redirected by a link.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::fs::Metadata;

@@ -1,8 +1,8 @@
 //! Recognizes the entities of the Kong Ingress Controller by their tags, and names their Kubernetes
 //! objects.
 //!
-//! The controller makes entities from Kubernetes objects, so a removal asks the user to delete those
-//! objects.
+//! The controller makes entities from Kubernetes objects, so a removal asks the user to delete
+//! those objects.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::BTreeSet;

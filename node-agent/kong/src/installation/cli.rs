@@ -1,8 +1,8 @@
 //! Runs Kong's command line with a known environment, a neutral directory, a time limit and bounded
 //! output. A command that times out or is cancelled is killed with its process group.
 //!
-//! In a container, `kctl node-agent run` starts both Kong and the agent. The agent's
-//! own environment and working directory are also Kong's.
+//! In a container, `kctl node-agent run` starts both Kong and the agent. The agent's own
+//! environment and working directory are also Kong's.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,10 +1,10 @@
-//! Runs `kong migrations` for the plugins that the caller names, and no others.
+//! Runs `kong migrations` for the plugins in [`Migrations::planned`], and no others.
 //!
 //! Kong's command takes no names: it migrates its core and every listed plugin. So it gets a list
 //! of only the planned plugins, and does not run while Kong has migrations of its own left.
 //!
-//! A migration has two parts. Kong lists it as new until `kong migrations up` has run the first, and then
-//! as pending until `kong migrations finish` has run the second.
+//! A migration has two parts. Kong lists it as new until `kong migrations up` has run the first,
+//! and then as pending until `kong migrations finish` has run the second.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -3,8 +3,8 @@
 //! systemd ends all processes in the group of a unit or a login, including those with a session of
 //! their own.
 //!
-//! A process is in one group of each hierarchy. Version 2 has a single hierarchy, and version 1
-//! has one for each controller.
+//! A process is in one group of each hierarchy. Version 2 has a single hierarchy, and version 1 has
+//! one for each controller.
 
 use std::fs::File;
 use std::io::{self, Write as _};

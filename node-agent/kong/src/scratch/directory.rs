@@ -1,8 +1,8 @@
 //! The directory around a scratch prefix. It stays the agent's, so other users cannot put links
 //! where the agent writes.
 //!
-//! Kong's commands may run as another user
-//! than the agent: `Rights::drops_root` holds if the agent is root and that user is not.
+//! Kong's commands may run as another user than the agent: `Rights::drops_root` holds if the agent
+//! is root and that user is not.
 #![expect(clippy::disallowed_methods, reason = "no other user can write here")]
 
 use std::collections::BTreeSet;

@@ -81,8 +81,8 @@ impl<'a> ScratchKong<'a> {
         }
         // The secret is usually checked by an injected directive (`nginx_admin_…` in kong.conf).
         let dialect = &self.launcher.dialect;
-        // For an older Kong, the rewrite adds that check. It needs `kong prepare`, which of those
-        // versions only the ones with `ReloadMethod::Reload` have.
+        // For an older Kong, the rewrite adds that check. It needs `kong prepare`, which an older
+        // Kong has only with `ReloadMethod::Reload`.
         !dialect.can_inject_directives() && dialect.reload_method == ReloadMethod::Reload
     }
 

@@ -1,5 +1,5 @@
-//! Says where the Kong is from which scratch Kongs are started. A preflight or a rehearsal adds what
-//! to test in them.
+//! Says where the Kong is from which scratch Kongs are started. A preflight or a rehearsal adds
+//! what to test in them.
 
 use std::path::Path;
 use std::time::Duration;

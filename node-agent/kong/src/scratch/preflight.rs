@@ -1,6 +1,6 @@
 //! The preflight: tests that a list of plugins loads, with the node's own Kong and settings, in a
-//! temporary prefix. It also tests that new releases accept their existing
-//! configurations. The running Kong does not change.
+//! temporary prefix. It also tests that new releases accept their existing configurations. The
+//! running Kong does not change.
 //!
 //! There are two checks:
 //!

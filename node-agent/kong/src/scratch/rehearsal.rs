@@ -10,7 +10,7 @@
 //! Each arrow is a Unix socket in the scratch directory. Each side gets its own Kong, so that no
 //! cache or counter passes from one side to the other.
 //!
-//! The *seal* denies a Kong the network, and writes outside that directory.
+//! The *seal* cuts a Kong off from the network, and lets it write only in that directory.
 
 mod configs;
 mod exploration;

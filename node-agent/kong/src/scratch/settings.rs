@@ -66,7 +66,7 @@ const PROCESS_SETTINGS: [(&str, &str); 10] = [
 pub(super) struct Settings {
     /// The part of the node's settings that is safe for a scratch Kong.
     inherited: ScratchConfig,
-    /// The node's variables that only plugins read.
+    /// The node's variables that are no settings, and that plugins may read.
     plugin_variables: Environment,
     /// The node's other `KONG_*` variables, if `inherited` lacks them or has other values.
     pub withheld_variables: BTreeSet<String>,

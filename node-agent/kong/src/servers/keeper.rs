@@ -1,6 +1,6 @@
 //! `kctl-keeper`: the small supervisor that runs the server of one plugin in Go, restarts it, and
-//! rotates its output. It is a copy of kctl's executable in the server's directory.
-//! Three of its subcommands start each other:
+//! rotates its output. It is a copy of kctl's executable in the server's home directory. Three of
+//! its subcommands start each other:
 //!
 //! ```text
 //! Kong's master ──▶ query ──┐

@@ -1,7 +1,7 @@
 //! Keeps the `kctl-keeper` in each plugin server's directory equal to the running kctl.
 //!
-//! The keeper restarts the server when it exits, and is a copy of kctl's executable. An upgrade
-//! of kctl's package does not replace such copies, so the agent does.
+//! The keeper restarts the server when it exits, and is a copy of kctl's executable. An upgrade of
+//! kctl's package does not replace such copies, so the agent does.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};

@@ -1,8 +1,8 @@
 //! Checks the server of a plugin in Go: that a new release starts, and that a running server is
 //! the expected executable. Every function may block.
 //!
-//! With `-dump`, the executable describes its plugin as JSON.
-//! Each release also stores its dump in a file, and Kong gets that stored one.
+//! With `-dump`, the executable describes its plugin as JSON. Each release also stores its dump in
+//! a file, and Kong gets that stored one.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, Read as _};

@@ -1,5 +1,5 @@
-//! Collects what the comparison of two releases finds: differences, and the requests
-//! that could not be rehearsed.
+//! Collects what the comparison of two releases finds: differences, and the requests that could not
+//! be rehearsed.
 
 use std::collections::{BTreeMap, BTreeSet};
 

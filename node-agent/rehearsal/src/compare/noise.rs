@@ -185,9 +185,8 @@ fn split_by_channel(exchange: &Exchange) -> BTreeMap<Option<Channel>, Details> {
     by_channel
 }
 
-/// Replaces each exchange that another plugin has answered with the same request with
-/// that plugin turned off. Drops such an exchange if the run ended before its bypass, and keeps all
-/// others unchanged.
+/// Replaces each exchange that another plugin has answered with its bypass. Drops such an exchange
+/// if the run ended before its bypass, and keeps all others unchanged.
 fn take_bypasses<'a>(exchanges: &[&'a Exchange], tested_plugin: &str) -> Exchanges<'a> {
     exchanges
         .iter()

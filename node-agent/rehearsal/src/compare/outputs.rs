@@ -1,5 +1,5 @@
-//! Compares the outputs of both releases: what they send to services, write to shared
-//! dictionaries and log, and how long they wait. No such difference stops a change.
+//! Compares the outputs of both releases: what they send to services, write to shared dictionaries
+//! and log, and how long they wait. No such difference stops a change.
 
 use kctl_protocol::plural;
 use kctl_protocol::rehearsal::DifferenceKind;

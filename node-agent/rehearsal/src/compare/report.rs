@@ -1,5 +1,5 @@
-//! Condenses the findings of a rehearsal into a report of a few lines. Findings of one cause share a
-//! line, and so do gaps with the same reason.
+//! Condenses the findings of a rehearsal into a report of a few lines. Findings of one cause share
+//! a line, and so do gaps with the same reason.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! A request of the planner. Its variants must be valid HTTP, and keep its route and its
-//! invented credentials.
+//! A request of the planner. Its variants must be valid HTTP, and keep its route and its invented
+//! credentials.
 
 use kctl_router::entities::row::list_rows;
 use kctl_router::matching::condition::Condition;

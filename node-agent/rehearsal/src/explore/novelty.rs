@@ -1,7 +1,7 @@
 //! Decides whether a request has shown something new, and what its variants cost.
 //!
-//! Bases that run the same lines under the same assumptions share their discoveries.
-//! So fifty like configurations are explored once.
+//! Bases that run the same lines under the same assumptions share their discoveries. So fifty like
+//! configurations are explored once.
 
 use std::collections::{BTreeMap, BTreeSet};
 

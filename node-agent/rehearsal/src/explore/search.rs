@@ -272,8 +272,8 @@ impl Search {
     }
 }
 
-/// The plugin's bases, by doubts and position. If another plugin answers a request, the same one with
-/// credentials takes its place.
+/// The plugin's bases, by doubts and position. If another plugin answers a request, the same one
+/// with credentials takes its place.
 fn observe_bases(
     plan: &Plan,
     plugin: &PluginName,

@@ -1,5 +1,5 @@
-//! Lists bodies and values on both sides of a number in the code or the configuration that
-//! may limit their length.
+//! Lists bodies and values on both sides of a number in the code or the configuration that may
+//! limit their length.
 
 use std::ops::RangeInclusive;
 

@@ -80,8 +80,8 @@ pub async fn find_spares(
     Ok(selection.choices)
 }
 
-/// Drops those of the first `limit` configurations whose route, service or consumer Kong
-/// lacks. Otherwise, the sample of an equal configuration would count them as rehearsed.
+/// Drops those of the first `limit` configurations whose route, service or consumer Kong lacks.
+/// Otherwise, the sample of an equal configuration would count them as rehearsed.
 async fn drop_without_parent<'a>(
     lookup: &Lookup<'_>,
     configs: &[&'a Config],

@@ -1,8 +1,8 @@
 //! All enabled plugin configurations of a workspace, before and after the change. They are read in
 //! one scan.
 //!
-//! A configuration's [`Scope`] says where it applies; the empty one is global. A request's scope has
-//! the route, service and consumer that it has matched.
+//! A configuration's [`Scope`] says where it applies; the empty one is global. A request's scope
+//! has the route, service and consumer that it has matched.
 
 mod change;
 mod config;

@@ -1,5 +1,5 @@
-//! Finds the stored credentials that a probe presents to Kong's
-//! own auth plugins. The rehearsal's Kongs get no other real credentials.
+//! Finds the stored credentials that a probe presents to Kong's own auth plugins. The rehearsal's
+//! Kongs get no other real credentials.
 
 use std::collections::BTreeSet;
 

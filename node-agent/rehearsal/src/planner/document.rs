@@ -1,5 +1,5 @@
-//! Writes the declarative configuration that the Kongs of a rehearsal load. It has the chosen routes
-//! and consumers, and all that they need.
+//! Writes the declarative configuration that the Kongs of a rehearsal load. It has the chosen
+//! routes and consumers, and all that they need.
 //!
 //! A route can be in it twice: unchanged for the probes, and as a copy with another id, which only
 //! kctl's requests match. The copy needs the route's plugins too.

@@ -1,5 +1,5 @@
-//! Collects the plugin configurations and the user's probes that cannot be
-//! rehearsed. Those with the same reason share one line of the report.
+//! Collects the plugin configurations and the user's probes that cannot be rehearsed. Those with
+//! the same reason share one line of the report.
 
 use std::collections::BTreeMap;
 

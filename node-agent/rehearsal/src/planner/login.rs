@@ -144,7 +144,8 @@ impl<'a> Logins<'a> {
         attempts
     }
 
-    /// Returns the account's requests for the former auth plugins, and for the new auth plugins if they differ.
+    /// Returns the account's requests for the former auth plugins, and for the new auth plugins if
+    /// they differ.
     fn log_in(
         &mut self,
         [former, new]: [&[AuthPlugin]; 2],

@@ -10,8 +10,8 @@ use kctl_kong_config::Scope;
 use super::catalog::{Catalog, Config};
 use super::{MAX_SAMPLES, bundled};
 
-/// A place with the same set of plugins as an earlier one is useful only if the earlier
-/// place turns out to have a disabled service, or a service with further plugins.
+/// A place with the same set of plugins as an earlier one is useful only if the earlier place turns
+/// out to have a disabled service, or a service with further plugins.
 const MAX_FALLBACKS: usize = 8;
 
 #[derive(Clone, Copy)]

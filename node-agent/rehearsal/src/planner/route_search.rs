@@ -1,5 +1,5 @@
-//! Finds routes on which a request would run one plugin configuration. The search covers one
-//! scope: a route, the routes of a service, or all routes.
+//! Finds routes on which a request would run one plugin configuration. The search covers one scope:
+//! a route, the routes of a service, or all routes.
 
 use std::collections::BTreeSet;
 
@@ -19,8 +19,8 @@ pub enum Found {
     Nothing(Reason),
 }
 
-/// Finds the routes in `scope` on which Kong uses `config`. Routes with the same set of plugins would
-/// test the same thing, so it returns only one of them.
+/// Finds the routes in `scope` on which Kong uses `config`. Routes with the same set of plugins
+/// would test the same thing, so it returns only one of them.
 pub async fn find(lookup: &Lookup<'_>, config: &Config, scope: &Scope) -> Result<Found, Failure> {
     if lacks_consumer(lookup, config).await? {
         return Ok(Found::Nothing(Reason::NoConsumer));

@@ -25,7 +25,8 @@ pub struct RouteRequests {
     pub requests: Vec<Draft>,
 }
 
-/// Plans the requests for each sampled route. Both maps are keyed by the routes' ids on the real gateway.
+/// Plans the requests for each sampled route. Both maps are keyed by the routes' ids on the real
+/// gateway.
 pub fn plan_requests(
     samples: &[ChosenSample],
     probes: &[Request],

@@ -2,8 +2,8 @@
 //! most. A rehearsal has room only for the first ones.
 //!
 //! A value sets a configuration apart if it probably selects a code path: if its field has few
-//! distinct values, as `policy` does, or if it is an edge case such as 0. Of other fields, such as a
-//! key or a URL, only the presence counts.
+//! distinct values, as `policy` does, or if it is an edge case such as 0. Of other fields, such as
+//! a key or a URL, only the presence counts.
 //!
 //! Fields and values are kept as hashes, because there can be 100,000 configurations.
 
@@ -27,8 +27,8 @@ pub type Group<'a> = Vec<&'a Config>;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Novelty {
     NewFeature,
-    /// It has no new feature, and is the nth group with exactly its features, from 1. So every set of
-    /// features gets one group before any gets a second.
+    /// It has no new feature, and is the nth group with exactly its features, from 1. So every set
+    /// of features gets one group before any gets a second.
     NthAlike(usize),
 }
 

@@ -1,5 +1,5 @@
-//! A request, split into the fields that Kong's router tests. The planner of a rehearsal starts with
-//! a plain one, and sets fields until a route matches.
+//! A request, split into the fields that Kong's router tests. The planner of a rehearsal starts
+//! with a plain one, and sets fields until a route matches.
 
 use kctl_protocol::probe::Probe;
 use percent_encoding::percent_decode_str;

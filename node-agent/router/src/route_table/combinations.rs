@@ -1,5 +1,5 @@
-//! Remembers the sets of routes that could each have won the same logged request.
-//! Too many are possible to list them beforehand, so requests discover them.
+//! Remembers the sets of routes that could each have won the same logged request. Too many are
+//! possible to list them beforehand, so requests discover them.
 
 use kctl_protocol::routes::RouteKey;
 use rustc_hash::FxHashSet;

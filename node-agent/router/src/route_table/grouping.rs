@@ -86,8 +86,8 @@ fn build_cohort(
     }
 }
 
-/// Hashes the members' tests that the log cannot answer, such as a test of a
-/// header. Returns `None` if the log alone shows whether a request matches the cohort.
+/// Hashes the members' tests that the log cannot answer, such as a test of a header. Returns `None`
+/// if the log alone shows whether a request matches the cohort.
 fn combine_hidden_tests(members: &[Member], logged_host: Option<u64>) -> Option<u64> {
     let mut hashes = BTreeSet::new();
     for member in members {

@@ -1,8 +1,8 @@
-//! Finds the few groups of routes that may match a path, without testing them all. Each group is filed
-//! under one text that a matching path must contain.
+//! Finds the few groups of routes that may match a path, without testing them all. Each group is
+//! filed under one text that a matching path must contain.
 //!
-//! That is usually the start of the path. But hundreds of patterns may begin alike, as `/v\d+/orders`
-//! and `/v\d+/users` do. Those are filed under a later text.
+//! That is usually the start of the path. But hundreds of patterns may begin alike, as
+//! `/v\d+/orders` and `/v\d+/users` do. Those are filed under a later text.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::BuildHasher as _;

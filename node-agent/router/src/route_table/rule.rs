@@ -2,7 +2,8 @@
 //! which is the method, the host and the path. A route with two hosts and three paths has six
 //! rules.
 //!
-//! Any other test, such as that of a header, is hidden from the log: a rule only notes that it has one.
+//! Any other test, such as that of a header, is hidden from the log: a rule only notes that it has
+//! one.
 
 use crate::matching::condition::{Case, Condition, Match, Test};
 use crate::matching::draft::Field;

@@ -3,8 +3,8 @@
 //! A `server` or a `location` inherits the logs of the block around it only if it has no
 //! `access_log` of its own. `off` cancels all logs of its block.
 //!
-//! nginx's configuration comes as a flat list of directives. A block is followed by its
-//! content, and each directive's `context` names the blocks around it:
+//! nginx's configuration comes as a flat list of directives. A block is followed by its content,
+//! and each directive's `context` names the blocks around it:
 //!
 //! ```text
 //! http {                  context: []

@@ -1,7 +1,7 @@
 //! Finds where the entries of nginx's error log begin and end.
 //!
-//! An entry begins with a header (`TIME [error] 77#0: `). If it is about a request, it ends with
-//! a context (`, client: ::1, request: "…"`).
+//! An entry begins with a header (`TIME [error] 77#0: `). If it is about a request, it ends with a
+//! context (`, client: ::1, request: "…"`).
 //!
 //! An entry may have several lines, so only a header shows where the next one begins. But if a
 //! message quotes a line break, a client can forge a header:

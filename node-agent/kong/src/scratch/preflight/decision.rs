@@ -1,7 +1,7 @@
 //! Runs the two checks of a preflight, and decides whether the list of plugins passes.
 //!
-//! The parse check runs `kong config parse`. The boot check starts a scratch Kong, which is
-//! more reliable, but needs memory and perhaps a licence. The first rule that applies decides:
+//! The parse check runs `kong config parse`. The boot check starts a scratch Kong, which is more
+//! reliable, but needs memory and perhaps a licence. The first rule that applies decides:
 //!
 //! 1. The parse check rejects the node's declarative file: the list fails. If the reason is only a
 //!    missing licence, rule 3 applies instead.

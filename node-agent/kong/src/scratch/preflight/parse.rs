@@ -5,8 +5,8 @@
 //! the node's configurations. If it rejects that file, a second run with an empty file shows
 //! whether the plugins or their configurations are at fault.
 //!
-//! The boot check starts a scratch Kong instead. It is more reliable, but not always possible.
-//! The parse check may reject what a real Kong accepts, such as a plugin's use of `kong.db`.
+//! The boot check starts a scratch Kong instead. It is more reliable, but not always possible. The
+//! parse check may reject what a real Kong accepts, such as a plugin's use of `kong.db`.
 
 use std::path::{Path, PathBuf};
 

@@ -1,7 +1,7 @@
 //! Finds the secrets among the environment variables.
 //!
-//! A variable whose value neither the gateway nor a probe uses stays out of a file too. But
-//! a file cannot put it into a request, which the report would print.
+//! A variable whose value neither the gateway nor a probe uses stays out of a file too. But a file
+//! cannot put it into a request, which the report would print.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! A consumer with invented credentials. All values follow from the consumer's id,
-//! so equal gateways give equal plans. The rows have only fields that every Kong since 3.0 knows.
+//! A consumer with invented credentials. All values follow from the consumer's id, so equal
+//! gateways give equal plans. The rows have only fields that every Kong since 3.0 knows.
 
 use kctl_kong_config::compare::named_id;
 use kctl_router::entities::{Kind, Source, row};

@@ -1,5 +1,5 @@
-//! Finds the plugins of a route that look up a credential in one of Kong's tables.
-//! Each is one of Kong's bundled plugins, or probably a fork of one.
+//! Finds the plugins of a route that look up a credential in one of Kong's tables. Each is one of
+//! Kong's bundled plugins, or probably a fork of one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -95,8 +95,8 @@ impl<'a> AuthFinder<'a> {
         }
     }
 
-    /// Lists at most one auth plugin for each mechanism, the bundled ones first. Beside `jwt`, a plugin
-    /// such as `jwt-claims` reads the same token, and Kong would reject a second one.
+    /// Lists at most one auth plugin for each mechanism, the bundled ones first. Beside `jwt`, a
+    /// plugin such as `jwt-claims` reads the same token, and Kong would reject a second one.
     pub async fn find(&mut self, route: &Route, side: Side) -> Vec<AuthPlugin> {
         let mut auth_plugins = Vec::new();
         for auth in self.list_candidates(route, side) {

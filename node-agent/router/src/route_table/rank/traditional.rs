@@ -1,9 +1,9 @@
 //! The order of Kong's `router/traditional.lua`.
 //!
-//! Kong puts routes with the same kinds of matchers into one category, and tries the categories with
-//! more kinds first. It sorts the routes of each. But it first reduces them to those that name one
-//! matching host or path, which it takes from any category. So a route surely wins only if it sorts
-//! first, and stays in every reduced list that its rival can be in.
+//! Kong puts routes with the same kinds of matchers into one category, and tries the categories
+//! with more kinds first. It sorts the routes of each. But it first reduces them to those that name
+//! one matching host or path, which it takes from any category. So a route surely wins only if it
+//! sorts first, and stays in every reduced list that its rival can be in.
 
 use std::collections::BTreeMap;
 
@@ -56,8 +56,8 @@ fn weigh(route: &Matchers) -> Weight {
     }
 }
 
-/// Marks the paths that another route can put into the reduced list. Kong makes that list from the text
-/// of the heaviest regular expression that matches.
+/// Marks the paths that another route can put into the reduced list. Kong makes that list from the
+/// text of the heaviest regular expression that matches.
 pub(in crate::route_table) fn mark_promoted_paths(routes: &mut [ParsedRoute]) {
     let mut heaviest: BTreeMap<String, Weight> = BTreeMap::new();
     for ranked in routes.iter().flat_map(|route| &route.rules) {

@@ -120,7 +120,7 @@ impl Configured {
     }
 
     /// Whether values have changed, and none of them names `input`.
-    pub fn is_beside_change(&self, input: &Input) -> bool {
+    pub fn is_unrelated_to_change(&self, input: &Input) -> bool {
         let Some(name) = find_name(input).map(str::to_lowercase) else {
             return !self.changed.is_empty();
         };

@@ -104,8 +104,8 @@ impl Novelty {
         is_smallest
     }
 
-    /// Counts a variation of `input`, and returns its surcharge.
-    pub fn charge_input(
+    /// Counts a variation of `input`, and returns its extra cost.
+    pub fn count_variation(
         &mut self,
         input: &Input,
         variant: &Variant,
@@ -114,14 +114,14 @@ impl Novelty {
     ) -> Cost {
         let key = (input.clone(), variant.stage(), observation.has_passed());
         let count = self.variations.entry(key).or_default();
-        let surcharge = *count * REPETITION;
+        let extra_cost = *count * REPETITION;
         // Replacing the parent's own edit mostly gives variants that are queued already.
         if !variant.edits.contains_key(input) {
             *count += 1;
         }
         match discovery {
-            Discovery::Code => surcharge.min(MAX_REPETITION_IN_NEW_CODE),
-            Discovery::Behaviour => surcharge,
+            Discovery::Code => extra_cost.min(MAX_REPETITION_IN_NEW_CODE),
+            Discovery::Behaviour => extra_cost,
         }
     }
 }

@@ -63,19 +63,19 @@ impl<'a> Parent<'a> {
     }
 
     /// Queues each edit of one input.
-    pub fn vary(&self, input: &Input, surcharge: Cost, queue: &mut Queue) {
-        self.vary_in_steps(input, surcharge, 1, queue);
+    pub fn vary(&self, input: &Input, extra_cost: Cost, queue: &mut Queue) {
+        self.vary_in_steps(input, extra_cost, 1, queue);
     }
 
     /// Queues values in the formats that the code parses.
-    pub fn fit_formats(&self, input: &Input, surcharge: Cost, queue: &mut Queue) {
+    pub fn fit_formats(&self, input: &Input, extra_cost: Cost, queue: &mut Queue) {
         let own = self.variant.edits.get(input).and_then(Edit::text);
         let prefix = own.map_or("", |text| text.prefix.as_str());
         for edits in [
             formats::list_edits(&self.choices, input, prefix),
             formats::list_logins(&self.choices, input),
         ] {
-            for (cost, edit) in (BEST + surcharge..=MAX_COST).zip(edits) {
+            for (cost, edit) in (BEST + extra_cost..=MAX_COST).zip(edits) {
                 queue.push(cost, self.add_edit(self.variant, input, edit));
             }
         }
@@ -88,21 +88,21 @@ impl<'a> Parent<'a> {
         }
     }
 
-    fn vary_in_steps(&self, input: &Input, surcharge: Cost, step: Cost, queue: &mut Queue) {
-        if surcharge >= MAX_COST {
+    fn vary_in_steps(&self, input: &Input, extra_cost: Cost, step: Cost, queue: &mut Queue) {
+        if extra_cost >= MAX_COST {
             return;
         }
-        let costs = (BEST + surcharge..=MAX_COST).step_by(step);
+        let costs = (BEST + extra_cost..=MAX_COST).step_by(step);
         for (cost, edit) in costs.zip(self.choices.list_edits(input)) {
             queue.push(cost, self.add_edit(self.variant, input, edit));
         }
     }
 
     /// Queues an invented value, and the configuration's own values, in all unset inputs at once.
-    pub fn fill_all(&self, surcharge: Cost, queue: &mut Queue) {
-        queue.push(BEST + surcharge, self.fill(|| Content::Word.into()));
+    pub fn fill_all(&self, extra_cost: Cost, queue: &mut Queue) {
+        queue.push(BEST + extra_cost, self.fill(|| Content::Word.into()));
         for (cost, text) in OWN_VALUE_COSTS.into_iter().zip(&self.choices.configured) {
-            queue.push(cost + surcharge, self.fill(|| text.clone()));
+            queue.push(cost + extra_cost, self.fill(|| text.clone()));
         }
     }
 

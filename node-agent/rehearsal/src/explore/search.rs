@@ -20,12 +20,12 @@ use crate::plan::{Plan, Request, Sample};
 use crate::run::{Input, Run};
 use crate::stubs::{Stage, StubAnswers};
 
-/// Like configurations get the service's answers after the first has shown the fields.
+/// Similar configurations get the service's answers after the first has shown the fields.
 const SERVICE_COST_OF_SAMPLE: Cost = BEST + AnswerKind::ALL.len();
 /// For a further route of a configuration that another sample has too.
-const SURCHARGE_OF_COPY: Cost = 35;
+const EXTRA_COST_OF_FURTHER_ROUTE: Cost = 35;
 /// For an input that the changed values of a configuration do not name.
-const SURCHARGE_BESIDE_CHANGE: Cost = 3;
+const EXTRA_COST_OF_UNCHANGED_INPUT: Cost = 3;
 /// The plan keeps all its bodies in memory.
 const MAX_PADDING_BYTES: usize = 48 << 20;
 
@@ -70,7 +70,7 @@ impl Search {
             sent: BTreeSet::new(),
             service_users: BTreeSet::new(),
         };
-        let mut filled_samples = BTreeSet::new();
+        let mut seen_samples = BTreeSet::new();
         for ((doubts, position), mut observation) in observe_bases(plan, plugin, runs) {
             let request = &plan.requests[position];
             let base = Base::new(plan, position, &observation, runs);
@@ -89,7 +89,7 @@ impl Search {
             search.learn(plan, &variant, &observation);
             if request
                 .sample()
-                .is_none_or(|sample| filled_samples.insert((sample, doubts)))
+                .is_none_or(|sample| seen_samples.insert((sample, doubts)))
             {
                 search.queue_wrong_and_right(plan, &variant, &observation);
             }
@@ -101,7 +101,7 @@ impl Search {
         !self.service_users.is_empty()
     }
 
-    /// Learns from the plan's last request, and returns whether it has become a parent.
+    /// Learns from the plan's last request, and returns whether it is varied further.
     pub fn learn_from_last(&mut self, plan: &Plan, runs: [&Run; 2]) -> bool {
         let position = plan.requests.len() - 1;
         let request = &plan.requests[position];
@@ -156,12 +156,16 @@ impl Search {
         let base = &self.bases[&variant.base];
         let constants = self.constants.rank(&observation.lines);
         let parent = Parent::new(plan, variant, base, &observation.inputs, constants);
-        let is_copy = base
+        let is_further_route = base
             .request
             .sample()
             .is_some_and(|sample| sample.configurations == 0);
-        let surcharge = if is_copy { SURCHARGE_OF_COPY } else { 0 };
-        parent.fill_all(surcharge, &mut self.queue);
+        let extra_cost = if is_further_route {
+            EXTRA_COST_OF_FURTHER_ROUTE
+        } else {
+            0
+        };
+        parent.fill_all(extra_cost, &mut self.queue);
     }
 
     /// Each sample that calls a service gets a denial and an approval.
@@ -192,15 +196,15 @@ impl Search {
             return;
         }
         for input in parent.inputs.iter().chain(&parent.guessed_inputs) {
-            let mut surcharge = self
-                .novelty
-                .charge_input(input, variant, observation, discovery);
-            if *input != Input::Service && base.configured.is_beside_change(input) {
-                surcharge += SURCHARGE_BESIDE_CHANGE;
+            let mut extra_cost =
+                self.novelty
+                    .count_variation(input, variant, observation, discovery);
+            if *input != Input::Service && base.configured.is_unrelated_to_change(input) {
+                extra_cost += EXTRA_COST_OF_UNCHANGED_INPUT;
             }
-            parent.vary(input, surcharge, &mut self.queue);
+            parent.vary(input, extra_cost, &mut self.queue);
             if parent.inputs.contains(input) {
-                parent.fit_formats(input, surcharge, &mut self.queue);
+                parent.fit_formats(input, extra_cost, &mut self.queue);
             }
         }
         parent.fill_all(0, &mut self.queue);

@@ -2,7 +2,7 @@
 //! interfaces, so it works the same with a real Kong and with our imitation for tests.
 //!
 //! May use: `kctl-protocol`, `kctl-kong-config`, `kctl-package`, `kctl-net`, `kctl-conf-editor`,
-//! `kctl-log-format`, `kctl-rehearsal`, `kctl-host`, `kctl-reconcile`, `kctl-kong`.
+//! `kctl-log-format`, `kctl-rehearsal`, `kctl-router`, `kctl-host`, `kctl-reconcile`, `kctl-kong`.
 //!
 //! [`Kong`] only creates one object for each job, and passes calls on to them. All jobs read Kong
 //! through `node`.

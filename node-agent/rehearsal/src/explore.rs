@@ -1,16 +1,16 @@
 //! Varies the requests of a rehearsal, guided by what the plugins read and which lines they ran.
 //!
-//! A request of the planner is a *base*. A *variant* is a base with some *edits*, each of which
-//! sets one input. A request that shows something new becomes a *parent* of further variants.
+//! A *variant* is a request of the planner, its *base*, with some inputs edited. A request that
+//! shows something new is varied further.
 //!
 //! | Step | Modules |
 //! |---|---|
 //! | See what a request has shown | `observation`, `novelty`, `search` |
 //! | Collect values from the code and the configuration | `constants`, `configured`, `lua_pattern` |
-//! | List the variants of a parent | `inputs`, `choices`, `formats`, `sizes`, `offspring`, `upstream`, `service` |
+//! | List the variants of a parent | `inputs`, `choices`, `formats`, `sizes`, `parent`, `upstream`, `service` |
 //! | Take the most promising variant that is safe to send | `queue`, `base`, `hazards` |
 //! | Repeat a request for a plugin that keeps state | `series` |
-//! | Turn it into a request | `recipe`, `text`, `assemble`, `fields` |
+//! | Turn it into a request | `edit`, `text`, `assemble`, `fields` |
 //! | Show a request to people | `naming`, `command`, `keys_in_code` |
 
 mod assemble;
@@ -19,6 +19,7 @@ mod choices;
 mod command;
 mod configured;
 mod constants;
+mod edit;
 mod fields;
 mod formats;
 mod hazards;
@@ -28,9 +29,8 @@ mod lua_pattern;
 mod naming;
 mod novelty;
 mod observation;
-mod offspring;
+mod parent;
 mod queue;
-mod recipe;
 mod search;
 mod series;
 mod service;
@@ -43,9 +43,9 @@ use std::fmt;
 
 pub use self::command::write_command;
 pub(crate) use self::configured::{list_derived_values, list_secrets};
+use self::edit::{Edit, Edits};
 pub use self::naming::{describe, measure};
 use self::queue::{Cost, MAX_COST, SHRINKING};
-use self::recipe::{Edit, Edits};
 use self::search::Search;
 pub use self::series::Series;
 use crate::plan::{Plan, Request};
@@ -113,7 +113,10 @@ impl Variant {
         let [edit] = Vec::from_iter(self.edits.values())[..] else {
             return None;
         };
-        configured::read_allowed_value(edit.text().filter(|_| !edit.is_unusual())?)
+        if edit.is_unusual() {
+            return None;
+        }
+        configured::read_allowed_value(edit.text()?)
     }
 
     /// The values that its edits take or derive from configurations and variables.

@@ -2,15 +2,15 @@
 //!
 //! | Step | Module |
 //! |---|---|
-//! | Read all plugin configurations into a *catalog* | `catalog` |
-//! | Choose the *samples*: distinct configurations, each with a route that uses it | `samples` |
+//! | Read all plugin configurations into a catalog | `catalog` |
+//! | Choose the samples: distinct configurations, each with a route that uses it | `samples` |
 //! | For a change of configurations, merge the samples and add further routes | `affected` |
-//! | Find the routes and credentials of the *probes*, the user's own requests | `probes` |
+//! | Find the routes and credentials of the probes, the user's own requests | `probes` |
 //! | Generate requests that reach the routes of the samples | `routing` |
 //! | Invent credentials that take them past Kong's authentication | `login` |
 //! | Write the *document*: the declarative configuration for the rehearsal's Kongs | `document` |
 //!
-//! What a step has to leave out becomes a *gap*, which the report names with its reason.
+//! What a step has to leave out becomes a gap, which the report names with its reason.
 
 mod affected;
 mod blind_spots;
@@ -27,7 +27,7 @@ mod probes;
 mod route_search;
 mod routing;
 mod samples;
-mod stand_ins;
+mod substitutes;
 mod variety;
 
 use std::collections::BTreeMap;
@@ -35,10 +35,10 @@ use std::collections::BTreeMap;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::rehearsal::RehearsalTask;
 use kctl_protocol::spec::Failure;
+use kctl_router::entities::Source;
+use kctl_router::matching::draft::Scheme;
 
-use crate::entities::Source;
-use crate::matching::draft::Scheme;
-use crate::plan::{ChangedConfigs, Coverage, Origin, Plan, Request, Sample, Subject};
+use crate::plan::{Coverage, Origin, Plan, Request, Sample, Subject};
 use crate::stubs::StubAnswers;
 use catalog::Catalog;
 use document::Contents;
@@ -46,7 +46,7 @@ pub use document::id_of_copy;
 use gaps::{Gaps, Reason};
 use login::{Attempt, Logins};
 use lookup::Lookup;
-use samples::{Choice, Methods};
+use samples::ChosenSample;
 
 pub(crate) use bundled::replaces_upstream;
 pub use catalog::GatewayChange;
@@ -116,7 +116,7 @@ pub async fn plan_change(source: &impl Source, change: &GatewayChange) -> Result
     let requests = plan_samples(Logins::new(&lookup), &samples, &[], &mut contents).await;
     let [document, new_document] = contents.write_documents(&lookup).await?;
     Ok(Plan {
-        subject: Subject::Configurations(ChangedConfigs { new_document }),
+        subject: Subject::Configurations(new_document),
         document,
         routes: contents.describe_routes(&catalog),
         requests,
@@ -128,7 +128,7 @@ pub async fn plan_change(source: &impl Source, change: &GatewayChange) -> Result
 
 async fn describe_coverage(
     lookup: &Lookup<'_>,
-    samples: &[Choice],
+    samples: &[ChosenSample],
     gaps_by_plugin: BTreeMap<PluginName, Gaps>,
 ) -> Result<BTreeMap<PluginName, Coverage>, Failure> {
     let mut coverage = BTreeMap::new();
@@ -136,13 +136,11 @@ async fn describe_coverage(
         let configurations = lookup.catalog.count(&plugin);
         let mut gaps = gaps.describe(lookup, &plugin).await?;
         gaps.extend(blind_spots::list(lookup.catalog, plugin.as_str(), samples));
-        coverage.insert(
-            plugin,
-            Coverage {
-                configurations,
-                gaps,
-            },
-        );
+        let of_plugin = Coverage {
+            configurations,
+            gaps,
+        };
+        coverage.insert(plugin, of_plugin);
     }
     Ok(coverage)
 }
@@ -197,60 +195,52 @@ async fn plan_workspace(
 /// Returns the requests for `samples`, and adds their routes and consumers to `contents`.
 async fn plan_samples(
     mut logins: Logins<'_>,
-    samples: &[Choice],
+    samples: &[ChosenSample],
     probes: &[Request],
     contents: &mut Contents,
 ) -> Vec<Request> {
-    let visits = routing::plan_visits(samples, probes, &contents.routes);
+    let by_route = routing::plan_requests(samples, probes, &contents.routes);
     let mut requests = Vec::new();
     for sample in samples {
-        let visit = &visits[&sample.route.real_id];
-        contents.add_route(visit.route.clone());
+        let planned = &by_route[&sample.route.real_id];
+        contents.add_route(planned.route.clone());
         contents.consumer_ids.extend(sample.consumer_id.clone());
-        let drafts = match sample.methods {
-            Methods::All => visit.requests.as_slice(),
-            Methods::First => visit.requests.get(..1).unwrap_or_default(),
-        };
+        let mut drafts = planned.requests.clone();
+        if sample.is_spare {
+            drafts.truncate(1);
+        }
         let mut sample = sample.clone();
         let attempts = if logins.is_for_anonymous(&sample).await {
             // Kong itself makes a request without credentials that consumer's.
             sample.consumer_id = None;
             drafts.iter().map(Attempt::without_credentials).collect()
         } else {
-            logins.plan_attempts(&sample, drafts).await
+            logins.plan_attempts(&sample, &drafts).await
         };
-        requests.extend(list_requests(&sample, visit.route.id(), attempts));
+        requests.extend(list_requests(&sample, planned.route.id(), attempts));
     }
     contents.inventions = logins.inventions;
     requests
 }
 
-fn list_requests(choice: &Choice, route_id: &str, attempts: Vec<Attempt>) -> Vec<Request> {
+fn list_requests(choice: &ChosenSample, route_id: &str, attempts: Vec<Attempt>) -> Vec<Request> {
     let sample = Sample {
         route_id: route_id.to_owned(),
         consumer_id: choice.consumer_id.clone(),
-        is_spare: matches!(choice.methods, Methods::First),
+        is_spare: choice.is_spare,
         configurations: choice.configurations,
     };
-    attempts
-        .into_iter()
-        .map(
-            |Attempt {
-                 draft,
-                 body,
-                 credentials,
-             }| Request {
-                plugin: choice.plugin.clone(),
-                origin: Origin::Generated(sample.clone()),
-                head: draft.to_head(),
-                body,
-                is_https: draft.scheme == Scheme::Https,
-                credentials,
-                stubs: StubAnswers::default(),
-                variant: None,
-            },
-        )
-        .collect()
+    let to_request = |attempt: Attempt| Request {
+        plugin: choice.plugin.clone(),
+        origin: Origin::Generated(sample.clone()),
+        head: attempt.draft.to_head(),
+        body: attempt.body,
+        is_https: attempt.draft.scheme == Scheme::Https,
+        credentials: attempt.credentials,
+        stubs: StubAnswers::default(),
+        variant: None,
+    };
+    attempts.into_iter().map(to_request).collect()
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ mod schedule;
 use kctl_protocol::routes::{RouteKey, RouteWatches};
 use kctl_reconcile::gateway::RouteSets;
 use kctl_reconcile::traffic::responses::handover::RouteGroups;
-use kctl_rehearsal::route_table::{LoggedRequest, Miss, RouteTable};
+use kctl_router::route_table::{LoggedRequest, Miss, RouteTable};
 
 use self::affected::AffectedRoutes;
 use self::reading::ConfigVersion;

@@ -10,6 +10,7 @@ use kctl_protocol::spec::Failure;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
+use super::workspace::NO_WORKSPACE;
 use super::{AdminApi, bad_response, error_excerpt, percent_encode, status_failure};
 use crate::secrets::mask_answer;
 
@@ -47,9 +48,8 @@ impl AdminApi {
                     .insert(kind.to_owned(), Schema::of_entity(&json));
             }
         }
-        let no_workspace = "";
         for plugin in plugins {
-            if let Some(schema) = self.schema(no_workspace, plugin).await? {
+            if let Some(schema) = self.schema(NO_WORKSPACE, plugin).await? {
                 schemas.plugins.insert(plugin.to_owned(), schema);
             }
         }
@@ -84,23 +84,14 @@ fn parse_rejected_plugins(body: &[u8]) -> Result<BTreeMap<String, KongText>, Fai
     let json: Value = serde_json::from_slice(body).unwrap_or_default();
     let errors = json["flattened_errors"].as_array().into_iter().flatten();
     let entities: Vec<_> = errors.filter_map(RejectedEntity::parse).collect();
+    let invalid = |why: String| Err(Failure::new(Code::DECLARATIVE_CONFIG_INVALID, why));
     if entities.is_empty() {
-        return Err(Failure::new(
-            Code::DECLARATIVE_CONFIG_INVALID,
-            error_excerpt(body),
-        ));
+        return invalid(error_excerpt(body));
     }
-
-    let other_errors: Vec<_> = entities
-        .iter()
-        .filter(|entity| entity.kind != "plugin")
-        .map(RejectedEntity::describe)
-        .collect();
+    let others = entities.iter().filter(|entity| entity.kind != "plugin");
+    let other_errors = Vec::from_iter(others.map(RejectedEntity::describe));
     if !other_errors.is_empty() {
-        return Err(Failure::new(
-            Code::DECLARATIVE_CONFIG_INVALID,
-            other_errors.join("; "),
-        ));
+        return invalid(other_errors.join("; "));
     }
     let plugins = entities.into_iter();
     Ok(plugins.map(|plugin| (plugin.id, plugin.messages)).collect())

@@ -11,12 +11,12 @@ use std::sync::LazyLock;
 use kctl_kong_config::secret::signs::{self, CREDENTIAL_FIELDS, compile};
 use kctl_kong_config::secret::{Finder, is_vault_reference};
 use kctl_kong_config::variables::occurs_in;
+use kctl_router::entities::row::{list_rows, sort_fields};
 use regex::Regex;
 use serde_json::Value;
 
 use self::field::{Field, Secrecy, is_marked};
 use super::placeholders::{Spelling, list_spellings};
-use crate::entities::row::{list_rows, sort_fields};
 use crate::explore::list_derived_values;
 use crate::plan::{Plan, Request};
 use crate::planner::INVENTED_TAG;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::assumptions::{Assumption, Assumptions};
 use super::errors;
-use super::evidence::{self, Effect};
+use super::evidence::{self, Aspect};
 use super::outcome::{End, Outcome};
 use super::upgrade::{Case, Round};
 use crate::run::{Exchange, Lines, Need};
@@ -42,16 +42,12 @@ impl History {
         let mut earlier_lookups = Assumptions::new();
         for round in &case.rounds {
             if case.is_denied(round.former) {
-                self.former_denials.extend(evidence::derive(
-                    case,
-                    upgrade.former,
-                    round.former,
-                    Effect::Passage,
-                ));
+                let denial = evidence::derive(case, upgrade.former, round.former, Aspect::Passage);
+                self.former_denials.extend(denial);
             }
             self.has_asked_service |= has_need(round.new, upgrade.plugin, Need::Service);
 
-            let mut lookups = evidence::derive(case, upgrade.new, round.new, Effect::Answer);
+            let mut lookups = evidence::derive(case, upgrade.new, round.new, Aspect::Answer);
             lookups.retain(Assumption::may_be_cached);
             let cached = &earlier_lookups - &lookups;
             if !round.new.lines.is_empty() {
@@ -64,19 +60,16 @@ impl History {
             if case.request.stubs.upstream.status >= 500
                 && has_need(round.new, upgrade.plugin, Need::UpstreamStatus)
             {
-                keep_first(
-                    &mut self.troubles,
-                    &route,
-                    &[Assumption::UpstreamFailedBefore].into(),
-                );
+                let failure = Assumptions::from([Assumption::UpstreamFailedBefore]);
+                keep_first(&mut self.troubles, &route, &failure);
             }
             earlier_lookups = lookups;
         }
     }
 
     /// The assumptions of an effect of the new release, including the inherited ones.
-    pub fn assume(&mut self, case: &Case<'_>, round: Round<'_>, effect: Effect<'_>) -> Assumptions {
-        let mut assumptions = evidence::derive(case, case.upgrade.new, round.new, effect);
+    pub fn assume(&mut self, case: &Case<'_>, round: Round<'_>, aspect: Aspect<'_>) -> Assumptions {
+        let mut assumptions = evidence::derive(case, case.upgrade.new, round.new, aspect);
         let answer = &case.request.stubs.service;
         if self.has_asked_service && *answer != ServiceAnswer::Refuses {
             assumptions.insert(Assumption::Service {
@@ -84,16 +77,15 @@ impl History {
                 answer: answer.clone(),
             });
         }
-        let Some(symptom) = find_symptom(case, round, effect) else {
+        let Some(symptom) = find_symptom(case, round, aspect) else {
             return assumptions;
         };
         let mut lookups = assumptions.clone();
         lookups.retain(Assumption::may_be_cached);
-        if lookups.is_empty() {
-            lookups = self
-                .recall(&symptom, &case.name_route())
-                .cloned()
-                .unwrap_or_default();
+        if lookups.is_empty()
+            && let Some(earlier) = self.recall(&symptom, &case.name_route())
+        {
+            lookups.clone_from(earlier);
         }
         if !lookups.is_empty() {
             assumptions.extend(lookups.iter().cloned());
@@ -112,12 +104,12 @@ impl History {
     }
 }
 
-fn find_symptom(case: &Case<'_>, round: Round<'_>, effect: Effect<'_>) -> Option<Symptom> {
+fn find_symptom(case: &Case<'_>, round: Round<'_>, aspect: Aspect<'_>) -> Option<Symptom> {
     let former = case.outcome_of(round.former).generalize();
     let new = case.outcome_of(round.new).generalize();
-    match effect {
-        Effect::Error(call) => Some(Symptom::Error(errors::locate(call))),
-        Effect::Answer if new.is_failure() => Some(Symptom::Failure(new.end)),
+    match aspect {
+        Aspect::Error(call) => Some(Symptom::Error(errors::locate(call))),
+        Aspect::Answer if new.is_failure() => Some(Symptom::Failure(new.end)),
         _ => (former != new).then_some(Symptom::Change(former, new)),
     }
 }

@@ -1,19 +1,18 @@
 //! Finds the changes in the rounds of one request.
 //!
-//! 1. If the request has another *outcome*, such as another status or a crash, that is the change.
-//! 2. Otherwise its *details* are compared: headers, bodies and the upstream's address. So are the
-//!    *outputs* of the plugin.
+//! 1. If the request has another outcome, such as another status or a crash, that is the change.
+//! 2. Otherwise its headers, bodies and upstream are compared, and what the plugin sends and logs.
 
 use kctl_protocol::rehearsal::{DifferenceKind, Severity};
 
 use super::assumptions::{Assumption, Assumptions};
-use super::evidence::{self, Effect};
+use super::evidence::{self, Aspect};
 use super::findings::{Cause, Change, Quote};
 use super::history::{History, has_need};
 use super::outcome::{End, Outcome};
 use super::outputs::{self, Side};
 use super::upgrade::{Case, Round};
-use super::{configs, details, errors, severity};
+use super::{configs, errors, messages, severity};
 use crate::run::{Answer, Exchange, Need};
 
 /// The words of LuaJIT, nginx and Go for an allocation that has failed.
@@ -28,7 +27,7 @@ pub(super) fn compare(case: &Case<'_>, history: &mut History) -> Vec<Change> {
     let mut changes = Vec::new();
     for &round in &case.rounds {
         // The history must also learn from the rounds without a change.
-        let assumptions = history.assume(case, round, case.find_effect(round.new));
+        let assumptions = history.assume(case, round, case.find_aspect(round.new));
         if explain_inconclusive(case, round).is_some() {
             continue;
         }
@@ -48,12 +47,12 @@ pub(super) fn compare(case: &Case<'_>, history: &mut History) -> Vec<Change> {
     if changes.is_empty()
         && let Some(&round) = case.rounds.first()
     {
-        changes = details::compare(case);
+        changes = messages::compare(case);
         changes.extend(compare_outputs(case));
         for change in &mut changes {
             change
                 .assumptions
-                .extend(history.assume(case, round, Effect::Answer));
+                .extend(history.assume(case, round, Aspect::Answer));
         }
     }
     for &round in &case.rounds {
@@ -137,16 +136,12 @@ fn replaces_doubtful_error(case: &Case<'_>, round: Round<'_>) -> bool {
 }
 
 fn assume_for_former(case: &Case<'_>, round: Round<'_>) -> Assumptions {
-    evidence::derive(
-        case,
-        case.upgrade.former,
-        round.former,
-        case.find_effect(round.former),
-    )
+    let aspect = case.find_aspect(round.former);
+    evidence::derive(case, case.upgrade.former, round.former, aspect)
 }
 
 fn assume_for_opening(case: &Case<'_>, round: Round<'_>, history: &mut History) -> Assumptions {
-    let mut assumptions = history.assume(case, round, Effect::Passage);
+    let mut assumptions = history.assume(case, round, Aspect::Passage);
     let should_pass =
         case.request.is_probe() && case.request.head.status.is_none_or(|status| status < 400);
     // A release that now verifies a real token by itself is right to let it pass.
@@ -205,22 +200,16 @@ pub(super) fn build_change(
 }
 
 fn quote_error(case: &Case<'_>, exchange: &Exchange) -> Option<Quote> {
-    // nginx aborts a worker that lacks memory, so the observer records no error.
-    if exchange.answer == Answer::Crashed
-        && OUT_OF_MEMORY
-            .iter()
-            .any(|words| exchange.log.contains(words))
-    {
-        return Some(Quote::Panic("out of memory".into()));
-    }
-    // After a panic in Go, Kong's own error only says that the connection broke.
-    if exchange.answer == Answer::Crashed
-        && let Some(panic) = exchange
-            .log
-            .lines()
-            .find(|line| line.starts_with("panic: "))
-    {
-        return Some(Quote::Panic(panic.into()));
+    if exchange.answer == Answer::Crashed {
+        let log = &exchange.log;
+        // nginx aborts a worker that lacks memory, so the observer records no error.
+        if OUT_OF_MEMORY.iter().any(|words| log.contains(words)) {
+            return Some(Quote::Panic("out of memory".into()));
+        }
+        // After a panic in Go, Kong's own error only says that the connection broke.
+        if let Some(panic) = log.lines().find(|line| line.starts_with("panic: ")) {
+            return Some(Quote::Panic(panic.into()));
+        }
     }
     case.find_error(exchange).cloned().map(Quote::Error)
 }
@@ -249,7 +238,7 @@ pub(super) fn find_timer_error(
     let mut timers =
         calls.filter(|call| call.is_timer && (changes_configs || call.plugin == upgrade.plugin));
     let call = timers.find(|call| call.error.is_some() && !upgrade.noise.errors.contains(call))?;
-    let assumptions = history.assume(case, round, Effect::Error(call));
+    let assumptions = history.assume(case, round, Aspect::Error(call));
     let mut change = Change::for_background_error(call, assumptions);
     if changes_configs && !configs::is_due_to_change(case, call) {
         change.demote_failure();

@@ -1,18 +1,17 @@
-//! A *base* is a request of the planner. Its variants must be valid HTTP, and keep its route and
-//! its invented credentials.
+//! A request of the planner. Its variants must be valid HTTP, and keep its route and its invented
+//! credentials.
 
+use kctl_router::entities::row::list_rows;
+use kctl_router::matching::condition::Condition;
+use kctl_router::matching::draft::{DEFAULT_HEADERS, Draft, is_same_header};
+use kctl_router::matching::route::Route;
+use kctl_router::matching::url::split_target;
 use serde_json::Value;
 
-use super::assemble::split_target;
 use super::configured::Configured;
 use super::constants::is_printable;
 use super::fields::{find_header, read_name};
 use super::observation::Observation;
-use crate::entities::row::list_rows;
-use crate::matching::condition::Condition;
-use crate::matching::draft::is_same_header;
-use crate::matching::draft::{DEFAULT_HEADERS, Draft};
-use crate::matching::route::Route;
 use crate::plan::{Plan, Request};
 use crate::run::{Input, Run};
 

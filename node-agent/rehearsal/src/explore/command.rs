@@ -1,19 +1,21 @@
 //! Writes the curl command that repeats a request on the node's Kong.
 //!
 //! Secrets become shell variables, and large values become `printf`. For that, the request is
-//! assembled again with *placeholders*, which survive the escaping of URLs and JSON.
+//! assembled again with placeholders, which survive the escaping of URLs and JSON.
 
 mod shell;
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use kctl_router::matching::draft::DEFAULT_HEADERS;
+use kctl_router::matching::url::split_target;
+
 use self::shell::Shell;
-use super::assemble::{self, join_target, split_target};
+use super::assemble::{self, join_target};
 use super::base::{OWN_HEADERS, has_default_header};
+use super::edit::Edit;
 use super::fields::{edit_json, find_header};
-use super::recipe::Edit;
-use super::text::{Core, Text, join_login};
-use crate::matching::draft::DEFAULT_HEADERS;
+use super::text::{Content, Text, join_login};
 use crate::plan::{Plan, Request};
 use crate::run::Input;
 
@@ -60,11 +62,8 @@ pub fn write_command(plan: &Plan, request: &Request) -> String {
 }
 
 fn mask(plan: &Plan, request: &Request, shell: &mut Shell) -> Request {
-    let Some(variant) = request
-        .variant
-        .as_ref()
-        .filter(|variant| !variant.edits.is_empty())
-    else {
+    let variant = request.variant.as_ref();
+    let Some(variant) = variant.filter(|variant| !variant.edits.is_empty()) else {
         return mask_base(plan, request, shell);
     };
     let base = mask_base(plan, &plan.requests[variant.base], shell);
@@ -77,18 +76,18 @@ fn mask(plan: &Plan, request: &Request, shell: &mut Shell) -> Request {
 
 fn mask_text(text: &mut Text, serial: Option<usize>, shell: &mut Shell) {
     let has_secret = !text.list_secrets(serial).is_empty();
-    let placeholder = match &mut text.core {
-        Core::Secret { source, value } => shell.hide(source, value),
-        Core::Padding(bytes) => shell.generate_zeros(*bytes),
-        Core::ConfiguredPadding(padding) => shell.generate_configured_zeros(padding),
-        Core::Login { user, password } if has_secret => {
+    let placeholder = match &mut text.content {
+        Content::Secret { source, value } => shell.hide(source, value),
+        Content::Padding(bytes) => shell.generate_zeros(*bytes),
+        Content::ConfiguredPadding(padding) => shell.generate_configured_zeros(padding),
+        Content::Login { user, password } if has_secret => {
             mask_text(user, serial, shell);
             mask_text(password, serial, shell);
             shell.encode_base64(&join_login(user, password, serial))
         }
         _ => return,
     };
-    text.core = Core::Fixed(placeholder);
+    text.content = Content::Fixed(placeholder);
 }
 
 fn is_read(plan: &Plan, header: &str) -> bool {

@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use kctl_protocol::name::PluginName;
+use kctl_router::entities::row::{for_each_leaf, list_rows, sort_fields};
 use serde_json::{Value, json};
 
 use super::constants::extend_distinct;
 use super::inputs::find_name;
 use super::lua_pattern::invent_match;
 use super::sizes::Size;
-use super::text::{Core, Text, list_neighbours};
-use crate::entities::row::{for_each_leaf, list_rows, sort_fields};
+use super::text::{Content, Text, list_neighbours};
 use crate::plan::{Plan, Request};
 use crate::run::{Input, Run};
 
@@ -114,13 +114,13 @@ impl Configured {
     /// A default stands in the code, so a report may quote it.
     fn reveal(mut self) -> Self {
         for text in &mut self.values {
-            text.core = Core::Constant(text.spell(None));
+            text.content = Content::Constant(text.spell(None));
         }
         self
     }
 
     /// Whether values have changed, and none of them names `input`.
-    pub fn is_beside_change(&self, input: &Input) -> bool {
+    pub fn is_unrelated_to_change(&self, input: &Input) -> bool {
         let Some(name) = find_name(input).map(str::to_lowercase) else {
             return !self.changed.is_empty();
         };
@@ -186,7 +186,7 @@ impl Configured {
 
 /// The defaults that Kong adds to `entity`, in the form of an entity.
 fn select_defaults(entity: &Value, plugin: &str, run: &Run) -> Value {
-    let loaded = run.plugins.iter().find(|loaded| loaded.name == plugin);
+    let loaded = run.find_plugin(plugin);
     let Some(Value::Object(defaults)) = loaded.map(|loaded| &loaded.defaults) else {
         return Value::Null;
     };
@@ -226,7 +226,7 @@ fn find_entity<'a>(
 
 /// The value of `text`, if it is unchanged and from a field with a name like `allow_paths`.
 pub fn read_allowed_value(text: &Text) -> Option<&str> {
-    let Core::Secret { source, value } = &text.core else {
+    let Content::Secret { source, value } = &text.content else {
         return None;
     };
     let is_allowed = ALLOW_WORDS.iter().any(|word| source.contains(word));
@@ -316,7 +316,7 @@ fn derive_texts(source: &str, value: &str) -> Vec<Text> {
     }
     forms
         .into_iter()
-        .map(|(source, value)| Text::from(Core::Secret { source, value }))
+        .map(|(source, value)| Text::from(Content::Secret { source, value }))
         .collect()
 }
 
@@ -332,7 +332,7 @@ fn list_literals(source: &str, code: &str) -> Vec<Text> {
     literals
         .filter(|literal| (1..=MAX_VALUE_BYTES).contains(&literal.len()))
         .map(|literal| {
-            Text::from(Core::Secret {
+            Text::from(Content::Secret {
                 source: format!("a text in {source}"),
                 value: literal.to_owned(),
             })

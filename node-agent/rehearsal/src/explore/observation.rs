@@ -28,7 +28,7 @@ pub enum Ending {
 
 /// Requests that differ in the same way probably share a cause.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Divergence {
+pub struct Mismatch {
     endings: [Ending; 2],
     /// The file and line of the new release's error.
     error_site: Option<String>,
@@ -41,12 +41,12 @@ pub struct Observation {
     pub inputs: Vec<Input>,
     pub lines: BTreeSet<Line>,
     pub endings: [Ending; 2],
-    pub divergence: Option<Divergence>,
+    pub mismatch: Option<Mismatch>,
     pub route_id: Option<String>,
     /// A plugin has answered in place of the upstream.
     pub is_answered: bool,
     /// With both releases, another plugin has answered the request as it was sent.
-    pub is_intercepted: bool,
+    pub is_answered_by_other: bool,
 }
 
 impl Observation {
@@ -66,14 +66,14 @@ impl Observation {
             inputs: Vec::new(),
             lines: BTreeSet::new(),
             endings,
-            divergence: find_divergence(exchanges, compared),
+            mismatch: find_mismatch(exchanges, compared),
             route_id: exchanges
                 .iter()
                 .find_map(|exchange| exchange.route_id.clone()),
             is_answered: exchanges
                 .iter()
                 .any(|exchange| exchange.answered_by().is_some()),
-            is_intercepted: as_sent
+            is_answered_by_other: as_sent
                 .iter()
                 .all(|exchange| exchange.answered_by().is_some_and(|name| name != plugin)),
         };
@@ -86,7 +86,10 @@ impl Observation {
             }
         }
         // Only other answers can show whether such an error depends on the upstream.
-        if exchanges[1].calls.iter().any(throws_after_reading_answer) {
+        if exchanges[1]
+            .handler_calls()
+            .any(throws_after_reading_answer)
+        {
             extend_distinct(&mut observation.inputs, [Input::UpstreamStatus]);
         }
         // A plugin that walks a Lua table reads in another order in each process.
@@ -104,7 +107,7 @@ impl Observation {
 fn throws_after_reading_answer(call: &Call) -> bool {
     let has_read =
         call.needs.contains(&Need::UpstreamStatus) || call.needs.contains(&Need::UpstreamAnswer);
-    has_read && call.error.is_some() && !call.is_timer
+    has_read && call.error.is_some()
 }
 
 fn list_lines(exchange: &Exchange, plugin: &str, run: &Run, release: usize) -> Vec<Line> {
@@ -133,19 +136,17 @@ fn find_ending(request: &Request, exchange: &Exchange) -> Ending {
     }
 }
 
-/// A timer may or may not have run by the end of its request, so it does not count.
 fn find_error(exchange: &Exchange) -> Option<&str> {
-    let mut calls = exchange.calls.iter().filter(|call| !call.is_timer);
-    calls.find_map(|call| call.expose_error())
+    exchange.handler_calls().find_map(Call::expose_error)
 }
 
-fn find_divergence([former, new]: [&Exchange; 2], endings: [Ending; 2]) -> Option<Divergence> {
+fn find_mismatch([former, new]: [&Exchange; 2], endings: [Ending; 2]) -> Option<Mismatch> {
     let header_names = &list_header_names(former) ^ &list_header_names(new);
     if endings[0] == endings[1] && header_names.is_empty() {
         return None;
     }
     let error = find_error(new).and_then(|error| error.split_once(": "));
-    Some(Divergence {
+    Some(Mismatch {
         endings,
         error_site: error.map(|(site, _)| site.to_owned()),
         header_names,

@@ -7,25 +7,25 @@ use kctl_protocol::name::{PluginName, is_bundled};
 
 use super::base::Base;
 use super::constants::Constants;
+use super::edit::Edit;
 use super::hazards::Hazards;
-use super::novelty::{Discovery, Footing, Novelty};
+use super::novelty::{Discovery, Doubts, Novelty};
 use super::observation::Observation;
-use super::offspring::Parent;
-use super::queue::{Cost, DECISIVE, Queue, SHRINKING};
-use super::recipe::{Edit, Recipe};
-use super::series::Repeater;
-use super::service::{ServiceFields, Stance};
+use super::parent::Parent;
+use super::queue::{BEST, Cost, Queue, SHRINKING};
+use super::series::SeriesPlanner;
+use super::service::{AnswerKind, ServiceFields};
 use super::{Variant, assemble, inputs, upstream};
 use crate::plan::{Plan, Request, Sample};
 use crate::run::{Input, Run};
 use crate::stubs::{Stage, StubAnswers};
 
-/// Like configurations get the service's answers after the first has shown the fields.
-const SERVICE_COST_OF_SAMPLE: Cost = DECISIVE + Stance::ALL.len();
+/// Similar configurations get the service's answers after the first has shown the fields.
+const SERVICE_COST_OF_SAMPLE: Cost = BEST + AnswerKind::ALL.len();
 /// For a further route of a configuration that another sample has too.
-const SURCHARGE_OF_COPY: Cost = 35;
+const EXTRA_COST_OF_FURTHER_ROUTE: Cost = 35;
 /// For an input that the changed values of a configuration do not name.
-const SURCHARGE_BESIDE_CHANGE: Cost = 3;
+const EXTRA_COST_OF_UNCHANGED_INPUT: Cost = 3;
 /// The plan keeps all its bodies in memory.
 const MAX_PADDING_BYTES: usize = 48 << 20;
 
@@ -41,7 +41,7 @@ pub struct Search {
     service_fields: ServiceFields,
     novelty: Novelty,
     queue: Queue,
-    repeater: Repeater,
+    series: SeriesPlanner,
     /// In all variants so far.
     padding_bytes: usize,
     /// The fingerprints of all requests so far. Different edits can give the same request.
@@ -65,33 +65,33 @@ impl Search {
             service_fields: ServiceFields::default(),
             novelty: Novelty::default(),
             queue: Queue::default(),
-            repeater: Repeater::default(),
+            series: SeriesPlanner::default(),
             padding_bytes: 0,
             sent: BTreeSet::new(),
             service_users: BTreeSet::new(),
         };
-        let mut filled_samples = BTreeSet::new();
-        for ((footing, position), mut observation) in observe_bases(plan, plugin, runs) {
+        let mut seen_samples = BTreeSet::new();
+        for ((doubts, position), mut observation) in observe_bases(plan, plugin, runs) {
             let request = &plan.requests[position];
             let base = Base::new(plan, position, &observation, runs);
             if !search.is_observed {
                 observation.inputs = inputs::list_usual(&base);
             }
-            search.repeater.learn(&base, position, &observation);
+            search.series.learn(&base, position, &observation);
             search.bases.insert(position, base);
             // Timers run only after a variant, so the same request then shows more.
             if !observation.inputs.contains(&Input::Timers) {
                 search.sent.insert(take_fingerprint(position, request));
             }
-            search.novelty.add_base(position, footing, &observation);
+            search.novelty.add_base(position, doubts, &observation);
 
-            let recipe = Recipe::of(position);
-            search.learn(plan, &recipe, &observation);
+            let variant = Variant::of(position);
+            search.learn(plan, &variant, &observation);
             if request
                 .sample()
-                .is_none_or(|sample| filled_samples.insert((sample, footing)))
+                .is_none_or(|sample| seen_samples.insert((sample, doubts)))
             {
-                search.queue_decisive(plan, &recipe, &observation);
+                search.queue_wrong_and_right(plan, &variant, &observation);
             }
         }
         search
@@ -101,7 +101,7 @@ impl Search {
         !self.service_users.is_empty()
     }
 
-    /// Learns from the plan's last request, and returns whether it has become a parent.
+    /// Learns from the plan's last request, and returns whether it is varied further.
     pub fn learn_from_last(&mut self, plan: &Plan, runs: [&Run; 2]) -> bool {
         let position = plan.requests.len() - 1;
         let request = &plan.requests[position];
@@ -112,26 +112,22 @@ impl Search {
         };
         self.hazards.note_answer(&variant.edits);
         if variant.edits.values().all(|edit| !edit.is_large()) {
-            self.repeater
+            self.series
                 .learn(&self.bases[&variant.base], position, &observation);
         }
-        let recipe = Recipe {
-            base: variant.base,
-            edits: variant.edits.clone(),
-        };
-        self.learn(plan, &recipe, &observation)
+        self.learn(plan, variant, &observation)
     }
 
-    fn learn(&mut self, plan: &Plan, recipe: &Recipe, observation: &Observation) -> bool {
-        if !self.bases[&recipe.base].has_kept_route(observation) {
+    fn learn(&mut self, plan: &Plan, variant: &Variant, observation: &Observation) -> bool {
+        if !self.bases[&variant.base].has_kept_route(observation) {
             return false;
         }
-        self.shrink(recipe, observation);
-        if !self.is_observed && !recipe.edits.is_empty() {
+        self.shrink(variant, observation);
+        if !self.is_observed && !variant.edits.is_empty() {
             return false;
         }
-        self.queue_service_answers(recipe, observation);
-        let mut discovery = self.novelty.record(recipe, observation);
+        self.queue_service_answers(variant, observation);
+        let mut discovery = self.novelty.record(variant, observation);
         if self
             .service_fields
             .learn(&observation.inputs, &self.constants.code)
@@ -139,43 +135,47 @@ impl Search {
             discovery = Some(Discovery::Code);
         }
         if let Some(discovery) = discovery {
-            self.queue_variants(plan, recipe, observation, discovery);
+            self.queue_variants(plan, variant, observation, discovery);
         }
         discovery.is_some()
     }
 
     /// Tries a request that differs without each of its edits, so that the report has the smallest.
-    fn shrink(&mut self, recipe: &Recipe, observation: &Observation) {
-        if let Some(divergence) = &observation.divergence
-            && self.novelty.record_divergence(recipe, divergence)
+    fn shrink(&mut self, variant: &Variant, observation: &Observation) {
+        if let Some(mismatch) = &observation.mismatch
+            && self.novelty.record_mismatch(variant, mismatch)
         {
-            for input in recipe.edits.keys() {
-                self.queue.push(SHRINKING, recipe.without(input));
+            for input in variant.edits.keys() {
+                self.queue.push(SHRINKING, variant.without(input));
             }
         }
     }
 
     /// Each sample gets a wrong and a right value, even if it has shown nothing new.
-    fn queue_decisive(&mut self, plan: &Plan, recipe: &Recipe, observation: &Observation) {
-        let base = &self.bases[&recipe.base];
+    fn queue_wrong_and_right(&mut self, plan: &Plan, variant: &Variant, observation: &Observation) {
+        let base = &self.bases[&variant.base];
         let constants = self.constants.rank(&observation.lines);
-        let parent = Parent::new(plan, recipe, base, &observation.inputs, constants);
-        let is_copy = base
+        let parent = Parent::new(plan, variant, base, &observation.inputs, constants);
+        let is_further_route = base
             .request
             .sample()
             .is_some_and(|sample| sample.configurations == 0);
-        let surcharge = if is_copy { SURCHARGE_OF_COPY } else { 0 };
-        parent.fill_all(surcharge, &mut self.queue);
+        let extra_cost = if is_further_route {
+            EXTRA_COST_OF_FURTHER_ROUTE
+        } else {
+            0
+        };
+        parent.fill_all(extra_cost, &mut self.queue);
     }
 
     /// Each sample that calls a service gets a denial and an approval.
-    fn queue_service_answers(&mut self, recipe: &Recipe, observation: &Observation) {
-        let sample = self.bases[&recipe.base].request.sample();
+    fn queue_service_answers(&mut self, variant: &Variant, observation: &Observation) {
+        let sample = self.bases[&variant.base].request.sample();
         if observation.inputs.contains(&Input::Service)
             && self.service_users.insert(sample.cloned())
         {
-            for stance in [Stance::FalseVerdict, Stance::Plausible] {
-                let child = recipe.with(&Input::Service, Edit::Service(stance));
+            for answer_kind in [AnswerKind::FalseVerdict, AnswerKind::Plausible] {
+                let child = variant.with(&Input::Service, Edit::Service(answer_kind));
                 self.queue.push(SERVICE_COST_OF_SAMPLE, child);
             }
         }
@@ -184,27 +184,27 @@ impl Search {
     fn queue_variants(
         &mut self,
         plan: &Plan,
-        recipe: &Recipe,
+        variant: &Variant,
         observation: &Observation,
         discovery: Discovery,
     ) {
-        let base = &self.bases[&recipe.base];
+        let base = &self.bases[&variant.base];
         let constants = self.constants.rank(&observation.lines);
-        let parent = Parent::new(plan, recipe, base, &observation.inputs, constants);
+        let parent = Parent::new(plan, variant, base, &observation.inputs, constants);
         if !self.is_observed {
-            parent.vary_blindly(&mut self.queue);
+            parent.vary_unobserved(&mut self.queue);
             return;
         }
         for input in parent.inputs.iter().chain(&parent.guessed_inputs) {
-            let mut surcharge = self
-                .novelty
-                .charge_input(input, recipe, observation, discovery);
-            if *input != Input::Service && base.configured.is_beside_change(input) {
-                surcharge += SURCHARGE_BESIDE_CHANGE;
+            let mut extra_cost =
+                self.novelty
+                    .count_variation(input, variant, observation, discovery);
+            if *input != Input::Service && base.configured.is_unrelated_to_change(input) {
+                extra_cost += EXTRA_COST_OF_UNCHANGED_INPUT;
             }
-            parent.vary(input, surcharge, &mut self.queue);
+            parent.vary(input, extra_cost, &mut self.queue);
             if parent.inputs.contains(input) {
-                parent.fit_formats(input, surcharge, &mut self.queue);
+                parent.fit_formats(input, extra_cost, &mut self.queue);
             }
         }
         parent.fill_all(0, &mut self.queue);
@@ -213,42 +213,45 @@ impl Search {
 
     /// The requests of the next series, which has at most `budget`.
     pub fn take_series(&mut self, plan: &Plan, budget: usize) -> Vec<Request> {
-        self.repeater.take(plan, &self.bases, budget)
+        self.series.take(plan, &self.bases, budget)
     }
 
     /// The cheapest variant of `stage` that is valid, safe and new.
     pub fn take(&mut self, plan: &Plan, stage: Stage, max_cost: Cost) -> Option<Request> {
         loop {
-            let mut recipe = self.queue.pop(stage, max_cost)?;
-            recipe.base = self.find_base_for_path(&recipe).unwrap_or(recipe.base);
-            let Some(base) = self.bases.get(&recipe.base) else {
+            let mut variant = self.queue.pop(stage, max_cost)?;
+            variant.base = self.find_base_for_path(&variant).unwrap_or(variant.base);
+            let Some(base) = self.bases.get(&variant.base) else {
                 continue;
             };
-            let padding: usize = recipe.edits.values().map(Edit::count_padding_bytes).sum();
+            let padding: usize = variant.edits.values().map(Edit::count_padding_bytes).sum();
             let padding_bytes = self.padding_bytes + padding;
             if padding_bytes > MAX_PADDING_BYTES {
                 continue;
             }
-            let draft = self.build(base, &recipe, None);
-            if self.hazards.allows(&recipe.edits)
+            let draft = self.build(base, &variant, None);
+            if self.hazards.allows(&variant.edits)
                 && base.accepts(&draft)
-                && self.sent.insert(take_fingerprint(recipe.base, &draft))
+                && self.sent.insert(take_fingerprint(variant.base, &draft))
             {
                 self.spent += 1;
                 self.padding_bytes = padding_bytes;
-                let serial = recipe.stance().is_some().then_some(plan.requests.len());
-                return Some(self.build(base, &recipe, serial));
+                let serial = variant
+                    .answer_kind()
+                    .is_some()
+                    .then_some(plan.requests.len());
+                return Some(self.build(base, &variant, serial));
             }
         }
     }
 
     /// A path from the code or the configuration may belong to another route than its parent.
-    fn find_base_for_path(&self, recipe: &Recipe) -> Option<usize> {
-        let Some(Edit::WholePath(text)) = recipe.edits.get(&Input::Path) else {
+    fn find_base_for_path(&self, variant: &Variant) -> Option<usize> {
+        let Some(Edit::WholePath(text)) = variant.edits.get(&Input::Path) else {
             return None;
         };
         let path = text.spell(None);
-        let own = self.bases.get(&recipe.base)?;
+        let own = self.bases.get(&variant.base)?;
         if own.accepts_target(&path) {
             return None;
         }
@@ -257,38 +260,37 @@ impl Search {
         Some(*position)
     }
 
-    fn build(&self, base: &Base, recipe: &Recipe, serial: Option<usize>) -> Request {
+    fn build(&self, base: &Base, variant: &Variant, serial: Option<usize>) -> Request {
         Request {
             stubs: StubAnswers {
-                upstream: upstream::build_reply(&recipe.edits),
-                service: self.service_fields.build_answer(recipe),
+                upstream: upstream::build_reply(&variant.edits),
+                service: self.service_fields.build_answer(variant),
             },
             variant: Some(Variant {
-                edits: recipe.edits.clone(),
                 serial,
                 base_name: Some(base.request.head.to_string()),
-                ..Variant::of(recipe.base)
+                ..variant.clone()
             }),
-            ..assemble::apply(&base.request, &recipe.edits, serial)
+            ..assemble::apply(&base.request, &variant.edits, serial)
         }
     }
 }
 
-/// The plugin's bases, by footing and position. If another plugin answers a request, its twin with
-/// credentials takes its place.
+/// The plugin's bases, by doubts and position. If another plugin answers a request, the same one
+/// with credentials takes its place.
 fn observe_bases(
     plan: &Plan,
     plugin: &PluginName,
     runs: [&Run; 2],
-) -> BTreeMap<(Footing, usize), Observation> {
+) -> BTreeMap<(Doubts, usize), Observation> {
     let mut bases = BTreeMap::new();
     for (position, request) in plan.requests.iter().enumerate() {
         if request.plugin == *plugin
             && let Some(observation) = Observation::of(request, position, runs)
-            && !(observation.is_intercepted && plan.has_twin(position))
+            && !(observation.is_answered_by_other && plan.is_also_sent_with_credentials(position))
         {
             bases.insert(
-                (Footing::of(plan, request, &observation), position),
+                (Doubts::of(plan, request, &observation), position),
                 observation,
             );
         }

@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::Failure;
+use kctl_router::entities::Kind;
 
 use super::catalog::Config;
 use super::gaps::{Gaps, Reason};
 use super::lookup::{CONCURRENT_LOOKUPS, Lookup, MAX_SCANNED_ROUTES, concurrently};
-use super::samples::{self, Choice, Methods};
+use super::samples::{self, ChosenSample};
 use super::{bundled, route_search};
-use crate::entities::Kind;
 
 /// A person waits for this rehearsal. A route counts again for each consumer's configuration.
 pub const MAX_ROUTES: usize = 30;
@@ -26,13 +26,13 @@ const MAX_CANDIDATES: usize = 4 * MAX_ROUTES;
 pub async fn choose(
     lookup: &Lookup<'_>,
     gaps: &mut BTreeMap<PluginName, Gaps>,
-) -> Result<Vec<Choice>, Failure> {
+) -> Result<Vec<ChosenSample>, Failure> {
     let limit = MAX_CANDIDATES.div_ceil(gaps.len().max(1)).min(MAX_ROUTES);
     let mut configs_by_plugin = Vec::new();
     let mut candidates = Vec::new();
     for (plugin, gaps) in gaps.iter_mut() {
         let usable = samples::list_usable(lookup.catalog, plugin, gaps);
-        let configs = drop_orphans(lookup, &usable, limit, gaps).await?;
+        let configs = drop_without_parent(lookup, &usable, limit, gaps).await?;
         let choices = samples::choose(lookup, plugin, &configs, limit, gaps).await?;
         candidates.extend(choices.into_iter().enumerate());
         configs_by_plugin.push((plugin.clone(), configs));
@@ -56,14 +56,14 @@ pub async fn choose(
     Ok(selection.choices)
 }
 
-/// Finds *spare* routes for an upgrade that has few `samples`. They have no other configuration, but
+/// Finds spare routes for an upgrade that has few `samples`. They have no other configuration, but
 /// a configured path may lead to them, and the state of one route must not reach another.
 pub async fn find_spares(
     lookup: &Lookup<'_>,
     plugin: &PluginName,
     configs: &[&Config],
-    samples: &[Choice],
-) -> Result<Vec<Choice>, Failure> {
+    samples: &[ChosenSample],
+) -> Result<Vec<ChosenSample>, Failure> {
     let room = MAX_WITH_SPARES.saturating_sub(samples.len());
     if room == 0 {
         return Ok(Vec::new());
@@ -80,9 +80,9 @@ pub async fn find_spares(
     Ok(selection.choices)
 }
 
-/// Drops the *orphans* among the first `limit` configurations: Kong lacks their route, service or
-/// consumer. Otherwise, the sample of an equal configuration would count them as rehearsed.
-async fn drop_orphans<'a>(
+/// Drops those of the first `limit` configurations whose route, service or consumer Kong lacks.
+/// Otherwise, the sample of an equal configuration would count them as rehearsed.
+async fn drop_without_parent<'a>(
     lookup: &Lookup<'_>,
     configs: &[&'a Config],
     limit: usize,
@@ -91,12 +91,12 @@ async fn drop_orphans<'a>(
     let (checked, unchecked) = configs.split_at(limit.min(configs.len()));
     let lookups = checked
         .iter()
-        .map(|config| is_orphan(lookup, config))
+        .map(|config| lacks_parent(lookup, config))
         .collect();
     let answers = concurrently(lookups).await?;
     let mut kept = Vec::new();
-    for (&config, is_orphan) in checked.iter().zip(answers) {
-        if is_orphan {
+    for (&config, is_missing) in checked.iter().zip(answers) {
+        if is_missing {
             gaps.add_configs(Reason::MissingParent, &[config]);
         } else {
             kept.push(config);
@@ -106,7 +106,7 @@ async fn drop_orphans<'a>(
     Ok(kept)
 }
 
-async fn is_orphan(lookup: &Lookup<'_>, config: &Config) -> Result<bool, Failure> {
+async fn lacks_parent(lookup: &Lookup<'_>, config: &Config) -> Result<bool, Failure> {
     let parents = [
         (Kind::Routes, &config.scope.route),
         (Kind::Services, &config.scope.service),
@@ -125,13 +125,13 @@ async fn is_orphan(lookup: &Lookup<'_>, config: &Config) -> Result<bool, Failure
 #[derive(Default)]
 struct Selection {
     /// One for each route and consumer. Its requests pass all changed plugins of the route.
-    choices: Vec<Choice>,
+    choices: Vec<ChosenSample>,
     /// The plugins whose change may affect more routes.
     incomplete_plugins: BTreeSet<PluginName>,
 }
 
 impl Selection {
-    fn add(&mut self, choice: Choice) {
+    fn add(&mut self, choice: ChosenSample) {
         let position = self.choices.iter().position(|other| {
             other.route.real_id == choice.route.real_id && other.consumer_id == choice.consumer_id
         });
@@ -166,7 +166,11 @@ impl Selection {
     }
 
     /// `choices` belong to one plugin. Each may cost a lookup of its service.
-    async fn add_usable(&mut self, lookup: &Lookup<'_>, choices: &[Choice]) -> Result<(), Failure> {
+    async fn add_usable(
+        &mut self,
+        lookup: &Lookup<'_>,
+        choices: &[ChosenSample],
+    ) -> Result<(), Failure> {
         for batch in choices.chunks(CONCURRENT_LOOKUPS) {
             if self.incomplete_plugins.contains(&batch[0].plugin) {
                 break;
@@ -186,7 +190,7 @@ impl Selection {
     }
 }
 
-fn merge(kept: &mut Choice, other: Choice) {
+fn merge(kept: &mut ChosenSample, other: ChosenSample) {
     kept.configurations += other.configurations;
     // The rehearsal takes a request as far as its plugin, so name the plugin behind the login.
     if bundled::demands_credentials(kept.plugin.as_str()) {
@@ -198,7 +202,7 @@ async fn list_further_choices(
     lookup: &Lookup<'_>,
     plugin: &PluginName,
     configs: &[&Config],
-) -> Result<Vec<Choice>, Failure> {
+) -> Result<Vec<ChosenSample>, Failure> {
     let lookups = configs
         .iter()
         .map(|config| route_search::list_affected(lookup, config))
@@ -206,12 +210,12 @@ async fn list_further_choices(
     let routes_by_config = concurrently(lookups).await?;
     let mut choices = Vec::new();
     for (config, routes) in configs.iter().zip(routes_by_config) {
-        choices.extend(routes.into_iter().map(|route| Choice {
+        choices.extend(routes.into_iter().map(|route| ChosenSample {
             plugin: plugin.clone(),
             route,
             consumer_id: config.scope.consumer.clone(),
             configurations: 0,
-            methods: Methods::First,
+            is_spare: true,
         }));
     }
     Ok(choices)

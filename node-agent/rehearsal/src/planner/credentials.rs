@@ -1,19 +1,18 @@
-//! Finds the stored credentials that a *probe*, a request that the user gave, presents to Kong's
-//! own auth plugins. The rehearsal's Kongs get no other real credentials.
+//! Finds the stored credentials that a probe presents to Kong's own auth plugins. The rehearsal's
+//! Kongs get no other real credentials.
 
 use std::collections::BTreeSet;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD};
 use kctl_protocol::probe::Probe;
+use kctl_router::entities::{Kind, Query, row, stop_if};
+use kctl_router::matching::draft::{Draft, Field, Scheme};
+use kctl_router::matching::route::Route;
 use serde_json::Value;
 
 use super::gaps::Reason;
 use super::lookup::Lookup;
-use crate::entities::row;
-use crate::entities::{Kind, Query, stop_if};
-use crate::matching::draft::{Draft, Field, Scheme};
-use crate::matching::route::Route;
 
 /// A lookup by key would write the key to the Admin API's access log. So the planner scans the
 /// keys, and gives up after so many.
@@ -69,7 +68,7 @@ fn list_presented_keys(
     let mut all_keys = BTreeSet::new();
     for route in routes {
         for config in lookup.catalog.matching(&route.scope()) {
-            let fields = &config.parse_settings()["config"];
+            let fields = &config.parse_fields();
             if let Some(kind) = guess_kind(&config.plugin, fields) {
                 let keys = list_keys(kind, fields, &request);
                 all_keys.extend(keys.into_iter().map(|key| (kind, key)));

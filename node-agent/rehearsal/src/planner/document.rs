@@ -1,24 +1,23 @@
-//! Writes the *document*: the declarative configuration that the Kongs of a rehearsal load. It has
-//! the chosen routes and consumers, and all that they need. A *row* is the JSON of one entity.
+//! Writes the declarative configuration that the Kongs of a rehearsal load. It has the chosen
+//! routes and consumers, and all that they need.
 //!
-//! A route can be in the document twice: unchanged for the user's own requests, and as a *copy*
-//! with another id, which only kctl's requests match. The copy needs the route's plugins too.
+//! A route can be in it twice: unchanged for the probes, and as a copy with another id, which only
+//! kctl's requests match. The copy needs the route's plugins too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::Scope;
 use kctl_kong_config::compare::named_id;
 use kctl_protocol::spec::Failure;
+use kctl_router::entities::{Kind, Query, read_all, row};
+use kctl_router::matching::route::Route;
 use serde_json::{Value, json};
 
 use super::catalog::{Catalog, Config, Side};
 use super::credentials::Credential;
 use super::login::Inventions;
 use super::lookup::{Lookup, concurrently};
-use super::{bundled, stand_ins};
-use crate::entities::row;
-use crate::entities::{Kind, Query, read_all};
-use crate::matching::route::Route;
+use super::{bundled, substitutes};
 use crate::plan;
 
 /// The document has no certificates and no workspaces. `ttl` is a duration in the Admin API, but a
@@ -85,10 +84,8 @@ impl Contents {
 
     fn complete_document(&self, lookup: &Lookup<'_>, mut tables: Tables, side: Side) -> Value {
         for route in self.routes.values() {
-            tables.add(
-                Kind::Plugins,
-                self.write_plugins(lookup.catalog, route, side),
-            );
+            let plugins = self.write_plugins(lookup.catalog, route, side);
+            tables.add(Kind::Plugins, plugins);
         }
         let mut document = json!({
             "_format_version": "3.0",
@@ -164,7 +161,7 @@ impl Contents {
             self.inventions.relax(&config.id, &mut row);
             // A fork may have the name of one of Kong's plugins, and another schema.
             if !catalog.is_upgraded(&config.plugin) {
-                stand_ins::substitute(&config.plugin, &mut row);
+                substitutes::substitute(&config.plugin, &mut row);
             }
             rows.push(row);
         }
@@ -210,12 +207,8 @@ impl Contents {
                 ..route.scope()
             };
             // Those for everybody match this scope too, but are in the list already.
-            configs.extend(
-                catalog
-                    .matching(&scope)
-                    .into_iter()
-                    .filter(|config| config.scope.consumer.is_some()),
-            );
+            let matching = catalog.matching(&scope).into_iter();
+            configs.extend(matching.filter(|config| config.scope.consumer.is_some()));
         }
         configs
     }
@@ -279,7 +272,7 @@ pub fn rewrite_configs(plan: &mut plan::Plan, configs: &BTreeMap<String, Value>)
             plugin["config"] = config.as_object().cloned().unwrap_or_default().into();
         }
     }
-    plan.subject = plan::Subject::ReleasesAndValues(plan::ChangedConfigs { new_document });
+    plan.subject = plan::Subject::ReleasesAndValues(new_document);
 }
 
 /// The document's entities, by table and id.

@@ -1,41 +1,37 @@
-//! Invents the requests of a *rehearsal*, which compares the two sides of a change in temporary
-//! Kongs. It tests each plugin on some *sampled* routes, and each request must reach its route.
+//! Invents requests that reach the routes of the samples.
 //!
-//! A route's [`Condition`] is what it demands of a request, such as a host and a path. A [`Draft`]
-//! is a request that is still being built.
-//!
-//! If a request may go astray, the route is *pinned*: it demands a header that only its own
-//! requests have, and it outranks the other routes. But the user's own requests, the *probes*, must
-//! find their routes unchanged. So if a sampled route is also *probed*, a copy of it is pinned.
+//! If a request may go to another route, its own route is [pinned](super::pin). But the probes must
+//! find their routes unchanged. So if a probe may match the route too, a copy of it is pinned.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::compare::named_id;
+use kctl_router::entities::row;
+use kctl_router::matching::condition::{Condition, Match};
+use kctl_router::matching::draft::{Draft, Scheme};
+use kctl_router::matching::route::Route;
 use serde_json::json;
 
 use super::pin::Pin;
-use super::samples::Choice;
-use crate::entities::row;
-use crate::matching::condition::{Condition, Match};
-use crate::matching::draft::{Draft, Scheme};
-use crate::matching::route::Route;
+use super::samples::ChosenSample;
 use crate::plan::Request;
 
 const USUAL_METHODS: [&str; 2] = ["GET", "POST"];
 const MAX_REQUESTS_OF_ROUTE: usize = 2;
 
 /// A sampled route as the rehearsal's Kongs get it, with the requests that reach it.
-pub struct Visit {
+pub struct RouteRequests {
     pub route: Route,
     pub requests: Vec<Draft>,
 }
 
-/// Plans a visit for each sampled route. Both maps are keyed by the routes' ids on the real gateway.
-pub fn plan_visits(
-    samples: &[Choice],
+/// Plans the requests for each sampled route. Both maps are keyed by the routes' ids on the real
+/// gateway.
+pub fn plan_requests(
+    samples: &[ChosenSample],
     probes: &[Request],
     probed_routes: &BTreeMap<String, Route>,
-) -> BTreeMap<String, Visit> {
+) -> BTreeMap<String, RouteRequests> {
     // Several configurations may be sampled on one route.
     let sampled_routes: BTreeMap<&str, &Route> = samples
         .iter()
@@ -48,10 +44,7 @@ pub fn plan_visits(
         pin: Pin::outranking(&all_routes),
         rivals: all_routes
             .into_iter()
-            .map(|route| Rival {
-                route,
-                condition: route.condition(),
-            })
+            .map(|route| (route, route.condition()))
             .collect(),
         probes: probes
             .iter()
@@ -65,13 +58,14 @@ pub fn plan_visits(
     };
     sampled_routes
         .iter()
-        .map(|(id, route)| (id.to_string(), routing.plan_visit(route)))
+        .map(|(id, route)| (id.to_string(), routing.plan_route(route)))
         .collect()
 }
 
 /// The routes and probes that a sampled route may collide with, and the means to pin it.
 struct Routing<'a> {
-    rivals: Vec<Rival<'a>>,
+    /// All routes of the rehearsal.
+    rivals: Vec<(&'a Route, Condition)>,
     probes: Vec<Draft>,
     /// The requests of each sampled route, by its id.
     requests: BTreeMap<&'a str, Vec<Draft>>,
@@ -79,14 +73,8 @@ struct Routing<'a> {
     pin: Pin,
 }
 
-/// A route of the rehearsal, which may take the requests that are meant for another.
-struct Rival<'a> {
-    route: &'a Route,
-    condition: Condition,
-}
-
 impl Routing<'_> {
-    fn plan_visit(&self, route: &Route) -> Visit {
+    fn plan_route(&self, route: &Route) -> RouteRequests {
         let condition = route.condition();
         let mut requests = self.requests[route.id()].clone();
 
@@ -105,7 +93,7 @@ impl Routing<'_> {
             }
             self.pin.apply(&mut route, &mut requests);
         }
-        Visit { route, requests }
+        RouteRequests { route, requests }
     }
 
     /// Whether `route` may take the requests of another sampled route, even if that is pinned. Two
@@ -118,9 +106,9 @@ impl Routing<'_> {
     fn may_go_to_rival(&self, request: &Draft, intended: &Route) -> bool {
         self.rivals
             .iter()
-            .filter(|rival| rival.route.id() != intended.id())
-            .filter(|rival| rival.condition.evaluate(request) != Match::No)
-            .any(|rival| !surely_outranks(intended, rival.route, request))
+            .filter(|(rival, _)| rival.id() != intended.id())
+            .filter(|(_, condition)| condition.evaluate(request) != Match::No)
+            .any(|(rival, _)| !surely_outranks(intended, rival, request))
     }
 }
 

@@ -1,17 +1,17 @@
 //! Chooses the *samples* of one plugin: configurations, each with a route on which to test it.
 //!
-//! 1. Put equal configurations into one *group*.
+//! 1. Group equal configurations.
 //! 2. Find a first route for each group.
 //! 3. If the limit leaves room, find further routes that have a different set of other plugins.
 //!
-//! A group's routes are looked up in its *places*: routes or services that it may apply to.
-//! A configuration that no sample stands for becomes a *gap* in the report.
+//! A configuration that no sample stands for becomes a gap in the report.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use kctl_kong_config::Scope;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::Failure;
+use kctl_router::matching::route::Route;
 
 use super::catalog::{Catalog, Config};
 use super::gaps::{Gaps, Reason};
@@ -19,26 +19,25 @@ use super::lookup::{Lookup, concurrently};
 use super::places::{self, Access, Place};
 use super::route_search::{self, Found};
 use super::variety::{self, Group};
-use crate::matching::route::Route;
 
 /// The most samples of one plugin. Each costs a few lookups, and a few requests in every run.
 pub const MAX_SAMPLES: usize = 50;
 /// Limits the lookups if most configurations turn out to have no route.
 const SEARCHES_PER_SAMPLE: usize = 4;
 
-/// A chosen sample.
 #[derive(Clone)]
-pub struct Choice {
+pub struct ChosenSample {
     pub plugin: PluginName,
     pub route: Route,
     pub consumer_id: Option<String>,
     /// How many configurations the sample stands for. A group's first sample stands for all of the
     /// group's, and further samples for 0, so that each configuration counts once.
     pub configurations: u32,
-    pub methods: Methods,
+    /// It tests nothing new. One request is enough to show that its route is affected too.
+    pub is_spare: bool,
 }
 
-impl Choice {
+impl ChosenSample {
     /// The route, service and consumer of its requests.
     pub fn scope(&self) -> Scope {
         Scope {
@@ -48,14 +47,6 @@ impl Choice {
     }
 }
 
-/// Which of its route's requests a sample gets.
-#[derive(Clone, Copy)]
-pub enum Methods {
-    All,
-    /// Enough to show that the route is affected like an earlier sample.
-    First,
-}
-
 /// Chooses at most `limit` samples for `configs`, which are [usable](list_usable).
 pub async fn choose<'a>(
     lookup: &Lookup<'a>,
@@ -63,7 +54,7 @@ pub async fn choose<'a>(
     configs: &[&'a Config],
     limit: usize,
     gaps: &mut Gaps,
-) -> Result<Vec<Choice>, Failure> {
+) -> Result<Vec<ChosenSample>, Failure> {
     let groups = variety::group_and_order(lookup.catalog, configs);
     let mut searches = find_first_routes(lookup, groups, limit, gaps).await?;
     find_further_routes(lookup, &mut searches, limit).await?;
@@ -151,7 +142,7 @@ async fn find_further_routes<'a>(
 }
 
 /// Takes the best route of every group, then the second best of every group, and so on.
-fn take_in_turns(searches: &[Search<'_>], plugin: &PluginName, limit: usize) -> Vec<Choice> {
+fn take_in_turns(searches: &[Search<'_>], plugin: &PluginName, limit: usize) -> Vec<ChosenSample> {
     let mut choices = Vec::new();
     for turn in 0..limit {
         for search in searches {
@@ -159,12 +150,12 @@ fn take_in_turns(searches: &[Search<'_>], plugin: &PluginName, limit: usize) -> 
                 continue;
             };
             let configurations = if turn == 0 { search.group.len() } else { 0 };
-            choices.push(Choice {
+            choices.push(ChosenSample {
                 plugin: plugin.clone(),
                 route: route.clone(),
                 consumer_id: config.scope.consumer.clone(),
                 configurations: configurations as u32,
-                methods: Methods::All,
+                is_spare: false,
             });
             if choices.len() == limit {
                 return choices;
@@ -207,7 +198,7 @@ impl<'a> Search<'a> {
         let places: Vec<Place> = self.places.drain(..count.min(self.places.len())).collect();
         let lookups = places
             .iter()
-            .map(|place| route_search::find(lookup, place.config, place.area))
+            .map(|place| route_search::find(lookup, place.config, place.scope))
             .collect();
         let results = concurrently(lookups).await?;
         for (place, result) in places.iter().zip(results) {

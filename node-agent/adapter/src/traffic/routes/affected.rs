@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use kctl_protocol::routes::{RouteKey, RouteSelector, RouteWatches};
 use kctl_reconcile::gateway::RouteSets;
-use kctl_rehearsal::route_table::{PluginScopes, RouteTable, Selection};
+use kctl_router::route_table::{PluginScopes, RouteTable, Selection};
 
 use super::schedule::Reason;
 

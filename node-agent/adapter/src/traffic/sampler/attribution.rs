@@ -3,7 +3,7 @@
 use kctl_kong::logs::entry;
 use kctl_log_format::{Fields, Response, split_request_line};
 use kctl_protocol::routes::RouteKey;
-use kctl_rehearsal::route_table::{LoggedRequest, MethodSource};
+use kctl_router::route_table::{LoggedRequest, MethodSource};
 
 use crate::traffic::routes::Routes;
 

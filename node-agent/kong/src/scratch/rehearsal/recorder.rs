@@ -38,7 +38,6 @@ impl Recorder {
     pub async fn begin(kong: RehearsalKong) -> Self {
         let mut kong = Box::new(kong);
         let mut run = Run::default();
-        // The *background* is what plugins do outside of requests, as in `init_worker`.
         kong.record_background(&mut run).await;
         run.start_log = kong.take_log();
         Self {
@@ -115,7 +114,9 @@ impl Recorder {
             return Ok(());
         };
         for exchange in exchanges {
-            if exchange.lacks_bypass(request.plugin.as_str()) && !plan.has_twin(index) {
+            if exchange.lacks_bypass(request.plugin.as_str())
+                && !plan.is_also_sent_with_credentials(index)
+            {
                 add_bypass(kong, plan, request, exchange, deadline).await?;
             }
         }

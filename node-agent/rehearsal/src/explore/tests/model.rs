@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_protocol::name::PluginName;
 use kctl_protocol::probe::Probe;
+use kctl_router::matching::draft::DEFAULT_HEADERS;
 use serde_json::{Value, json};
 
 use crate::explore::{Explorer, measure};
-use crate::matching::draft::DEFAULT_HEADERS;
 use crate::outputs::Outputs;
 use crate::plan::{Origin, Plan, Request, Sample};
 use crate::run::{

@@ -1,9 +1,9 @@
 //! Chooses the ACL groups of the invented consumers on one route.
 
+use kctl_router::entities::row;
+use kctl_router::matching::route::Route;
 use serde_json::Value;
 
-use crate::entities::row;
-use crate::matching::route::Route;
 use crate::plan::Holder;
 use crate::planner::catalog::{Catalog, Config};
 

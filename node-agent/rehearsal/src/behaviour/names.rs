@@ -1,0 +1,199 @@
+//! Names the details of an exchange for a file, and builds messages from such details.
+
+use std::sync::LazyLock;
+
+use regex::Regex;
+use serde_json::{Map, Value};
+
+use super::compile;
+use super::format::Details;
+use super::stable::Stabilizer;
+use crate::details::{self, Detail, Part, Receiver};
+use crate::outputs::{Channel, Output, Outputs};
+use crate::run::{Answer, Exchange, Message, UpstreamRequest};
+
+pub(super) const CLIENT_HEADER: &str = "client header ";
+pub(super) const CLIENT_BODY: &str = "client body";
+pub(super) const REQUEST_ID: &str = "${request id}";
+const REQUEST_ID_HEADER: &str = "x-kong-request-id";
+
+/// What Kong 3.5 has added to its four templates for errors; see kong/tools/http.lua.
+static ID_IN_ERROR: LazyLock<Regex> = LazyLock::new(|| {
+    compile(
+        r#"(?mx) ,\n\x20\x20"request_id":"[0-9a-f]*"
+    | ^\x20* (?: (?:<p>)? request_id:\x20 | <requestid> ) [0-9a-f]* (?:</\w+>)? \n"#,
+    )
+});
+/// How Kong names itself in `Via` and `Server`.
+static PRODUCT: LazyLock<Regex> =
+    LazyLock::new(|| compile(r"(?:, )?(?:[0-9.]+ )?(?:kong/[0-9][\w.-]*|openresty(?:/[0-9.]+)?)"));
+
+pub(super) fn list(exchange: &Exchange, stabilizer: &Stabilizer<'_>) -> Details {
+    let mut exchange = exchange.clone();
+    let mut details = take_request_ids(&mut exchange);
+    for (detail, value) in details::split(&exchange) {
+        let name = name(&detail, |text| stabilizer.convert_text(text));
+        details.insert(name, stabilizer.convert_value(&value));
+    }
+    details
+}
+
+pub(super) fn list_outputs(outputs: &Outputs, stabilizer: &Stabilizer<'_>) -> Details {
+    // A secret would not be recognised once its line is split into words.
+    let hidden = outputs.list_recorded().iter().map(|output| Output {
+        address: stabilizer.hide(&output.address),
+        text: stabilizer.hide(output.text.expose()).into(),
+        ..output.clone()
+    });
+    let mut details = Details::new();
+    for (detail, value) in details::split_outputs(&Outputs::Recorded(hidden.collect())).iter() {
+        let name = name(detail, |text| stabilizer.stabilize_text(text));
+        details.insert(name, stabilizer.stabilize_value(value));
+    }
+    details
+}
+
+/// `None` if the detail belongs to no output.
+pub(super) fn find_channel(name: &str) -> Option<Channel> {
+    let (receiver, _) = name.split_once(' ')?;
+    let mut channels = Channel::ALL.into_iter();
+    channels.find(|channel| channel.as_str() == receiver)
+}
+
+pub(super) fn name_count(channel: Channel) -> String {
+    name(&Detail::count_of(channel), str::to_owned)
+}
+
+/// Whether the detail tells only if, and how often, the plugins send something.
+pub(super) fn is_count_of_sending(name: &str) -> bool {
+    parse_output(name).is_some_and(|detail| {
+        detail.part == Part::Count && detail.receiver != Receiver::Output(Channel::Log)
+    })
+}
+
+pub(super) fn build_outputs(details: &Details) -> Outputs {
+    let parsed = details
+        .iter()
+        .filter_map(|(name, value)| Some((parse_output(name)?, value.clone())));
+    Outputs::Restored(parsed.collect())
+}
+
+/// Undoes [`name`] for the detail of an output.
+fn parse_output(name: &str) -> Option<Detail> {
+    let channel = find_channel(name)?;
+    let (_, rest) = name.split_once(' ')?;
+    let part = match rest.split_once(' ').unwrap_or((rest, "")) {
+        _ if rest == "body" => Part::Body(String::new()),
+        _ if rest.starts_with("body") => Part::Body(rest.replacen("body", "$", 1)),
+        ("address", _) => Part::Address,
+        ("method", _) => Part::Method,
+        ("path", _) => Part::Path,
+        ("count", _) => Part::Count,
+        ("argument", name) => Part::QueryArgument(name.to_owned()),
+        ("header", name) => Part::Header(name.to_owned()),
+        ("line", line) => Part::Message(line.to_owned()),
+        ("number", place) => Part::Number(place.to_owned()),
+        _ => return None,
+    };
+    let receiver = Receiver::Output(channel);
+    Some(Detail { receiver, part })
+}
+
+/// Whether Kong puts the detail on its messages anyway, so that no control is needed.
+pub(super) fn is_stamp(name: &str, value: &str) -> bool {
+    let is_product = matches!(
+        name,
+        "client header server" | "client header via" | "upstream header via"
+    ) && remove_product(value).is_empty();
+    is_product || value == REQUEST_ID
+}
+
+pub(super) fn remove_product(value: &str) -> String {
+    PRODUCT.replace_all(value, "").into_owned()
+}
+
+fn take_request_ids(exchange: &mut Exchange) -> Details {
+    let mut ids = Details::new();
+    let mut add = |name: String| ids.insert(name, REQUEST_ID.to_owned());
+    let upstream = exchange.upstream.as_ref();
+    if upstream.is_some_and(|request| has_request_id(&request.message)) {
+        add(format!("upstream header {REQUEST_ID_HEADER}"));
+    }
+    if let Answer::Response { message, .. } = &mut exchange.answer {
+        if has_request_id(message) {
+            add(format!("{CLIENT_HEADER}{REQUEST_ID_HEADER}"));
+        }
+        let body = String::from_utf8_lossy(&message.body).into_owned();
+        if ID_IN_ERROR.is_match(&body) {
+            message.body = ID_IN_ERROR.replace(&body, "").into_owned().into_bytes();
+            add(format!("{CLIENT_BODY}.request_id"));
+        }
+    }
+    ids
+}
+
+fn has_request_id(message: &Message) -> bool {
+    let mut headers = message.headers.iter();
+    headers.any(|(name, _)| name == REQUEST_ID_HEADER)
+}
+
+fn name(detail: &Detail, convert: impl Fn(&str) -> String) -> String {
+    let receiver = match detail.receiver {
+        Receiver::Client => "client",
+        Receiver::Upstream => "upstream",
+        Receiver::Output(channel) => channel.as_str(),
+    };
+    let (kind, name) = match &detail.part {
+        Part::Address => ("address", ""),
+        Part::Method => ("method", ""),
+        Part::Path => ("path", ""),
+        Part::QueryArgument(name) => ("argument ", name.as_str()),
+        Part::Header(name) => ("header ", name.as_str()),
+        Part::Body(path) => ("body", path.trim_start_matches('$')),
+        Part::Count => ("count", ""),
+        Part::Message(line) => ("line ", line.as_str()),
+        Part::Number(place) => ("number ", place.as_str()),
+    };
+    format!("{receiver} {kind}{}", convert(name))
+}
+
+pub(super) fn build_response(details: &Details) -> Message {
+    build_message(details, "client")
+}
+
+pub(super) fn build_upstream_request(details: &Details) -> UpstreamRequest {
+    let find = |name: &str| details.get(name).cloned().unwrap_or_default();
+    let arguments = select(details, "upstream argument ").into_iter();
+    let query = Vec::from_iter(arguments.map(|(name, value)| format!("{name}={value}"))).join("&");
+    UpstreamRequest {
+        address: find("upstream address"),
+        method: find("upstream method"),
+        path: format!("{}?{query}", find("upstream path")),
+        message: build_message(details, "upstream"),
+    }
+}
+
+/// The body becomes a flat JSON object, which the comparison splits into the same details.
+fn build_message(details: &Details, receiver: &str) -> Message {
+    let mut fields = Map::new();
+    for (path, text) in select(details, &format!("{receiver} body")) {
+        let value = serde_json::from_str::<Value>(&text);
+        fields.insert(path, value.unwrap_or(Value::String(text)));
+    }
+    let body = if fields.is_empty() {
+        String::new()
+    } else {
+        Value::Object(fields).to_string()
+    };
+    Message {
+        headers: select(details, &format!("{receiver} header ")),
+        body: body.into_bytes(),
+    }
+}
+
+fn select(details: &Details, prefix: &str) -> Vec<(String, String)> {
+    details
+        .iter()
+        .filter_map(|(name, value)| Some((name.strip_prefix(prefix)?.to_owned(), value.clone())))
+        .collect()
+}

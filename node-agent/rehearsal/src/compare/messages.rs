@@ -1,0 +1,218 @@
+//! Compares the headers, bodies and upstreams of a request that ends alike with both releases. Any
+//! value may be secret, so a change names the detail and never quotes it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use kctl_protocol::rehearsal::DifferenceKind;
+
+use super::findings::Change;
+use super::outcome::Outcome;
+use super::outputs::name_receiver;
+use super::upgrade::{Case, Round, Upgrade};
+use crate::details::{self, Detail, Details, Part, Receiver, list_all};
+
+/// The years 2023 to 2100, in seconds.
+const UNIX_TIMES: Range<u64> = 1_700_000_000..4_100_000_000;
+const MAX_SECONDS_BETWEEN_STARTS: u64 = 3;
+
+/// What the new release does to a detail.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Edit {
+    Added,
+    Removed,
+    Changed,
+}
+
+impl Edit {
+    pub fn adverb(self) -> &'static str {
+        match self {
+            Self::Added | Self::Changed => "now",
+            Self::Removed => "no longer",
+        }
+    }
+
+    pub fn verb(self) -> &'static str {
+        match self {
+            Self::Added => "now gets",
+            Self::Removed => "no longer gets",
+            Self::Changed => "gets another value in",
+        }
+    }
+}
+
+/// Returns the changes that show each time that the request has the same outcome.
+pub(super) fn compare(case: &Case<'_>) -> Vec<Change> {
+    let mut by_outcome = BTreeMap::<Outcome, Vec<Change>>::new();
+    for round in case.list_rounds_with_equal_outcomes() {
+        let changes = compare_round(case.upgrade, round);
+        by_outcome
+            .entry(case.outcome_of(round.new))
+            .and_modify(|common| {
+                common.retain(|change| changes.iter().any(|other| other.cause == change.cause));
+            })
+            .or_insert(changes);
+    }
+    let changes = by_outcome.into_values().flatten();
+    changes.chain(compare_remaining(case)).collect()
+}
+
+/// What is left of a limit varies with each request. Only in a series, it can be compared by rounds.
+fn compare_remaining(case: &Case<'_>) -> Option<Change> {
+    case.request.series()?;
+    let runs = case.upgrade.all_former_runs.iter();
+    let distinct = BTreeSet::from_iter(runs.map(|run| {
+        let exchanges = run.exchanges_of(case.position).iter();
+        Vec::from_iter(exchanges.map(details::list_remaining))
+    }));
+    if distinct.len() > 1 {
+        return None;
+    }
+    case.rounds.iter().find_map(|round| {
+        let new = details::list_remaining(round.new);
+        let (name, _) = details::list_remaining(round.former)
+            .into_iter()
+            .find(|(name, number)| new.get(name).is_some_and(|other| other != number))?;
+        let detail = Detail {
+            receiver: Receiver::Client,
+            part: Part::Header(name.to_owned()),
+        };
+        Some(describe(&detail, Edit::Changed, &Details::new()))
+    })
+}
+
+fn compare_round(upgrade: &Upgrade<'_>, round: Round<'_>) -> Vec<Change> {
+    if details::are_identical(round.former, round.new) {
+        return Vec::new();
+    }
+    let former = details::split(round.former);
+    let new = details::split(round.new);
+    let mut changes = Vec::new();
+    for detail in list_all(&former, &new) {
+        if let Some(edit) = find_edit(upgrade, detail, &former, &new) {
+            changes.push(describe(detail, edit, &new));
+        }
+    }
+    // All fields of a body give the same note.
+    changes.dedup_by(|one, other| one.cause == other.cause);
+    changes
+}
+
+/// Ignores what varies even between the runs of the former release.
+pub(super) fn find_edit(
+    upgrade: &Upgrade<'_>,
+    detail: &Detail,
+    former: &Details,
+    new: &Details,
+) -> Option<Edit> {
+    if upgrade.noise.details.optional.contains(detail) {
+        return None;
+    }
+    let Some(former_value) = former.get(detail) else {
+        return new.contains_key(detail).then_some(Edit::Added);
+    };
+    let Some(new_value) = new.get(detail) else {
+        return Some(Edit::Removed);
+    };
+    if upgrade.noise.details.in_value.contains(detail)
+        || is_equivalent(upgrade, &detail.part, former_value, new_value)
+    {
+        return None;
+    }
+    Some(Edit::Changed)
+}
+
+fn is_equivalent(upgrade: &Upgrade<'_>, part: &Part, former: &str, new: &str) -> bool {
+    if former == new || are_times_of_start(former, new) {
+        return true;
+    }
+    let updated = update_versions(upgrade, former);
+    match part {
+        Part::Address | Part::Method | Part::Path | Part::Count => updated == new,
+        // These may list the fields of a Lua table, whose order differs in each process.
+        _ => {
+            let new_fields = sort_fields(new);
+            // Try the original too: text that merely looks like the version stays as it was.
+            sort_fields(former) == new_fields || sort_fields(&updated) == new_fields
+        }
+    }
+}
+
+/// Kong stamps its entities with the second of its start, and plugins may keep that time too. Both
+/// runs of the former release can fall into one second, and then hide that it varies.
+fn are_times_of_start(former: &str, new: &str) -> bool {
+    let (Ok(former), Ok(new)) = (former.parse::<u64>(), new.parse::<u64>()) else {
+        return false;
+    };
+    UNIX_TIMES.contains(&former) && former.abs_diff(new) <= MAX_SECONDS_BETWEEN_STARTS
+}
+
+/// Replaces each plugin's former version in `value` with its new one. Many plugins send their own
+/// version, and the report should not list that as a change.
+fn update_versions(upgrade: &Upgrade<'_>, value: &str) -> String {
+    let mut updated = value.to_owned();
+    for former in &upgrade.former.plugins {
+        if !former.version.is_empty()
+            && let Some(new) = upgrade.new.find_plugin(&former.name)
+        {
+            updated = updated.replace(&former.version, &new.version);
+        }
+    }
+    updated
+}
+
+fn sort_fields(text: &str) -> Vec<&str> {
+    let mut fields: Vec<_> = text
+        .split([',', ';', '&', '{', '}', '\n', ' ', '"', '|'])
+        .map(str::trim)
+        .filter(|field| !field.is_empty() && !is_from_lua_error(field))
+        .collect();
+    fields.sort_unstable();
+    fields
+}
+
+/// A plugin may pass on an error that it has caught. Its paths and addresses differ in each Kong.
+fn is_from_lua_error(word: &str) -> bool {
+    word.contains(".lua:") || word.starts_with("0x")
+}
+
+pub(super) fn describe(detail: &Detail, edit: Edit, new: &Details) -> Change {
+    let receiver = match detail.receiver {
+        Receiver::Client => "the client",
+        Receiver::Upstream => "the upstream",
+        Receiver::Output(channel) => name_receiver(channel),
+    };
+    let gets = edit.verb();
+    // An output has no status, so its fields are what matters.
+    let field = match (&detail.part, detail.receiver) {
+        (Part::Body(path), Receiver::Output(_)) => path.split_once('.').map(|(_, name)| name),
+        _ => None,
+    };
+    let has_body = new
+        .keys()
+        .any(|other| other.receiver == detail.receiver && matches!(other.part, Part::Body(_)));
+
+    let text = match &detail.part {
+        Part::Address if detail.receiver == Receiver::Upstream => {
+            "it goes to another upstream".to_owned()
+        }
+        Part::Address => format!("{receiver} has another address"),
+        Part::Method => format!("{receiver} gets another method"),
+        Part::Path => format!("{receiver} gets another path"),
+        Part::QueryArgument(_) => format!("{receiver} {gets} the query argument"),
+        Part::Header(_) => format!("{receiver} {gets} the header"),
+        _ if field.is_some() => format!("{receiver} {gets} the field"),
+        _ if has_body => format!("{receiver} gets another body"),
+        _ => format!("{receiver} gets an empty body"),
+    };
+    let kind = match detail.part {
+        Part::Header(_) => DifferenceKind::Header,
+        Part::Body(_) => DifferenceKind::Body,
+        _ => DifferenceKind::Target,
+    };
+    let name = match &detail.part {
+        Part::QueryArgument(name) | Part::Header(name) => Some(name.clone()),
+        _ => field.map(str::to_owned),
+    };
+    Change::note(kind, text, name)
+}

@@ -1,0 +1,149 @@
+//! An edit sets one input of a variant.
+
+use std::collections::BTreeMap;
+
+use super::service::AnswerKind;
+use super::text::{Claims, Content, Text};
+use super::{Variant, keys_in_code};
+use crate::run::Input;
+use crate::stubs::{Reply, Stage};
+
+pub const JSON: &str = "application/json";
+pub const FORM: &str = "application/x-www-form-urlencoded";
+/// An ordinary body.
+pub const OBJECT: &str = r#"{"name":"example"}"#;
+
+pub type Edits = BTreeMap<Input, Edit>;
+
+/// The simplest come first.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Edit {
+    Absent,
+    /// For the path, this is a suffix.
+    Set(Text),
+    WholePath(Text),
+    Repeated(Text),
+    /// An argument without `=`, which Lua gets as `true`.
+    Valueless,
+    /// A field with this JSON.
+    Json(&'static str),
+    /// Of the client or the upstream.
+    Body(Payload),
+    /// The upstream's whole reply. Its input is [`Input::UpstreamStatus`].
+    Upstream(Reply),
+    Service(AnswerKind),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Payload {
+    pub text: Text,
+    pub content_type: Option<&'static str>,
+    pub framing: Framing,
+    /// Continues "with".
+    pub label: String,
+}
+
+/// How the receiver learns where a body ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Framing {
+    ContentLength,
+    Chunked,
+}
+
+impl Framing {
+    pub fn name_body(self) -> &'static str {
+        match self {
+            Self::ContentLength => "body",
+            Self::Chunked => "chunked body",
+        }
+    }
+}
+
+impl Edit {
+    pub fn text(&self) -> Option<&Text> {
+        match self {
+            Self::Set(text) | Self::WholePath(text) | Self::Repeated(text) => Some(text),
+            Self::Body(payload) => Some(&payload.text),
+            _ => None,
+        }
+    }
+
+    pub fn text_mut(&mut self) -> Option<&mut Text> {
+        match self {
+            Self::Set(text) | Self::WholePath(text) | Self::Repeated(text) => Some(text),
+            Self::Body(payload) => Some(&mut payload.text),
+            _ => None,
+        }
+    }
+
+    pub fn is_unusual(&self) -> bool {
+        match self {
+            Self::Repeated(_) | Self::Valueless | Self::Json(_) => true,
+            Self::Body(payload) => {
+                payload.framing == Framing::Chunked
+                    || payload.content_type != Some(JSON)
+                    || payload.text != Text::fixed(OBJECT)
+            }
+            Self::Set(text) | Self::WholePath(text) => matches!(
+                text.content,
+                Content::Empty
+                    | Content::Fixed(_)
+                    | Content::Padding(_)
+                    | Content::ConfiguredPadding(_)
+                    | Content::Jwt(Claims::OnlyId)
+            ),
+            Self::Absent | Self::Upstream(_) | Self::Service(_) => false,
+        }
+    }
+
+    pub fn is_large(&self) -> bool {
+        self.count_padding_bytes() > 0
+    }
+
+    pub fn count_padding_bytes(&self) -> usize {
+        self.text().map_or(0, Text::count_padding_bytes)
+    }
+}
+
+impl Variant {
+    pub(super) fn with(&self, input: &Input, mut edit: Edit) -> Self {
+        if let Some(text) = edit.text_mut() {
+            keys_in_code::hide(input, text);
+        }
+        let mut variant = self.clone();
+        // An answer that claims to deny must not keep a field that agrees.
+        if *input == Input::Service {
+            variant
+                .edits
+                .retain(|other, _| !matches!(other, Input::ServiceField(_)));
+        }
+        // An inner field brings its object along.
+        if let Input::BodyField(path) = input
+            && let Some((outer, _)) = path.rsplit_once('.')
+        {
+            let outer = Input::BodyField(outer.to_owned());
+            if variant.edits.get(&outer) == Some(&Edit::Json("{}")) {
+                variant.edits.remove(&outer);
+            }
+        }
+        variant.edits.insert(input.clone(), edit);
+        variant
+    }
+
+    pub(super) fn without(&self, input: &Input) -> Self {
+        let mut variant = self.clone();
+        variant.edits.remove(input);
+        variant
+    }
+
+    pub(super) fn answer_kind(&self) -> Option<AnswerKind> {
+        match self.edits.get(&Input::Service) {
+            Some(Edit::Service(answer_kind)) => Some(*answer_kind),
+            _ => None,
+        }
+    }
+
+    pub(super) fn stage(&self) -> Stage {
+        self.answer_kind().map_or(Stage::Refusal, AnswerKind::stage)
+    }
+}

@@ -1,0 +1,153 @@
+//! Queues the variants of one request, their parent, whose inputs are worth varying.
+
+use rand::rngs::Xoshiro256PlusPlus;
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::base::Base;
+use super::choices::Choices;
+use super::constants::RankedConstants;
+use super::edit::Edit;
+use super::inputs::{self, find_name, is_named_by_client};
+use super::queue::{BEST, Cost, MAX_COST, Queue};
+use super::text::{Content, Text};
+use super::{Variant, formats};
+use crate::plan::Plan;
+use crate::run::Input;
+use crate::stubs::Stage;
+
+/// More inputs at once would make a command too long.
+const MAX_AT_ONCE: usize = 8;
+/// The costs of a configuration's best values. They rise fast, because there may be 50 of each.
+const OWN_VALUE_COSTS: [Cost; 3] = [4, 16, 32];
+/// Leaves a plugin in Go about eight edits for each of the usual inputs.
+const USUAL_FACTOR: Cost = 7;
+/// Random combinations come after the best single edits.
+const COMBINATION_COSTS: std::ops::Range<Cost> = 10..30;
+/// After so many combinations, one more value joins the draw.
+const DRAWS_PER_VALUE: usize = 8;
+const SEED: u64 = 0x6b63_746c;
+
+pub struct Parent<'a> {
+    variant: &'a Variant,
+    base: &'a Base,
+    choices: Choices,
+    pub inputs: Vec<Input>,
+    pub guessed_inputs: Vec<Input>,
+}
+
+impl<'a> Parent<'a> {
+    pub fn new(
+        plan: &Plan,
+        variant: &'a Variant,
+        base: &'a Base,
+        read: &[Input],
+        constants: RankedConstants,
+    ) -> Self {
+        let configured = Vec::from_iter(base.configured.values.iter().take(MAX_COST).cloned());
+        let mut settable = inputs::list_settable(read, base);
+        if variant.stage() != Stage::Approval {
+            settable.retain(|input| !matches!(input, Input::ServiceField(_)));
+        }
+        Self {
+            variant,
+            base,
+            inputs: settable,
+            guessed_inputs: inputs::guess(read, base, &constants.values),
+            choices: Choices {
+                sizes: [&base.configured.sizes[..], &constants.sizes].concat(),
+                constants,
+                configured,
+                body_buffer_bytes: plan.body_buffer_bytes,
+            },
+        }
+    }
+
+    /// Queues each edit of one input.
+    pub fn vary(&self, input: &Input, extra_cost: Cost, queue: &mut Queue) {
+        self.vary_in_steps(input, extra_cost, 1, queue);
+    }
+
+    /// Queues values in the formats that the code parses.
+    pub fn fit_formats(&self, input: &Input, extra_cost: Cost, queue: &mut Queue) {
+        let own = self.variant.edits.get(input).and_then(Edit::text);
+        let prefix = own.map_or("", |text| text.prefix.as_str());
+        for edits in [
+            formats::list_edits(&self.choices, input, prefix),
+            formats::list_logins(&self.choices, input),
+        ] {
+            for (cost, edit) in (BEST + extra_cost..=MAX_COST).zip(edits) {
+                queue.push(cost, self.add_edit(self.variant, input, edit));
+            }
+        }
+    }
+
+    /// Queues the fixed set for a plugin whose reading is not observed.
+    pub fn vary_unobserved(&self, queue: &mut Queue) {
+        for input in &self.inputs {
+            self.vary_in_steps(input, 0, USUAL_FACTOR, queue);
+        }
+    }
+
+    fn vary_in_steps(&self, input: &Input, extra_cost: Cost, step: Cost, queue: &mut Queue) {
+        if extra_cost >= MAX_COST {
+            return;
+        }
+        let costs = (BEST + extra_cost..=MAX_COST).step_by(step);
+        for (cost, edit) in costs.zip(self.choices.list_edits(input)) {
+            queue.push(cost, self.add_edit(self.variant, input, edit));
+        }
+    }
+
+    /// Queues an invented value, and the configuration's own values, in all unset inputs at once.
+    pub fn fill_all(&self, extra_cost: Cost, queue: &mut Queue) {
+        queue.push(BEST + extra_cost, self.fill(|| Content::Word.into()));
+        for (cost, text) in OWN_VALUE_COSTS.into_iter().zip(&self.choices.configured) {
+            queue.push(cost + extra_cost, self.fill(|| text.clone()));
+        }
+    }
+
+    /// Queues random combinations of the best values, for a condition on several inputs.
+    pub fn combine(&self, queue: &mut Queue) {
+        let words = self.choices.list_words();
+        if words.is_empty() || self.list_unset().len() < 2 {
+            return;
+        }
+        // Unlike `StdRng`, it draws the same numbers in every build.
+        let mut random = Xoshiro256PlusPlus::seed_from_u64(SEED);
+        for (turn, cost) in COMBINATION_COSTS.enumerate() {
+            let count = words.len().min(2 + turn / DRAWS_PER_VALUE);
+            queue.push(
+                cost,
+                self.fill(|| words[random.random_range::<usize, _>(0..count)].clone()),
+            );
+        }
+    }
+
+    fn list_unset(&self) -> Vec<&Input> {
+        let named = self.inputs.iter().filter(|input| is_named_by_client(input));
+        named
+            .filter(|input| {
+                !self.variant.edits.contains_key(*input) && !self.base.has_value_for(input)
+            })
+            // An invented type would hide the body's fields.
+            .filter(|input| find_name(input) != Some("content-type"))
+            .take(MAX_AT_ONCE)
+            .collect()
+    }
+
+    fn fill(&self, mut choose: impl FnMut() -> Text) -> Variant {
+        let mut variant = self.variant.clone();
+        for input in self.list_unset() {
+            variant = self.add_edit(&variant, input, self.choices.with_scheme(input, &choose()));
+        }
+        variant
+    }
+
+    fn add_edit(&self, variant: &Variant, input: &Input, edit: Edit) -> Variant {
+        let mut child = variant.with(input, edit);
+        if matches!(input, Input::Body | Input::BodyField(_)) {
+            child.base = self.base.with_body;
+        }
+        child
+    }
+}

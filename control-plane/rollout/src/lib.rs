@@ -68,6 +68,7 @@ use barrier::Judgement;
 use fleet::Fleet;
 use proof::RequiredProof;
 use round::{PlanningRound, WaveGate};
+use traffic::watch::PartWatch;
 use waiting::WaitingReport;
 
 pub use self::limits::NOTHING_LEFT;
@@ -239,9 +240,9 @@ impl<'a> PlanningRound<'a> {
         if let Some(stop) = on_failure::plan_stop(self, step) {
             return Some(stop);
         }
-        let judged = traffic::wave::JudgedWaves::of(self, step);
-        if let Some(judged) = &judged
-            && let Some(stop) = traffic::wave::plan_stop(self, judged, step)
+        let watch = traffic::wave::watch(self, step);
+        if let Some(watch) = &watch
+            && let Some(stop) = traffic::wave::plan_stop(self, watch, step)
         {
             return Some(stop);
         }
@@ -257,7 +258,7 @@ impl<'a> PlanningRound<'a> {
             return Some(command);
         }
         if !step.has_open_nodes() {
-            return self.plan_barrier(step, judged);
+            return self.plan_barrier(step, watch.as_ref());
         }
         self.plan_dispatch(step, &mut busy_nodes.reloading)
     }
@@ -282,11 +283,7 @@ impl<'a> PlanningRound<'a> {
 
     /// Passes the barrier, once all nodes have their verdict and nothing else is in the way.
     /// A *gate* is a check that may also propose a command of its own, such as a pause.
-    fn plan_barrier(
-        &mut self,
-        step: &Step,
-        judged: Option<traffic::wave::JudgedWaves<'a>>,
-    ) -> Option<Command> {
+    fn plan_barrier(&mut self, step: &Step, watch: Option<&PartWatch<'_>>) -> Option<Command> {
         // The automatic checks come first, because `gate::evaluate` below may ask a person to
         // approve the wave.
         let removal_waits = barrier::check_removal_barrier(self, step);
@@ -304,7 +301,7 @@ impl<'a> PlanningRound<'a> {
         // or if traffic is still being watched.
         let missing_evidence = ephemeral::check_nodes_remain(self)
             .or_else(|| clones::check_operation(self))
-            .or_else(|| traffic::wave::check_watches(self, judged, step));
+            .or_else(|| traffic::wave::check_watches(self, watch, step));
         if let Some(waiting) = missing_evidence {
             return self.wait(waiting);
         }

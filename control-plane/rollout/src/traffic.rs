@@ -6,24 +6,22 @@
 //! From measurements to findings:
 //!
 //! - `node_traffic`: one node's report, on the leader's clock
-//! - [`verdict`]: the statistics, which turn timelines into *findings* of harm
-//! - `judged_node`: a node with its findings
+//! - [`verdict`]: the statistics, which turn timelines into findings of harm
+//! - [`changed_node`]: a node that has a change, with its findings
 //! - `total_failure`: requests of which none succeeds
 //! - `reverts`: earlier changes that were rolled back or undone
 //! - `lua_errors`: which change an uncaught error belongs to
 //! - [`ongoing`]: which uncaught errors still occur
 //! - `onset`: when other harm began
 //!
-//! From findings to decisions. A *watch* is the time for which a change waits for traffic:
+//! From findings to decisions:
 //!
-//! - [`watch`]: how long a watch lasts
-//! - `release` and `wave`: judge the nodes of an install or upgrade, and stop or delay its waves
-//! - `removal`: aborts a removal
-//! - `revision`: judges a change of plugin configurations
+//! - [`watch`]: which harm stops an operation or a revision, and how long it waits for traffic
+//! - `release` and `wave`, `removal`, `revision`: build that watch, and act on it
 //! - [`later`]: reports harm outside of a watch
 //! - [`summary`]: tells the user what was checked
 
-mod judged_node;
+pub mod changed_node;
 pub mod later;
 pub mod lua_errors;
 pub mod node_traffic;

@@ -18,6 +18,22 @@ pub struct WaitingOn {
     pub since: Timestamp,
 }
 
+impl WaitingOn {
+    pub fn new(
+        node: Option<&NodeId>,
+        reason: Code,
+        message: impl Into<String>,
+        since: Timestamp,
+    ) -> Self {
+        Self {
+            node: node.cloned(),
+            reason,
+            message: message.into(),
+            since,
+        }
+    }
+}
+
 /// Why each live operation does not move.
 pub type WaitingReport = BTreeMap<OperationId, Vec<WaitingOn>>;
 

@@ -9,13 +9,15 @@
 
 mod routes;
 
+use std::collections::BTreeSet;
+
 use kctl_protocol::proto::v1;
 use kctl_protocol::routes::{RouteCounts, Series};
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::{Counts, History};
 use kctl_rollout::route_watches::operation_key;
 use kctl_rollout::traffic::node_traffic::NodeTraffic;
-use kctl_rollout::traffic::release::ReleaseTraffic;
+use kctl_rollout::traffic::release::list_changed_nodes;
 use kctl_rollout::traffic::verdict::{self, change};
 use kctl_state::state::operation::{Operation, OperationKind, Phase};
 
@@ -94,15 +96,16 @@ impl ViewSources<'_> {
         {
             return None;
         }
-        let changed_nodes =
-            ReleaseTraffic::new(self.state, self.fleet, operation, self.now).changed;
+        let changed_nodes = list_changed_nodes(self.fleet, operation);
+        let changed_names: BTreeSet<_> =
+            changed_nodes.iter().map(|node| node.traffic.node).collect();
         let new_samples: Vec<_> = changed_nodes
             .iter()
-            .filter(|(node, _)| !operation.has_departed(node))
-            .map(|(_, node)| Sample {
+            .filter(|node| !operation.has_departed(node.traffic.node))
+            .map(|node| Sample {
                 traffic: node.traffic,
                 history: node.traffic.history,
-                from: node.loaded_at,
+                from: node.changed_at,
             })
             .collect();
         // Before the first reload there is no sample, and so nothing to compare.
@@ -112,7 +115,7 @@ impl ViewSources<'_> {
         let mut old_samples: Vec<_> = self
             .state
             .staying_nodes_of(&operation.group)
-            .filter(|(node, _)| !changed_nodes.contains_key(node))
+            .filter(|(node, _)| !changed_names.contains(node))
             .filter_map(|(node, _)| NodeTraffic::of(self.fleet, node))
             .map(|traffic| Sample {
                 traffic,

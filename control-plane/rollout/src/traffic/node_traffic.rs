@@ -1,13 +1,7 @@
-//! One node's traffic report on the leader's clock, and what it shows about a change.
+//! One node's traffic report on the leader's clock.
 //!
-//! [`NodeTraffic::judge`] runs the statistics of [`verdict`] on the node's timeline. It also finds
-//! *side effects*: uncaught errors that other plugins began to throw with the change.
-//!
-//! *Peers* are nodes with traffic that did not get the change. A change is *reverted* if it was
-//! rolled back or undone. A finding is *clear* if the figures prove the harm.
-//!
-//! The *timeline* has the node's counts of requests and errors in short slices of time. An agent
-//! reports times by its own clock. The leader aligns the two clocks by taking the end of the
+//! The report's timeline has the node's counts of requests and errors in short slices of time. An
+//! agent reports times by its own clock. The leader aligns the two clocks by taking the end of the
 //! timeline to be the moment at which it arrived.
 
 mod memory;
@@ -24,14 +18,8 @@ use kctl_protocol::timeline::{Counts, History};
 use kctl_protocol::traffic::TrafficReport;
 use kctl_state::state::model::ClusterState;
 
-use super::judged_node::JudgedNode;
 use super::reverts;
-use super::verdict;
-use super::verdict::change::Change;
-use super::verdict::finding::{self, Certainty, Finding, Harm};
-use super::verdict::routes::{
-    NodeRoutes, RouteChange, Subject, convert_to_node_time, judge_routes,
-};
+use super::verdict::routes::{NodeRoutes, Subject, convert_to_node_time};
 use crate::fleet::Fleet;
 
 /// A node with traffic reports more often than this.
@@ -56,17 +44,6 @@ pub struct NodeTraffic<'a> {
     is_hybrid: bool,
     /// The part of the report's `config_delay_ms` in which Kong waits to poll its database.
     poll_ms: u64,
-}
-
-/// A change, as one node meets it.
-#[derive(Clone, Copy)]
-pub(super) struct NodeChange<'a> {
-    pub group: &'a GroupName,
-    /// Names the change in the agent's report, which has the traffic of the routes that it affects.
-    pub key: &'a str,
-    pub changed_at: Timestamp,
-    /// Since when all requests meet the change.
-    pub served_at: Timestamp,
 }
 
 impl<'a> NodeTraffic<'a> {
@@ -106,14 +83,9 @@ impl<'a> NodeTraffic<'a> {
             .collect()
     }
 
-    /// Selects up to [`MAX_PEERS`] of `nodes` that have traffic now.
-    pub fn select_peers(
-        fleet: &'a Fleet,
-        nodes: impl Iterator<Item = &'a NodeId>,
-        now: Timestamp,
-    ) -> Vec<Self> {
+    /// Selects up to [`MAX_PEERS`] of `nodes` that have traffic now, to compare a changed node with.
+    pub(super) fn select_peers(nodes: impl Iterator<Item = Self>, now: Timestamp) -> Vec<Self> {
         nodes
-            .filter_map(|node| Self::of(fleet, node))
             .filter(|peer| peer.is_fresh(now) && peer.history.last(MAX_PEER_IDLE_MS).requests > 0)
             .take(MAX_PEERS)
             .collect()
@@ -156,12 +128,6 @@ impl<'a> NodeTraffic<'a> {
         counts
     }
 
-    /// Whether the node has traffic by which to judge a change. Traffic just before the change
-    /// counts too, because a harmful change may keep requests from ending.
-    pub fn is_busy(&self, changed_at: Timestamp, now: Timestamp) -> bool {
-        self.is_fresh(now) && (self.report.busy || self.had_steady_traffic(changed_at))
-    }
-
     pub(super) fn had_steady_traffic(&self, at: Timestamp) -> bool {
         let end = at.min(self.history.until);
         let middle = end.minus_ms(STEADY_WINDOW_MS);
@@ -194,105 +160,8 @@ impl<'a> NodeTraffic<'a> {
         NodeRoutes::of(self.report, key, self.history.until)
     }
 
-    /// Finds what is or may be worse here since a change. The `peers` did not get it at that time.
-    pub(super) fn judge(
-        &self,
-        state: &ClusterState,
-        change: NodeChange<'_>,
-        peers: &[Self],
-    ) -> JudgedNode<'a> {
-        let mut findings = self.judge_whole_node(change.changed_at, peers);
-        findings.extend(self.find_side_effect(state, change.group, change.changed_at, peers));
-        let on_routes = self.judge_changed_routes(state, change, peers);
-        // Both branches keep all findings. The more telling list goes first, to win ties below.
-        if self.do_routes_tell_more_than_node(change) {
-            findings = locate_on_routes(findings, on_routes);
-        } else {
-            findings.extend(on_routes);
-        }
-        finding::sort_findings(&mut findings);
-        JudgedNode {
-            traffic: *self,
-            routes: self.select_routes(change.key),
-            changed_at: change.changed_at,
-            served_at: change.served_at,
-            memory_growth: self.find_memory_growth(state),
-            findings,
-        }
-    }
-
-    fn judge_whole_node(&self, changed_at: Timestamp, peers: &[Self]) -> Vec<Finding> {
-        let peer_histories: Vec<_> = peers.iter().map(|peer| peer.history).collect();
-        let mut findings = verdict::judge(Change {
-            node: self.history,
-            at: changed_at,
-            from: changed_at,
-            peers: &peer_histories,
-        });
-        for finding in &mut findings {
-            if finding.harm == Harm::Crashes {
-                finding.figures += &format!("; the last one exited {}", self.report.last_crash);
-            }
-        }
-        findings
-    }
-
-    /// Whether the routes' figures tell more than the node's: several changed routes had requests,
-    /// or the changed routes gave less than half of the node's answers.
-    fn do_routes_tell_more_than_node(&self, change: NodeChange<'_>) -> bool {
-        let changed_at = self.node_time(change.changed_at);
-        self.select_routes(change.key).is_some_and(|routes| {
-            let answers = routes.all.since(changed_at).answers();
-            let on_changed_routes = routes.watched.total.since(changed_at).answers();
-            let is_minor_part = 2 * on_changed_routes < answers;
-            let routes_with_requests = routes.watched.listed.len();
-            routes_with_requests > 1 || is_minor_part
-        })
-    }
-
-    fn judge_changed_routes(
-        &self,
-        state: &ClusterState,
-        change: NodeChange<'_>,
-        peers: &[Self],
-    ) -> Vec<Finding> {
-        let Some(node) = self.select_routes(change.key) else {
-            return Vec::new();
-        };
-        let mut peer_routes: Vec<_> = peers
-            .iter()
-            .filter_map(|peer| peer.select_routes(change.key))
-            .collect();
-        if counts_by_route(&node) {
-            peer_routes.retain(counts_by_route);
-        }
-        // The judge compares the answers before `at` with those since `from`.
-        let since_change = RouteChange {
-            node,
-            at: change.changed_at,
-            from: change.changed_at,
-            peers: &peer_routes,
-            reverted: &self.list_reverted_effects(state, change.changed_at),
-        };
-        let since_served = RouteChange {
-            from: change.served_at,
-            ..since_change
-        };
-        let mut findings = judge_routes(since_served);
-        // Most workers get a configuration well before `served_at`, so harm may be clear sooner.
-        if change.served_at > change.changed_at {
-            let early_findings = judge_routes(since_change);
-            findings.extend(early_findings.into_iter().filter(Finding::is_clear));
-        }
-        // There are peers, but none has figures by route. An upstream may be failing for them too.
-        if peer_routes.is_empty() && !peers.is_empty() {
-            doubt_possible_outages(&mut findings);
-        }
-        findings
-    }
-
-    /// Lists the recent periods in which a change was in effect here that was later reverted. They
-    /// do not show how the node normally serves its clients.
+    /// Lists the recent periods in which a change was in effect here that was later rolled back
+    /// or undone. They do not show how the node normally serves its clients.
     pub(super) fn list_reverted_effects(
         &self,
         state: &ClusterState,
@@ -326,36 +195,6 @@ impl<'a> NodeTraffic<'a> {
         let beyond_timeline_ms = node_time.since(self.report.timeline.until);
         self.leader_time(node_time).plus_ms(beyond_timeline_ms)
     }
-}
-
-/// Whether the agent can assign requests to routes. If not, `unknown` has the reason.
-fn counts_by_route(routes: &NodeRoutes<'_>) -> bool {
-    routes.watched.unknown.is_none()
-}
-
-/// Lowers the findings that an upstream's outage could cause to a suspicion.
-fn doubt_possible_outages(findings: &mut [Finding]) {
-    for finding in findings {
-        if matches!(finding.harm, Harm::UpstreamErrors | Harm::Slowness) {
-            finding.certainty = finding.certainty.min(Certainty::Suspected);
-        }
-    }
-}
-
-/// Merges both lists, with the findings on routes first, because they say where the harm is. If a
-/// harm is clear on the node, but a route needs more requests to prove it, the node's finding
-/// quotes that route's figures.
-fn locate_on_routes(mut on_node: Vec<Finding>, mut on_routes: Vec<Finding>) -> Vec<Finding> {
-    for finding in on_node.iter_mut().filter(|finding| finding.is_clear()) {
-        if let Some(route) = on_routes
-            .iter()
-            .find(|route| route.harm == finding.harm && route.awaits_route())
-        {
-            finding.figures += &format!("; {}", route.figures);
-        }
-    }
-    on_routes.extend(on_node);
-    on_routes
 }
 
 /// The hybrid Kong cluster that the node belongs to, if any.

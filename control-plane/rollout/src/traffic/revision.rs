@@ -1,40 +1,38 @@
-//! Watches the traffic after a *revision*: a change of a group's plugin configurations.
+//! Watches the traffic after a revision of a group's plugin configurations.
 //!
 //! ```text
 //! changed_at         written_at                     served_at
 //!     [ a node writes ][ workers pick the revision up ][ enough requests or time ]
 //! ```
 //!
-//! Clear harm ends the watch at once, and the leader then undoes the revision. More 4xx and slower
-//! answers are often what a configuration is for, so they are only reported.
-//! A *lock-out* ends the watch too, which records it as [`Denials`]; the group's setting says whether
-//! the leader undoes it. A revision that a newer one has superseded is never undone.
-//!
-//! A revision reaches all nodes at once, so each node is compared only with its own traffic before
-//! the change, its *baseline*. Only *busy* nodes, which get requests, are waited for. Harm is
-//! *clear* if the change has caused it, and *suspected* while it takes more requests to tell.
+//! Clear harm ends the watch at once, and the leader then undoes the revision. 4xx in place of a
+//! route's successes end the watch too, which records them as `Denials`; the group's setting says
+//! whether the leader undoes those. Only the newest revision is ever undone.
 
 mod denials;
 mod unseen;
 mod waits;
 
 use kctl_protocol::codes::Code;
-use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::name::GroupName;
 use kctl_protocol::spec::Failure;
 use kctl_protocol::time::Timestamp;
+use kctl_state::state::changes::effects::Part;
 use kctl_state::state::changes::progress::is_watched_by_next_step;
-use kctl_state::state::configs::{ConfigRevision, Denials, RevisionWatch, WatchOutcome};
+use kctl_state::state::configs::{ConfigRevision, WatchOutcome};
 use kctl_state::state::model::ClusterState;
 use kctl_state::state::operation::TrafficCheck;
 
-use super::judged_node::JudgedNode;
-use super::node_traffic::{NodeChange, NodeTraffic};
+use super::changed_node::{self, ChangedNode};
+use super::node_traffic::NodeTraffic;
+use super::summary::{self, TrafficSummary};
 use super::verdict::change::Change;
-use super::verdict::finding::{self, Finding, Harm};
-use super::verdict::{self};
-use super::{summary, total_failure};
+use super::verdict::finding::{Finding, sort_findings};
+use super::watch::PartWatch;
+use super::{total_failure, verdict};
 use crate::fleet::Fleet;
-use crate::route_watches;
+use crate::propagation::check_propagation;
+use crate::route_watches::revision_key;
 use crate::waiting::WaitingOn;
 
 /// The start of the writing is not recorded, and may be long after the request. So assume that it
@@ -63,244 +61,150 @@ pub(crate) fn evaluate_watch(
         .as_ref()
         .filter(|watch| watch.outcome.is_none())?;
     let written_at = record.written_at?;
-    let configs = &state.groups.get(group)?.configs;
     let changed_at = revision.at.max(written_at.minus_ms(MAX_WRITING_MS));
+    let group_record = state.groups.get(group)?;
+    let configs = &group_record.configs;
+    let writer = configs.applier_node();
+    let superseded_at = configs.revision(revision.number + 1).map(|next| next.at);
 
-    let nodes = NodeTraffic::of_serving_nodes(state, fleet, group);
-    let busy_nodes = nodes
-        .iter()
-        .filter(|node| node.is_busy(changed_at, now))
-        .copied()
-        .collect();
-    let watch = OpenWatch {
+    let mut nodes = Vec::new();
+    for traffic in NodeTraffic::of_serving_nodes(state, fleet, group) {
+        let key = revision_key(group, revision);
+        let served_at = traffic.find_served_at(written_at, writer);
+        let mut node = ChangedNode::new(traffic, key, changed_at, served_at);
+        if record.check != TrafficCheck::Off {
+            node.findings = judge(state, group, revision, &node, superseded_at);
+        }
+        nodes.push(node);
+    }
+    let watch = PartWatch {
         state,
         fleet,
         now,
         group,
-        key: route_watches::revision_key(group, revision),
+        part: Part::Configs(revision),
+        is_enforced: record.check == TrafficCheck::Enforce,
         has_routes: !record.scopes.is_empty(),
-        check: record.check,
-        max_watch_ms: record.max_watch_ms,
-        writer: configs.applier.as_ref().map(|(node, _)| node),
-        checks_denials: revision.checks_denials(),
-        superseded_at: configs.revision(revision.number + 1).map(|next| next.at),
-        changed_at,
-        written_at,
-        busy_nodes,
+        nodes,
     };
 
-    let judged_nodes = watch.judge_nodes(nodes);
-    if let Some(harm) = watch.find_harm_to_undo(&judged_nodes, revision) {
+    let can_undo = watch.is_enforced && superseded_at.is_none();
+    if can_undo && let Some(harm) = watch.find_first_failure() {
         return Some(Progress::Over(WatchOutcome {
             harm: Some(harm),
             ..WatchOutcome::default()
         }));
     }
-
-    let denials = watch.find_denials(&judged_nodes, record);
-    if let Some(found) = &denials
-        && configs.undoes_denials
-        && watch.can_undo()
-    {
-        return Some(Progress::Over(WatchOutcome {
-            harm: Some(Failure::new(Code::CONFIG_DENIES, found.figures.clone())),
-            denials: Some(found.clone()),
-            ..WatchOutcome::default()
-        }));
+    let mut denials = watch
+        .nodes
+        .iter()
+        .find_map(|node| denials::find(node, record));
+    if let Some(found) = &mut denials {
+        if superseded_at.is_some() {
+            found.figures += &format!(" ({SUPERSEDED_NOTE})");
+        }
+        if can_undo && configs.undoes_denials {
+            return Some(Progress::Over(WatchOutcome {
+                harm: Some(Failure::new(Code::CONFIG_DENIES, found.figures.clone())),
+                denials,
+                ..WatchOutcome::default()
+            }));
+        }
     }
 
-    let mut waiting = watch
-        .check_nodes_reported()
-        .or_else(|| watch.check_database())
-        .or_else(|| watch.check_served())
-        .or_else(|| watch.check_errors_ended(revision));
+    let mut waiting = waits::check_served(&watch, written_at)
+        // Idle nodes, too, need time to learn what one node has written to their database.
+        .or_else(|| check_propagation(state, fleet, now, group, writer, written_at))
+        .or_else(|| waits::check_errors_ended(&watch, configs, revision, written_at));
     let needs_traffic =
-        denials.is_none() && !is_watched_by_next_step(state.groups.get(group)?, revision.number);
-    if needs_traffic || suspects_harm_to_undo(&judged_nodes) {
-        waiting = waiting.or_else(|| watch.check_traffic(&judged_nodes));
+        denials.is_none() && !is_watched_by_next_step(group_record, revision.number);
+    let suspects_harm = watch
+        .findings()
+        .any(|finding| finding.is_suspected() && watch.stops_for(finding.harm));
+    if record.check != TrafficCheck::Off && (needs_traffic || suspects_harm) {
+        waiting = waiting.or_else(|| waits::check_traffic(&watch, written_at));
     }
-    if needs_traffic {
-        waiting = waiting.or_else(|| watch.check_unseen(&judged_nodes));
+    if needs_traffic && can_undo && watch.has_routes {
+        waiting = waiting.or_else(|| unseen::check(&watch, changed_at, written_at));
     }
     Some(match waiting {
         Some(waiting) => Progress::Open(waiting),
         None => Progress::Over(WatchOutcome {
             denials,
-            ..watch.conclude(&judged_nodes)
+            ..conclude(&watch, record.check, superseded_at.is_some())
         }),
     })
 }
 
-/// The facts about a watch without an outcome.
-struct OpenWatch<'a> {
-    state: &'a ClusterState,
-    fleet: &'a Fleet,
-    now: Timestamp,
-    group: &'a GroupName,
-    /// Agents report the revision's routes under this key, if it `has_routes`.
-    key: String,
-    has_routes: bool,
-    /// Whether harm is ignored, only reported, or undoes the revision.
-    check: TrafficCheck,
-    max_watch_ms: Option<u64>,
-    writer: Option<&'a NodeId>,
-    checks_denials: bool,
-    /// When the next revision came.
+/// Judges the node twice: by all answers since the change, and by only those since every worker has
+/// the revision. The first sample is larger, but workers without the revision dilute a rise in it.
+fn judge(
+    state: &ClusterState,
+    group: &GroupName,
+    revision: &ConfigRevision,
+    node: &ChangedNode<'_>,
     superseded_at: Option<Timestamp>,
-    changed_at: Timestamp,
-    written_at: Timestamp,
-    /// The nodes on which the revision meets traffic.
-    busy_nodes: Vec<NodeTraffic<'a>>,
-}
+) -> Vec<Finding> {
+    // All nodes get a revision at once, so there are no unchanged nodes to compare with.
+    let mut findings = changed_node::judge(state, group, node, &[]);
+    let baseline_end = find_baseline_end(node);
+    findings.extend(verdict::judge(Change {
+        node: node.traffic.history,
+        at: baseline_end,
+        from: node.served_at.max(baseline_end),
+        peers: &[],
+    }));
+    findings.extend(total_failure::find(node, &[]));
 
-impl<'a> OpenWatch<'a> {
-    fn judge_nodes(&self, nodes: Vec<NodeTraffic<'a>>) -> Vec<JudgedNode<'a>> {
-        if self.check == TrafficCheck::Off {
-            return Vec::new();
-        }
-        nodes
-            .into_iter()
-            .map(|node| self.judge_node(node))
-            .collect()
+    for finding in &mut findings {
+        finding.lockout = finding.lockout.filter(|lockout| {
+            revision.checks_denials()
+                && denials::may_be_due_to_revision(node, *lockout, superseded_at)
+        });
     }
-
-    /// Judges the node twice: by all answers since the change, and by only those since every worker
-    /// has the revision. The first sample is larger, but workers without the revision dilute a rise
-    /// in it.
-    fn judge_node(&self, traffic: NodeTraffic<'a>) -> JudgedNode<'a> {
-        let changed_at = self.changed_at;
-        let node_served_at = traffic.find_served_at(self.written_at, self.writer);
-        let change = NodeChange {
-            group: self.group,
-            key: &self.key,
-            changed_at,
-            served_at: node_served_at,
-        };
-        // This first judgement counts the node's answers from `changed_at` on. All nodes get a
-        // revision at once, so there are no unchanged peers to compare with.
-        let mut judged = traffic.judge(self.state, change, &[]);
-
-        // The second judgement compares the answers before `at` with those since `from`.
-        let baseline_end = find_baseline_end(&traffic, changed_at);
-        judged.findings.extend(verdict::judge(Change {
-            node: traffic.history,
-            at: baseline_end,
-            from: node_served_at.max(baseline_end),
-            peers: &[],
-        }));
-
-        let mut findings = std::mem::take(&mut judged.findings);
-        findings.extend(total_failure::find(&traffic, change, &[]));
-        for finding in &mut findings {
-            finding.lockout = finding.lockout.filter(|lockout| {
-                self.checks_denials
-                    && denials::may_be_due_to_revision(&judged, *lockout, self.superseded_at)
-            });
-        }
-        drop_superseded_findings(&mut findings);
-        JudgedNode { findings, ..judged }
-    }
-
-    fn can_undo(&self) -> bool {
-        self.check == TrafficCheck::Enforce && self.superseded_at.is_none()
-    }
-
-    fn find_denials(&self, nodes: &[JudgedNode<'_>], record: &RevisionWatch) -> Option<Denials> {
-        let mut found = nodes
-            .iter()
-            .find_map(|node| denials::find(node, &self.key, record))?;
-        if self.superseded_at.is_some() {
-            found.figures += &format!(" ({SUPERSEDED_NOTE})");
-        }
-        Some(found)
-    }
-
-    fn find_harm_to_undo(
-        &self,
-        nodes: &[JudgedNode<'_>],
-        revision: &ConfigRevision,
-    ) -> Option<Failure> {
-        if !self.can_undo() {
-            return None;
-        }
-        nodes.iter().find_map(|node| {
-            let finding = node
-                .findings
-                .iter()
-                .find(|finding| finding.is_clear() && causes_undo(finding.harm))?;
-            let log_quote = node.traffic.quote_log(self.changed_at, |line| {
-                revision.plugins.contains(&line.plugin)
-            });
-            let message = format!("{}: {}{log_quote}", node.traffic.node, finding.figures);
-            Some(Failure::new(finding.harm.code(), message))
-        })
-    }
-
-    /// Builds the outcome of a watch that found no reason to undo the revision.
-    fn conclude(&self, nodes: &[JudgedNode<'_>]) -> WatchOutcome {
-        let mut description = match self.check {
-            TrafficCheck::Off => summary::TrafficSummary::unchecked(summary::UNCHECKED),
-            TrafficCheck::Report | TrafficCheck::Enforce => {
-                summary::describe_group_change(self.state, self.fleet, self.group, nodes)
-            }
-        };
-        if self.superseded_at.is_some() {
-            description.qualify(SUPERSEDED_NOTE);
-        }
-        if let Some(outage) = self.find_outage()
-            && let Some(node) = outage.node
-        {
-            description.add_gaps([format!("not checked on {node}: {}", outage.message)]);
-        }
-        let is_worse = nodes
-            .iter()
-            .flat_map(|node| &node.findings)
-            .any(Finding::is_clear);
-        WatchOutcome {
-            checked: description.to_sentence(),
-            traffic_notes: description.into_notes(self.state),
-            is_worse,
-            ..WatchOutcome::default()
-        }
-    }
-}
-
-/// Sorts by harm, the most certain finding first. If that one is clear, the others of its harm go.
-/// Only a lock-out replaces another.
-fn drop_superseded_findings(findings: &mut Vec<Finding>) {
-    finding::sort_findings(findings);
+    // A clear finding makes the others of its harm redundant, unless they add a lock-out.
+    sort_findings(&mut findings);
     findings.dedup_by(|later, first| {
         let adds_lockout = later.lockout.is_some() && first.lockout.is_none();
         later.harm == first.harm && first.is_clear() && !adds_lockout
     });
+    findings
 }
 
-/// Finds the end of the timeline slice in which the change happened.
+/// Finds the end of the timeline's slice in which the change happened.
 ///
-/// A node reports its traffic as a timeline of *slices*, each with the counts of one period. Only a
-/// reload forces a boundary between slices, and a revision needs none. So the change falls inside a
-/// slice, and a baseline that ended at `changed_at` would lose all of that slice.
-fn find_baseline_end(traffic: &NodeTraffic<'_>, changed_at: Timestamp) -> Timestamp {
+/// Only a reload forces a boundary between slices, and a revision needs none. So the change falls
+/// inside a slice, and a baseline that ended at `changed_at` would lose all of that slice.
+fn find_baseline_end(node: &ChangedNode<'_>) -> Timestamp {
+    let changed_at = node.changed_at;
     // An agent that started later has merged the change's errors into that slice.
-    if !traffic.covers(changed_at) {
+    if !node.has_complete_counts() {
         return changed_at;
     }
-    // The slices come newest first.
-    for (span, _) in traffic.history.spans() {
-        if span.start < changed_at {
-            return span.end.max(changed_at);
-        }
+    let mut newest_first = node.traffic.history.spans();
+    newest_first
+        .find(|(span, _)| span.start < changed_at)
+        .map_or(changed_at, |(span, _)| span.end.max(changed_at))
+}
+
+/// Builds the outcome of a watch that found no reason to undo the revision.
+fn conclude(watch: &PartWatch<'_>, check: TrafficCheck, is_superseded: bool) -> WatchOutcome {
+    let mut description = match check {
+        TrafficCheck::Off => TrafficSummary::unchecked(summary::UNCHECKED),
+        TrafficCheck::Report | TrafficCheck::Enforce => summary::describe_group_change(watch),
+    };
+    if is_superseded {
+        description.qualify(SUPERSEDED_NOTE);
     }
-    changed_at
-}
-
-fn suspects_harm_to_undo(nodes: &[JudgedNode<'_>]) -> bool {
-    nodes
-        .iter()
-        .flat_map(|node| &node.findings)
-        .any(|finding| finding.is_suspected() && causes_undo(finding.harm))
-}
-
-fn causes_undo(harm: Harm) -> bool {
-    matches!(harm, Harm::Crashes | Harm::Throws | Harm::ServerErrors)
+    if let Some(outage) = waits::find_outage(watch)
+        && let Some(node) = outage.node
+    {
+        description.add_gaps([format!("not checked on {node}: {}", outage.message)]);
+    }
+    WatchOutcome {
+        checked: description.to_sentence(),
+        traffic_notes: description.into_notes(watch.state),
+        is_worse: watch.findings().any(Finding::is_clear),
+        ..WatchOutcome::default()
+    }
 }

@@ -1,11 +1,7 @@
 //! Words the sentence that tells the user what was checked on traffic, and what could not be.
 //!
-//! The sentence is a list of clauses, such as "250 requests, no Lua errors; 2 probes passed".
-//! When a *wave* (a batch of nodes that change together) is over, the leader appends the
-//! sentence to the wave's summary. It covers all waves so far.
-//!
-//! The cluster's *feature level* says what its oldest member understands. From level 4, the traffic
-//! of removals is checked. From level 5, the sentence is also stored in `Step::checked`.
+//! The sentence is a list of clauses, such as "250 requests, no Lua errors; 2 probes passed". When
+//! a wave is over, the leader appends the sentence to the wave's summary. It covers all waves so far.
 
 mod chart;
 mod clauses;
@@ -19,28 +15,20 @@ use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;
 use kctl_protocol::evidence::format_latency;
 use kctl_protocol::level::Level;
-use kctl_protocol::name::GroupName;
 use kctl_protocol::plural::count;
 use kctl_protocol::timeline::Counts;
 use kctl_protocol::traffic_notes::TrafficNotes;
-use kctl_state::state::model::ClusterState;
 use kctl_state::state::operation::{Operation, OperationKind, Step, StepKind};
 
-use super::judged_node::JudgedNode;
-use super::node_traffic::NodeTraffic;
-use super::release::{ChangedNode, ReleaseTraffic};
-use super::removal;
+use super::changed_node::ChangedNode;
 use super::verdict::finding::Harm;
-use crate::fleet::Fleet;
+use super::watch::PartWatch;
+use super::{release, removal};
 use crate::older_releases;
 use crate::round::PlanningRound;
 pub(crate) use clauses::TrafficSummary;
-use findings::Exposure;
-use measurements::{
-    UnreadableLog, add_measurements, describe_unknown_routes, describe_unmeasured,
-    describe_unreadable_logs,
-};
-use routes::{Baseline, RouteCoverage};
+use measurements::{add_measurements, add_unknown_routes, add_unmeasured, add_unreadable_logs};
+use routes::RouteCoverage;
 
 pub(super) const UNCHECKED: &str = "not checked (--no-traffic-check)";
 pub const OLDER_MEMBER: &str = "not checked (a member runs an older kctl)";
@@ -67,7 +55,7 @@ pub fn latest_notes(operation: &Operation) -> Option<&TrafficNotes> {
     step.traffic_notes.as_deref()
 }
 
-/// The sentence of a finished step, if it has one. Below level 5, only its summary has it.
+/// The sentence of a finished step, if it has one. Below feature level 5, only its summary has it.
 pub fn of_step(step: &Step) -> Option<&str> {
     step.checked
         .as_deref()
@@ -91,11 +79,8 @@ pub(crate) fn describe_step(round: &PlanningRound<'_>, step: &Step) -> Option<Tr
 }
 
 fn describe_removal(round: &PlanningRound<'_>) -> TrafficSummary {
-    match removal::watched_since(round.operation) {
-        Some(changed_at) => {
-            let nodes = removal::judge_nodes(round, changed_at);
-            describe_group_change(round.state, round.fleet, &round.operation.group, &nodes)
-        }
+    match removal::watch(round) {
+        Some(watch) => describe_group_change(&watch),
         None if round.operation.policy.purpose.goes_back() => {
             TrafficSummary::unchecked("not checked (the removal is a rescue)")
         }
@@ -107,38 +92,22 @@ fn describe_removal(round: &PlanningRound<'_>) -> TrafficSummary {
 
 /// Describes a change that reached all nodes of the group at once: a removal, or a change of plugin
 /// configurations.
-pub(super) fn describe_group_change(
-    state: &ClusterState,
-    fleet: &Fleet,
-    group: &GroupName,
-    nodes: &[JudgedNode<'_>],
-) -> TrafficSummary {
-    let total: Counts = nodes
-        .iter()
-        .map(|node| node.traffic.history.since(node.changed_at))
-        .sum();
-    let unreadable_logs: Vec<_> = nodes
-        .iter()
-        .filter_map(|node| UnreadableLog::of(node.traffic.node, node.traffic.report))
-        .collect();
-    let unmeasured_nodes: Vec<_> = state
-        .staying_nodes_of(group)
-        .filter(|(node, _)| NodeTraffic::of(fleet, node).is_none())
-        .map(|(node, _)| node.as_str())
-        .collect();
-
-    let routes = RouteCoverage::collect(state, nodes);
+pub(super) fn describe_group_change(watch: &PartWatch<'_>) -> TrafficSummary {
+    let nodes = &watch.nodes;
+    let total: Counts = nodes.iter().map(ChangedNode::since_change).sum();
+    let routes = RouteCoverage::collect(watch.state, nodes);
     let mut summary = TrafficSummary::default();
-    match &routes {
-        // Without any request, "no traffic seen" below says this already.
-        Some(routes) if routes.is_unvisited() && total.requests > 0 => {
-            summary.add_gaps([format!("no request seen on {}", routes.name_routes())]);
-        }
-        Some(routes) => routes.add_requests(&mut summary, Baseline::Usual),
-        None => {}
+    // Without any request, "no traffic seen" below says this already.
+    if routes.is_unvisited() && total.requests > 0 {
+        summary.add_gaps([format!("no request seen on {}", routes.name_routes())]);
+    } else {
+        let is_rescue = false;
+        routes.add_requests(&mut summary, is_rescue);
     }
 
-    let has_readable_log = unreadable_logs.len() < nodes.len();
+    let has_readable_log = nodes
+        .iter()
+        .any(|node| node.traffic.report.unreadable.is_none());
     let has_busy_node = nodes.iter().any(|node| node.traffic.report.busy);
     let requests = summary.count_all_requests(total.requests);
     match total.lua_errors {
@@ -154,16 +123,13 @@ pub(super) fn describe_group_change(
         }
     }
 
-    let exposure = routes
-        .as_ref()
-        .map_or(Exposure::Unknown, RouteCoverage::measure_exposure);
-    add_measurements(&mut summary, nodes, exposure);
-    summary.add_gaps(describe_unknown_routes(nodes));
-    summary.add_gaps(describe_unreadable_logs(&unreadable_logs));
-    summary.add_gaps(describe_unmeasured(&unmeasured_nodes));
-    if let Some(routes) = routes {
-        routes.add_later_watch(&mut summary, state);
-    }
+    add_measurements(&mut summary, watch.state, nodes, routes.measure_exposure());
+    add_unknown_routes(&mut summary, nodes);
+    let measured = nodes.iter().map(|node| node.traffic.node);
+    add_unreadable_logs(&mut summary, watch.fleet, measured);
+    let all = watch.state.staying_nodes_of(watch.group);
+    add_unmeasured(&mut summary, watch, all.map(|(node, _)| node));
+    routes.add_later_watch(&mut summary, watch.state);
     summary
 }
 
@@ -172,7 +138,7 @@ pub(super) fn describe_group_change(
 fn describe_rollback(round: &PlanningRound<'_>) -> Option<String> {
     let operation = round.operation;
     let code = &operation.error.as_ref()?.code;
-    let changed_nodes = ReleaseTraffic::of_round(round).changed;
+    let changed_nodes = release::list_changed_nodes(round.fleet, operation);
     if changed_nodes.is_empty() {
         return None;
     }
@@ -181,14 +147,12 @@ fn describe_rollback(round: &PlanningRound<'_>) -> Option<String> {
     let mut release_errors = 0;
     let mut longest_ms = 0;
     let mut has_gap = false;
-    for ChangedNode {
-        traffic, loaded_at, ..
-    } in changed_nodes.values()
-    {
+    for node in &changed_nodes {
+        let traffic = node.traffic;
         // The last report of an excused node may be from long before its rollback.
         let is_excused = operation.interventions.excused.contains_key(traffic.node);
-        has_gap |= is_excused || !traffic.covers(*loaded_at);
-        total += traffic.history.since(*loaded_at);
+        has_gap |= is_excused || !node.has_complete_counts();
+        total += node.since_change();
         release_errors += traffic
             .report
             .errors
@@ -198,11 +162,14 @@ fn describe_rollback(round: &PlanningRound<'_>) -> Option<String> {
             .sum::<u64>();
         // Reloads are listed newest first, and the newest one has rolled the release back.
         let restored_at = traffic.history.reloads().next().unwrap_or_default();
-        longest_ms = longest_ms.max(restored_at.since(*loaded_at));
+        longest_ms = longest_ms.max(restored_at.since(node.changed_at));
     }
 
     let harm = quantify_harm(code, total, release_errors, has_gap)?;
-    let nodes: Vec<_> = changed_nodes.keys().map(|node| node.as_str()).collect();
+    let nodes: Vec<_> = changed_nodes
+        .iter()
+        .map(|node| node.traffic.node.as_str())
+        .collect();
     // Statuses are counted for whole nodes, so they include the usual errors of other routes.
     let counts_statuses = [Harm::ServerErrors.code(), Harm::Rejections.code()].contains(code);
     let scope = if counts_statuses {

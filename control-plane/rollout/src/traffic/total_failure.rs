@@ -12,7 +12,8 @@ use kctl_protocol::statistics::{Share, Significance};
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::Counts;
 
-use super::node_traffic::{NodeChange, NodeTraffic};
+use super::changed_node::ChangedNode;
+use super::node_traffic::NodeTraffic;
 use super::verdict::change::{BASELINE_MS, MIN_BASELINE_ANSWERS};
 use super::verdict::finding::{Certainty, Finding, Harm, Patience};
 use super::verdict::routes::{DRASTIC, Subject};
@@ -25,23 +26,21 @@ const MIN_DURATION_MS: u64 = 3_000;
 /// The peers' first answers after the change may precede an outage that all nodes share.
 const PEER_DELAY_MS: u64 = 1_000;
 
-pub(super) fn find(
-    node: &NodeTraffic<'_>,
-    change: NodeChange<'_>,
-    peers: &[NodeTraffic<'_>],
-) -> Vec<Finding> {
-    let until = node.history.until;
-    let mut failing = node.count_by_subject(change.key, change.served_at..until);
+pub(super) fn find(node: &ChangedNode<'_>, peers: &[NodeTraffic<'_>]) -> Vec<Finding> {
+    let until = node.traffic.history.until;
+    let mut failing = node
+        .traffic
+        .count_by_subject(&node.key, node.served_at..until);
     failing.retain(|_, since| since.successes == 0 && since.server_errors > 0);
     if failing.is_empty() || Mutant::RestartForgetsChange.is_planted() {
         return Vec::new();
     }
 
-    let past = count_past(node, change);
+    let past = count_past(node);
     let mut on_peers = BTreeMap::<Subject, Counts>::new();
     for peer in peers {
-        let times = change.served_at.plus_ms(PEER_DELAY_MS)..peer.history.until;
-        for (subject, counts) in peer.count_by_subject(change.key, times) {
+        let times = node.served_at.plus_ms(PEER_DELAY_MS)..peer.history.until;
+        for (subject, counts) in peer.count_by_subject(&node.key, times) {
             *on_peers.entry(subject).or_default() += counts;
         }
     }
@@ -50,7 +49,7 @@ pub(super) fn find(
         .iter()
         .map(|peer| peer.history.until)
         .fold(until, Timestamp::min);
-    let compared_ms = compared_until.since(change.served_at.max(node.complete_since()));
+    let compared_ms = compared_until.since(node.served_at.max(node.traffic.complete_since()));
 
     // Single routes come first, because they say where the harm is.
     let findings = failing.into_iter().filter_map(|(subject, since)| {
@@ -58,25 +57,21 @@ pub(super) fn find(
             since,
             past: past.get(&subject).copied().unwrap_or_default(),
             on_peers: on_peers.get(&subject).copied().unwrap_or_default(),
-            may_have_lost_past: !node.covers(change.changed_at),
+            may_have_lost_past: !node.has_complete_counts(),
             is_lasting: compared_ms >= MIN_DURATION_MS,
         };
-        evidence.judge(&name_place(node, change.key, subject))
+        evidence.judge(&name_place(node, subject))
     });
     findings.collect()
 }
 
 /// Whether a node of an earlier wave has served its clients as well as before its change. Its only
 /// new 5xx may be an outage: errors that the logs blame on an upstream, from `wave_start` on.
-pub(super) fn has_served_well(
-    node: &NodeTraffic<'_>,
-    change: NodeChange<'_>,
-    wave_start: Timestamp,
-) -> bool {
-    let count = |times| node.count_by_subject(change.key, times);
-    let past = count_past(node, change);
-    let before_wave = count(change.served_at..wave_start);
-    let mut subjects = count(change.served_at..node.history.until).into_iter();
+pub(super) fn has_served_well(node: &ChangedNode<'_>, wave_start: Timestamp) -> bool {
+    let count = |times| node.traffic.count_by_subject(&node.key, times);
+    let past = count_past(node);
+    let before_wave = count(node.served_at..wave_start);
+    let mut subjects = count(node.served_at..node.traffic.history.until).into_iter();
     subjects.all(|(subject, mut since)| {
         let past = past.get(&subject).copied().unwrap_or_default();
         let before_wave = before_wave.get(&subject).copied().unwrap_or_default();
@@ -92,9 +87,10 @@ pub(super) fn has_served_well(
     })
 }
 
-fn count_past(node: &NodeTraffic<'_>, change: NodeChange<'_>) -> BTreeMap<Subject, Counts> {
-    let start = change.changed_at.minus_ms(BASELINE_MS);
-    node.count_by_subject(change.key, start..change.changed_at)
+fn count_past(node: &ChangedNode<'_>) -> BTreeMap<Subject, Counts> {
+    let start = node.changed_at.minus_ms(BASELINE_MS);
+    node.traffic
+        .count_by_subject(&node.key, start..node.changed_at)
 }
 
 /// The answers of one subject that has had 5xx and no success.
@@ -151,12 +147,12 @@ fn error_share(counts: Counts) -> Share {
 }
 
 /// The beginning of a finding's sentence; empty for the whole node.
-fn name_place(node: &NodeTraffic<'_>, key: &str, subject: Subject) -> String {
+fn name_place(node: &ChangedNode<'_>, subject: Subject) -> String {
     let route = match subject {
         Subject::Node => return String::new(),
         Subject::Route(route) => node
-            .routes(key)
-            .and_then(|routes| routes.listed.get(&route)),
+            .routes
+            .and_then(|routes| routes.watched.listed.get(&route)),
         Subject::Pool(_) | Subject::Total => None,
     };
     route.map_or("on its routes, ".to_owned(), |route| {

@@ -1,97 +1,225 @@
-//! The rules of a *watch*: for how long a wave waits for traffic on a node that has loaded a
-//! release, and which nodes it is compared with (its *peers*).
+//! Compares the traffic before and after one part of a change: an operation, or a revision of
+//! plugin configurations.
 //!
-//! Each node is watched for [`WATCH_REQUESTS`] requests or up to a time limit. If the release seems
-//! to harm requests, that is extended to [`WATCH_MS`]. [`RouteWatch`] has the rules for the routes
-//! of the change, on all nodes together.
+//! | Part | Compares a node with | Stops for | Built by |
+//! |---|---|---|---|
+//! | Install, upgrade | its past, and unchanged nodes | any harm but that of `--accept` | [`super::release`] |
+//! | Removal | its past | crashes and Lua errors | [`super::removal`] |
+//! | Revision | its past | the same, and 5xx | [`super::revision`] |
 //!
-//! The rules take plain values, so that the seeded rollouts of `tests/decisions/verdict.rs` can run
-//! them.
+//! Other harm is often what a removal or a revision is for, so it is only reported.
+//!
+//! [`WatchProgress`] and [`RouteWatch`] say how long to wait for requests. They take plain values,
+//! so that the seeded rollouts of `tests/decisions/verdict.rs` can run them.
 
 mod forecast;
 mod need;
+mod progress;
 mod routes;
 mod sample;
 
-use kctl_protocol::traffic::{WATCH_MS, WATCH_REQUESTS};
+use kctl_protocol::attention::join_names;
+use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::spec::Failure;
+use kctl_protocol::time::Timestamp;
+use kctl_state::state::batch;
+use kctl_state::state::changes::effects::Part;
+use kctl_state::state::model::ClusterState;
+use kctl_state::state::operation::{Accepted, OperationKind};
+
+use super::changed_node::ChangedNode;
+use super::verdict::finding::{Finding, Harm};
+use crate::fleet::Fleet;
+use crate::waiting::WaitingOn;
 
 pub(super) use forecast::predict_requests;
 pub use need::Need;
 pub(super) use need::WatchTime;
 pub(crate) use need::choose_limit_ms;
+pub(super) use progress::BRIEF_WATCH_MS;
+pub use progress::{PeerCandidates, WatchLength, WatchProgress};
 pub use routes::RouteWatch;
 pub use sample::WatchedNode;
 
-/// The limit of a brief watch: enough to find what fails on one node alone.
-pub(super) const BRIEF_WATCH_MS: u64 = 1_500;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WatchLength {
-    /// For the first wave that has traffic.
-    Full,
-    /// For later waves, and for all if the policy only reports harm without stopping the rollout.
-    Brief,
+pub(crate) struct PartWatch<'a> {
+    pub state: &'a ClusterState,
+    pub fleet: &'a Fleet,
+    pub now: Timestamp,
+    pub group: &'a GroupName,
+    pub part: Part<'a>,
+    /// Harm stops the part. Otherwise it is only reported.
+    pub is_enforced: bool,
+    /// The part may apply to some route.
+    pub has_routes: bool,
+    /// In order of their names.
+    pub nodes: Vec<ChangedNode<'a>>,
 }
 
-/// How far the watch of one node has got.
-#[derive(Clone, Copy, Debug)]
-pub struct WatchProgress {
-    pub length: WatchLength,
-    /// The agent counts by route, so a [`RouteWatch`] waits for the requests that run the plugin.
-    pub counts_by_route: bool,
-    pub watched_ms: u64,
-    /// `None` if the agent cannot count requests.
-    pub requests: Option<u64>,
-    /// Kong may have configurations of the plugin. Without any, no request would run it.
-    pub is_plugin_in_use: bool,
-    /// A peer's reports do not cover a full watch yet.
-    pub has_lagging_peer: bool,
-}
+impl<'a> PartWatch<'a> {
+    /// Returns `None` if the node lacks the change, or has no measurements.
+    pub(super) fn node(&self, name: &NodeId) -> Option<&ChangedNode<'a>> {
+        let nodes = &self.nodes;
+        let index = nodes.binary_search_by_key(&name, |node| node.traffic.node);
+        Some(&nodes[index.ok()?])
+    }
 
-impl WatchProgress {
-    /// Returns what the wave still waits for on this node.
-    pub fn find_need(self, is_harm_suspected: bool) -> Option<Need> {
-        if self.needs_more_traffic() {
+    pub(super) fn busy_nodes(&self) -> impl Iterator<Item = &ChangedNode<'a>> {
+        self.nodes.iter().filter(|node| node.is_busy(self.now))
+    }
+
+    pub(super) fn findings(&self) -> impl Iterator<Item = &Finding> {
+        self.nodes.iter().flat_map(|node| &node.findings)
+    }
+
+    /// How long the slowest busy node takes to use configurations that were written at `written_at`.
+    pub(super) fn measure_delay_ms(&self, written_at: Timestamp) -> u64 {
+        let delays = self
+            .busy_nodes()
+            .map(|node| node.served_at.since(written_at));
+        delays.max().unwrap_or_default()
+    }
+
+    /// Whether this harm stops the part, once it is clear.
+    pub(super) fn stops_for(&self, harm: Harm) -> bool {
+        match self.part {
+            Part::Configs(_) => matches!(harm, Harm::Crashes | Harm::Throws | Harm::ServerErrors),
+            Part::Release(operation) if operation.kind == OperationKind::Remove => {
+                matches!(harm, Harm::Crashes | Harm::Throws)
+            }
+            // An undo restores a release that ran before, so it implies every value of `--accept`.
+            Part::Release(operation) => accept_option_for(harm).is_none_or(|option| {
+                operation.undo_to.is_none() && !operation.policy.accept.contains(&option)
+            }),
+        }
+    }
+
+    /// Whether a sign of this harm on a route extends the watch.
+    fn awaits_proof_of(&self, harm: Harm) -> bool {
+        match self.part {
+            Part::Configs(revision) if harm == Harm::Rejections => revision.checks_denials(),
+            Part::Release(operation) if operation.kind == OperationKind::Remove => false,
+            _ => self.stops_for(harm),
+        }
+    }
+
+    /// The clear harm on the node that stops the part, gravest first.
+    pub(super) fn list_failures(&self, node: &ChangedNode<'_>) -> impl Iterator<Item = Failure> {
+        node.findings
+            .iter()
+            .filter(|finding| finding.is_clear() && self.stops_for(finding.harm))
+            .map(|finding| Failure::new(finding.harm.code(), self.describe_harm(node, finding)))
+    }
+
+    /// The gravest failure of the first node that has one.
+    pub(super) fn find_first_failure(&self) -> Option<Failure> {
+        let mut nodes = self.nodes.iter();
+        nodes.find_map(|node| self.list_failures(node).next())
+    }
+
+    fn describe_harm(&self, node: &ChangedNode<'_>, finding: &Finding) -> String {
+        let name = node.traffic.node;
+        let figures = &finding.figures;
+        match self.part {
+            Part::Configs(revision) => {
+                let log = node.quote_log(|line| revision.plugins.contains(&line.plugin));
+                format!("{name}: {figures}{log}")
+            }
+            Part::Release(operation) if operation.kind == OperationKind::Remove => {
+                // The plugins of a batch lose their configurations together. Any may be the cause.
+                let mut plugins = vec![operation.plugin.as_str()];
+                let others = batch::siblings(self.state, operation);
+                plugins.extend(others.map(|other| other.plugin.as_str()));
+                format!("{name}: without {}, {figures}", join_names(&plugins))
+            }
+            Part::Release(operation) => {
+                let log = node.quote_log(|line| line.release == Some(operation.release));
+                let hint = accept_option_for(finding.harm)
+                    .map(|option| {
+                        format!("; if that is intended, add --accept {}", option.as_str())
+                    })
+                    .unwrap_or_default();
+                let plugin = &operation.plugin;
+                format!("with {plugin} {}, {figures}{log}{hint}", operation.version)
+            }
+        }
+    }
+
+    pub(super) fn time_since(&self, started_at: Timestamp) -> WatchTime {
+        let max_watch_ms = match self.part {
+            Part::Release(operation) => operation.policy.max_watch_ms,
+            Part::Configs(revision) => revision.watch.as_ref().and_then(|watch| watch.max_watch_ms),
+        };
+        WatchTime {
+            started_at,
+            now: self.now,
+            limit_ms: choose_limit_ms(max_watch_ms, self.state.groups.get(self.group)),
+        }
+    }
+
+    /// Returns the wait of a part that all nodes serve from `served_at` on: for what the nodes as a
+    /// whole need, or for requests on its routes.
+    pub(super) fn check_traffic(
+        &self,
+        served_at: Timestamp,
+        on_nodes: Option<Need>,
+    ) -> Option<WaitingOn> {
+        let time = self.time_since(served_at);
+        let nodes = Vec::from_iter(&self.nodes);
+        let on_routes = self.find_need_on_routes(&nodes, &[], WatchLength::Full, time);
+        let need = on_nodes.max(on_routes)?;
+        (!time.is_over()).then(|| time.wait_for(&need, None))
+    }
+
+    /// Returns what the part still waits for on its routes. The arguments are those of
+    /// [`RouteWatch`].
+    pub(super) fn find_need_on_routes(
+        &self,
+        nodes: &[&ChangedNode<'a>],
+        earlier: &[&ChangedNode<'a>],
+        length: WatchLength,
+        time: WatchTime,
+    ) -> Option<Need> {
+        if !self.is_enforced || !self.has_routes || time.is_over() {
+            return None;
+        }
+        // Later waves add no time for an agent that still looks the routes up.
+        let has_time = length == WatchLength::Full || time.watched_ms() < BRIEF_WATCH_MS;
+        if has_time && nodes.iter().any(|node| node.is_looking_up_routes(time.now)) {
             return Some(Need::Requests);
         }
-        (is_harm_suspected && self.can_be_extended()).then_some(Need::Proof)
-    }
-
-    fn needs_more_traffic(self) -> bool {
-        // Until its load balancer sends requests again, a drained node is idle to a `RouteWatch`.
-        let are_routes_watched = self.counts_by_route && self.requests != Some(0);
-        let limit_ms = if self.length == WatchLength::Full && !are_routes_watched {
-            WATCH_MS
-        } else {
-            BRIEF_WATCH_MS
+        let mut relevant = Harm::ALL.to_vec();
+        relevant.retain(|harm| self.awaits_proof_of(*harm));
+        let routes = RouteWatch {
+            nodes: &self.list_routes_of(nodes),
+            findings: nodes.iter().flat_map(|node| &node.findings).collect(),
+            earlier: &self.list_routes_of(earlier),
+            relevant: &relevant,
+            length,
+            watched_ms: time.watched_ms(),
+            now: time.now,
         };
-        let has_time_left = self.watched_ms < limit_ms;
-        let has_enough_requests = self.requests.is_some_and(|count| count >= WATCH_REQUESTS);
-        self.is_plugin_in_use && has_time_left && !has_enough_requests
+        routes.find_need()
     }
 
-    /// Traffic can be compared only up to the peers' last reports. So the extension lasts beyond
-    /// [`WATCH_MS`] until a lagging peer reports again, or no longer counts as a peer.
-    fn can_be_extended(self) -> bool {
-        self.watched_ms < WATCH_MS || self.has_lagging_peer
+    fn list_routes_of(&self, nodes: &[&ChangedNode<'a>]) -> Vec<WatchedNode<'a>> {
+        let watched = nodes.iter().filter_map(|node| {
+            Some(WatchedNode {
+                routes: node.routes?,
+                changed_at: node.changed_at,
+                served_at: node.served_at,
+                reverted: node.list_reverted_effects(self.state),
+            })
+        });
+        watched.collect()
     }
 }
 
-/// The nodes with traffic that a changed node can be compared with.
-#[derive(Debug)]
-pub struct PeerCandidates<T> {
-    /// Nodes that were not told to load the release yet.
-    pub unchanged: Vec<T>,
-    pub of_earlier_waves: Vec<T>,
-}
-
-impl<T> PeerCandidates<T> {
-    /// Chooses a node's peers. For the last wave, earlier waves stand in for unchanged nodes.
-    pub fn choose(&self, is_in_current_wave: bool) -> &[T] {
-        if self.unchanged.is_empty() && is_in_current_wave {
-            &self.of_earlier_waves
-        } else {
-            &self.unchanged
-        }
+/// The value of `--accept` that allows this harm, if there is one.
+fn accept_option_for(harm: Harm) -> Option<Accepted> {
+    match harm {
+        Harm::Rejections => Some(Accepted::Rejections),
+        Harm::Admissions => Some(Accepted::Open),
+        Harm::Slowness => Some(Accepted::Slower),
+        Harm::Crashes | Harm::Throws | Harm::ServerErrors | Harm::UpstreamErrors => None,
     }
 }

@@ -1,24 +1,13 @@
 //! Acts on the traffic during the waves of an install or upgrade.
 //!
-//! - [`plan_stop`] fails the nodes on which the release does harm, or a probe has failed. Nodes
-//!   stay watched until the operation ends, so harm in an earlier wave stops a later one.
+//! - [`plan_stop`] fails the nodes on which the release does harm, or a probe has failed.
 //! - [`check_watches`] delays a wave until each of its nodes was watched for long enough.
 //! - [`evaluate_gate`] stops a first wave that faults have kept from being watched.
 //!
-//! A *wave* is a batch of nodes that load the release together. A node's *watch* is what its agent
-//! has counted since then: requests, Lua errors, and the user's test requests (*probes*).
-//!
-//! A node is *verified* once its agent has proved that Kong loaded the release. *Harm* is what the
-//! release then does to clients, such as errors, crashes or slow answers. It counts as an ordinary
-//! failure of the node. A wave ends at its *barrier*, the check that lets the next wave begin.
-//!
-//! A [`PlanningRound`] is the input for planning one operation: the state, the agents' reports and
-//! the time.
-//!
-//! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
+//! A [`Watch`] is what one agent has counted since its Kong loaded the release. The [`PartWatch`]
+//! compares the nodes' traffic before and after that.
 
 mod failures;
-mod judged;
 mod plugin_use;
 mod unseen;
 
@@ -31,111 +20,82 @@ use kctl_state::state::operation::{
     NodeStep, Operation, Phase, Step, StepKind, StepPhase, TrafficCheck,
 };
 
-use super::judged_node::{JudgedNode, find_need_on_routes};
 use super::node_traffic::NodeTraffic;
-use super::release::ReleaseTraffic;
-use super::verdict::finding::Harm;
-use super::watch::{Need, WatchLength, WatchProgress, WatchTime};
-use super::{find_log_fault, removal};
+use super::watch::{Need, PartWatch, WatchLength, WatchProgress, WatchTime};
+use super::{find_log_fault, release, removal};
 use crate::batch::waiting_on_batch;
 use crate::round::PlanningRound;
 use crate::waiting::WaitingOn;
 
 pub(crate) use self::failures::plan_stop;
-pub(crate) use self::judged::JudgedWaves;
 pub(super) use self::plugin_use::is_plugin_in_use;
 pub(crate) use self::unseen::{evaluate_gate, needs_evidence};
 
-/// Returns why the barrier after `step` waits for traffic, if it does.
-pub(crate) fn check_watches(
-    round: &PlanningRound<'_>,
-    judged: Option<JudgedWaves<'_>>,
-    step: &Step,
-) -> Option<WaitingOn> {
-    // The first check applies only to the waves of a removal, and the others only to the rest.
-    removal::check_watch_after_wave(round, step)
-        .or_else(|| check_own_watches(round, judged?, step))
-        .or_else(|| check_sibling_watches(round, step))
+/// Returns `None` unless `step` is a watched wave of an install or upgrade.
+pub(crate) fn watch<'a>(round: &PlanningRound<'a>, step: &Step) -> Option<PartWatch<'a>> {
+    is_watched_wave(round.operation, step).then(|| release::watch(round, step))
 }
 
-/// Returns why the wave waits for a *sibling*, another operation that the same command started.
-///
-/// Siblings roll back together, which is impossible once one of them has ended. So the wave waits
-/// while a sibling is still watched or about to fail.
-fn check_sibling_watches(round: &PlanningRound<'_>, step: &Step) -> Option<WaitingOn> {
-    if !is_watched_wave(round, step) {
-        return None;
+/// Returns why the end of `step` waits for traffic, if it does.
+pub(crate) fn check_watches(
+    round: &PlanningRound<'_>,
+    watch: Option<&PartWatch<'_>>,
+    step: &Step,
+) -> Option<WaitingOn> {
+    if step.kind == StepKind::Disable {
+        return removal::check_watch_after_wave(round, step);
     }
-    for sibling in batch::siblings(round.state, round.operation) {
-        let Some(sibling_step) = sibling.current_step() else {
-            continue;
-        };
-        let sibling_round = PlanningRound {
-            operation: sibling,
+    check_wave(round, watch?, step).or_else(|| check_batch(round))
+}
+
+/// The operations of a batch roll back together, which is impossible once one of them has ended. So
+/// the wave waits while another one is still watched or about to fail.
+fn check_batch(round: &PlanningRound<'_>) -> Option<WaitingOn> {
+    batch::siblings(round.state, round.operation).find_map(|other| {
+        let other_round = PlanningRound {
+            operation: other,
             waiting: Vec::new(),
             ..*round
         };
-        let Some(judged) = JudgedWaves::of(&sibling_round, sibling_step) else {
-            continue;
-        };
-        let is_failing = plan_stop(&sibling_round, &judged, sibling_step).is_some();
-        if let Some(waiting) = check_own_watches(&sibling_round, judged, sibling_step) {
+        let wave = other.current_step()?;
+        let watch = watch(&other_round, wave)?;
+        if let Some(waiting) = check_wave(&other_round, &watch, wave) {
             return Some(waiting);
         }
-        if is_failing {
-            let message = format!(
-                "{} is changed by the same command and fails",
-                sibling.plugin
-            );
-            return Some(waiting_on_batch(round.operation, message));
-        }
-    }
-    None
+        let is_failing = plan_stop(&other_round, &watch, wave).is_some();
+        let message = format!("{} is changed by the same command and fails", other.plugin);
+        is_failing.then(|| waiting_on_batch(round.operation, message))
+    })
 }
 
 /// Returns the wait for a node of the wave, or for requests on the plugin's routes.
-fn check_own_watches<'a>(
-    round: &'a PlanningRound<'a>,
-    judged: JudgedWaves<'a>,
-    wave: &Step,
-) -> Option<WaitingOn> {
-    let operation = round.operation;
+fn check_wave(round: &PlanningRound<'_>, watch: &PartWatch<'_>, wave: &Step) -> Option<WaitingOn> {
     // A user can end the wait with `kctl operation promote`.
-    if operation.policy.traffic == TrafficCheck::Off || is_promoted(operation) {
+    if round.operation.policy.traffic == TrafficCheck::Off || round.operation.is_promoted() {
         return None;
     }
-
-    let JudgedWaves { traffic, mut nodes } = judged;
-    let wave_watch = WaveWatch {
-        round,
-        traffic,
-        length: choose_watch_length(round),
-        is_plugin_in_use: is_plugin_in_use(round),
-    };
-
+    let length = choose_watch_length(round);
     let mut waits = Vec::new();
-    let mut judged_nodes = Vec::new();
+    let mut nodes = Vec::new();
     let mut last_start = None;
     for (node, entry) in wave.verified_nodes() {
-        if unseen::is_away(round, node) {
+        if unseen::is_down(round, node) {
             continue;
         }
         let started_at = find_watch_start(round, node, entry);
-        let time = measure_watch(round, node, started_at);
-        // If harm is only reported, the node has not been judged yet.
-        let judged = nodes
-            .remove(node)
-            .or_else(|| wave_watch.traffic.judge(node));
-        if let Some(need) = wave_watch.find_need_on_node(node, entry, judged.as_ref(), time) {
+        let time = measure_time(watch, node, started_at);
+        if let Some(need) = find_need_on_node(round, watch, node, entry, length, time) {
             waits.push((need, node, time));
         }
-        judged_nodes.extend(judged);
+        nodes.extend(watch.node(node));
         last_start = last_start.max(Some((started_at, node)));
     }
 
     let (started_at, last_node) = last_start?;
-    let time = measure_watch(round, last_node, started_at);
-    if let Some(need) = wave_watch.find_need_on_routes(&judged_nodes, time) {
+    let time = measure_time(watch, last_node, started_at);
+    let mut earlier = Vec::from_iter(&watch.nodes);
+    earlier.retain(|node| !wave.nodes.contains_key(node.traffic.node));
+    if let Some(need) = watch.find_need_on_routes(&nodes, &earlier, length, time) {
         waits.push((need, last_node, time));
     }
     let (need, node, time) = waits.iter().max_by_key(|(need, ..)| need)?;
@@ -157,8 +117,11 @@ fn find_watch_start(round: &PlanningRound<'_>, node: &NodeId, entry: &NodeStep) 
 }
 
 /// The time in which a node is silent does not count as watched.
-fn measure_watch(round: &PlanningRound<'_>, node: &NodeId, started_at: Timestamp) -> WatchTime {
-    WatchTime::of_operation(round, started_at).up_to(round.fleet.last_seen(node))
+fn measure_time(watch: &PartWatch<'_>, node: &NodeId, started_at: Timestamp) -> WatchTime {
+    WatchTime {
+        now: watch.now.min(watch.fleet.last_seen(node)),
+        ..watch.time_since(started_at)
+    }
 }
 
 /// Only the first wave with traffic needs a full watch. Later ones look for faults of single nodes.
@@ -179,98 +142,63 @@ fn choose_watch_length(round: &PlanningRound<'_>) -> WatchLength {
     }
 }
 
-/// What the watches of all nodes of a wave have in common.
-struct WaveWatch<'a> {
-    round: &'a PlanningRound<'a>,
-    traffic: ReleaseTraffic<'a>,
+fn find_need_on_node(
+    round: &PlanningRound<'_>,
+    watch: &PartWatch<'_>,
+    name: &NodeId,
+    entry: &NodeStep,
     length: WatchLength,
-    is_plugin_in_use: bool,
-}
-
-impl WaveWatch<'_> {
-    fn find_need_on_node(
-        &self,
-        node: &NodeId,
-        entry: &NodeStep,
-        judged: Option<&JudgedNode<'_>>,
-        time: WatchTime,
-    ) -> Option<Need> {
-        let round = self.round;
-        let is_overdue = time.watched_ms() > round.operation.policy.node_deadline_ms + WATCH_MS;
-        if is_overdue {
-            return None;
-        }
-        let Some(watch) = reported_watch(round, node, entry) else {
-            // After a restart of the agent or an election, the report is still to come.
-            let is_report_pending = entry
-                .grant
-                .is_some_and(|grant| round.answer(node, grant).is_none());
-            return (self.is_plugin_in_use && is_report_pending).then_some(Need::Requests);
-        };
-        if time.is_over() {
-            return None;
-        }
-        let is_first_watch = self.length == WatchLength::Full && self.is_plugin_in_use;
-        if is_first_watch && judged.is_some_and(|judged| judged.needs_requests_after_gap(time)) {
-            return Some(Need::Requests);
-        }
+    time: WatchTime,
+) -> Option<Need> {
+    if time.watched_ms() > round.operation.policy.node_deadline_ms + WATCH_MS {
+        return None;
+    }
+    let Some(reported) = reported_watch(round, name, entry) else {
+        // After a restart of the agent or an election, the report is still to come.
+        let is_report_pending = round.answer(name, entry.grant?).is_none();
+        return (watch.has_routes && is_report_pending).then_some(Need::Requests);
+    };
+    if time.is_over() {
+        return None;
+    }
+    let node = watch.node(name);
+    let is_first_watch = length == WatchLength::Full && watch.has_routes;
+    if is_first_watch && node.is_some_and(|node| node.needs_requests_after_gap(time.watched_ms())) {
+        return Some(Need::Requests);
+    }
+    let progress = WatchProgress {
+        length,
+        counts_by_route: node.is_some_and(|node| node.counts_by_route()),
         // The agent reports no time for a node that it knows to be idle. No traffic will come.
-        let watched_ms = watch.watched_ms?;
-        let progress = WatchProgress {
-            length: self.length,
-            counts_by_route: judged.is_some_and(JudgedNode::counts_by_route),
-            watched_ms,
-            requests: watch.requests,
-            is_plugin_in_use: self.is_plugin_in_use,
-            // Peers are the nodes that this one is compared with. Their reports may be late.
-            has_lagging_peer: self.traffic.has_lagging_peer(node),
-        };
-        let is_harm_suspected = judged.is_some_and(|judged| self.traffic.is_harm_suspected(judged));
-        progress.find_need(is_enforced(round) && is_harm_suspected)
-    }
-
-    fn find_need_on_routes(&self, nodes: &[JudgedNode<'_>], time: WatchTime) -> Option<Need> {
-        if !is_enforced(self.round) || !self.is_plugin_in_use || time.is_over() {
-            return None;
-        }
-        let earlier = self.traffic.list_nodes_of_earlier_waves();
-        // The user may have allowed some kinds of harm with `--accept`.
-        let could_fail_node = |harm: Harm| !self.traffic.is_accepted(harm);
-        find_need_on_routes(
-            self.round.state,
-            nodes,
-            &earlier,
-            self.length,
-            time,
-            could_fail_node,
-        )
-    }
+        watched_ms: reported.watched_ms?,
+        requests: reported.requests,
+        is_plugin_in_use: watch.has_routes,
+        has_lagging_peer: node.is_some_and(|node| node.has_lagging_peer),
+    };
+    let mut findings = node.iter().flat_map(|node| &node.findings);
+    let is_harm_suspected =
+        findings.any(|finding| finding.awaits_node() && watch.stops_for(finding.harm));
+    progress.find_need(watch.is_enforced && is_harm_suspected)
 }
 
-fn is_watched_wave(round: &PlanningRound<'_>, step: &Step) -> bool {
+fn is_watched_wave(operation: &Operation, step: &Step) -> bool {
     step.kind == StepKind::Enable
-        && round.operation.phase == Phase::Progressing
-        && round.operation.policy.is_watched()
-}
-
-fn is_promoted(operation: &Operation) -> bool {
-    operation.interventions.promoted == Some(operation.cursor)
+        && operation.phase == Phase::Progressing
+        && operation.policy.is_watched()
 }
 
 /// Whether harm fails nodes, rather than being only reported.
-fn is_enforced(round: &PlanningRound<'_>) -> bool {
-    round.operation.policy.traffic == TrafficCheck::Enforce && !Mutant::HarmIgnored.is_planted()
+pub(super) fn is_enforced(operation: &Operation) -> bool {
+    operation.policy.traffic == TrafficCheck::Enforce && !Mutant::HarmIgnored.is_planted()
 }
 
 pub(super) fn passed_waves(operation: &Operation) -> impl Iterator<Item = &Step> {
-    operation
-        .steps
-        .iter()
-        .filter(|step| step.kind == StepKind::Enable && step.phase == StepPhase::Done)
+    let waves = operation.steps_of(StepKind::Enable);
+    waves.filter(|wave| wave.phase == StepPhase::Done)
 }
 
-/// The watch that the node's agent reports for this step. The *grant* identifies the leader's order
-/// to the node, so a watch with another grant belongs to another change.
+/// The watch that the node's agent reports for this step. One with another grant belongs to
+/// another change.
 pub(super) fn reported_watch<'a>(
     round: &PlanningRound<'a>,
     node: &NodeId,

@@ -1,9 +1,7 @@
-//! Finds the *side effects* of a change on one node: uncaught errors that other plugins began to
-//! throw with it. Also quotes what plugins have logged since.
+//! Finds uncaught errors that other plugins began to throw on a node with a change.
 //!
-//! A *series* is a run of occurrences of one error, which the agent reports by its first and its
-//! latest time. *Peers* are nodes with traffic that did not get the change. A change is *reverted*
-//! if it was rolled back or undone.
+//! The agent reports a run of occurrences of one error by its first and its latest time. `peers`
+//! are nodes with traffic that did not get the change.
 
 use std::ops::Range;
 
@@ -33,7 +31,7 @@ struct ErrorSeries {
 
 impl NodeTraffic<'_> {
     /// Finds the most frequent error that began with the change, and that no peer has.
-    pub(super) fn find_side_effect(
+    pub(in crate::traffic) fn find_side_effect(
         &self,
         state: &ClusterState,
         group: &GroupName,
@@ -80,28 +78,6 @@ impl NodeTraffic<'_> {
             lockout: None,
             figures,
         })
-    }
-
-    /// Quotes the most frequent relevant line that plugins have logged since `since`, as a clause
-    /// to append to a message; empty if there is none. The quote has only the words that all such
-    /// log entries share, so it reveals nothing of a single request.
-    pub fn quote_log(&self, since: Timestamp, is_relevant: impl Fn(&LuaError) -> bool) -> String {
-        let most_frequent = self
-            .report
-            .logged
-            .iter()
-            .filter(|line| is_relevant(line) && self.has_occurred_since(line, since))
-            .max_by_key(|line| line.count);
-        let Some(line) = most_frequent else {
-            return String::new();
-        };
-        format!(
-            "; {} logs: {}:{}: {}",
-            line.plugin,
-            line.file,
-            line.line,
-            line.pattern.trim_end()
-        )
     }
 
     /// Whether the error began with the change.
@@ -189,10 +165,10 @@ impl NodeTraffic<'_> {
             .filter(|own| {
                 own.plugin == error.plugin && own.file == error.file && own.line == error.line
             })
-            .any(|own| self.has_occurred_since(own, since))
+            .any(|own| self.has_logged_since(own, since))
     }
 
-    fn has_occurred_since(&self, error: &LuaError, since: Timestamp) -> bool {
+    pub(in crate::traffic) fn has_logged_since(&self, error: &LuaError, since: Timestamp) -> bool {
         self.series(error)
             .is_some_and(|series| series.latest >= since)
     }

@@ -8,13 +8,13 @@ use kctl_protocol::time::Timestamp;
 use kctl_state::state::configs::{Denials, RevisionWatch};
 
 use crate::route_watches::scope_key;
-use crate::traffic::judged_node::JudgedNode;
+use crate::traffic::changed_node::ChangedNode;
 use crate::traffic::verdict::finding::Lockout;
 use crate::traffic::verdict::routes::{DRASTIC, MIN_ROUTE_ANSWERS};
 
 /// Whether the lock-out can be due to the revision by which the node was judged.
 pub(super) fn may_be_due_to_revision(
-    node: &JudgedNode<'_>,
+    node: &ChangedNode<'_>,
     lockout: Lockout,
     superseded_at: Option<Timestamp>,
 ) -> bool {
@@ -27,7 +27,7 @@ pub(super) fn may_be_due_to_revision(
         Lockout::Pool(key) => routes.watched.pools.get(&key).map(|pool| &pool.series),
         Lockout::Total => Some(&routes.watched.total),
         // The node's figures include routes that the revision does not touch.
-        Lockout::Node if routes.watched.unknown.is_none() => return false,
+        Lockout::Node if routes.are_known() => return false,
         Lockout::Node => Some(routes.all),
     };
     let Some((series, superseded_at)) = series.zip(superseded_at) else {
@@ -44,15 +44,15 @@ pub(super) fn may_be_due_to_revision(
     counts.answers() < MIN_ROUTE_ANSWERS || is_often_denied(counts)
 }
 
-/// Returns the node's clear lock-out, if any. Agents report the revision's routes under `key`.
-pub(super) fn find(node: &JudgedNode<'_>, key: &str, watch: &RevisionWatch) -> Option<Denials> {
+/// Returns the node's clear lock-out, if any.
+pub(super) fn find(node: &ChangedNode<'_>, watch: &RevisionWatch) -> Option<Denials> {
     let finding = node
         .findings
         .iter()
         .find(|finding| finding.is_clear() && finding.lockout.is_some())?;
     let mut unrelated_scopes = BTreeSet::new();
     for (index, scope) in watch.separate_scopes.keys().enumerate() {
-        let routes = node.traffic.routes(&scope_key(key, index));
+        let routes = node.traffic.routes(&scope_key(&node.key, index));
         if routes.is_some_and(|routes| is_unrelated(node, routes, finding.lockout)) {
             unrelated_scopes.insert(scope.clone());
         }
@@ -68,7 +68,7 @@ pub(super) fn find(node: &JudgedNode<'_>, key: &str, watch: &RevisionWatch) -> O
 }
 
 /// Whether none of the routes of a scope has the lock-out, or a drastic share of 4xx.
-fn is_unrelated(node: &JudgedNode<'_>, scope: &WatchedRoutes, lockout: Option<Lockout>) -> bool {
+fn is_unrelated(node: &ChangedNode<'_>, scope: &WatchedRoutes, lockout: Option<Lockout>) -> bool {
     if scope.unknown.is_some() || scope.omits_changes {
         return false;
     }

@@ -4,14 +4,14 @@ use kctl_protocol::routes::Span;
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::traffic_notes::{AnswerStep, TrafficNotes};
 
-use crate::traffic::judged_node::JudgedNode;
+use crate::traffic::changed_node::ChangedNode;
 
 const STEPS_BEFORE: u32 = 12;
 const MAX_STEPS_SINCE: u64 = 12;
 const MIN_STEP_MS: u64 = 1_000;
 
 /// Nodes get a change at different times. The steps count from each node's own.
-pub(super) fn add_steps(notes: &mut TrafficNotes, nodes: &[JudgedNode<'_>]) {
+pub(super) fn add_steps(notes: &mut TrafficNotes, nodes: &[ChangedNode<'_>]) {
     let counting = || {
         nodes
             .iter()

@@ -1,6 +1,7 @@
 //! Collects the clauses of a traffic summary. Its sentence has all of them, and its notes only those
 //! that change what a reader knows or does.
 
+use kctl_protocol::attention::join_names;
 use kctl_protocol::level::Level;
 use kctl_protocol::plural::count;
 use kctl_protocol::traffic_notes::{TrafficNotes, TrafficVerdict};
@@ -33,6 +34,13 @@ impl TrafficSummary {
         for clause in clauses {
             self.notes.gaps.push(clause.clone());
             self.clauses.push(clause);
+        }
+    }
+
+    /// Adds a gap such as "time not measured on kong-1 (no Status API)", unless `nodes` is empty.
+    pub(super) fn add_gap_on(&mut self, effect: &str, nodes: &[&str], cause: &str) {
+        if !nodes.is_empty() {
+            self.add_gaps([format!("{effect} on {} ({cause})", join_names(nodes))]);
         }
     }
 

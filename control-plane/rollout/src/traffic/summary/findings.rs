@@ -7,7 +7,7 @@ use kctl_protocol::routes::RouteCounts;
 use kctl_protocol::statistics::Share;
 
 use super::TrafficSummary;
-use crate::traffic::judged_node::JudgedNode;
+use crate::traffic::changed_node::ChangedNode;
 use crate::traffic::verdict::finding::{Certainty, Finding, Harm};
 use crate::traffic::verdict::routes::DRASTIC;
 
@@ -43,7 +43,7 @@ pub(super) struct ReportedFinding<'a> {
 
 /// The most certain finding of each kind of harm, which stands for all others.
 pub(super) fn select_findings<'a>(
-    nodes: &'a [JudgedNode<'_>],
+    nodes: &'a [ChangedNode<'_>],
     exposure: Exposure,
 ) -> Vec<ReportedFinding<'a>> {
     let mut selected = Vec::new();

@@ -1,29 +1,30 @@
 //! The clauses of a traffic summary that all kinds of change share: what got worse without stopping
 //! the change, and what the nodes could not measure.
-//!
-//! A *finding* is one kind of harm on one node. It is only *suspected* while there are too few
-//! requests to tell. The *baseline* is the node's traffic before the change, and *answers* are the
-//! requests whose status code is known.
 
 use std::collections::BTreeMap;
 
-use kctl_protocol::attention::join_names;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::plural;
 use kctl_protocol::timeline::Counts;
 use kctl_protocol::traffic::TrafficReport;
+use kctl_state::state::model::ClusterState;
 
 use super::findings::{Exposure, select_findings};
 use super::{TrafficSummary, chart};
-use crate::traffic::judged_node::JudgedNode;
-use crate::traffic::later;
+use crate::fleet::Fleet;
+use crate::traffic::changed_node::ChangedNode;
 use crate::traffic::verdict::change::{self, MIN_BASELINE_ANSWERS};
 use crate::traffic::verdict::finding::Harm;
+use crate::traffic::watch::PartWatch;
+use crate::traffic::{later, traffic_report};
+
+const NO_FIGURES: &str = "no figures from the agent";
 
 /// Adds findings, other 5xx, growing memory and gaps in the measurements, in this order, and the chart.
 pub(super) fn add_measurements(
     summary: &mut TrafficSummary,
-    nodes: &[JudgedNode<'_>],
+    state: &ClusterState,
+    nodes: &[ChangedNode<'_>],
     exposure: Exposure,
 ) {
     chart::add_steps(&mut summary.notes, nodes);
@@ -41,19 +42,20 @@ pub(super) fn add_measurements(
         summary.has_doubtful_answers = true;
         summary.clauses.push(clause);
     }
-    summary.add_warnings(nodes.iter().find_map(describe_memory_growth));
-    summary.add_gaps(describe_gaps(nodes));
+    summary.add_warnings(
+        nodes
+            .iter()
+            .find_map(|node| describe_memory_growth(state, node)),
+    );
+    add_missing_checks(summary, nodes);
     summary.has_doubtful_answers |= nodes.is_empty()
         || nodes
             .iter()
             .any(|node| node.count_requests() > 0 && !node.has_statuses());
 }
 
-fn describe_server_errors_without_rise(nodes: &[JudgedNode<'_>]) -> Option<String> {
-    let total: Counts = nodes
-        .iter()
-        .map(|node| node.traffic.history.since(node.changed_at))
-        .sum();
+fn describe_server_errors_without_rise(nodes: &[ChangedNode<'_>]) -> Option<String> {
+    let total: Counts = nodes.iter().map(ChangedNode::since_change).sum();
     let errors = total.server_errors;
     if errors == 0 {
         return None;
@@ -63,37 +65,28 @@ fn describe_server_errors_without_rise(nodes: &[JudgedNode<'_>]) -> Option<Strin
     Some(format!("{errors} of {answers} {were} 5xx, no clear rise"))
 }
 
-fn describe_memory_growth(node: &JudgedNode<'_>) -> Option<String> {
-    let growth = later::describe_growth(node.memory_growth?);
+fn describe_memory_growth(state: &ClusterState, node: &ChangedNode<'_>) -> Option<String> {
+    let growth = later::describe_growth(node.traffic.find_memory_growth(state)?);
     Some(format!("on {} {growth}", node.traffic.node))
 }
 
-/// A check that a node's measurements did not allow.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Gap<'a> {
-    effect: &'static str,
-    cause: &'a str,
-}
-
-/// Describes each gap once, with all nodes that have it.
-fn describe_gaps(nodes: &[JudgedNode<'_>]) -> Vec<String> {
-    let mut nodes_by_gap: BTreeMap<Gap<'_>, Vec<&str>> = BTreeMap::new();
+/// Names each check that measurements did not allow once, with all nodes that lack it.
+fn add_missing_checks(summary: &mut TrafficSummary, nodes: &[ChangedNode<'_>]) {
+    let mut nodes_by_gap = BTreeMap::<_, Vec<&str>>::new();
     for node in nodes {
-        for gap in find_gaps(node) {
-            nodes_by_gap
-                .entry(gap)
-                .or_default()
-                .push(node.traffic.node.as_str());
+        for gap in list_missing_checks(node) {
+            let name = node.traffic.node.as_str();
+            nodes_by_gap.entry(gap).or_default().push(name);
         }
     }
-    nodes_by_gap
-        .iter()
-        .map(|(gap, nodes)| format!("{} on {} ({})", gap.effect, join_names(nodes), gap.cause))
-        .collect()
+    for ((effect, cause), nodes) in nodes_by_gap {
+        summary.add_gap_on(effect, &nodes, cause);
+    }
 }
 
-fn find_gaps<'a>(node: &JudgedNode<'a>) -> Vec<Gap<'a>> {
-    let since_change = node.traffic.history.since(node.changed_at);
+/// Returns pairs of effect and cause.
+fn list_missing_checks<'a>(node: &ChangedNode<'a>) -> Vec<(&'static str, &'a str)> {
+    let since_change = node.since_change();
     if since_change.requests == 0 {
         return Vec::new();
     }
@@ -101,34 +94,21 @@ fn find_gaps<'a>(node: &JudgedNode<'a>) -> Vec<Gap<'a>> {
 
     let mut gaps = Vec::new();
     if since_change.outage_ms > 0 {
-        gaps.push(Gap {
-            effect: "some requests not checked",
-            cause: "the database was unreachable",
-        });
+        gaps.push(("some requests not checked", "the database was unreachable"));
     }
     if node.traffic.complete_since() > node.changed_at {
-        gaps.push(Gap {
-            effect: "some requests not checked",
-            cause: "a restart or a fault of the logs",
-        });
+        let cause = "a restart or a fault of the logs";
+        gaps.push(("some requests not checked", cause));
     }
     if !node.has_statuses() {
-        gaps.push(Gap {
-            effect: "status codes not measured",
-            cause: explain_missing_statuses(node.traffic.report),
-        });
+        let cause = explain_missing_statuses(node.traffic.report);
+        gaps.push(("status codes not measured", cause));
     }
     if !has_status_polls(since_change, baseline) && !has_logged_times(node) {
-        gaps.push(Gap {
-            effect: "time not measured",
-            cause: "no Status or Admin API",
-        });
+        gaps.push(("time not measured", "no Status or Admin API"));
     }
     if baseline.requests < MIN_BASELINE_ANSWERS {
-        gaps.push(Gap {
-            effect: "4xx and time not compared",
-            cause: "no requests before",
-        });
+        gaps.push(("4xx and time not compared", "no requests before"));
     }
     gaps
 }
@@ -148,7 +128,7 @@ fn has_status_polls(since_change: Counts, baseline: Counts) -> bool {
 }
 
 /// Whether the access log has the duration of any request since the change.
-fn has_logged_times(node: &JudgedNode<'_>) -> bool {
+fn has_logged_times(node: &ChangedNode<'_>) -> bool {
     node.routes.is_some_and(|routes| {
         let changed_at_by_node_clock = routes.node_time(node.changed_at);
         let answers_with_duration = routes.all.since(changed_at_by_node_clock).timed;
@@ -157,54 +137,45 @@ fn has_logged_times(node: &JudgedNode<'_>) -> bool {
 }
 
 /// Names the nodes that cannot tell which route each answer belongs to, with the first one's cause.
-pub(super) fn describe_unknown_routes(nodes: &[JudgedNode<'_>]) -> Option<String> {
-    let blind_nodes: Vec<_> = nodes
-        .iter()
-        .filter(|node| node.count_requests() > 0 && node.has_statuses() && !node.counts_by_route())
-        .collect();
-    let routes = blind_nodes.first()?.routes;
-    let why_unknown = routes.and_then(|routes| routes.watched.unknown.as_deref());
-    let names: Vec<_> = blind_nodes
+pub(super) fn add_unknown_routes(summary: &mut TrafficSummary, nodes: &[ChangedNode<'_>]) {
+    let mut nodes = Vec::from_iter(nodes);
+    nodes
+        .retain(|node| node.count_requests() > 0 && node.has_statuses() && !node.counts_by_route());
+    let names: Vec<_> = nodes
         .iter()
         .map(|node| node.traffic.node.as_str())
         .collect();
-    Some(format!(
-        "routes not told apart on {} ({})",
-        join_names(&names),
-        why_unknown.unwrap_or("no figures from the agent")
-    ))
+    let cause = nodes
+        .first()
+        .and_then(|node| node.routes?.watched.unknown.as_deref());
+    summary.add_gap_on("routes not told apart", &names, cause.unwrap_or(NO_FIGURES));
 }
 
-/// Names the nodes whose agents sent no traffic figures, if there are any.
-pub(super) fn describe_unmeasured(nodes: &[&str]) -> Option<String> {
-    if nodes.is_empty() {
-        return None;
+/// Names those of `nodes` whose agents sent no timeline, as older ones do.
+pub(super) fn add_unmeasured<'a>(
+    summary: &mut TrafficSummary,
+    watch: &PartWatch<'_>,
+    nodes: impl Iterator<Item = &'a NodeId>,
+) {
+    let unmeasured = nodes.filter(|node| watch.node(node).is_none());
+    let names: Vec<_> = unmeasured.map(NodeId::as_str).collect();
+    summary.add_gap_on("answers, time and crashes not measured", &names, NO_FIGURES);
+}
+
+/// Names those of `nodes` whose agents cannot read Kong's error log, with the first one's cause.
+pub(super) fn add_unreadable_logs<'a>(
+    summary: &mut TrafficSummary,
+    fleet: &Fleet,
+    nodes: impl Iterator<Item = &'a NodeId>,
+) {
+    let (names, causes): (Vec<_>, Vec<_>) = nodes
+        .filter_map(|node| Some((node.as_str(), explain_unreadable_log(fleet, node)?)))
+        .unzip();
+    if let Some(cause) = causes.first() {
+        summary.add_gap_on("cannot read the error log", &names, cause);
     }
-    Some(format!(
-        "answers, time and crashes not measured on {} (no figures from the agent)",
-        join_names(nodes)
-    ))
 }
 
-/// A node whose agent cannot read Kong's error log.
-pub(super) struct UnreadableLog<'a> {
-    node: &'a NodeId,
-    reason: &'a str,
-}
-
-impl<'a> UnreadableLog<'a> {
-    pub fn of(node: &'a NodeId, report: &'a TrafficReport) -> Option<Self> {
-        let reason = report.unreadable.as_deref()?;
-        Some(Self { node, reason })
-    }
-}
-
-/// Names the nodes, with the reason of the first one.
-pub(super) fn describe_unreadable_logs(logs: &[UnreadableLog<'_>]) -> Option<String> {
-    let reason = logs.first()?.reason;
-    let nodes: Vec<_> = logs.iter().map(|log| log.node.as_str()).collect();
-    Some(format!(
-        "cannot read the error log on {} ({reason})",
-        join_names(&nodes)
-    ))
+pub(super) fn explain_unreadable_log<'a>(fleet: &'a Fleet, node: &NodeId) -> Option<&'a str> {
+    traffic_report(fleet, node)?.unreadable.as_deref()
 }

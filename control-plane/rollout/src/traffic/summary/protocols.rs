@@ -1,13 +1,13 @@
 //! The clauses of a traffic summary about gRPC calls and stream connections whose outcome the logs
 //! do not show.
 //!
-//! A failed gRPC call has HTTP status 200. A connection to a *stream route* (TCP, TLS or UDP) is
+//! A failed gRPC call has HTTP status 200. A connection to Kong's stream proxy (TCP, TLS or UDP) is
 //! logged only when it ends, so a route without lines may still have clients.
 
 use kctl_protocol::routes::RouteProtocol;
 use kctl_protocol::time::Timestamp;
 
-use crate::traffic::judged_node::JudgedNode;
+use crate::traffic::changed_node::ChangedNode;
 use crate::traffic::verdict::routes::NodeRoutes;
 
 /// What the nodes could not measure on the routes of a change. The texts are the causes.
@@ -72,7 +72,7 @@ impl<'a> ProtocolGaps<'a> {
 }
 
 /// Says that the nodes have counted no request. With a stream proxy, they may still have clients.
-pub(super) fn describe_silence(nodes: &[JudgedNode<'_>]) -> &'static str {
+pub(super) fn describe_silence(nodes: &[ChangedNode<'_>]) -> &'static str {
     let mut reports = nodes.iter().map(|node| node.traffic.report);
     if reports.any(|report| report.blind_spots.open_connections.is_some()) {
         "no HTTP request seen, open connections not counted"

@@ -1,11 +1,9 @@
 //! The clauses of a traffic summary about the routes of a change, such as "41 requests on 2 of its
 //! 5 routes, served as before".
 //!
-//! A request is *certain* if the change has surely affected it. For others that may depend on a
-//! host, header or consumer that the log does not show, and the summary counts them separately.
-//!
-//! A *finding* is harm that the verdict on traffic has seen or suspects. A label is *ambiguous* if
-//! it stands for several routes that the access log cannot tell apart.
+//! Requests on a route that [`RouteLabel::is_certain`] have surely met the change. For others that
+//! may depend on a host, header or consumer that the log does not show, and the summary counts them
+//! separately.
 
 use std::collections::BTreeMap;
 
@@ -18,8 +16,12 @@ use kctl_state::state::model::ClusterState;
 use super::TrafficSummary;
 use super::findings::{Exposure, select_findings};
 use super::protocols::ProtocolGaps;
-use crate::traffic::judged_node::JudgedNode;
+use crate::traffic::changed_node::ChangedNode;
 use crate::traffic::verdict::routes::{DRASTIC, MIN_ROUTE_ANSWERS, NodeRoutes, Subject};
+use crate::traffic::watch::predict_requests;
+
+/// A route's silence is hardly chance if it should have had this many requests.
+const STEADY_REQUESTS: u64 = 6;
 
 /// The figures of all nodes that count by route.
 #[derive(Default)]
@@ -32,7 +34,7 @@ pub(super) struct RouteCoverage<'a> {
     /// Some agent has more routes than its report can list.
     omits_routes: bool,
     /// Some node has had requests without counting them by route.
-    has_blind_node: bool,
+    has_requests_without_route: bool,
     /// Some agent watches the routes after the change.
     is_watched_later: bool,
     has_findings: bool,
@@ -50,14 +52,6 @@ pub(super) struct RouteCoverage<'a> {
     lacks_times: bool,
 }
 
-/// How the routes were served just before the change.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Baseline {
-    Usual,
-    /// The change is a rescue, so "as before" would say that the harm goes on.
-    Harmed,
-}
-
 struct VisitedRoute<'a> {
     label: &'a RouteLabel,
     before: RouteCounts,
@@ -65,24 +59,28 @@ struct VisitedRoute<'a> {
 }
 
 impl<'a> RouteCoverage<'a> {
-    /// Returns `None` unless some node knows routes of the change.
-    pub fn collect(state: &ClusterState, nodes: &[JudgedNode<'a>]) -> Option<Self> {
+    /// The result is empty unless some node knows routes of the change.
+    pub fn collect(state: &ClusterState, nodes: &[ChangedNode<'a>]) -> Self {
         let mut coverage = Self::default();
         for node in nodes {
-            coverage.has_blind_node |= node.count_requests() > 0 && !node.counts_by_route();
+            coverage.has_requests_without_route |=
+                node.count_requests() > 0 && !node.counts_by_route();
             if let Some(routes) = node.routes {
                 coverage.add_node(state, node, routes);
             }
+        }
+        if coverage.route_count == 0 {
+            return Self::default();
         }
         let findings = select_findings(nodes, coverage.measure_exposure());
         coverage.has_findings = !findings.is_empty();
         coverage.has_suspicion = findings
             .iter()
             .any(|reported| reported.finding.is_suspected());
-        (coverage.route_count > 0).then_some(coverage)
+        coverage
     }
 
-    fn add_node(&mut self, state: &ClusterState, node: &JudgedNode<'a>, routes: NodeRoutes<'a>) {
+    fn add_node(&mut self, state: &ClusterState, node: &ChangedNode<'a>, routes: NodeRoutes<'a>) {
         let watched = routes.watched;
         // From `served_at` on, all workers have the change. The series use the node's clock.
         let start = routes.node_time(node.served_at);
@@ -96,9 +94,12 @@ impl<'a> RouteCoverage<'a> {
         // A route's silence means something only if the node has answered other requests.
         if routes.all.since(start).answers() > 0 {
             let elapsed_ms = routes.measured_at.since(node.served_at);
-            let steady_routes = node.list_steady_routes(elapsed_ms);
-            self.steady_routes
-                .extend(steady_routes.map(|(key, route)| (*key, route.label.name.as_str())));
+            for (key, route) in &watched.listed {
+                let expected = predict_requests(routes, &route.series, node.changed_at, elapsed_ms);
+                if expected >= STEADY_REQUESTS {
+                    self.steady_routes.insert(*key, &route.label.name);
+                }
+            }
         }
 
         let blind_spots = &routes.report.blind_spots;
@@ -111,12 +112,12 @@ impl<'a> RouteCoverage<'a> {
     fn add_visited_routes(
         &mut self,
         state: &ClusterState,
-        node: &JudgedNode<'a>,
+        node: &ChangedNode<'a>,
         routes: NodeRoutes<'a>,
     ) {
         let start = routes.node_time(node.served_at);
         // Periods in which an earlier, reverted change was in effect are no baseline.
-        let reverted = node.traffic.list_reverted_effects(state, node.changed_at);
+        let reverted = node.list_reverted_effects(state);
         for (key, route) in &routes.watched.listed {
             let since = route.series.since(start);
             if since.answers() == 0 {
@@ -133,7 +134,9 @@ impl<'a> RouteCoverage<'a> {
     }
 
     pub fn measure_exposure(&self) -> Exposure {
-        if self.has_blind_node || self.may_lack_requests || self.omits_routes {
+        let is_incomplete =
+            self.has_requests_without_route || self.may_lack_requests || self.omits_routes;
+        if self.route_count == 0 || is_incomplete {
             return Exposure::Unknown;
         }
         let mut counts = self.certain_total;
@@ -150,7 +153,7 @@ impl<'a> RouteCoverage<'a> {
     /// Says whether the leader goes on judging the routes, if the watch has left something open.
     pub fn add_later_watch(&self, summary: &mut TrafficSummary, state: &ClusterState) {
         let is_complete = self.visited.len() >= self.route_count as usize && !self.has_suspicion;
-        if is_complete || self.has_blind_node {
+        if is_complete || self.has_requests_without_route {
             return;
         }
         if self.is_watched_later && state.feature_level >= Level::SIX {
@@ -168,15 +171,16 @@ impl<'a> RouteCoverage<'a> {
 
     /// Whether the routes have surely had no request. A silent steady route may have hanging ones.
     pub fn is_unvisited(&self) -> bool {
-        self.visited.is_empty()
+        self.route_count > 0
+            && self.visited.is_empty()
             && self.steady_routes.is_empty()
             && !self.has_certain_requests()
-            && !self.has_blind_node
+            && !self.has_requests_without_route
             && !self.protocol_gaps.may_hide_connections()
     }
 
     pub fn has_only_stream_routes(&self) -> bool {
-        self.protocol_gaps.stream_route_count == self.route_count
+        self.route_count > 0 && self.protocol_gaps.stream_route_count == self.route_count
     }
 
     fn name_unit(&self) -> &'static str {
@@ -196,14 +200,14 @@ impl<'a> RouteCoverage<'a> {
     }
 
     /// Describes the certain requests, and then the other ones.
-    pub fn add_requests(&self, summary: &mut TrafficSummary, baseline: Baseline) {
+    pub fn add_requests(&self, summary: &mut TrafficSummary, is_rescue: bool) {
         if self.has_certain_requests() {
             summary.notes.requests = self.certain_total.answers();
             summary.notes.routes = self.route_count;
             summary.notes.visited_routes = self.count_visited_routes();
             let requests = count(self.certain_total.answers(), self.name_unit());
             let mut clause = format!("{requests} on {}", self.name_visited_routes());
-            if let Some(outcome) = self.judge_outcome(summary, baseline) {
+            if let Some(outcome) = self.judge_outcome(summary, is_rescue) {
                 clause += &format!(", {outcome}");
             }
             summary.clauses.push(clause);
@@ -273,7 +277,7 @@ impl<'a> RouteCoverage<'a> {
 
     /// Says how the certain requests were served. `None` if a finding or a silent route says more.
     /// The notes get the outcomes that are not the usual ones.
-    fn judge_outcome(&self, summary: &mut TrafficSummary, baseline: Baseline) -> Option<String> {
+    fn judge_outcome(&self, summary: &mut TrafficSummary, is_rescue: bool) -> Option<String> {
         if self.has_findings || self.find_silent_route().is_some() {
             return None;
         }
@@ -320,7 +324,8 @@ impl<'a> RouteCoverage<'a> {
                 .gaps
                 .push("no request succeeded, before or after".to_owned());
             "without a success, as before".to_owned()
-        } else if baseline == Baseline::Harmed {
+        } else if is_rescue {
+            // "As before" would say that the harm goes on.
             format!("{} with 5xx", since.server_errors)
         } else if self.lacks_times && u64::from(since.timed) < since.answers() {
             "served as before (by status)".to_owned()

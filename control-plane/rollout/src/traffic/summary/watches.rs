@@ -1,13 +1,9 @@
-//! Words the traffic summary of an install or upgrade.
+//! Words the traffic summary of an install or upgrade, such as "120 requests, no Lua errors; 2 probes
+//! passed".
 //!
-//! Its source is the [`Watch`] of each verified node: the requests, errors and probes that the
-//! agent has counted since it loaded the release. *Probes* are the agent's own test requests. A
-//! node is *judged* if it also reports a timeline, which shows its traffic before and after the
-//! change.
-//!
-//! The summary is a list of clauses, such as "120 requests, no Lua errors; 2 probes passed".
+//! Each verified node reports a [`Watch`]: the requests, errors and probes that its agent has counted
+//! since it loaded the release. The [`PartWatch`] adds the comparison with the time before.
 
-use kctl_protocol::attention::join_names;
 use kctl_protocol::level::Level;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::plural::count;
@@ -18,25 +14,37 @@ use kctl_state::state::operation::{Operation, Step, StepKind, TrafficCheck};
 
 use super::findings::Exposure;
 use super::measurements::{
-    UnreadableLog, add_measurements, describe_unknown_routes, describe_unmeasured,
-    describe_unreadable_logs,
+    add_measurements, add_unknown_routes, add_unmeasured, add_unreadable_logs,
+    explain_unreadable_log,
 };
 use super::protocols::describe_silence;
-use super::routes::{Baseline, RouteCoverage};
+use super::routes::RouteCoverage;
 use super::{OLDER_MEMBER, TrafficSummary, UNCHECKED};
 use crate::fleet::Liveness;
 use crate::round::PlanningRound;
-use crate::traffic::judged_node::JudgedNode;
-use crate::traffic::release::ReleaseTraffic;
+use crate::traffic::changed_node::ChangedNode;
+use crate::traffic::watch::PartWatch;
 use crate::traffic::wave::{is_plugin_in_use, passed_waves, reported_watch};
-use crate::traffic::{lua_errors, traffic_report};
+use crate::traffic::{lua_errors, release};
 
 const UNCOUNTED: &str = "requests not counted (no access log or Status API)";
 
 /// Describes what was checked in `wave` and in the waves before it.
 pub(super) fn describe_release(round: &PlanningRound<'_>, wave: &Step) -> TrafficSummary {
     let policy = &round.operation.policy;
-    let coverage = Coverage::collect(round, wave);
+    let mut reports = Vec::new();
+    let mut silent_nodes = Vec::new();
+    let waves = passed_waves(round.operation).chain([wave]);
+    for (node, entry) in waves.flat_map(Step::verified_nodes) {
+        if round.operation.has_departed(node) {
+            continue;
+        }
+        let is_lost = round.fleet.liveness(node, round.now) == Liveness::Lost;
+        match reported_watch(round, node, entry) {
+            Some(report) if !is_lost => reports.push((node, report)),
+            _ => silent_nodes.push(node.as_str()),
+        }
+    }
 
     let mut summary = match policy.traffic {
         // Below this level, a member of the control plane is too old to check traffic.
@@ -44,16 +52,17 @@ pub(super) fn describe_release(round: &PlanningRound<'_>, wave: &Step) -> Traffi
             TrafficSummary::unchecked(OLDER_MEMBER)
         }
         TrafficCheck::Off => TrafficSummary::unchecked(UNCHECKED),
-        TrafficCheck::Report | TrafficCheck::Enforce => describe_traffic(round, &coverage),
+        TrafficCheck::Report | TrafficCheck::Enforce => {
+            describe_traffic(round, &release::watch(round, wave), &reports)
+        }
     };
     if !policy.probes.is_empty() {
-        let probes = describe_probes(&coverage.watches);
+        let probes = describe_probes(&reports);
         summary.notes.remarks.push(probes.clone());
         summary.clauses.push(probes);
     }
-    if policy.is_watched() && !coverage.unwatched_nodes.is_empty() {
-        let nodes = join_names(&coverage.unwatched_nodes);
-        summary.add_gaps([format!("not checked on {nodes} (no report from the agent)")]);
+    if policy.is_watched() {
+        summary.add_gap_on("not checked", &silent_nodes, "no report from the agent");
     }
     if policy.bake_ms > 0 && !has_any_node_baked(round.operation, wave) {
         summary.add_gaps(["no bake (there is only one wave)".into()]);
@@ -61,99 +70,60 @@ pub(super) fn describe_release(round: &PlanningRound<'_>, wave: &Step) -> Traffi
     summary
 }
 
-/// The verified nodes, grouped by how much their agents could observe.
-#[derive(Default)]
-struct Coverage<'a> {
-    watched_nodes: Vec<&'a NodeId>,
-    unwatched_nodes: Vec<&'a str>,
-    watches: Vec<&'a Watch>,
-    /// Those of `watches` whose node has a readable error log.
-    watches_with_log: Vec<&'a Watch>,
-    unreadable_logs: Vec<UnreadableLog<'a>>,
-}
-
-impl<'a> Coverage<'a> {
-    fn collect(round: &PlanningRound<'a>, wave: &'a Step) -> Self {
-        let mut coverage = Self::default();
-        let waves = passed_waves(round.operation).chain([wave]);
-        for (node, entry) in waves.flat_map(Step::verified_nodes) {
-            if round.operation.has_departed(node) {
-                continue;
-            }
-            let is_lost = round.fleet.liveness(node, round.now) == Liveness::Lost;
-            match reported_watch(round, node, entry) {
-                Some(watch) if !is_lost => coverage.add_watch(round, node, watch),
-                _ => coverage.unwatched_nodes.push(node.as_str()),
-            }
-        }
-        coverage
-    }
-
-    fn add_watch(&mut self, round: &PlanningRound<'a>, node: &'a NodeId, watch: &'a Watch) {
-        self.watched_nodes.push(node);
-        self.watches.push(watch);
-        match traffic_report(round.fleet, node).and_then(|report| UnreadableLog::of(node, report)) {
-            Some(log) => self.unreadable_logs.push(log),
-            None => self.watches_with_log.push(watch),
-        }
-    }
-}
-
-fn describe_traffic(round: &PlanningRound<'_>, coverage: &Coverage<'_>) -> TrafficSummary {
-    let watches = &coverage.watches_with_log;
-    // Kong may log the error of a timer without a stack, and so without a plugin.
-    let (plugin_errors, timer_errors): (Vec<_>, Vec<_>) = watches
+fn describe_traffic(
+    round: &PlanningRound<'_>,
+    watch: &PartWatch<'_>,
+    reports: &[(&NodeId, &Watch)],
+) -> TrafficSummary {
+    let names = reports.iter().map(|(node, _)| *node);
+    let nodes: Vec<_> = names
+        .clone()
+        .filter_map(|node| watch.node(node).cloned())
+        .collect();
+    let with_log: Vec<_> = reports
         .iter()
-        .flat_map(|watch| &watch.errors)
+        .filter(|(node, _)| explain_unreadable_log(round.fleet, node).is_none())
+        .map(|(_, report)| *report)
+        .collect();
+    // Kong may log the error of a timer without a stack, and so without a plugin.
+    let (plugin_errors, timer_errors): (Vec<_>, Vec<_>) = with_log
+        .iter()
+        .flat_map(|report| &report.errors)
         .partition(|error| lua_errors::has_plugin(error));
 
-    let (judged_nodes, unmeasured_nodes) = judge_nodes(round, &coverage.watched_nodes);
-    let routes = RouteCoverage::collect(round.state, &judged_nodes);
-    let baseline = match round.operation.policy.purpose {
-        Purpose::Rescue => Baseline::Harmed,
-        _ => Baseline::Usual,
-    };
+    let routes = RouteCoverage::collect(round.state, &nodes);
     let mut summary = TrafficSummary::default();
-    match &routes {
-        Some(routes) if routes.is_unvisited() => {
-            summary.add_gaps([describe_unvisited(round.operation, routes)])
-        }
-        Some(routes) => routes.add_requests(&mut summary, baseline),
-        None => {}
+    if routes.is_unvisited() {
+        summary.add_gaps([describe_unvisited(round.operation, &routes)]);
+    } else {
+        let is_rescue = round.operation.policy.purpose == Purpose::Rescue;
+        routes.add_requests(&mut summary, is_rescue);
     }
-    if !watches.is_empty() {
+    if !with_log.is_empty() {
         let errors = describe_plugin_errors(round, &plugin_errors);
-        add_whole_nodes(&mut summary, round, watches, &judged_nodes, errors);
+        add_whole_nodes(&mut summary, round, &with_log, &nodes, errors);
     }
     summary.add_warnings(describe_timer_errors(&timer_errors));
-    summary.add_gaps(describe_unreadable_logs(&coverage.unreadable_logs));
+    add_unreadable_logs(&mut summary, round.fleet, names.clone());
 
-    let exposure = if is_plugin_in_use(round) {
-        routes
-            .as_ref()
-            .map_or(Exposure::Unknown, RouteCoverage::measure_exposure)
+    let exposure = if watch.has_routes {
+        routes.measure_exposure()
     } else {
         Exposure::Unused
     };
-    add_measurements(&mut summary, &judged_nodes, exposure);
-    summary.add_gaps(describe_unmeasured(&unmeasured_nodes));
-    if !is_plugin_in_use(round) {
+    add_measurements(&mut summary, round.state, &nodes, exposure);
+    add_unmeasured(&mut summary, watch, names);
+    if !watch.has_routes {
         return summary;
     }
 
-    summary.add_gaps(describe_unknown_routes(&judged_nodes));
-    if let Some(routes) = &routes {
-        routes.add_later_watch(&mut summary, round.state);
-    }
+    add_unknown_routes(&mut summary, &nodes);
+    routes.add_later_watch(&mut summary, round.state);
     // A probe speaks only HTTP.
-    let can_probe_reach = !routes
-        .as_ref()
-        .is_some_and(RouteCoverage::has_only_stream_routes);
-    let has_plugin_run = routes.is_some_and(|routes| routes.has_certain_requests());
-    if !has_plugin_run && can_probe_reach && could_add_probe(round, &judged_nodes) {
-        summary
-            .clauses
-            .push("to check the plugin with a request, use --probe".to_owned());
+    let would_probe_help = !routes.has_certain_requests() && !routes.has_only_stream_routes();
+    if would_probe_help && could_add_probe(round, &nodes) {
+        let hint = "to check the plugin with a request, use --probe";
+        summary.clauses.push(hint.to_owned());
     }
     summary
 }
@@ -174,7 +144,7 @@ fn describe_unvisited(operation: &Operation, routes: &RouteCoverage<'_>) -> Stri
 }
 
 /// Whether the user gave no `--probe`, although it would have worked.
-fn could_add_probe(round: &PlanningRound<'_>, nodes: &[JudgedNode<'_>]) -> bool {
+fn could_add_probe(round: &PlanningRound<'_>, nodes: &[ChangedNode<'_>]) -> bool {
     let operation = round.operation;
     // The option is suggested neither for an undo nor for a takeover of the user's own copy.
     let is_plain_install = operation.undo_to.is_none() && !operation.adopt;
@@ -191,7 +161,7 @@ fn add_whole_nodes(
     summary: &mut TrafficSummary,
     round: &PlanningRound<'_>,
     watches: &[&Watch],
-    judged_nodes: &[JudgedNode<'_>],
+    nodes: &[ChangedNode<'_>],
     errors: Option<String>,
 ) {
     // A watch begins only once the node is verified, whereas routes are counted from the reload.
@@ -200,10 +170,10 @@ fn add_whole_nodes(
     let requests = if summary.clauses.is_empty() {
         watched
     } else {
-        watched.max(judged_nodes.iter().map(JudgedNode::count_requests).sum())
+        watched.max(nodes.iter().map(ChangedNode::count_requests).sum())
     };
 
-    if let Some(no_traffic) = describe_missing_traffic(round, watches, judged_nodes, requests) {
+    if let Some(no_traffic) = describe_missing_traffic(round, watches, nodes, requests) {
         return match errors {
             Some(errors) => summary.add_warnings([format!("{no_traffic}, {errors}")]),
             // Without traffic, "no Lua errors" would claim a check that did not happen.
@@ -230,7 +200,7 @@ fn add_whole_nodes(
 fn describe_missing_traffic(
     round: &PlanningRound<'_>,
     watches: &[&Watch],
-    judged_nodes: &[JudgedNode<'_>],
+    nodes: &[ChangedNode<'_>],
     requests: u64,
 ) -> Option<&'static str> {
     let steps = &round.operation.steps;
@@ -241,7 +211,7 @@ fn describe_missing_traffic(
     } else if !is_plugin_in_use(round) {
         Some("no traffic seen (the plugin has no configurations)")
     } else if requests == 0 && watches.iter().all(|watch| watch.requests.is_some()) {
-        Some(describe_silence(judged_nodes))
+        Some(describe_silence(nodes))
     } else {
         None
     }
@@ -275,35 +245,12 @@ fn describe_timer_errors(errors: &[&LuaError]) -> Option<String> {
     ))
 }
 
-/// Returns the nodes that can be judged, and the names of the others.
-fn judge_nodes<'a>(
-    round: &PlanningRound<'a>,
-    nodes: &[&'a NodeId],
-) -> (Vec<JudgedNode<'a>>, Vec<&'a str>) {
-    let release = ReleaseTraffic::of_round(round);
-    let mut judged_nodes = Vec::new();
-    let mut unmeasured_nodes = Vec::new();
-    for node in nodes {
-        match release.judge(node) {
-            Some(judged) => judged_nodes.push(judged),
-            // Older agents report a watch, but no timeline.
-            None => unmeasured_nodes.push(node.as_str()),
-        }
-    }
-    (judged_nodes, unmeasured_nodes)
-}
-
-fn describe_probes(watches: &[&Watch]) -> String {
-    let passed: u64 = watches
-        .iter()
-        .map(|watch| u64::from(watch.probes_passed))
-        .sum();
+fn describe_probes(reports: &[(&NodeId, &Watch)]) -> String {
+    let by_node = reports.iter().map(|(_, report)| report.probes_passed);
+    let passed: u64 = by_node.clone().map(u64::from).sum();
     let probes = count(passed, "probe");
     // The nodes have passed their check, so a count of 0 means that no probe could be sent.
-    let nodes_without_proxy = watches
-        .iter()
-        .filter(|watch| watch.probes_passed == 0)
-        .count();
+    let nodes_without_proxy = by_node.filter(|passed| *passed == 0).count();
     if nodes_without_proxy == 0 {
         return format!("{probes} passed");
     }
@@ -314,7 +261,6 @@ fn describe_probes(watches: &[&Watch]) -> String {
 /// Whether `--bake` had an effect. It is the time for which a wave must stay healthy before the
 /// next step, so it does not apply to the last step.
 fn has_any_node_baked(operation: &Operation, current_wave: &Step) -> bool {
-    let has_next_step = operation.cursor + 1 < operation.steps.len();
     passed_waves(operation).any(Step::has_verified_nodes)
-        || (has_next_step && current_wave.has_verified_nodes())
+        || (operation.has_next_step() && current_wave.has_verified_nodes())
 }

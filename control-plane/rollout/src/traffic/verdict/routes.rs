@@ -77,6 +77,11 @@ impl<'a> NodeRoutes<'a> {
         })
     }
 
+    /// Whether the agent can assign requests to routes.
+    pub fn are_known(&self) -> bool {
+        self.watched.unknown.is_none()
+    }
+
     /// Converts a time of the leader's clock to the node's.
     pub fn node_time(&self, time: Timestamp) -> Timestamp {
         convert_to_node_time(self.report, self.measured_at, time)
@@ -165,7 +170,7 @@ impl<'a> NodeRoutes<'a> {
                 outage_ms,
                 ..Counts::default()
             };
-            while let Some(span) = spans.next_if(|span| find_middle(span) > start) {
+            while let Some(span) = spans.next_if(|span| span.middle() > start) {
                 if !past::was_reverted(self, span, reverted) {
                     counts += span.counts.into();
                 }
@@ -191,10 +196,6 @@ pub fn convert_to_node_time(
     } else {
         until.minus_ms(measured_at.since(time))
     }
-}
-
-fn find_middle(span: &Span) -> Timestamp {
-    span.first.plus_ms(span.last.since(span.first) / 2)
 }
 
 /// Like a [`Change`], for the routes that it affects.

@@ -2,13 +2,12 @@
 
 use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;
-use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::name::NodeId;
 use kctl_protocol::routes::ROUTE_WATCH_MS;
 use kctl_protocol::time::Timestamp;
-use kctl_state::state::model::{ClusterState, Group};
+use kctl_state::state::model::Group;
 
 use super::BRIEF_WATCH_MS;
-use crate::round::PlanningRound;
 use crate::waiting::WaitingOn;
 
 /// Ordered by how much they tell the user.
@@ -30,46 +29,12 @@ pub(crate) fn choose_limit_ms(max_watch_ms: Option<u64>, group: Option<&Group>) 
 /// The time that a watch has.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::traffic) struct WatchTime {
-    started_at: Timestamp,
+    pub started_at: Timestamp,
     pub now: Timestamp,
-    limit_ms: u64,
+    pub limit_ms: u64,
 }
 
 impl WatchTime {
-    pub fn new(
-        state: &ClusterState,
-        group: &GroupName,
-        max_watch_ms: Option<u64>,
-        started_at: Timestamp,
-        now: Timestamp,
-    ) -> Self {
-        let limit_ms = choose_limit_ms(max_watch_ms, state.groups.get(group));
-        Self {
-            started_at,
-            now,
-            limit_ms,
-        }
-    }
-
-    pub fn of_operation(round: &PlanningRound<'_>, started_at: Timestamp) -> Self {
-        let operation = round.operation;
-        Self::new(
-            round.state,
-            &operation.group,
-            operation.policy.max_watch_ms,
-            started_at,
-            round.now,
-        )
-    }
-
-    /// Stops the clock at `time`, as when a node has been silent since then.
-    pub fn up_to(self, time: Timestamp) -> Self {
-        Self {
-            now: self.now.min(time),
-            ..self
-        }
-    }
-
     pub fn watched_ms(self) -> u64 {
         self.now.since(self.started_at)
     }
@@ -91,11 +56,7 @@ impl WatchTime {
             Need::RequestsOn(places) => format!("requests on {}", join_names(places)),
         };
         let seconds = self.limit_ms.div_ceil(1000);
-        WaitingOn {
-            node: node.cloned(),
-            reason: Code::WATCHING_TRAFFIC,
-            message: format!("waiting for {evidence}, for at most {seconds} s"),
-            since,
-        }
+        let message = format!("waiting for {evidence}, for at most {seconds} s");
+        WaitingOn::new(node, Code::WATCHING_TRAFFIC, message, since)
     }
 }

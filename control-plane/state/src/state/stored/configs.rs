@@ -317,6 +317,10 @@ impl Configs {
             .rfind(|revision| revision.number == number)
     }
 
+    pub fn applier_node(&self) -> Option<&NodeId> {
+        self.applier.as_ref().map(|(node, _)| node)
+    }
+
     pub fn revision_before(&self, revision: &ConfigRevision) -> Option<&ConfigRevision> {
         self.revision(revision.number.checked_sub(1)?)
     }

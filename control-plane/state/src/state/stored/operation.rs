@@ -170,6 +170,19 @@ impl Operation {
         self.steps.get(self.cursor)
     }
 
+    /// Whether a person has let the current step pass, so that it waits for no check.
+    pub fn is_promoted(&self) -> bool {
+        self.interventions.promoted == Some(self.cursor)
+    }
+
+    pub fn has_next_step(&self) -> bool {
+        self.cursor + 1 < self.steps.len()
+    }
+
+    pub fn applier_node(&self) -> Option<&NodeId> {
+        self.applier.as_ref().map(|applier| &applier.node)
+    }
+
     pub fn steps_of(&self, kind: StepKind) -> impl Iterator<Item = &Step> {
         self.steps.iter().filter(move |step| step.kind == kind)
     }

@@ -15,7 +15,7 @@ use kctl_protocol::statistics::Share;
 use kctl_protocol::time::Timestamp;
 
 use super::symptom::Symptom;
-use super::{MIN_ROUTE_ANSWERS, NodeRoutes, Subject, find_middle};
+use super::{MIN_ROUTE_ANSWERS, NodeRoutes, Subject};
 use crate::traffic::verdict::change::BASELINE_MS;
 
 /// A past with fewer answers than this reaches back further than [`BASELINE_MS`].
@@ -69,7 +69,7 @@ pub(super) fn collect(
         let end = if node.report.complete_since > change_on_node_clock {
             span.last
         } else {
-            find_middle(span)
+            span.middle()
         };
         if end > change_on_node_clock {
             continue;

@@ -1,0 +1,140 @@
+//! One node that has a change: what it has measured since, and what is worse there.
+//!
+//! An agent counts requests by one source, and learns their statuses (`answers`) from another, so
+//! the two numbers may differ.
+
+mod judge;
+
+use std::ops::Range;
+
+use kctl_protocol::mutant::Mutant;
+use kctl_protocol::time::Timestamp;
+use kctl_protocol::timeline::Counts;
+use kctl_protocol::traffic::{LuaError, WATCH_MS};
+use kctl_state::state::model::ClusterState;
+
+use super::node_traffic::NodeTraffic;
+use super::verdict::finding::Finding;
+use super::verdict::routes::NodeRoutes;
+
+pub(super) use judge::judge;
+
+/// Its times are on the leader's clock.
+#[derive(Clone, Debug)]
+pub struct ChangedNode<'a> {
+    pub traffic: NodeTraffic<'a>,
+    /// Agents report the routes of the change under this key.
+    pub(super) key: String,
+    /// `None` unless the agent reports on those routes.
+    pub(super) routes: Option<NodeRoutes<'a>>,
+    pub changed_at: Timestamp,
+    /// From this time on, all of Kong's workers have the change.
+    pub(super) served_at: Timestamp,
+    /// Gravest first. Empty if the traffic is not checked.
+    pub(super) findings: Vec<Finding>,
+    /// A node that this one is compared with has yet to report on the whole time of the watch.
+    pub(super) has_lagging_peer: bool,
+}
+
+impl<'a> ChangedNode<'a> {
+    pub(super) fn new(
+        traffic: NodeTraffic<'a>,
+        key: String,
+        changed_at: Timestamp,
+        served_at: Timestamp,
+    ) -> Self {
+        Self {
+            traffic,
+            routes: traffic.select_routes(&key),
+            key,
+            changed_at,
+            served_at,
+            findings: Vec::new(),
+            has_lagging_peer: false,
+        }
+    }
+
+    pub(super) fn since_change(&self) -> Counts {
+        self.traffic.history.since(self.changed_at)
+    }
+
+    /// Counts all requests of the node since the change.
+    pub(super) fn count_requests(&self) -> u64 {
+        let counts = self.since_change();
+        counts.requests.max(counts.answers())
+    }
+
+    /// Whether the node has traffic by which to judge the change. Traffic just before the change
+    /// counts too, because a harmful change may keep requests from ending.
+    pub(super) fn is_busy(&self, now: Timestamp) -> bool {
+        let traffic = self.traffic;
+        traffic.is_fresh(now)
+            && (traffic.report.busy || traffic.had_steady_traffic(self.changed_at))
+    }
+
+    /// Whether the agent has seen all that happened since the change.
+    pub(super) fn has_complete_counts(&self) -> bool {
+        self.traffic.covers(self.changed_at)
+    }
+
+    /// Whether the statuses of the requests since the change are known, or of a fair sample.
+    pub(super) fn has_statuses(&self) -> bool {
+        let report = self.traffic.report;
+        let counts = self.since_change();
+        let can_read_statuses = report.blind_spots.statuses.is_none();
+        // A buffered access log lags behind, so any answer from it is enough.
+        if report.are_statuses_delayed && can_read_statuses {
+            return counts.answers() > 0;
+        }
+        // Otherwise at least half of the requests need a status.
+        2 * counts.answers() >= counts.requests
+    }
+
+    /// Whether the agent could assign the answers to routes.
+    pub(super) fn counts_by_route(&self) -> bool {
+        self.has_statuses() && self.routes.is_some_and(|routes| routes.are_known())
+    }
+
+    /// Whether a busy node's agent has yet to find the routes of the change.
+    pub(super) fn is_looking_up_routes(&self, now: Timestamp) -> bool {
+        // Older agents report no routes at all.
+        self.routes.is_none() && self.traffic.report.routes.is_some() && self.is_busy(now)
+    }
+
+    /// Whether a watch that has started again after a gap needs more requests. The node may have
+    /// lost the past that tells which requests to expect, and its clients may take time to return.
+    pub(super) fn needs_requests_after_gap(&self, watched_ms: u64) -> bool {
+        let history = self.traffic.history;
+        let gap_end = self.traffic.complete_since();
+        if gap_end <= self.changed_at || Mutant::RestartForgetsChange.is_planted() {
+            return false;
+        }
+        let has_had_requests = history.since(Timestamp(0)).requests > 0;
+        let has_success = history.since(gap_end.max(self.served_at)).successes > 0;
+        watched_ms < WATCH_MS || (has_had_requests && !has_success)
+    }
+
+    pub(super) fn list_reverted_effects(&self, state: &ClusterState) -> Vec<Range<Timestamp>> {
+        self.traffic.list_reverted_effects(state, self.changed_at)
+    }
+
+    /// Quotes the most frequent relevant line that plugins have logged since the change, as a clause
+    /// to append to a message; empty if there is none. The quote has only the words that all such
+    /// log entries share, so it reveals nothing of a single request.
+    pub(super) fn quote_log(&self, is_relevant: impl Fn(&LuaError) -> bool) -> String {
+        let lines = self.traffic.report.logged.iter();
+        let most_frequent = lines
+            .filter(|line| {
+                is_relevant(line) && self.traffic.has_logged_since(line, self.changed_at)
+            })
+            .max_by_key(|line| line.count);
+        let Some(line) = most_frequent else {
+            return String::new();
+        };
+        let words = line.pattern.trim_end();
+        format!(
+            "; {} logs: {}:{}: {words}",
+            line.plugin, line.file, line.line
+        )
+    }
+}

@@ -1,0 +1,119 @@
+//! Runs the statistics of [`verdict`] on a node as a whole, and on the routes of the change.
+
+use kctl_protocol::name::GroupName;
+use kctl_state::state::model::ClusterState;
+
+use super::ChangedNode;
+use crate::traffic::node_traffic::NodeTraffic;
+use crate::traffic::verdict;
+use crate::traffic::verdict::change::Change;
+use crate::traffic::verdict::finding::{Certainty, Finding, Harm, sort_findings};
+use crate::traffic::verdict::routes::{NodeRoutes, RouteChange, judge_routes};
+
+/// Finds what is or may be worse on the node since a change of `group`, gravest first. The `peers`
+/// did not get the change at that time.
+pub(in crate::traffic) fn judge(
+    state: &ClusterState,
+    group: &GroupName,
+    node: &ChangedNode<'_>,
+    peers: &[NodeTraffic<'_>],
+) -> Vec<Finding> {
+    let mut findings = judge_whole_node(node, peers);
+    findings.extend(
+        node.traffic
+            .find_side_effect(state, group, node.changed_at, peers),
+    );
+    if let Some(routes) = node.routes {
+        let on_routes = judge_changed_routes(state, node, routes, peers);
+        // Both branches keep all findings. The more telling list goes first, to win ties below.
+        if do_routes_tell_more(node, routes) {
+            findings = locate_on_routes(findings, on_routes);
+        } else {
+            findings.extend(on_routes);
+        }
+    }
+    sort_findings(&mut findings);
+    findings
+}
+
+fn judge_whole_node(node: &ChangedNode<'_>, peers: &[NodeTraffic<'_>]) -> Vec<Finding> {
+    let peer_histories: Vec<_> = peers.iter().map(|peer| peer.history).collect();
+    let mut findings = verdict::judge(Change {
+        node: node.traffic.history,
+        at: node.changed_at,
+        from: node.changed_at,
+        peers: &peer_histories,
+    });
+    for finding in &mut findings {
+        if finding.harm == Harm::Crashes {
+            finding.figures += &format!("; the last one exited {}", node.traffic.report.last_crash);
+        }
+    }
+    findings
+}
+
+/// Whether the routes' figures tell more than the node's: several changed routes had requests,
+/// or the changed routes gave less than half of the node's answers.
+fn do_routes_tell_more(node: &ChangedNode<'_>, routes: NodeRoutes<'_>) -> bool {
+    let changed_at = routes.node_time(node.changed_at);
+    let answers = routes.all.since(changed_at).answers();
+    let on_changed_routes = routes.watched.total.since(changed_at).answers();
+    routes.watched.listed.len() > 1 || 2 * on_changed_routes < answers
+}
+
+fn judge_changed_routes(
+    state: &ClusterState,
+    node: &ChangedNode<'_>,
+    routes: NodeRoutes<'_>,
+    peers: &[NodeTraffic<'_>],
+) -> Vec<Finding> {
+    let mut peer_routes: Vec<_> = peers
+        .iter()
+        .filter_map(|peer| peer.select_routes(&node.key))
+        .collect();
+    if routes.are_known() {
+        peer_routes.retain(NodeRoutes::are_known);
+    }
+    // The verdict compares the answers before `at` with those since `from`.
+    let since_change = RouteChange {
+        node: routes,
+        at: node.changed_at,
+        from: node.changed_at,
+        peers: &peer_routes,
+        reverted: &node.list_reverted_effects(state),
+    };
+    let mut findings = judge_routes(RouteChange {
+        from: node.served_at,
+        ..since_change
+    });
+    // Most workers get a configuration well before `served_at`, so harm may be clear sooner.
+    if node.served_at > node.changed_at {
+        let early_findings = judge_routes(since_change);
+        findings.extend(early_findings.into_iter().filter(Finding::is_clear));
+    }
+    // There are peers, but none has figures by route. An upstream may be failing for them too.
+    if peer_routes.is_empty() && !peers.is_empty() {
+        for finding in &mut findings {
+            if matches!(finding.harm, Harm::UpstreamErrors | Harm::Slowness) {
+                finding.certainty = finding.certainty.min(Certainty::Suspected);
+            }
+        }
+    }
+    findings
+}
+
+/// Merges both lists, with the findings on routes first, because they say where the harm is. If a
+/// harm is clear on the node, but a route needs more requests to prove it, the node's finding
+/// quotes that route's figures.
+fn locate_on_routes(mut on_node: Vec<Finding>, mut on_routes: Vec<Finding>) -> Vec<Finding> {
+    for finding in on_node.iter_mut().filter(|finding| finding.is_clear()) {
+        if let Some(route) = on_routes
+            .iter()
+            .find(|route| route.harm == finding.harm && route.awaits_route())
+        {
+            finding.figures += &format!("; {}", route.figures);
+        }
+    }
+    on_routes.extend(on_node);
+    on_routes
+}

@@ -1,0 +1,83 @@
+//! For how long a wave waits for traffic on a node that has loaded a release, and which nodes that
+//! one is compared with (its *peers*).
+//!
+//! Each node is watched for [`WATCH_REQUESTS`] requests or up to a time limit. If the release seems
+//! to harm requests, that is extended to [`WATCH_MS`].
+
+use kctl_protocol::traffic::{WATCH_MS, WATCH_REQUESTS};
+
+use super::Need;
+
+/// The limit of a brief watch: enough to find what fails on one node alone.
+pub(in crate::traffic) const BRIEF_WATCH_MS: u64 = 1_500;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WatchLength {
+    /// For the first wave that has traffic.
+    Full,
+    /// For later waves, and for all if the policy only reports harm without stopping the rollout.
+    Brief,
+}
+
+/// How far the watch of one node has got.
+#[derive(Clone, Copy, Debug)]
+pub struct WatchProgress {
+    pub length: WatchLength,
+    /// The agent counts by route, so a `RouteWatch` waits for the requests that run the plugin.
+    pub counts_by_route: bool,
+    pub watched_ms: u64,
+    /// `None` if the agent cannot count requests.
+    pub requests: Option<u64>,
+    /// Kong may have configurations of the plugin. Without any, no request would run it.
+    pub is_plugin_in_use: bool,
+    /// A peer's reports do not cover a full watch yet.
+    pub has_lagging_peer: bool,
+}
+
+impl WatchProgress {
+    /// Returns what the wave still waits for on this node.
+    pub fn find_need(self, is_harm_suspected: bool) -> Option<Need> {
+        if self.needs_more_traffic() {
+            return Some(Need::Requests);
+        }
+        (is_harm_suspected && self.can_be_extended()).then_some(Need::Proof)
+    }
+
+    fn needs_more_traffic(self) -> bool {
+        // Until its load balancer sends requests again, a drained node is idle to a `RouteWatch`.
+        let are_routes_watched = self.counts_by_route && self.requests != Some(0);
+        let limit_ms = if self.length == WatchLength::Full && !are_routes_watched {
+            WATCH_MS
+        } else {
+            BRIEF_WATCH_MS
+        };
+        let has_time_left = self.watched_ms < limit_ms;
+        let has_enough_requests = self.requests.is_some_and(|count| count >= WATCH_REQUESTS);
+        self.is_plugin_in_use && has_time_left && !has_enough_requests
+    }
+
+    /// Traffic can be compared only up to the peers' last reports. So the extension lasts beyond
+    /// [`WATCH_MS`] until a lagging peer reports again, or no longer counts as a peer.
+    fn can_be_extended(self) -> bool {
+        self.watched_ms < WATCH_MS || self.has_lagging_peer
+    }
+}
+
+/// The nodes with traffic that a changed node can be compared with.
+#[derive(Debug)]
+pub struct PeerCandidates<T> {
+    /// Nodes that were not told to load the release yet.
+    pub unchanged: Vec<T>,
+    pub of_earlier_waves: Vec<T>,
+}
+
+impl<T> PeerCandidates<T> {
+    /// Chooses a node's peers. For the last wave, earlier waves stand in for unchanged nodes.
+    pub fn choose(&self, is_in_current_wave: bool) -> &[T] {
+        if self.unchanged.is_empty() && is_in_current_wave {
+            &self.of_earlier_waves
+        } else {
+            &self.unchanged
+        }
+    }
+}

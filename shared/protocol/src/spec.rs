@@ -74,7 +74,7 @@ impl fmt::Display for Grant {
     }
 }
 
-/// A release of a plugin, and the *method* that places its files on a node, such as unpacking or
+/// A release of a plugin, and the [`Method`] that places its files on a node, such as unpacking or
 /// LuaRocks. Digest and method identify it; the version is for people.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ReleaseRef {

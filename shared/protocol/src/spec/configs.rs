@@ -1,10 +1,10 @@
 //! The parts of spec and status for the plugin configurations that kctl manages.
 //!
-//! The leader gives one node of a group a [`ConfigTask`] for a *revision*, a numbered version of
-//! the group's configurations. That node's agent answers with a [`ConfigReport`].
+//! The leader gives one node of a group a [`ConfigTask`] for a numbered revision of the group's
+//! configurations. That node's agent answers with a [`ConfigReport`]. A [`Grant`] identifies one
+//! assignment of the task.
 //!
-//! *Drift* is a change to these configurations that was made in Kong without kctl. To *heal* drift
-//! is to write kctl's version again. A [`Grant`] identifies one assignment of the task.
+//! Others may change these configurations in Kong. With `heal`, the agent writes kctl's values again.
 
 use std::collections::{BTreeMap, BTreeSet};
 

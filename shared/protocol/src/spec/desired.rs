@@ -7,9 +7,7 @@
 //! so a new grant makes the leader send the spec again. A field that changes only together with a
 //! grant therefore reaches the agent even if it is not hashed.
 //!
-//! An agent's feature [`Level`] says which fields its version knows. An *entity* is a plugin
-//! configuration in Kong. A *preflight* tests a release before the running Kong gets it. It may
-//! include a *rehearsal*, which sends the same requests through the old and the new release.
+//! An agent's feature [`Level`] says which fields its version knows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -240,7 +238,7 @@ pub struct PluginSpec {
     /// deleted as soon as neither the directive nor a living worker needs them.
     pub staged: BTreeSet<ReleaseRef>,
     /// A release to test together with the node's other plugins. The test uses a second, temporary
-    /// (*scratch*) Kong, and does not touch the running one.
+    /// Kong, and does not touch the running one.
     pub preflight: Option<ReleaseRef>,
     /// Start a scratch Kong for the preflight even if the list loads without an error.
     #[serde(default)]

@@ -1,4 +1,4 @@
-//! What the leader asks of a *rehearsal*, and what the agent reports.
+//! What the leader asks of a rehearsal, and what the agent reports.
 //!
 //! A rehearsal sends the same requests through the former and the new release of a plugin, in
 //! temporary Kongs without a network. One node of a group runs it before any node reloads.

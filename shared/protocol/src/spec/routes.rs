@@ -1,8 +1,8 @@
 //! Traffic by route. A plugin often runs for a small part of a node's requests, so harm on its
 //! routes hardly shows in the node's [`crate::timeline`].
 //!
-//! 1. The agent always counts Kong's responses (*answers*) by route, in a [`RouteLedger`]. So
-//!    each route has a baseline when a rollout (a *change*) begins.
+//! 1. The agent always counts Kong's responses by route, in a [`RouteLedger`]. So
+//!    each route has a baseline when a change begins.
 //! 2. During a change, the leader names the routes that it affects, in a [`RouteSelector`].
 //! 3. The agent looks them up in Kong, which gives a [`RouteSet`], and reports their figures as
 //!    [`WatchedRoutes`].
@@ -14,6 +14,7 @@
 mod counts;
 mod ledger;
 mod protocol;
+mod recorder;
 mod series;
 mod trail;
 mod trails;
@@ -83,9 +84,9 @@ pub struct Pool {
 }
 
 impl Pool {
-    /// Turns the key of a route or a pool into that of its *candidate pool*, and back. That pool
-    /// adds the requests that may have been theirs. A log can be in doubt about failed requests
-    /// only, and their own key has no past to compare with.
+    /// Turns the key of a route or a pool into that of the pool that also has the requests that
+    /// may have been theirs, and back. A log can be in doubt about failed requests only, and their
+    /// own key has no past to compare with.
     pub fn flip_candidate_key(key: RouteKey) -> RouteKey {
         !key
     }

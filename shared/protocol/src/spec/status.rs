@@ -2,10 +2,6 @@
 //!
 //! Each part names the [`Grant`] that it answers, which is the position of the log entry that
 //! allowed the work. So the leader can ignore stale reports.
-//!
-//! The *spec* is the node's desired state. A release is *proven* once the agent has checked that
-//! Kong's workers run it. A *preflight* tests a release before the running Kong gets it, for
-//! example in a temporary *scratch* Kong. An *entity* is a plugin configuration in Kong.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -183,8 +179,8 @@ pub struct PluginStatus {
     pub old_workers: u32,
 }
 
-/// The agent's progress on an [`EntityTask`], which deletes or re-creates (*attaches*) a plugin's
-/// entities. A *scan* lists the plugin's entities in Kong.
+/// The agent's progress on an [`EntityTask`], which deletes or re-creates a plugin's
+/// configurations in Kong.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntityReport {
     pub grant: Grant,

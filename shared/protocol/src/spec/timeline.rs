@@ -1,5 +1,5 @@
 //! A node's request and error counts over time. The leader reads them to decide whether a change
-//! harms clients, by comparing them with the *baseline*, the traffic before the change.
+//! harms clients, by comparing them with the traffic before the change.
 //!
 //! The agent appends samples to a [`Timeline`], a sequence of [`Slice`]s without gaps. Slices are
 //! merged as they age, so a day fits in a few kilobytes. The last seconds keep their full

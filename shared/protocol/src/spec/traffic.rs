@@ -2,8 +2,6 @@
 //!
 //! The agent only counts. The leader decides whether a change has been watched for long enough, and
 //! whether it did harm.
-//!
-//! A *watch* is the time after a node loaded a release in which its errors and probes are checked.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +21,7 @@ pub const WATCH_REQUESTS: u64 = 100;
 pub const WATCH_MS: u64 = 10_000;
 /// The highest value of `--max-watch`. A longer wait is a bake.
 pub const LONGEST_WATCH_MS: u64 = 600_000;
-/// Requests within this many milliseconds count as one *burst*.
+/// Requests within this many milliseconds count as one burst.
 pub const BURST_MS: u64 = 900;
 /// How many bursts make traffic regular. Fewer may come from a person who tries something.
 pub const REGULAR_BURSTS: usize = 3;

@@ -1,8 +1,5 @@
-//! Keeps the recent answers of all routes of a node, and reports on those of a change.
-//!
-//! An *answer* is a response of Kong, and a *change* is a rollout whose effect on traffic is
-//! watched. Each route has a [`Series`] of *spans*, which count the answers of a stretch of time.
-//! To save memory, neighbouring spans merge as they age, but not across the time of a change.
+//! Keeps a [`Series`] of recent responses for each route of a node, and reports on the routes of a
+//! change.
 
 mod sums;
 
@@ -10,7 +7,7 @@ use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
 
-use super::series::Grid;
+use super::recorder::{Buckets, SeriesRecorder};
 use super::trails::{self, LaterReport, Trails, WatchedSets};
 use super::{
     Pool, RouteCounts, RouteKey, RouteLabel, RouteSet, RouteTraffic, Series, Span, WatchedRoutes,
@@ -29,10 +26,10 @@ const SWEEP_INTERVAL_MS: u64 = 60_000;
 #[derive(Debug, Default)]
 pub struct RouteLedger {
     /// Every answer of the node, whether its route is known or not.
-    all: Series,
-    routes: FxHashMap<RouteKey, Series>,
+    all: SeriesRecorder,
+    routes: FxHashMap<RouteKey, SeriesRecorder>,
     /// The present time and the times of changes, which decide which spans merge.
-    grid: Grid,
+    buckets: Buckets,
     swept_at: Timestamp,
     /// Speeds up [`Self::report`]. Nothing can be subtracted from its sums, so it is emptied
     /// whenever `routes` drops answers, and the next [`Self::follow`] fills it again.
@@ -59,11 +56,11 @@ impl RouteLedger {
     /// Sets the time; call it before recording. The ledger starts over if the clock was set back.
     /// It keeps the minutes before `watched_since`, the start of the oldest change in progress.
     pub fn advance(&mut self, now: Timestamp, watched_since: Option<Timestamp>) {
-        if now < self.grid.now {
+        if now < self.buckets.now {
             *self = Self::default();
         }
-        self.grid.now = now;
-        self.grid.watched_since = watched_since;
+        self.buckets.now = now;
+        self.buckets.watched_since = watched_since;
         if now.since(self.swept_at) >= SWEEP_INTERVAL_MS {
             self.swept_at = now;
             self.forget_idle_routes();
@@ -72,16 +69,15 @@ impl RouteLedger {
 
     fn forget_idle_routes(&mut self) {
         self.cache.clear();
-        self.routes.retain(|_, series| {
-            // This also drops the spans that are too old.
-            series.merge_aged_spans(&self.grid);
-            !series.spans.is_empty()
+        self.routes.retain(|_, recorder| {
+            recorder.compact(&self.buckets);
+            !recorder.series.spans.is_empty()
         });
     }
 
     /// Keeps the answers up to `at` apart from later ones.
     pub fn mark_change(&mut self, at: Timestamp) {
-        let changes = &mut self.grid.changes;
+        let changes = &mut self.buckets.changes;
         if let Err(index) = changes.binary_search(&at) {
             changes.insert(index, at);
         }
@@ -100,14 +96,17 @@ impl RouteLedger {
             last: at,
             counts,
         };
-        self.all.add(span, &self.grid);
+        self.all.add(span, &self.buckets);
         if let Some(route) = route
             && self.has_room_for(route)
         {
-            self.routes.entry(route).or_default().add(span, &self.grid);
+            self.routes
+                .entry(route)
+                .or_default()
+                .add(span, &self.buckets);
             self.trails.add(route, span);
             for change in &mut self.cache {
-                change.sums.add(route, &[span], &self.grid);
+                change.sums.add(route, &[span], &self.buckets);
             }
         }
     }
@@ -120,14 +119,14 @@ impl RouteLedger {
     pub fn forget_since(&mut self, time: Timestamp) {
         self.cache.clear();
         self.trails.forget_since(time);
-        for series in self.routes.values_mut().chain([&mut self.all]) {
-            series.spans.retain(|span| span.last <= time);
+        for recorder in self.routes.values_mut().chain([&mut self.all]) {
+            recorder.series.spans.retain(|span| span.last <= time);
         }
     }
 
     /// Every answer of the node.
     pub fn all(&self) -> &Series {
-        &self.all
+        &self.all.series
     }
 
     /// Keeps running sums for these changes from now on, and for no others. Each is a set of routes
@@ -161,7 +160,7 @@ impl RouteLedger {
     /// Reports on the routes of [`Self::follow_later`]. `sets` also has the changes in progress.
     pub fn report_later(&self, sets: &WatchedSets<'_>) -> LaterReport {
         LaterReport {
-            spared: trails::list_spared(sets, &self.routes, &self.all, self.grid.now),
+            spared: trails::list_spared(sets, &self.routes, self.all(), self.buckets.now),
             ..self.trails.report(sets, &self.routes)
         }
     }
@@ -186,19 +185,19 @@ impl RouteLedger {
         let listed = route_choice.keys.into_iter().filter_map(|key| {
             let traffic = RouteTraffic {
                 label: set.members.get(&key)?.clone(),
-                series: self.routes.get(&key)?.clone(),
+                series: self.routes.get(&key)?.series.clone(),
             };
             Some((key, traffic))
         });
         let pools = pool_choice.keys.into_iter().filter_map(|key| {
             let label = label_pool(set, key)?;
-            let series = sums.pools.get(&key)?.clone();
+            let series = sums.pools.get(&key)?.series.clone();
             Some((key, RouteTraffic { label, series }))
         });
         WatchedRoutes {
             route_count: set.route_count,
             stream_route_count: set.stream_route_count,
-            total: sums.total.clone(),
+            total: sums.total.series.clone(),
             listed: listed.collect(),
             pools: pools.collect(),
             omits_routes: highest_omitted.is_some(),

@@ -1,10 +1,10 @@
-//! Keeps many minutes of a route's responses (*answers*) in a few spans: its *trail*.
+//! Keeps many minutes of a route's responses in a few spans: its *trail*.
 //!
 //! A [`Span`] counts the answers of a stretch of time. The spans of a [`Series`] merge by age, which
 //! blurs when an old harm began. A trail's spans merge by likeness, so the moments at which the
 //! answers changed stay sharp.
 //!
-//! The agent only *suspects* a trail, to choose what it reports. The leader decides what is harm.
+//! The agent only rates its suspicion, to choose what it reports. The leader decides what is harm.
 
 use super::{MAX_OVERTIME_MS, RouteCounts, Series, Span, TIME_BOUNDS_MS};
 use crate::statistics::Share;
@@ -19,7 +19,7 @@ const KEPT_MS: u64 = 1_200_000;
 const MS_PER_ODD_ANSWER: f64 = 1_200_000.0;
 /// Times always vary. In a merge they weigh less, or they would crowd a change of statuses out.
 const WEIGHT_OF_TIMES: f64 = 0.2;
-/// A trail with at most this many answers is *sparse*: one node cannot tell what is usual on it.
+/// With at most this many answers, one node cannot tell what is usual on a route.
 const FEW_ANSWERS: u64 = 24;
 /// A share has risen if it reaches one of these. A small rise needs more evidence.
 const RISE_THRESHOLDS: [Threshold; 2] = [
@@ -42,7 +42,7 @@ struct Threshold {
 /// Ordered from weak to strong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Suspicion {
-    /// A sparse trail has answers that may be harm.
+    /// Of few answers, some may be harm.
     Hint,
     /// The share of such answers has risen.
     Rise { g_statistic: u64 },
@@ -86,7 +86,7 @@ impl Kind {
         }
     }
 
-    /// On a sparse trail any error is a hint, because the route's past may lie on other nodes.
+    /// Among few answers, any error is a hint, because the route's past may lie on other nodes.
     fn hints_at_harm(self, since: Share, before: Share) -> bool {
         match self {
             Self::ClientErrors | Self::OwnErrors | Self::UpstreamErrors => since.hits > 0,
@@ -182,14 +182,14 @@ impl Trail {
         })
     }
 
-    pub fn is_sparse(&self) -> bool {
+    pub fn has_few_answers(&self) -> bool {
         (1..=FEW_ANSWERS).contains(&self.sum().answers())
     }
 
     /// Compares the answers before each span with the rest, and returns the strongest suspicion.
     pub fn rate_suspicion(&self) -> Option<Suspicion> {
         let all = self.sum();
-        let is_sparse = self.is_sparse();
+        let has_few_answers = self.has_few_answers();
         let mut strongest = None;
         let mut newest = RouteCounts::default();
         for span in self.spans.iter().rev() {
@@ -198,7 +198,7 @@ impl Trail {
                 let since = kind.share_in(&newest);
                 let before = kind.share_in(&all).subtract(since);
                 strongest = rate_rise(since, before).max(strongest);
-                if is_sparse && kind.hints_at_harm(since, before) {
+                if has_few_answers && kind.hints_at_harm(since, before) {
                     strongest = strongest.max(Some(Suspicion::Hint));
                 }
             }

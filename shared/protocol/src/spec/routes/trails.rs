@@ -1,9 +1,8 @@
-//! Keeps a [`Trail`] for each route and pool of the changes that have ended, and reports on them.
+//! Keeps a [`Trail`] for each route and pool of the changes that have ended, and reports on those
+//! that may show harm.
 //!
-//! A *trail* has many minutes of responses (*answers*). A route has one, however many changes affect
-//! it. A *pool* sums the routes that share a configuration. A *watch* is the leader's request for
-//! the routes of one change. A trail is *suspected* if it may show harm, and *sparse* if it has too
-//! few answers to tell.
+//! A route has one trail, however many changes affect it. A pool sums the routes that share a
+//! configuration. The leader names each change by the key of its watch.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 
+use super::recorder::SeriesRecorder;
 use super::trail::Trail;
 use super::{RouteCounts, RouteKey, RouteSet, Series, Span};
 use crate::time::Timestamp;
@@ -29,10 +29,13 @@ const SPARED_ONE_IN: u64 = 10;
 /// The routes of changes, by the keys of their watches.
 pub type WatchedSets<'a> = BTreeMap<&'a str, &'a RouteSet>;
 
+type Recorders = FxHashMap<RouteKey, SeriesRecorder>;
+
 /// What a node reports in the minutes after changes. A busy route that is well adds nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LaterReport {
-    /// Routes and pools that may be harmed. Then the sparse ones, whose past other nodes may lack.
+    /// Routes and pools that may be harmed. Then those with few answers, whose past other nodes
+    /// may lack.
     pub trails: BTreeMap<RouteKey, RouteTrail>,
     /// The recent answers of all routes that are not suspected.
     pub usual: RouteCounts,
@@ -71,13 +74,17 @@ pub(super) struct Trails {
 
 impl Trails {
     /// Keeps trails for `sets` only. A new one begins with the answers in `routes`.
-    pub fn follow(&mut self, sets: &WatchedSets<'_>, routes: &FxHashMap<RouteKey, Series>) {
+    pub fn follow(&mut self, sets: &WatchedSets<'_>, routes: &Recorders) {
         let mut former = std::mem::take(self).by_key;
         let mut keep = |key: RouteKey, members: &[RouteKey]| {
             self.by_key.entry(key).or_insert_with(|| {
                 former.remove(&key).unwrap_or_else(|| {
                     let past = members.iter().filter_map(|member| routes.get(member));
-                    Trail::of(past.flat_map(|series| &series.spans).copied().collect())
+                    Trail::of(
+                        past.flat_map(|route| &route.series.spans)
+                            .copied()
+                            .collect(),
+                    )
                 })
             });
         };
@@ -110,11 +117,7 @@ impl Trails {
         }
     }
 
-    pub fn report(
-        &self,
-        sets: &WatchedSets<'_>,
-        routes: &FxHashMap<RouteKey, Series>,
-    ) -> LaterReport {
+    pub fn report(&self, sets: &WatchedSets<'_>, routes: &Recorders) -> LaterReport {
         let mut suspects = BTreeSet::new();
         let mut ranked = Vec::new();
         for (key, trail) in &self.by_key {
@@ -122,7 +125,7 @@ impl Trails {
             if suspicion.is_some() {
                 suspects.insert(*key);
             }
-            if suspicion.is_some() || trail.is_sparse() {
+            if suspicion.is_some() || trail.has_few_answers() {
                 let counts = trail.sum();
                 let failures = counts.answers() - u64::from(counts.successes);
                 ranked.push((Reverse((suspicion, failures)), *key));
@@ -156,8 +159,8 @@ impl Trails {
             };
             report.trails.insert(key, listed);
         }
-        for (_, series) in routes.iter().filter(|(key, _)| !suspects.contains(*key)) {
-            report.usual += series.since(Timestamp(0));
+        for (_, route) in routes.iter().filter(|(key, _)| !suspects.contains(*key)) {
+            report.usual += route.series.since(Timestamp(0));
         }
         report
     }
@@ -200,7 +203,7 @@ fn describe_suspect(
 /// See [`LaterReport::spared`]. `all` has every answer of the node.
 pub(super) fn list_spared(
     sets: &WatchedSets<'_>,
-    routes: &FxHashMap<RouteKey, Series>,
+    routes: &Recorders,
     all: &Series,
     now: Timestamp,
 ) -> BTreeSet<String> {
@@ -212,7 +215,7 @@ pub(super) fn list_spared(
     }
     let failing: Vec<_> = routes
         .iter()
-        .map(|(key, series)| (*key, count_errors(series)))
+        .map(|(key, route)| (*key, count_errors(&route.series)))
         .filter(|(_, count)| *count > 0)
         .collect();
     let mut spared = BTreeSet::new();

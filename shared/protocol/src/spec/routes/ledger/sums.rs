@@ -1,17 +1,14 @@
-//! Sums the answers on the routes of one change, and chooses the routes that its report lists.
+//! Sums the responses on the routes of one change, and chooses the routes that its report lists.
 //!
-//! An *answer* is a response of Kong, and a *change* is a rollout whose effect on traffic is
-//! watched. A report has room for [`MAX_LISTED_ROUTES`]. It prefers the routes whose statuses or
-//! times differ most from those before the change, and then the busiest.
+//! A report has room for [`MAX_LISTED_ROUTES`]. It prefers the routes whose statuses or times differ
+//! most from those before the change, and then the busiest.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::RouteLedger;
-use crate::routes::series::Grid;
-use crate::routes::{
-    MAX_LISTED_ROUTES, RouteCounts, RouteKey, RouteSet, Series, Span, TIME_BOUNDS_MS,
-};
+use crate::routes::recorder::{Buckets, SeriesRecorder};
+use crate::routes::{MAX_LISTED_ROUTES, RouteCounts, RouteKey, RouteSet, Span, TIME_BOUNDS_MS};
 use crate::statistics::{Share, Significance};
 use crate::time::Timestamp;
 
@@ -19,12 +16,12 @@ use crate::time::Timestamp;
 pub(super) struct ChangeSums {
     pub changed_at: Timestamp,
     /// The sum over the routes that the change certainly affects.
-    pub total: Series,
+    pub total: SeriesRecorder,
     /// Sorted, and apart from `routes` so that a search stays in the processor's cache.
     keys: Vec<RouteKey>,
     /// One for each key.
     routes: Vec<RouteSums>,
-    pub pools: BTreeMap<RouteKey, Series>,
+    pub pools: BTreeMap<RouteKey, SeriesRecorder>,
 }
 
 /// The answers of one route, before the change and since.
@@ -52,7 +49,7 @@ impl ChangeSums {
         });
         let mut sums = Self {
             changed_at,
-            total: Series::default(),
+            total: SeriesRecorder::default(),
             keys: set.members.keys().copied().collect(),
             routes: routes.collect(),
             pools: BTreeMap::new(),
@@ -65,15 +62,15 @@ impl ChangeSums {
             }
         }
         for key in set.members.keys() {
-            if let Some(series) = ledger.routes.get(key) {
-                sums.add(*key, &series.spans, &ledger.grid);
+            if let Some(recorder) = ledger.routes.get(key) {
+                sums.add(*key, &recorder.series.spans, &ledger.buckets);
             }
         }
         sums
     }
 
     /// Ignores a route that the change does not affect.
-    pub fn add(&mut self, key: RouteKey, spans: &[Span], grid: &Grid) {
+    pub fn add(&mut self, key: RouteKey, spans: &[Span], buckets: &Buckets) {
         let Ok(index) = self.keys.binary_search(&key) else {
             return;
         };
@@ -86,10 +83,10 @@ impl ChangeSums {
                 route.since += span.counts;
             }
             if route.is_certain {
-                self.total.add(*span, grid);
+                self.total.add(*span, buckets);
             }
             for pool in &route.pools {
-                self.pools.entry(*pool).or_default().add(*span, grid);
+                self.pools.entry(*pool).or_default().add(*span, buckets);
             }
         }
     }
@@ -108,13 +105,11 @@ impl ChangeSums {
     }
 
     pub fn choose_pools(&self) -> RouteChoice {
-        let ranked = self.pools.iter().map(|(key, series)| {
-            let (past, _) = series.split_at(self.changed_at);
+        let ranked = self.pools.iter().map(|(key, pool)| {
+            let (past, _) = pool.series.split_at(self.changed_at);
             let before = past.iter().map(|span| span.counts).sum();
-            (
-                Reverse(Rank::of(before, series.since(self.changed_at))),
-                *key,
-            )
+            let since = pool.series.since(self.changed_at);
+            (Reverse(Rank::of(before, since)), *key)
         });
         RouteChoice::among(ranked.collect())
     }

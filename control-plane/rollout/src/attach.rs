@@ -1,9 +1,9 @@
-//! Plans the *attach* step, which re-creates the plugin configurations (*entities*) that a removal
-//! deleted. It ends an aborted removal, or the undo of a finished one. One node, the *applier*,
-//! does the work.
+//! Plans the step `Attach`, which re-creates the plugin configurations (`entities`) that a removal
+//! deleted. It ends an aborted removal, or the undo of a finished one. One node, the *applier*, does
+//! the work.
 //!
-//! The step ends when two complete *scans*, in which the applier lists the entities in Kong, show
-//! all that the removal recorded. Entities that Kong rejects do not block it.
+//! The step ends when two complete scans of Kong show all that the removal recorded. Configurations
+//! that Kong rejects do not block it.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::level::Level;
@@ -14,10 +14,10 @@ use kctl_state::desired::node_spec;
 use kctl_state::state::command::Command;
 use kctl_state::state::model::ClusterState;
 
-use super::data_planes::{self, WaitUntil};
-use super::detach::{applier_report, wait_for_plane};
+use super::data_planes::WaitUntil;
+use super::detach::{applier_report, check_data_planes};
 use super::fleet::AgentReport;
-use super::round::PlanningRound;
+use super::round::{Decision, PlanningRound};
 use super::waiting::WaitingOn;
 
 /// Complete scans in sequence that must show every entity, or that Kong refused it.
@@ -25,39 +25,41 @@ const COMPLETE_SCANS: u64 = 2;
 /// How many refused entities are named one by one.
 const MAX_LISTED_REFUSALS: usize = 20;
 
-/// Returns the command that ends the step, or records in `round` why the step still waits.
-pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
-    let operation = round.operation;
-    let applier = operation.applier.as_ref()?.node.clone();
+pub(crate) fn decide_step(round: &PlanningRound<'_>) -> Decision {
+    let Some(applier) = round.operation.applier_node() else {
+        return Decision::default();
+    };
     let Some((scan, _)) = applier_report(round) else {
         let message = format!("{applier} is about to re-create plugin configurations");
-        return round.wait_for(&applier, Code::IN_PROGRESS, message);
+        return round.wait_for(applier, Code::IN_PROGRESS, message);
     };
+    // Users see the rejected entities while the step waits for something else.
+    let since = round.step_started_at();
+    let listed = scan.refused.iter().take(MAX_LISTED_REFUSALS);
+    let refusals = listed.map(|(id, refusal)| {
+        let scope = round.operation.entities.get(id).map_or("", String::as_str);
+        let message = format!("{scope} {id} cannot be re-created: {}", refusal.message);
+        WaitingOn::new(None, refusal.code.clone(), message, since)
+    });
+    Decision::wait(refusals).or_else(|| decide_end(round, applier, scan))
+}
 
-    // List rejected entities before any return below, so that users see them while the step waits.
-    // They do not block it.
-    report_refusals(round, scan);
-
+fn decide_end(round: &PlanningRound<'_>, applier: &NodeId, scan: &EntityReport) -> Decision {
+    let operation = round.operation;
     // The applier must find the entities in consecutive scans.
     if let Some(obstacle) = &scan.waiting {
-        return round.wait_for(&applier, obstacle.code.clone(), obstacle.message.clone());
+        return round.wait_for(applier, obstacle.code.clone(), obstacle.message.clone());
     }
     if scan.attached_in_a_row < COMPLETE_SCANS {
         let configurations = plural::count(operation.entities.len(), "plugin configuration");
         let message = format!("{applier} is re-creating {configurations}");
-        return round.wait_for(&applier, Code::IN_PROGRESS, message);
+        return round.wait_for(applier, Code::IN_PROGRESS, message);
     }
 
     // In hybrid mode, wait for each data plane that lacks the entities (`late`), unless its Kong
     // has stopped.
-    if let Some(data_plane) = data_planes::find_lagging(
-        round.state,
-        round.fleet,
-        round.now,
-        &scan.late,
-        WaitUntil::Stopped,
-    ) {
-        return wait_for_plane(round, data_plane);
+    if let Some(waiting) = check_data_planes(round, scan, WaitUntil::Stopped) {
+        return Decision::wait([waiting]);
     }
     if let Some(former) = find_active_former_applier(round) {
         let message = format!(
@@ -67,26 +69,12 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
         return round.wait_for(&former, Code::IN_PROGRESS, message);
     }
 
-    Some(Command::ConcludeAttach {
+    Decision::propose(Command::ConcludeAttach {
         operation: operation.id.clone(),
         from: operation.cursor,
         refused: scan.refused.clone(),
         summary: summarize(operation.entities.len(), scan.refused.len()),
     })
-}
-
-fn report_refusals(round: &mut PlanningRound<'_>, scan: &EntityReport) {
-    for (id, refusal) in scan.refused.iter().take(MAX_LISTED_REFUSALS) {
-        let scope = round.operation.entities.get(id).map_or("", String::as_str);
-        let message = format!("{scope} {id} cannot be re-created: {}", refusal.message);
-        let since = round.step_started_at();
-        round.waiting.push(WaitingOn {
-            node: None,
-            reason: refusal.code.clone(),
-            message,
-            since,
-        });
-    }
 }
 
 fn summarize(total: usize, refused_count: usize) -> String {

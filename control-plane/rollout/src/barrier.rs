@@ -1,13 +1,9 @@
-//! Decides when a step of an operation is over for a node ([`judge`]), and what a removal needs
-//! beyond that to pass the *barrier* at the step's end ([`check_removal_barrier`]).
+//! Decides when a step of an operation is over for a node ([`decide_verdicts`]), and what a removal
+//! needs beyond that to end the step ([`check_removal_barrier`]).
 //!
-//! A *grant* allows a node to act in a step. The node's *answer* is the status of the plugin that
-//! its agent reports under that grant. An answer that shows what the step requires is a *proof*,
-//! and verifies the node. Anything else fails it, excuses it, or becomes a reason to wait that
-//! users see.
-//!
-//! To *excuse* a node is to go on without it. A node is *held* while a person forbids changes on
-//! it, and *ephemeral* if it may end at any time, as a container does.
+//! `answer` is the status of the plugin that a node's agent reports for this step. If it shows what
+//! the step requires, the node is verified. Anything else fails the node, lets the operation go on
+//! without it (`Excused`), or becomes a reason to wait that users see.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
@@ -23,31 +19,43 @@ use kctl_protocol::plural;
 use kctl_protocol::spec::{Failure, Grant, KongState, NodeStatus, PluginStatus};
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::operation::{NodeStep, RETRY_MS, Step, StepKind, Verdict};
+use kctl_state::state::progress::settle_command;
 
 use self::explain::explain_wait;
-use super::node_lookup::JoinedNode;
+use super::node_lookup::{JoinedNode, join_nodes};
 use super::proof::RequiredProof;
-use super::round::PlanningRound;
+use super::round::{Decision, PlanningRound};
 use super::waiting::WaitingOn;
 use super::{clones, database, limits, next_start, preflight, rescue};
 
 pub(crate) use self::removal::check_removal_barrier;
 
-/// Whether the step is over for a node, or why it still waits for the node.
-pub(crate) enum Judgement {
-    Decided(Verdict),
-    Waiting(WaitingOn),
+/// Records the verdicts that the agents' reports allow now, and waits for the other dispatched nodes.
+pub(crate) fn decide_verdicts(round: &PlanningRound<'_>, step: &Step) -> Decision {
+    let proof = RequiredProof::of(round, step);
+    let mut verdicts = Vec::new();
+    let mut waits = Vec::new();
+    for joined in join_nodes(round, step.nodes.len(), step.open_nodes()) {
+        let Some(grant) = joined.entry.grant else {
+            continue;
+        };
+        match judge(round, step, &proof, &joined, grant) {
+            Ok(verdict) => verdicts.push((joined.node.clone(), verdict)),
+            Err(waiting) => waits.push(waiting),
+        }
+    }
+    let command = settle_command(round.state, round.operation, verdicts.into_iter().collect());
+    Decision { command, waits }
 }
 
-/// Judges one node that was dispatched under `grant` and has no verdict yet. `joined` combines the
-/// node's entry in the step, its record in the state, and its agent's report.
-pub(crate) fn judge(
+/// Returns the verdict on a node that was dispatched under `grant`, or why there is none yet.
+fn judge(
     round: &PlanningRound<'_>,
     step: &Step,
     proof: &RequiredProof,
     joined: &JoinedNode<'_>,
     grant: Grant,
-) -> Judgement {
+) -> Result<Verdict, WaitingOn> {
     let dispatched_at = joined.entry.dispatched_at.unwrap_or(round.now);
     let clone_wait = clones::check_node(round, joined.node);
     // If two machines run under this node's id, the answer of one says nothing about the other.
@@ -58,24 +66,24 @@ pub(crate) fn judge(
 
     // The answer comes first, so that a proof counts even if the node is held or overdue by now.
     if let Some(verdict) = answer.and_then(|answer| judge_answer(step, proof, joined, answer)) {
-        return Judgement::Decided(verdict);
+        return Ok(verdict);
     }
 
     if can_go_on_without(round, step, joined, answer, dispatched_at) {
-        return Judgement::Decided(Verdict::Excused);
+        return Ok(Verdict::Excused);
     }
 
     // The hold is checked before the deadline, so that a held node cannot time out.
     if let Some(hold) = limits::check_node_hold(joined.node, joined.record, &round.operation.id) {
-        return Judgement::Waiting(hold);
+        return Err(hold);
     }
 
     let waiting = clone_wait.unwrap_or_else(|| explain_wait(round, joined, answer, dispatched_at));
     if has_timed_out(round, step, joined, &waiting, dispatched_at) {
         let deadline_ms = round.operation.policy.node_deadline_ms;
-        return Judgement::Decided(Verdict::Failed(deadline_failure(&waiting, deadline_ms)));
+        return Ok(Verdict::Failed(deadline_failure(&waiting, deadline_ms)));
     }
-    Judgement::Waiting(waiting)
+    Err(waiting)
 }
 
 fn has_timed_out(

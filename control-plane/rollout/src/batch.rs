@@ -59,12 +59,8 @@ pub(crate) fn check_siblings_ready(round: &PlanningRound<'_>) -> Option<WaitingO
 }
 
 pub(super) fn waiting_on_batch(operation: &Operation, message: String) -> WaitingOn {
-    WaitingOn {
-        node: None,
-        reason: Code::BATCH_BEHIND,
-        message,
-        since: operation.last_progress_at(),
-    }
+    let since = operation.last_progress_at();
+    WaitingOn::new(None, Code::BATCH_BEHIND, message, since)
 }
 
 /// Why a preflight or a wave does not begin yet: another operation of the batch is behind. The one

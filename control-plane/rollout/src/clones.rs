@@ -37,12 +37,8 @@ pub(super) fn check_node(round: &PlanningRound<'_>, node: &NodeId) -> Option<Wai
     } else {
         message(node)
     };
-    Some(WaitingOn {
-        node: Some(node.clone()),
-        reason: CODE,
-        message,
-        since: round.operation.last_progress_at(),
-    })
+    let since = round.operation.last_progress_at();
+    Some(WaitingOn::new(Some(node), CODE, message, since))
 }
 
 /// Returns the wait for any cloned node of the operation. Each barrier checks this, because a clone

@@ -100,12 +100,9 @@ fn plan_writing(
     group: &GroupName,
     configs: &Configs,
 ) -> Option<Command> {
-    let current = configs.applier.as_ref().map(|(node, _)| {
-        let may_be_writing = is_out_of_touch(state, fleet, now, node);
-        CurrentApplier {
-            node,
-            may_be_writing,
-        }
+    let current = configs.applier_node().map(|node| CurrentApplier {
+        node,
+        may_be_writing: is_out_of_touch(state, fleet, now, node),
     });
     let candidates = state
         .staying_nodes_of(group)
@@ -185,7 +182,7 @@ pub(super) fn writers<'a>(
     group: &'a GroupName,
     configs: &'a Configs,
 ) -> impl Iterator<Item = &'a NodeId> {
-    let applier = configs.applier.as_ref().map(|(node, _)| node);
+    let applier = configs.applier_node();
     state
         .staying_nodes_of(group)
         .map(|(node, _)| node)
@@ -198,8 +195,7 @@ pub fn applier_report<'a>(
     fleet: &'a Fleet,
     configs: &Configs,
 ) -> Option<&'a ConfigReport> {
-    let (applier, _grant) = configs.applier.as_ref()?;
-    report_of(state, fleet, configs, applier)
+    report_of(state, fleet, configs, configs.applier_node()?)
 }
 
 /// What the group's writers have found in their last comparisons.

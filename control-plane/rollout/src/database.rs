@@ -1,8 +1,8 @@
 //! Makes an operation wait while Kong cannot reach its database.
 //!
-//! Such a Kong is not ready, cannot reload, and fails requests with any release. So its *wave*, the
-//! nodes that change together, neither passes nor fails at first. It passes if the database comes
-//! back. A node fails if its outage outlasts the *node deadline* of the operation's policy.
+//! Such a Kong is not ready, cannot reload, and fails requests with any release. So its wave neither
+//! passes nor fails at first. It passes if the database comes back. A node fails if its outage
+//! outlasts the policy's `node_deadline_ms`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use kctl_protocol::time::Timestamp;
 use kctl_state::state::operation::{Operation, Phase, Step, StepKind};
 
 use super::fleet::{Fleet, Liveness};
-use super::round::{PlanningRound, WaveGate};
+use super::round::{Decision, PlanningRound};
 use super::waiting::WaitingOn;
 
 /// Returns the wait for the node's database, if its agent reports an outage.
@@ -25,12 +25,13 @@ pub(super) fn check_outage(fleet: &Fleet, node: &NodeId, now: Timestamp) -> Opti
     if fleet.liveness_of(Some(report), now) != Liveness::Live {
         return None;
     }
-    Some(WaitingOn {
-        node: Some(node.clone()),
-        reason: outage.code.clone(),
-        message: outage.message.clone(),
-        since: report.database_changed_at,
-    })
+    let since = report.database_changed_at;
+    Some(WaitingOn::new(
+        Some(node),
+        outage.code.clone(),
+        &outage.message,
+        since,
+    ))
 }
 
 /// The failure of a wait for the database that has reached its deadline.
@@ -45,15 +46,14 @@ pub(super) fn deadline_failure(outage: &WaitingOn, deadline_ms: u64) -> Failure 
 
 /// Keeps a wave from passing while a node that has loaded the release lacks its database. Such a
 /// node cannot show whether the release is healthy.
-pub(super) fn evaluate_gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
+pub(super) fn decide_outages(round: &PlanningRound<'_>, step: &Step) -> Option<Decision> {
     if !must_show_health(round.operation, step) {
-        return WaveGate::Pass;
+        return None;
     }
 
     let deadline_ms = round.operation.policy.node_deadline_ms;
     let mut outages = Vec::new();
     let mut overdue_nodes = BTreeMap::new();
-    // A *verified* node has shown that its Kong loaded the release.
     for (node, entry) in step.verified_nodes() {
         let Some(outage) = check_outage(round.fleet, node, round.now) else {
             continue;
@@ -66,28 +66,20 @@ pub(super) fn evaluate_gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveG
         outages.push(outage);
     }
     if outages.is_empty() {
-        return WaveGate::Pass;
+        return None;
     }
-
-    round.waiting.extend(outages);
-    if overdue_nodes.is_empty() {
-        WaveGate::Wait
-    } else {
-        WaveGate::Propose(round.fail_verified_nodes_command(overdue_nodes))
+    let mut decision = Decision::wait(outages);
+    if !overdue_nodes.is_empty() {
+        decision.command = Some(round.fail_verified_nodes_command(overdue_nodes));
     }
+    Some(decision)
 }
 
 /// Whether anything depends on the health of the nodes in `step`, the operation's current one.
 fn must_show_health(operation: &Operation, step: &Step) -> bool {
     let loads_release = step.kind == StepKind::Enable && operation.phase == Phase::Progressing;
-    // A person who promotes the wave has decided not to wait for it.
-    let is_promoted = operation.interventions.promoted == Some(operation.cursor);
-    if !loads_release || is_promoted {
-        return false;
-    }
-    let has_next_step = operation.cursor + 1 < operation.steps.len();
-    let is_traffic_checked = operation.policy.is_watched();
-    has_next_step || is_traffic_checked
+    let has_consequences = operation.has_next_step() || operation.policy.is_watched();
+    loads_release && has_consequences && !operation.is_promoted()
 }
 
 /// Merges the nodes' waits for the database into one, and puts it first in the list.

@@ -1,14 +1,11 @@
-//! Gets a plugin's configurations (*entities*) out of Kong during a removal, and keeps them out.
+//! Gets a plugin's configurations (`entities`) out of Kong during a removal, and keeps them out.
 //!
-//! One node, the *applier*, scans and deletes entities in the *detach* step. The module
+//! One node, the *applier*, scans Kong for them and deletes them in the step `Detach`. The module
 //! `assignment` chooses that node, and `step` plans that step.
 //!
-//! The applier goes on scanning in later steps. If an entity appears again, the removal starts
+//! The applier goes on scanning in later steps. If a configuration appears again, the removal starts
 //! over. Whenever its task changes, the applier gets a new *grant*, a log position that its reports
 //! quote. Scans under an older grant do not count.
-//!
-//! A `plan…` function returns the command to propose. `round.wait` and `round.wait_for` record a
-//! reason to wait instead, and return `None`.
 
 mod assignment;
 mod step;
@@ -20,17 +17,15 @@ use kctl_protocol::name::{NodeId, PluginName};
 use kctl_protocol::plural;
 use kctl_protocol::spec::{EntityReport, Failure, KongRole};
 use kctl_protocol::time::Timestamp;
-use kctl_state::state::command::Command;
 use kctl_state::state::operation::{EntityWork, Operation, Phase, Step, StepKind};
 
-use self::assignment::plan_applier;
-use super::data_planes::{self, LaggingPlane};
+use super::data_planes::{self, WaitUntil};
 use super::fleet::AgentReport;
-use super::round::PlanningRound;
+use super::round::{Decision, PlanningRound};
 use super::runbook;
 use super::waiting::WaitingOn;
 
-pub(crate) use self::step::plan;
+pub(crate) use self::step::decide_step;
 
 /// How often the removal may start over for a re-created entity, before it stops and reports that.
 const MAX_RESTARTS: usize = 3;
@@ -39,31 +34,25 @@ const MAX_RESTARTS: usize = 3;
 /// after it.
 ///
 /// `appliers`: nodes that work on entities for any operation.
-pub(crate) fn plan_entity_work(
-    round: &mut PlanningRound<'_>,
+pub(crate) fn decide_applier_work(
+    round: &PlanningRound<'_>,
     step: &Step,
     appliers: &mut BTreeSet<NodeId>,
-) -> Option<Command> {
-    let work = round.operation.entity_work()?;
-    if has_only_data_planes(round) {
-        return None;
+) -> Decision {
+    if round.operation.entity_work().is_none() || has_only_data_planes(round) {
+        return Decision::default();
     }
-
-    if let Some(command) = plan_applier(round, appliers) {
-        return Some(command);
-    }
-
-    // Only an entity that is found after the detach step restarts the removal. After an abort, the
-    // applier's work is no longer `Detach`, and entities may exist.
-    if step.kind == StepKind::Detach || work != EntityWork::Detach {
-        return None;
-    }
-    plan_restart(round, step)
+    assignment::decide(round, appliers).or_else(|| decide_restart(round, step))
 }
 
 /// Starts the removal over if an entity has appeared again.
-fn plan_restart(round: &mut PlanningRound<'_>, step: &Step) -> Option<Command> {
+fn decide_restart(round: &PlanningRound<'_>, step: &Step) -> Decision {
     let operation = round.operation;
+    // Only an entity that is found after the detach step restarts the removal. After an abort, the
+    // applier's work is no longer `Detach`, and entities may exist.
+    if step.kind == StepKind::Detach || operation.entity_work() != Some(EntityWork::Detach) {
+        return Decision::default();
+    }
     let entity_count = match applier_report(round) {
         Some((scan, _)) => scan.entities.len(),
         // Without a scan, it is only known that there is at least one.
@@ -71,24 +60,14 @@ fn plan_restart(round: &mut PlanningRound<'_>, step: &Step) -> Option<Command> {
         None => 0,
     };
     if entity_count == 0 {
-        return None;
+        return Decision::default();
     }
-
-    let detach_steps = operation
-        .steps
-        .iter()
-        .filter(|step| step.kind == StepKind::Detach)
-        .count();
-    let restarts = detach_steps.saturating_sub(1);
+    let restarts = operation.steps_of(StepKind::Detach).skip(1).count();
     if restarts >= MAX_RESTARTS {
-        return round.wait(waiting_on_recreated_entities(round, entity_count));
+        return wait_for_recreated_entities(round, entity_count);
     }
-    let no_error = None;
-    Some(round.reroute_command(
-        Phase::Progressing,
-        no_error,
-        runbook::detach_again(round.state, operation),
-    ))
+    let steps = runbook::detach_again(round.state, operation);
+    Decision::propose(round.reroute_command(Phase::Progressing, None, steps))
 }
 
 /// Whether a node refuses to drop the plugin because of an entity, while the applier is busy with
@@ -149,17 +128,8 @@ pub(crate) fn check_final_scan(round: &PlanningRound<'_>, since: Timestamp) -> O
             "one more scan for plugin configurations is needed".to_owned(),
         ),
     };
-    let node = round
-        .operation
-        .applier
-        .as_ref()
-        .map(|applier| applier.node.clone());
-    Some(WaitingOn {
-        node,
-        reason,
-        message,
-        since,
-    })
+    let node = round.operation.applier_node();
+    Some(WaitingOn::new(node, reason, message, since))
 }
 
 /// Whether the group has only data planes without an Admin API, so that no node can scan entities.
@@ -196,7 +166,7 @@ pub(crate) fn applier_report<'a>(
     (is_current && has_result).then_some((scan, report))
 }
 
-fn waiting_on_recreated_entities(round: &PlanningRound<'_>, count: usize) -> WaitingOn {
+fn wait_for_recreated_entities(round: &PlanningRound<'_>, count: usize) -> Decision {
     let message = format!(
         "{} of {} {} created again and again; stop the tool or person that creates them, \
          then delete them",
@@ -204,25 +174,22 @@ fn waiting_on_recreated_entities(round: &PlanningRound<'_>, count: usize) -> Wai
         round.operation.plugin,
         plural::verb(count, "were")
     );
-    WaitingOn {
-        node: None,
-        reason: Code::ENTITY_RECREATED,
-        message,
-        since: round.step_started_at(),
-    }
+    let since = round.step_started_at();
+    Decision::wait([WaitingOn::new(None, Code::ENTITY_RECREATED, message, since)])
 }
 
-/// Records a wait for a data plane that still runs an older configuration.
-pub(super) fn wait_for_plane(
-    round: &mut PlanningRound<'_>,
-    late: LaggingPlane<'_>,
-) -> Option<Command> {
-    let node = late.node.cloned();
+/// Returns the wait for a data plane that still runs an older configuration.
+pub(super) fn check_data_planes(
+    round: &PlanningRound<'_>,
+    scan: &EntityReport,
+    until: WaitUntil,
+) -> Option<WaitingOn> {
+    let plane = data_planes::find_lagging(round.state, round.fleet, round.now, &scan.late, until)?;
     let since = round.step_started_at();
-    round.wait(WaitingOn {
-        node,
-        reason: data_planes::BEHIND,
-        message: late.message,
+    Some(WaitingOn::new(
+        plane.node,
+        data_planes::BEHIND,
+        plane.message,
         since,
-    })
+    ))
 }

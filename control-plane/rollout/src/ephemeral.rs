@@ -145,17 +145,14 @@ fn can_keep_record(state: &ClusterState, node: &NodeId, agent: &EphemeralAgent) 
 /// Whether the node is the one that changes plugin configurations in Kong, for an operation or for
 /// its group.
 fn is_applier(state: &ClusterState, node: &NodeId) -> bool {
-    let entity_appliers = state
-        .live_operations()
-        .filter_map(|operation| Some(&operation.applier.as_ref()?.node));
-    let config_appliers = state
+    let of_operations = state.live_operations().map(Operation::applier_node);
+    let of_groups = state
         .groups
         .values()
-        .filter_map(|group| group.configs.applier.as_ref())
-        .map(|(applier, _grant)| applier);
-    entity_appliers
-        .chain(config_appliers)
-        .any(|applier| applier == node)
+        .map(|group| group.configs.applier_node());
+    of_operations
+        .chain(of_groups)
+        .any(|applier| applier == Some(node))
 }
 
 /// Plans the commands for ephemeral nodes whose agents have stopped reporting. Such a node is first
@@ -214,12 +211,8 @@ fn plan_node_expiry(
 
 /// Returns the failure of an operation that has lost too many ephemeral nodes to go on.
 pub(super) fn find_failure(round: &PlanningRound<'_>) -> Option<Failure> {
-    find_vanished_nodes_failure(round.operation)
-        .or_else(|| find_no_nodes_failure(round.state, round.operation))
-}
-
-/// Fails the operation if so many nodes have vanished that the release may be what kills them.
-fn find_vanished_nodes_failure(operation: &Operation) -> Option<Failure> {
+    // If many nodes have vanished, the release may be what kills them.
+    let operation = round.operation;
     let vanished = operation.vanished();
     let max_failures = operation.policy.max_failures;
     if vanished.len() > max_failures.saturating_add(VANISHED_BY_CHANCE) {
@@ -231,7 +224,7 @@ fn find_vanished_nodes_failure(operation: &Operation) -> Option<Failure> {
         );
         return Some(Failure::new(Code::KONG_DOWN, message));
     }
-    None
+    find_no_nodes_failure(round.state, operation)
 }
 
 /// Fails an operation that has no node left to verify its release, unless a new one may arrive.
@@ -262,14 +255,14 @@ fn find_no_nodes_failure(state: &ClusterState, operation: &Operation) -> Option<
 /// Returns the wait for a new node, if no node is left that could prove the release.
 pub(super) fn check_nodes_remain(round: &PlanningRound<'_>) -> Option<WaitingOn> {
     let operation = round.operation;
-    churn::has_run_out_of_nodes(round.state, operation).then(|| WaitingOn {
-        node: None,
-        reason: Code::NO_NODES,
-        message: format!(
-            "the operation has no nodes left and waits for a new node to start; to give up: \
-             kctl operation abort {}",
-            operation.id
-        ),
-        since: operation.last_progress_at(),
-    })
+    if !churn::has_run_out_of_nodes(round.state, operation) {
+        return None;
+    }
+    let message = format!(
+        "the operation has no nodes left and waits for a new node to start; to give up: \
+         kctl operation abort {}",
+        operation.id
+    );
+    let since = operation.last_progress_at();
+    Some(WaitingOn::new(None, Code::NO_NODES, message, since))
 }

@@ -1,15 +1,15 @@
-//! Decides whether an operation may go on after a *wave*, a batch of nodes that change together.
+//! Decides whether an operation may go on after a wave whose nodes all have a verdict.
 //!
-//! Once every node of the wave has a verdict, [`evaluate`] checks that
+//! [`decide`] checks that
 //!
 //! 1. the verified nodes are still healthy, and still run what they proved,
-//! 2. the *bake* is over, the time for which the policy wants them to stay healthy, and
+//! 2. they have been healthy for the time of `--bake`, and
 //! 3. a person has approved the wave, if the policy asks for that.
 //!
-//! A person who *promotes* the wave skips all three.
+//! `kctl operation promote` skips all three.
 //!
-//! A verified node with a problem normally has the policy's *node deadline* to recover. A bake
-//! demands unbroken health, so with one, a problem of Kong or the plugin fails the node sooner.
+//! A verified node with a problem normally has the policy's `node_deadline_ms` to recover. `--bake`
+//! demands unbroken health, so with it, a problem of Kong or the plugin fails the node sooner.
 
 use std::collections::BTreeMap;
 
@@ -23,66 +23,66 @@ use kctl_state::state::operation::{
 
 use super::fleet::Liveness;
 use super::proof::RequiredProof;
-use super::round::{PlanningRound, WaveGate};
+use super::round::{Decision, PlanningRound};
 use super::waiting::{self, WaitingOn};
 
 /// How long a Kong may be unready during a bake, for example to reload for another plugin.
 const MAX_UNREADY_IN_BAKE_MS: u64 = 10_000;
 
-/// Decides whether a wave may pass, once each of its nodes is verified, failed or excused. A wave
-/// that a user has promoted may always pass. Adds the reasons for waiting to `round.waiting`.
-pub(crate) fn evaluate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
+pub(crate) fn decide(round: &PlanningRound<'_>, step: &Step) -> Option<Decision> {
     let operation = round.operation;
-    let cursor = operation.cursor;
-    if !step.kind.runs_in_waves() || operation.interventions.promoted == Some(cursor) {
-        return WaveGate::Pass;
+    if !step.kind.runs_in_waves() || operation.is_promoted() {
+        return None;
     }
-
-    if needs_health_check(operation, step) {
-        let health = check_health(round, step);
-        if !matches!(health, WaveGate::Pass) {
-            return health;
-        }
+    // A wave that loads no release is checked only if the policy asks for a bake. The check and the
+    // bake only hold back the next step, so the last step has neither.
+    let needs_health = step.kind == StepKind::Enable || operation.policy.bake_ms > 0;
+    if needs_health
+        && operation.has_next_step()
+        && let Some(decision) = decide_health(round, step)
+    {
+        return Some(decision);
     }
-
-    // Ask for approval last, so that a person promotes only a wave that has passed the checks
-    // above.
-    if let Some(cause) = operation.required_approval(cursor) {
-        let failed_node = None;
-        return WaveGate::Propose(round.pause_command(cause, failed_node));
-    }
-    WaveGate::Pass
+    // Ask for approval last, so that a person promotes only a wave that has passed the checks.
+    let cause = operation.required_approval(operation.cursor)?;
+    Some(Decision::propose(round.pause_command(cause, None)))
 }
 
-/// Waits for the wave's unhealthy nodes and for its bake. Fails the nodes that do not recover.
-pub(crate) fn check_health(round: &mut PlanningRound<'_>, wave: &Step) -> WaveGate {
-    let WaveHealth {
-        failures,
-        mut waits,
-    } = assess_wave(round, wave);
+/// Waits for the wave's unhealthy nodes and for its bake. Fails the nodes that do not recover. Skips
+/// nodes that are leaving the cluster or have probably gone.
+pub(crate) fn decide_health(round: &PlanningRound<'_>, wave: &Step) -> Option<Decision> {
+    let proof = RequiredProof::of(round, wave);
+    let mut failures = BTreeMap::new();
+    let mut waits = Vec::new();
+    for (node, entry) in wave.verified_nodes() {
+        if !round.state.is_staying(node) {
+            continue;
+        }
+        // The order matters: only a live agent's report is up to date, and only a healthy Kong
+        // shows its plugins.
+        let problem = find_agent_problem(round, node)
+            .or_else(|| find_kong_problem(round, node))
+            .or_else(|| find_plugin_problem(round, &proof, node, entry));
+        let Some(problem) = problem else {
+            continue;
+        };
+        let waiting = WaitingOn::new(Some(node), problem.code, problem.message, problem.since);
+        if problem.is_fatal {
+            let failure = Failure::new(waiting.reason.clone(), waiting.message.clone());
+            failures.insert(node.clone(), failure);
+        }
+        waits.push(waiting);
+    }
     // A removal must succeed on every node, so it waits instead of failing one.
     if !failures.is_empty() && wave.kind == StepKind::Enable {
-        return WaveGate::Propose(round.fail_verified_nodes_command(failures));
+        return Some(Decision::propose(
+            round.fail_verified_nodes_command(failures),
+        ));
     }
     waits.extend(check_bake(round, wave));
-    if waits.is_empty() {
-        return WaveGate::Pass;
-    }
-    round.waiting.extend(waits);
-    WaveGate::Wait
+    (!waits.is_empty()).then(|| Decision::wait(waits))
 }
 
-fn needs_health_check(operation: &Operation, wave: &Step) -> bool {
-    // The check and the bake only hold back the next step, so the last step has neither.
-    let has_next_step = operation.cursor + 1 < operation.steps.len();
-    if !has_next_step {
-        return false;
-    }
-    // A wave that loads no release is checked only if the policy asks for a bake.
-    wave.kind == StepKind::Enable || operation.policy.bake_ms > 0
-}
-
-/// Returns the wait for the end of the *bake*, the time for which a wave has to stay healthy.
 fn check_bake(round: &PlanningRound<'_>, wave: &Step) -> Option<WaitingOn> {
     let operation = round.operation;
     let until = operation.baking_until(operation.cursor)?;
@@ -93,20 +93,8 @@ fn check_bake(round: &PlanningRound<'_>, wave: &Step) -> Option<WaitingOn> {
         "wave {} has to stay healthy until {until}; to skip the wait: kctl operation promote {}",
         wave.wave, operation.id
     );
-    Some(WaitingOn {
-        node: None,
-        reason: Code::BAKING,
-        message,
-        since: wave.last_verdict_at().unwrap_or(round.now),
-    })
-}
-
-#[derive(Default)]
-struct WaveHealth {
-    /// One for each node with a problem.
-    waits: Vec<WaitingOn>,
-    /// The nodes whose problem has lasted too long.
-    failures: BTreeMap<NodeId, Failure>,
+    let since = wave.last_verdict_at().unwrap_or(round.now);
+    Some(WaitingOn::new(None, Code::BAKING, message, since))
 }
 
 /// What is wrong with a node that was verified.
@@ -116,37 +104,6 @@ struct Problem {
     since: Timestamp,
     /// It has lasted long enough to fail the node.
     is_fatal: bool,
-}
-
-/// Checks that the verified nodes of the wave are still healthy. Skips nodes that are leaving the
-/// cluster or have probably gone.
-fn assess_wave(round: &PlanningRound<'_>, wave: &Step) -> WaveHealth {
-    let mut health = WaveHealth::default();
-    let proof = RequiredProof::of(round, wave);
-    for (node, entry) in wave
-        .verified_nodes()
-        .filter(|(node, _)| round.state.is_staying(node))
-    {
-        // The order matters: only a live agent's report is up to date, and only a healthy Kong
-        // shows its plugins.
-        let problem = find_agent_problem(round, node)
-            .or_else(|| find_kong_problem(round, node))
-            .or_else(|| find_plugin_problem(round, &proof, node, entry));
-        let Some(problem) = problem else {
-            continue;
-        };
-        if problem.is_fatal {
-            let failure = Failure::new(problem.code.clone(), problem.message.clone());
-            health.failures.insert(node.clone(), failure);
-        }
-        health.waits.push(WaitingOn {
-            node: Some(node.clone()),
-            reason: problem.code,
-            message: problem.message,
-            since: problem.since,
-        });
-    }
-    health
 }
 
 fn find_agent_problem(round: &PlanningRound<'_>, node: &NodeId) -> Option<Problem> {
@@ -278,18 +235,12 @@ pub(crate) fn describe_pause(operation: &Operation, pause: &OperationPause) -> W
             ),
         ),
     };
-    WaitingOn {
-        node: None,
-        reason,
-        message,
-        since: pause.since,
-    }
+    WaitingOn::new(None, reason, message, pause.since)
 }
 
 fn describe_wave_pause(operation: &Operation, wave: u32) -> String {
-    // Ephemeral nodes may leave while the operation is paused. `churn` is its record of them.
-    let has_ephemeral_nodes = operation.churn.is_some();
-    let have_nodes_gone = has_ephemeral_nodes
+    // Ephemeral nodes may leave while the operation is paused.
+    let have_nodes_gone = operation.has_ephemeral_nodes()
         && operation
             .current_step()
             .is_some_and(|step| !step.has_verified_nodes());

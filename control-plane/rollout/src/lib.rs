@@ -3,17 +3,14 @@
 //! [`plan`] is pure. Its inputs are the replicated state, the agents' reports and the time. It
 //! keeps nothing between two calls, so a new leader needs only these three.
 //!
-//! An operation is a list of *steps*, and its *cursor* is the current one. In a step, the leader
+//! An operation is a list of steps, and its `cursor` is the current one. In a step, the leader
 //!
-//! 1. *dispatches* nodes: it gives each a *grant*, the log position that allows it to act,
-//! 2. *settles* them: it turns each report that answers the grant into a *verdict*, and
-//! 3. passes the step's *barrier*, which moves the cursor, once all nodes have a verdict.
+//! 1. dispatches nodes: it gives each a *grant*, the log position that allows it to act,
+//! 2. records each node's verdict, from the report that quotes this grant, and
+//! 3. ends the step once all nodes have a verdict and its last checks (the *barrier*) pass.
 //!
-//! A node is *open* until it has a verdict. A *wave* is a step in which a set of nodes reloads. A
-//! *batch* is several operations, the *siblings*, that succeed or roll back together.
-//!
-//! In this crate, a function named `plan_…` returns the command to propose, and one named
-//! `check_…` returns a reason to wait. `None` means that there is no such command or reason.
+//! In this crate, a function named `plan_…` returns the command to propose, `check_…` returns a
+//! reason to wait, and `decide_…` may return both. `None` means that the rule has no objection.
 //!
 //! May use: `kctl-protocol`, `kctl-state`.
 #![deny(clippy::disallowed_methods)]
@@ -56,18 +53,15 @@ pub mod waves;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_protocol::name::{GroupName, NodeId};
-use kctl_protocol::spec::{Grant, PluginStatus, Stage};
+use kctl_protocol::spec::{PluginStatus, Stage};
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::command::Command;
 use kctl_state::state::fence;
 use kctl_state::state::model::ClusterState;
-use kctl_state::state::operation::{Step, StepKind, Verdict};
-use kctl_state::state::progress::settle_command;
+use kctl_state::state::operation::{Operation, Step, StepKind};
 
-use barrier::Judgement;
 use fleet::Fleet;
-use proof::RequiredProof;
-use round::{PlanningRound, WaveGate};
+use round::{Decision, PlanningRound};
 use traffic::watch::PartWatch;
 use waiting::WaitingReport;
 
@@ -92,17 +86,16 @@ pub fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Plan {
 
     let mut busy_nodes = BusyNodes::of(state);
     for operation in state.live_operations() {
-        let mut round = PlanningRound {
+        let round = PlanningRound {
             state,
             fleet,
             now,
             operation,
-            waiting: Vec::new(),
         };
-        let command = round.plan_next_command(&mut busy_nodes);
-        plan.commands.extend(command);
-        database::merge_waits(&mut round.waiting);
-        plan.report.insert(operation.id.clone(), round.waiting);
+        let mut decision = decide(&round, &mut busy_nodes);
+        plan.commands.extend(decision.command);
+        database::merge_waits(&mut decision.waits);
+        plan.report.insert(operation.id.clone(), decision.waits);
     }
 
     plan.commands.extend(configs::plan(state, fleet, now));
@@ -113,8 +106,8 @@ pub fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Plan {
     plan
 }
 
-/// Forgets the *leftovers* that agents have removed by now: plugins that stayed on a node because
-/// their removal ended without it.
+/// Forgets the plugins that stayed on a node because their removal ended without it, once its agent
+/// has removed them.
 fn plan_forgetting_leftovers(state: &ClusterState, fleet: &Fleet) -> Vec<Command> {
     let mut commands = Vec::new();
     for (group, record) in &state.groups {
@@ -152,7 +145,7 @@ fn is_fully_removed(plugin: &PluginStatus) -> bool {
 struct BusyNodes {
     /// Nodes that may be reloading, by group.
     reloading: BTreeMap<GroupName, BTreeSet<NodeId>>,
-    /// Nodes that work on plugin entities.
+    /// Nodes that delete or re-create plugin configurations.
     appliers: BTreeSet<NodeId>,
 }
 
@@ -166,183 +159,115 @@ impl BusyNodes {
             }
         }
 
-        let appliers = state
-            .live_operations()
-            .filter_map(|operation| operation.applier.as_ref());
+        let appliers = state.live_operations().filter_map(Operation::applier_node);
         Self {
             reloading,
-            appliers: appliers.map(|applier| applier.node.clone()).collect(),
+            appliers: appliers.cloned().collect(),
         }
     }
 }
 
-impl<'a> PlanningRound<'a> {
-    /// Plans the operation's next command. The first rule that has one wins.
-    fn plan_next_command(&mut self, busy_nodes: &mut BusyNodes) -> Option<Command> {
-        let operation = self.operation;
-        let Some(step) = operation.current_step() else {
-            return served::plan_finish(self);
-        };
+/// Decides the operation's next move. The first rule that has a command wins.
+fn decide(round: &PlanningRound<'_>, busy_nodes: &mut BusyNodes) -> Decision {
+    let operation = round.operation;
+    let Some(step) = operation.current_step() else {
+        return served::decide_finish(round);
+    };
 
-        // A rehearsal tests the release in a temporary Kong. Store its report before anything can
-        // end its step.
-        if let Some(command) = rehearsal::plan_storing_report(self, step) {
-            return Some(command);
-        }
-
-        // While a person holds (freezes) its node or group, a dry run would keep its plugin locked.
-        if let Some(abort) = rehearsal::plan_abort_of_held_dry_run(self, step) {
-            return Some(abort);
-        }
-
-        // A batch rolls back as a whole. This comes before the pause, so that a paused operation
-        // follows too.
-        if let Some(command) = batch::plan_rollback_with_sibling(self) {
-            return Some(command);
-        }
-
-        if let Some(pause) = &operation.interventions.hold {
-            // The operation is paused. Nodes that already act may finish; nothing else is decided.
-            let verdicts = self.collect_verdicts(step);
-            self.waiting
-                .insert(0, gate::describe_pause(operation, pause));
-            return settle_command(self.state, operation, verdicts);
-        }
-
-        // Abort a removal that harms traffic.
-        if let Some(abort) = traffic::removal::plan_abort(self) {
-            return Some(abort);
-        }
-
-        // One node, the applier, works on the plugin's configurations in Kong (entities). It is
-        // checked in later steps too, because an entity may appear after detaching.
-        if let Some(command) = detach::plan_entity_work(self, step, &mut busy_nodes.appliers) {
-            return Some(command);
-        }
-        match step.kind {
-            StepKind::Detach => detach::plan(self),
-            StepKind::Attach => attach::plan(self),
-            _ => self.plan_node_step(step, busy_nodes),
-        }
+    // Store the report of a rehearsal before anything can end its step. A batch rolls back as a
+    // whole, so even a paused operation follows the others.
+    let despite_pause = rehearsal::plan_storing_report(round, step)
+        .or_else(|| rehearsal::plan_abort_under_hold(round, step))
+        .or_else(|| batch::plan_rollback_with_sibling(round));
+    if let Some(command) = despite_pause {
+        return Decision::propose(command);
+    }
+    if let Some(pause) = &operation.interventions.hold {
+        // Nodes that already act may finish; nothing else is decided.
+        return Decision::wait([gate::describe_pause(operation, pause)])
+            .or_else(|| barrier::decide_verdicts(round, step));
+    }
+    if let Some(abort) = traffic::removal::plan_abort(round) {
+        return Decision::propose(abort);
     }
 
-    /// Plans a step in which each node acts for itself, unlike detach and attach.
-    fn plan_node_step(&mut self, step: &'a Step, busy_nodes: &mut BusyNodes) -> Option<Command> {
-        // Commit new verdicts first: the checks below read only the verdicts in the replicated
-        // state.
-        let verdicts = self.collect_verdicts(step);
-        if let Some(command) = settle_command(self.state, self.operation, verdicts) {
-            return Some(command);
-        }
+    // A removal keeps its applier in later steps too, because a configuration may appear again.
+    detach::decide_applier_work(round, step, &mut busy_nodes.appliers).or_else(|| match step.kind {
+        StepKind::Detach => detach::decide_step(round),
+        StepKind::Attach => attach::decide_step(round),
+        // Commit new verdicts first: the other rules read only those in the replicated state.
+        _ => barrier::decide_verdicts(round, step)
+            .or_else(|| decide_node_step(round, step, busy_nodes)),
+    })
+}
 
-        // Failures come before progress, so that a failing operation passes no barrier and
-        // dispatches no more nodes.
-        if let Some(stop) = on_failure::plan_stop(self, step) {
-            return Some(stop);
-        }
-        let watch = traffic::wave::watch(self, step);
-        if let Some(watch) = &watch
-            && let Some(stop) = traffic::wave::plan_stop(self, watch, step)
-        {
-            return Some(stop);
-        }
-
-        // Continue without (*excuse*) a node that cannot act, if the others need not wait for it.
-        if let Some(excuse) = rescue::plan_excuse(self, step) {
-            return Some(excuse);
-        }
-        // Roll back after a failed rehearsal, or choose the node that rehearses.
-        if let Some(command) =
-            rehearsal::plan_rollback(self, step).or_else(|| rehearsal::plan_assignment(self, step))
-        {
-            return Some(command);
-        }
-        if !step.has_open_nodes() {
-            return self.plan_barrier(step, watch.as_ref());
-        }
-        self.plan_dispatch(step, &mut busy_nodes.reloading)
+/// Decides in a step in which each node acts for itself, unlike detach and attach.
+fn decide_node_step(
+    round: &PlanningRound<'_>,
+    step: &Step,
+    busy_nodes: &mut BusyNodes,
+) -> Decision {
+    // Failures come before progress, so that a failing operation ends no step and dispatches no more
+    // nodes.
+    if let Some(stop) = on_failure::plan_stop(round, step) {
+        return Decision::propose(stop);
     }
-
-    /// The verdicts that the agents' proofs allow now. Every other acting node adds a reason to
-    /// wait.
-    fn collect_verdicts(&mut self, step: &'a Step) -> BTreeMap<NodeId, Verdict> {
-        let proof = RequiredProof::of(self, step);
-        let mut verdicts = Vec::new();
-        for open_node in node_lookup::join_nodes(self, step.nodes.len(), step.open_nodes()) {
-            let Some(grant) = open_node.entry.grant else {
-                // The node has not been dispatched yet.
-                continue;
-            };
-            match barrier::judge(self, step, &proof, &open_node, grant) {
-                Judgement::Decided(verdict) => verdicts.push((open_node.node.clone(), verdict)),
-                Judgement::Waiting(reason) => self.waiting.push(reason),
-            }
-        }
-        verdicts.into_iter().collect()
+    let watch = traffic::wave::watch(round, step);
+    let command = watch
+        .as_ref()
+        .and_then(|watch| traffic::wave::plan_stop(round, watch, step))
+        .or_else(|| rescue::plan_excuse(round, step))
+        .or_else(|| rehearsal::plan_rollback(round, step))
+        .or_else(|| rehearsal::plan_assignment(round, step));
+    if let Some(command) = command {
+        return Decision::propose(command);
     }
-
-    /// Passes the barrier, once all nodes have their verdict and nothing else is in the way.
-    /// A *gate* is a check that may also propose a command of its own, such as a pause.
-    fn plan_barrier(&mut self, step: &Step, watch: Option<&PartWatch<'_>>) -> Option<Command> {
-        // The automatic checks come first, because `gate::evaluate` below may ask a person to
-        // approve the wave.
-        let removal_waits = barrier::check_removal_barrier(self, step);
-        if !removal_waits.is_empty() {
-            self.waiting.extend(removal_waits);
-            return None;
-        }
-        // A node whose database is down cannot show that the release is healthy.
-        match database::evaluate_gate(self, step) {
-            WaveGate::Pass => {}
-            WaveGate::Wait => return None,
-            WaveGate::Propose(command) => return Some(command),
-        }
-        // Wait if no node is left to verify the release, if two machines claim to be the same node,
-        // or if traffic is still being watched.
-        let missing_evidence = ephemeral::check_nodes_remain(self)
-            .or_else(|| clones::check_operation(self))
-            .or_else(|| traffic::wave::check_watches(self, watch, step));
-        if let Some(waiting) = missing_evidence {
-            return self.wait(waiting);
-        }
-
-        match traffic::wave::evaluate_gate(self, step) {
-            WaveGate::Pass => {}
-            WaveGate::Wait => return None,
-            WaveGate::Propose(command) => return Some(command),
-        }
-        match rehearsal::evaluate_gate(self, step) {
-            WaveGate::Pass => {}
-            WaveGate::Wait => return None,
-            WaveGate::Propose(command) => return Some(command),
-        }
-        // The wave must stay healthy for the time that the policy sets, and may need approval.
-        match gate::evaluate(self, step) {
-            WaveGate::Pass => {}
-            WaveGate::Wait => return None,
-            WaveGate::Propose(command) => return Some(command),
-        }
-
-        // Wait for the batch after the gate, so that health checks continue while another operation
-        // is behind.
-        if let Some(waiting) = batch::check_siblings_ready(self) {
-            return self.wait(waiting);
-        }
-
-        Some(self.end_step_command(step))
+    if step.has_open_nodes() {
+        return dispatch::decide(round, step, &mut busy_nodes.reloading);
     }
+    decide_barrier(round, step, watch.as_ref())
+        .unwrap_or_else(|| Decision::propose(end_step_command(round, step)))
+}
 
-    /// The command that moves the cursor, with the summary of the step that users see.
-    fn end_step_command(&self, step: &Step) -> Command {
-        let summary =
-            rehearsal::extend_summary(self.operation, step, barrier::summarize(self, step));
-        let traffic_summary = traffic::summary::describe_step(self, step);
-        // Some barriers of a removal rest on a scan for entities. The command names that scan's
-        // grant, so that members reject the command if the scan is out of date.
-        // If no scan is needed, it names the zero grant, because `None` would turn that check off.
-        let no_scan = Grant::default();
-        let scan_grant = fence::required_scan(self.state, self.operation, self.operation.cursor)
-            .unwrap_or(no_scan);
-        self.advance_command(summary, traffic_summary, Some(scan_grant))
+/// Returns what keeps the step from ending, although all its nodes have a verdict.
+fn decide_barrier(
+    round: &PlanningRound<'_>,
+    step: &Step,
+    watch: Option<&PartWatch<'_>>,
+) -> Option<Decision> {
+    let removal_waits = barrier::check_removal_barrier(round, step);
+    if !removal_waits.is_empty() {
+        return Some(Decision::wait(removal_waits));
     }
+    if let Some(decision) = database::decide_outages(round, step) {
+        return Some(decision);
+    }
+    let missing_evidence = ephemeral::check_nodes_remain(round)
+        .or_else(|| clones::check_operation(round))
+        .or_else(|| traffic::wave::check_watches(round, watch, step));
+    if let Some(waiting) = missing_evidence {
+        return Some(Decision::wait([waiting]));
+    }
+    traffic::wave::decide_unseen(round, step)
+        .or_else(|| rehearsal::decide_missing_report(round, step))
+        // This may ask a person to approve the wave, so the automatic checks come first.
+        .or_else(|| gate::decide(round, step))
+        // Health checks continue while another operation of the batch is behind.
+        .or_else(|| batch::check_siblings_ready(round).map(|waiting| Decision::wait([waiting])))
+}
+
+/// The command that moves the cursor, with the summary of the step that users see.
+fn end_step_command(round: &PlanningRound<'_>, step: &Step) -> Command {
+    let operation = round.operation;
+    let summary = rehearsal::extend_summary(operation, step, barrier::summarize(round, step));
+    let traffic_summary = traffic::summary::describe_step(round, step);
+    // Some steps of a removal end only after a scan of Kong's configurations. The command names that
+    // scan's grant, so that members reject the command if the scan is out of date. If no scan is
+    // needed, it names the zero grant, because `None` would turn that check off.
+    let scan_grant = fence::required_scan(round.state, operation, operation.cursor);
+    round.advance_command(
+        summary,
+        traffic_summary,
+        Some(scan_grant.unwrap_or_default()),
+    )
 }

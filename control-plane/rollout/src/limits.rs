@@ -31,20 +31,12 @@ use super::waiting::{WaitingOn, format_reason};
 pub(crate) fn check_group_open(round: &PlanningRound<'_>, kind: StepKind) -> Option<WaitingOn> {
     let name = &round.operation.group;
     let group = round.state.groups.get(name)?;
-    let waiting = |reason: Code, message, since| {
-        Some(WaitingOn {
-            node: None,
-            reason,
-            message,
-            since,
-        })
-    };
     if let Some(hold) = &group.hold {
         let message = format!(
             "group {name} is held{}; to continue: kctl group unhold {name}",
             format_reason(&hold.reason)
         );
-        return waiting(Code::GROUP_HELD, message, hold.since);
+        return Some(WaitingOn::new(None, Code::GROUP_HELD, message, hold.since));
     }
 
     let affects_clients = kind.reloads() || kind == StepKind::Detach;
@@ -57,11 +49,8 @@ pub(crate) fn check_group_open(round: &PlanningRound<'_>, kind: StepKind) -> Opt
         "outside the maintenance windows of group {name}; the next one opens at {opens_at}; \
          to remove all windows: kctl group set {name} --no-windows"
     );
-    waiting(
-        Code::WINDOW_CLOSED,
-        message,
-        round.operation.last_progress_at(),
-    )
+    let since = round.operation.last_progress_at();
+    Some(WaitingOn::new(None, Code::WINDOW_CLOSED, message, since))
 }
 
 /// Why the node may not be changed, if so.
@@ -77,12 +66,8 @@ pub(crate) fn check_node_hold(
          to go on without it: {excuse}",
         format_reason(&hold.reason)
     );
-    Some(WaitingOn {
-        node: Some(node.clone()),
-        reason: Code::NODE_HELD,
-        message,
-        since: hold.since,
-    })
+    let since = hold.since;
+    Some(WaitingOn::new(Some(node), Code::NODE_HELD, message, since))
 }
 
 /// Forgets a leaving node once kctl's plugins are gone, its Kong is down, or its agent has

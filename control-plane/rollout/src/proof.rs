@@ -1,7 +1,6 @@
 //! Says what a node must report to be verified in each kind of step.
 //!
-//! A node's *answer* is the status of the plugin that its agent reports for the step. An answer that
-//! shows what the step requires is a *proof*.
+//! `answer` is the status of the plugin that the node's agent reports for the step.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::name::NodeId;

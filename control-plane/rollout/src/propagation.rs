@@ -47,12 +47,7 @@ pub(super) fn check_propagation(
 pub(super) fn wait_for_workers(written_at: Timestamp, delay_ms: u64) -> WaitingOn {
     let seconds = delay_ms.div_ceil(1000);
     let message = format!("up to {seconds} s until every worker serves the configurations");
-    WaitingOn {
-        node: None,
-        reason: Code::PROPAGATION,
-        message,
-        since: written_at,
-    }
+    WaitingOn::new(None, Code::PROPAGATION, message, written_at)
 }
 
 /// As [`check_propagation`], for entities that a node of the operation's group has written.

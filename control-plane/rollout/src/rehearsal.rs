@@ -1,9 +1,7 @@
-//! Assigns the rehearsal of an upgrade to a node, and keeps the preflight step open for its report.
+//! Assigns the rehearsal of an upgrade to a node, and keeps the step `Preflight` open for its report.
 //!
-//! A *rehearsal* sends the same requests through the former and the new release, in temporary
-//! (*scratch*) Kongs. It is part of the *preflight*, the step that tests a release before any node
-//! loads it. A *dry run* is an operation that only rehearses. The operations of one command form a
-//! *batch*, and are *siblings*. With a *hold*, a user stops all changes of a node or a group.
+//! A rehearsal sends the same requests through the former and the new release, in temporary Kongs,
+//! before any node loads the new one. A `rehearsal_only` operation stops after that.
 //!
 //! If the node drops out, another one takes over. If none can, the upgrade goes on, and its report
 //! says why it was not rehearsed. A report with a failure stops the upgrade, even if its node
@@ -25,7 +23,7 @@ use kctl_state::state::operation::{
 
 use super::fleet::Liveness;
 use super::on_failure::pause_or_roll_back;
-use super::round::{PlanningRound, WaveGate};
+use super::round::{Decision, PlanningRound};
 use super::{batch, limits, runbook};
 
 pub use self::choice::{Obstacle, choose_node, runs_former_release, sort_for_configs};
@@ -62,7 +60,7 @@ pub(super) fn plan_storing_report(round: &PlanningRound<'_>, step: &Step) -> Opt
     Some(conclude_command(round, Some(rehearser), report))
 }
 
-/// Rolls back if the rehearsal has failed, or if a dry run has lost its only node.
+/// Rolls back if the rehearsal has failed, or if a `rehearsal_only` operation has lost its only node.
 ///
 /// Usually a failed rehearsal fails its node, which stops the operation before this rule runs. This
 /// rule covers a node that has been skipped or has left since.
@@ -84,12 +82,11 @@ pub(super) fn plan_rollback(round: &PlanningRound<'_>, step: &Step) -> Option<Co
     if step.has_open_nodes() {
         return None;
     }
-    let failed_node = None;
     Some(pause_or_roll_back(
         round,
         OnFailure::Rollback,
         failure,
-        failed_node,
+        None,
     ))
 }
 
@@ -107,11 +104,9 @@ pub(super) fn reword_failure(round: &PlanningRound<'_>, failure: &Failure) -> Fa
     failure.clone()
 }
 
-/// Aborts a dry run under a hold, because it would lock its plugin for as long as that lasts.
-pub(super) fn plan_abort_of_held_dry_run(
-    round: &PlanningRound<'_>,
-    step: &Step,
-) -> Option<Command> {
+/// Aborts a `rehearsal_only` operation whose node or group a person has put on hold. It would lock
+/// its plugin for as long as that lasts.
+pub(super) fn plan_abort_under_hold(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
     let operation = round.operation;
     if !operation.policy.rehearsal_only {
         return None;
@@ -161,37 +156,30 @@ pub(super) fn extend_summary(operation: &Operation, step: &Step, summary: String
 }
 
 /// Keeps the step from ending until there is a report. All nodes have their verdicts by now.
-pub(super) fn evaluate_gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
-    let Some(rehearsal) = rehearsal_in(round, step) else {
-        return WaveGate::Pass;
-    };
-    if rehearsal.report().is_some() {
-        return WaveGate::Pass;
-    }
-    let has_rehearser = !rehearsal.needs_node(step);
-    if has_rehearser {
-        // That node has finished its preflight like all others, so no report will come any more.
-        let report =
-            RehearsalReport::not_rehearsed(UNCOUNTED_CONFIGS, "the node's agent sent no report");
-        return WaveGate::Propose(conclude_command(round, rehearsal.rehearser(), report));
+pub(super) fn decide_missing_report(round: &PlanningRound<'_>, step: &Step) -> Option<Decision> {
+    let rehearsal = rehearsal_in(round, step).filter(|rehearsal| rehearsal.report().is_none())?;
+    if !rehearsal.needs_node(step) {
+        // Its node has finished the preflight like all others, so no report will come any more.
+        let reason = "the node's agent sent no report";
+        return Some(give_up(round, rehearsal.rehearser(), reason));
     }
     if let Some(node) = find_unheard_node(round, step) {
         let message = format!("{node} has not reported to the new leader yet");
-        round.wait_for(node, Code::IN_PROGRESS, message);
-        return WaveGate::Wait;
+        return Some(round.wait_for(node, Code::IN_PROGRESS, message));
     }
     if let Some(hold) = limits::check_group_open(round, step.kind) {
-        round.wait(hold);
-        return WaveGate::Wait;
+        return Some(Decision::wait([hold]));
     }
-    match choose_in_step(round, step) {
+    Some(match choose_in_step(round, step) {
         // `plan_assignment` gives the rehearsal to that node, once the rest of the batch is ready.
-        Ok(_) => WaveGate::Wait,
-        Err(obstacle) => {
-            let report = RehearsalReport::not_rehearsed(UNCOUNTED_CONFIGS, obstacle.reason());
-            WaveGate::Propose(conclude_command(round, None, report))
-        }
-    }
+        Ok(_) => Decision::default(),
+        Err(obstacle) => give_up(round, None, obstacle.reason()),
+    })
+}
+
+fn give_up(round: &PlanningRound<'_>, rehearser: Option<&Rehearser>, reason: &str) -> Decision {
+    let report = RehearsalReport::not_rehearsed(UNCOUNTED_CONFIGS, reason);
+    Decision::propose(conclude_command(round, rehearser, report))
 }
 
 /// The operation's rehearsal, if `step` is the preflight.

@@ -1,11 +1,11 @@
-//! Keeps a single node from delaying a *rescue*: a rollback, an abort, or an undo that ends harm.
+//! Keeps a single node from delaying a rescue: a rollback, an abort, or an undo that ends harm.
 //!
 //! A rescue waits only where it would lose data, keep Kong from starting, or override a person's
 //! hold. So the leader
 //!
 //! - does not wait long for files to be deleted. By the step `unstage`, new requests get the former
 //!   release, and each agent deletes the files as soon as it can;
-//! - goes on without (*excuses*) held or unreachable nodes, in the steps where that is safe;
+//! - goes on without held or unreachable nodes, in the steps where that is safe;
 //! - does not count stuck nodes against the limits on parallel reloads.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
@@ -102,7 +102,7 @@ fn reason_to_excuse(round: &PlanningRound<'_>, step: &Step, node: &NodeId) -> Op
 
 /// Whether a dispatched node counts against the limits on parallel reloads. A stuck node does not
 /// reload, so it must not block the others while they return to a former release.
-pub(super) fn is_using_slot(round: &PlanningRound<'_>, node: &NodeId) -> bool {
+pub(super) fn counts_as_reloading(round: &PlanningRound<'_>, node: &NodeId) -> bool {
     if !round.operation.purpose().goes_back() {
         return true;
     }
@@ -126,7 +126,7 @@ fn is_stuck(plugin: &PluginStatus) -> bool {
     plugin.waiting.is_some() || plugin.failure.is_some()
 }
 
-/// Whether the node's agent is silent, or is *cloned*: two agents run under the node's id.
+/// Whether the node's agent is silent, or two agents run under the node's id.
 fn is_unreachable(round: &PlanningRound<'_>, node: &NodeId) -> bool {
     matches!(
         round.fleet.liveness(node, round.now),

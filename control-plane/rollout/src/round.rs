@@ -1,7 +1,5 @@
-//! The inputs and outputs that all rules share while the leader plans one operation.
-//!
-//! A rule reads the [`PlanningRound`], and either builds a command with it or records a reason to
-//! wait. This file has no rules of its own.
+//! The input and the output of the rules that plan one operation: a [`PlanningRound`], and a
+//! [`Decision`]. This file has no rules of its own.
 
 use std::collections::BTreeMap;
 
@@ -19,13 +17,12 @@ use super::waiting::WaitingOn;
 use crate::traffic::summary::TrafficSummary;
 
 /// One operation in one round of planning.
+#[derive(Clone, Copy)]
 pub(crate) struct PlanningRound<'a> {
     pub state: &'a ClusterState,
     pub fleet: &'a Fleet,
     pub now: Timestamp,
     pub operation: &'a Operation,
-    /// The reasons to wait that this round has found so far.
-    pub waiting: Vec<WaitingOn>,
 }
 
 impl<'a> PlanningRound<'a> {
@@ -53,26 +50,18 @@ impl<'a> PlanningRound<'a> {
             .filter_map(move |(node, _)| fleet.status(node))
     }
 
-    /// Records a reason to wait. Always returns `None`, so that a planner can return the result.
-    pub fn wait(&mut self, reason: WaitingOn) -> Option<Command> {
-        self.waiting.push(reason);
-        None
-    }
-
-    /// Like [`Self::wait`], for a node in the current step.
-    pub fn wait_for(&mut self, node: &NodeId, reason: Code, message: String) -> Option<Command> {
-        let is_silent = reason == Code::AGENT_UNREACHABLE;
-        let since = if is_silent {
+    /// A wait for a node in the current step.
+    pub fn waiting_on(&self, node: &NodeId, reason: Code, message: String) -> WaitingOn {
+        let since = if reason == Code::AGENT_UNREACHABLE {
             self.fleet.last_seen(node)
         } else {
             self.step_started_at()
         };
-        self.wait(WaitingOn {
-            node: Some(node.clone()),
-            reason,
-            message,
-            since,
-        })
+        WaitingOn::new(Some(node), reason, message, since)
+    }
+
+    pub fn wait_for(&self, node: &NodeId, reason: Code, message: String) -> Decision {
+        Decision::wait([self.waiting_on(node, reason, message)])
     }
 
     pub fn step_started_at(&self) -> Timestamp {
@@ -105,11 +94,9 @@ impl<'a> PlanningRound<'a> {
             Some(sentence) => summary + TRAFFIC_SEPARATOR + sentence,
             None => summary,
         };
-        let operation = self.operation.id.clone();
-        let from = self.operation.cursor;
         Command::AdvanceCursor {
-            operation,
-            from,
+            operation: self.operation.id.clone(),
+            from: self.operation.cursor,
             summary,
             checked: self.omit_below_level_five(checked),
             traffic_notes: traffic.and_then(|traffic| traffic.into_notes(self.state)),
@@ -124,11 +111,9 @@ impl<'a> PlanningRound<'a> {
         error: Option<Failure>,
         steps: Vec<Step>,
     ) -> Command {
-        let operation = self.operation.id.clone();
-        let from = self.operation.cursor;
         Command::Reroute {
-            operation,
-            from,
+            operation: self.operation.id.clone(),
+            from: self.operation.cursor,
             phase,
             error,
             steps,
@@ -154,13 +139,37 @@ impl<'a> PlanningRound<'a> {
     }
 }
 
-/// Whether a step may end, once all its nodes have a verdict.
-#[expect(clippy::large_enum_variant, reason = "the caller unpacks it at once")]
-pub(crate) enum WaveGate {
-    /// This rule has no objection.
-    Pass,
-    /// Not yet. The reasons are in [`PlanningRound::waiting`].
-    Wait,
-    /// Propose this command instead, for example to fail nodes or to pause.
-    Propose(Command),
+/// What the leader does next for an operation. By default, nothing.
+#[derive(Default)]
+#[must_use]
+pub(crate) struct Decision {
+    pub command: Option<Command>,
+    /// The reasons to wait that users see. Some nodes may wait while a command moves others on.
+    pub waits: Vec<WaitingOn>,
+}
+
+impl Decision {
+    pub fn propose(command: Command) -> Self {
+        Self {
+            command: Some(command),
+            waits: Vec::new(),
+        }
+    }
+
+    pub fn wait(waits: impl IntoIterator<Item = WaitingOn>) -> Self {
+        Self {
+            command: None,
+            waits: waits.into_iter().collect(),
+        }
+    }
+
+    /// Asks the `next` rule unless there is a command. The result has the waits of both.
+    pub fn or_else(mut self, next: impl FnOnce() -> Self) -> Self {
+        if self.command.is_none() {
+            let next = next();
+            self.command = next.command;
+            self.waits.extend(next.waits);
+        }
+        self
+    }
 }

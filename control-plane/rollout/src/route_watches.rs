@@ -158,7 +158,7 @@ pub fn list_changes<'a>(
             }
         }
 
-        let applier = group.configs.applier.as_ref().map(|(node, _)| node);
+        let applier = group.configs.applier_node();
         if gets_configs_of(applier) {
             for revision in group.configs.open_watches() {
                 changes.extend(list_watches_of_revision(name, revision));

@@ -1,12 +1,11 @@
-//! Lets a change end only when Kong's workers serve its plugin configurations (invariant I25 in
-//! ARCHITECTURE.md).
+//! Lets a change end only when Kong's workers serve its plugin configurations (invariant I25).
 //!
-//! Kong's workers take a while to use a plugin configuration (an *entity*) after it was written;
-//! see [`super::propagation`].
+//! Kong's workers take a while to use a configuration after it was written; see
+//! [`super::propagation`].
 //!
-//! After its last step, an operation may also be *finishing*: the nodes that write the managed
-//! configurations of its plugin compare them with Kong once more. The operation waits for that, and
-//! records the configurations that clients do not get as *unserved*.
+//! After the last step, the nodes that write the managed configurations of the plugin may compare
+//! them with Kong once more (`Configs::finishing`). The operation waits for that, and records the
+//! configurations that clients do not get.
 
 use std::collections::BTreeMap;
 use std::slice;
@@ -23,7 +22,7 @@ use super::configs;
 use super::data_planes::{self, WaitUntil};
 use super::fleet::Liveness;
 use super::propagation::check_group_propagation;
-use super::round::PlanningRound;
+use super::round::{Decision, PlanningRound};
 use super::traffic::node_traffic::NodeTraffic;
 use super::waiting::WaitingOn;
 
@@ -35,68 +34,43 @@ const UPGRADE_DEADLINE_MS: u64 = 60_000;
 const UNKNOWN_CONFIGS: &str = "";
 
 /// Ends an operation whose steps are over, once its configurations are served or cannot be.
-pub(super) fn plan_finish(round: &mut PlanningRound<'_>) -> Option<Command> {
+pub(super) fn decide_finish(round: &PlanningRound<'_>) -> Decision {
     let operation = round.operation;
-    if let Some(waiting) = check_recreated_entities(round) {
-        return round.wait(waiting);
+    // The last step may have re-created configurations only moments ago.
+    if let Some(last_step) = operation.steps.last()
+        && last_step.kind == StepKind::Attach
+        && let Some(written_at) = last_step.finished_at
+        && let Some(waiting) = check_group_propagation(round, written_at)
+    {
+        return Decision::wait([waiting]);
     }
+    let Some(group) = round.state.groups.get(&operation.group) else {
+        return Decision::default();
+    };
 
-    let group = round.state.groups.get(&operation.group)?;
-    match collect_unserved(round, group) {
-        Ok(unserved) => Some(Command::FinishOperation {
-            operation: operation.id.clone(),
-            phase: operation.final_phase(),
-            unserved,
-        }),
-        Err(waiting) => round.wait(waiting),
-    }
-}
-
-/// Returns the wait for Kong's workers, if the last step has re-created entities only moments ago.
-fn check_recreated_entities(round: &PlanningRound<'_>) -> Option<WaitingOn> {
-    let last_step = round.operation.steps.last()?;
-    let recreates_entities = last_step.kind == StepKind::Attach;
-    if !recreates_entities {
-        return None;
-    }
-    check_group_propagation(round, last_step.finished_at?)
-}
-
-/// Collects the plugin's managed configurations that clients do not get, by id. Returns a reason to
-/// wait instead while a writer may still finish.
-fn collect_unserved(
-    round: &PlanningRound<'_>,
-    group: &Group,
-) -> Result<BTreeMap<String, Failure>, WaitingOn> {
-    let operation = round.operation;
+    let configs = &group.configs;
     let mut unserved = BTreeMap::new();
-    let is_finishing = group
-        .configs
-        .finishing
-        .contains_key(operation.plugin.as_str());
-    if !is_finishing {
-        return Ok(unserved);
-    }
-
-    // An *excused* node is one that the operation continues without.
-    let writers = configs::writers(round.state, &operation.group, &group.configs);
-    for node in writers.filter(|node| !operation.interventions.excused.contains_key(*node)) {
-        let report = configs::report_of(round.state, round.fleet, &group.configs, node);
-        if let Some(obstacle) = find_obstacle(round, group, node, report) {
-            if is_worth_waiting_for(round, &obstacle) {
-                return Err(WaitingOn {
-                    node: Some(node.clone()),
-                    reason: obstacle.code,
-                    message: obstacle.message,
-                    since: operation.last_progress_at(),
-                });
+    if configs.finishing.contains_key(operation.plugin.as_str()) {
+        let writers = configs::writers(round.state, &operation.group, configs);
+        for node in writers.filter(|node| !operation.is_excused(node)) {
+            let report = configs::report_of(round.state, round.fleet, configs, node);
+            if let Some(obstacle) = find_obstacle(round, group, node, report) {
+                if is_worth_waiting_for(round, &obstacle) {
+                    let since = operation.last_progress_at();
+                    let wait = WaitingOn::new(Some(node), obstacle.code, obstacle.message, since);
+                    return Decision::wait([wait]);
+                }
+                unserved.insert(UNKNOWN_CONFIGS.to_owned(), obstacle);
+            } else if let Some(report) = report {
+                unserved.extend(find_refused_configs(round, report));
             }
-            unserved.insert(UNKNOWN_CONFIGS.to_owned(), obstacle);
-        } else if let Some(report) = report {
-            unserved.extend(find_refused_configs(round, report));
         }
     }
-    Ok(unserved)
+    Decision::propose(Command::FinishOperation {
+        operation: operation.id.clone(),
+        phase: operation.final_phase(),
+        unserved,
+    })
 }
 
 /// Why the configurations that `node` writes may not be served yet.
@@ -136,20 +110,22 @@ fn find_obstacle(
 /// Other data planes do not count. They get the release from another operation, and may reject the
 /// configurations until then.
 fn find_lagging_data_plane(round: &PlanningRound<'_>, report: &ConfigReport) -> Option<Failure> {
-    let PlanningRound {
-        state,
-        fleet,
-        now,
-        operation,
-        ..
-    } = *round;
     // `late` lists the data planes that lack the last write. `find_lagging` skips those that have
     // stopped serving. It returns only its first match, so pass them one at a time.
     let lagging_planes = report.late.iter().filter_map(|late| {
-        data_planes::find_lagging(state, fleet, now, slice::from_ref(late), WaitUntil::Stopped)
+        data_planes::find_lagging(
+            round.state,
+            round.fleet,
+            round.now,
+            slice::from_ref(late),
+            WaitUntil::Stopped,
+        )
     });
     for plane in lagging_planes {
-        if plane.node.is_some_and(|node| has_release(operation, node)) {
+        if plane
+            .node
+            .is_some_and(|node| has_release(round.operation, node))
+        {
             return Some(Failure::new(data_planes::BEHIND, plane.message));
         }
     }

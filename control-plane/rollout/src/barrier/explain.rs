@@ -1,8 +1,8 @@
-//! Tells users why a step still waits for a node that was told to act (*dispatched*).
+//! Tells users why a step still waits for a node that was told to act.
 //!
 //! The first of these reasons wins: the agent is unreachable, the whole node has a problem, or the
-//! work on the plugin is blocked or unfinished. The node's *answer* is the status of the plugin
-//! that its agent reports for this step.
+//! work on the plugin is blocked or unfinished. `answer` is the status of the plugin that the agent
+//! reports for this step.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::name::NodeId;
@@ -23,12 +23,6 @@ pub(super) fn explain_wait(
     since: Timestamp,
 ) -> WaitingOn {
     let node = joined.node;
-    let waiting = |reason: Code, message: String, since| WaitingOn {
-        node: Some(node.clone()),
-        reason,
-        message,
-        since,
-    };
 
     // Liveness comes first: the last report of an unreachable agent may be out of date.
     if round.fleet.liveness_of(joined.report, round.now) != Liveness::Live {
@@ -37,12 +31,12 @@ pub(super) fn explain_wait(
             "the agent of {node} has not been heard for {} s",
             round.now.since(last_seen) / 1000
         );
-        return waiting(Code::AGENT_UNREACHABLE, message, last_seen);
+        return WaitingOn::new(Some(node), Code::AGENT_UNREACHABLE, message, last_seen);
     }
 
     let status = joined.report.map(|report| &report.status);
     if let Some(problem) = status.and_then(|status| find_node_problem(round, status, since)) {
-        return waiting(problem.code.clone(), problem.message.clone(), since);
+        return WaitingOn::new(Some(node), problem.code.clone(), &problem.message, since);
     }
 
     let kong = status.map(|status| status.kong.state).unwrap_or_default();
@@ -50,7 +44,7 @@ pub(super) fn explain_wait(
     let reports_kong_down =
         round.operation.kind == OperationKind::Remove || round.now.since(since) > GRACE_MS;
     let (code, message) = describe_progress(node, answer, kong, reports_kong_down);
-    waiting(code, message, since)
+    WaitingOn::new(Some(node), code, message, since)
 }
 
 /// Finds a problem of the whole node: its database, its disk, or its load balancer's hooks.

@@ -42,7 +42,7 @@ pub(crate) fn check_removal_barrier(round: &PlanningRound<'_>, step: &Step) -> V
     operation
         .dispatched_nodes(&[StepKind::Disable])
         .iter()
-        .filter(|node| !operation.interventions.excused.contains_key(*node))
+        .filter(|node| !operation.is_excused(node))
         // A node that has gone cannot be asked any more.
         .filter(|node| round.state.nodes.contains_key(*node) && !operation.has_departed(node))
         .filter_map(|node| check_old_workers(round, node, since))
@@ -73,10 +73,5 @@ fn check_old_workers(
     } else {
         Code::AGENT_UNREACHABLE
     };
-    Some(WaitingOn {
-        node: Some(node.clone()),
-        reason,
-        message,
-        since,
-    })
+    Some(WaitingOn::new(Some(node), reason, message, since))
 }

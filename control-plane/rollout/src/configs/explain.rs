@@ -1,7 +1,7 @@
 //! Tells users what the newest revision of a group's plugin configurations waits for.
 //!
-//! One node, the *applier*, writes the revision to Kong's database. In a group with declarative
-//! files (`in_files`), every node is a *writer*. Afterwards the leader *watches* the traffic.
+//! One node, the `applier`, writes the revision to Kong's database. In a group with declarative files
+//! (`in_files`), every node writes its own. Afterwards the leader watches the traffic.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::configs::ConfigReport;
@@ -35,82 +35,40 @@ pub fn explain_wait(
     }
 
     // Holds come first: they block the write whatever the nodes report.
-    let delay = if let Some(hold) = find_hold(state, group, configs) {
-        hold
-    } else if let Some((applier, _)) = &configs.applier
-        && fleet.can_write_configs(applier, now)
-    {
-        let writer = find_unfinished_writer(state, fleet, group, configs).unwrap_or(applier);
-        explain_writer(state, fleet, now, configs, writer)
-    } else {
-        explain_missing_applier(state, fleet, now, group)
-    };
-    Some(WaitingOn {
-        node: delay.node,
-        reason: delay.reason,
-        message: delay.message,
-        since: newest.at,
-    })
-}
-
-/// Why a revision is not in Kong yet.
-struct Delay {
-    node: Option<NodeId>,
-    reason: Code,
-    message: String,
-}
-
-impl Delay {
-    fn new(node: Option<&NodeId>, reason: Code, message: String) -> Self {
-        Self {
-            node: node.cloned(),
-            reason,
-            message,
-        }
-    }
-}
-
-/// Finds a *hold*, a person's order not to change the group or a node. A node's hold is reported
-/// only with declarative files, where no other node can write in its place.
-fn find_hold(state: &ClusterState, group: &GroupName, configs: &Configs) -> Option<Delay> {
+    let since = newest.at;
     if state.is_group_held(group) {
         let message = format!("group {group} is held; to continue: kctl group unhold {group}");
-        return Some(Delay::new(None, Code::GROUP_HELD, message));
+        return Some(WaitingOn::new(None, Code::GROUP_HELD, message, since));
     }
-    if !configs.in_files {
-        return None;
+    // With a database, another node can write in place of a held one.
+    let nodes = || state.staying_nodes_of(group).map(|(node, _)| node);
+    if configs.in_files
+        && let Some(node) = nodes().find(|node| state.is_held(node))
+    {
+        let message = format!("node {node} is held; to continue: kctl node unhold {node}");
+        return Some(WaitingOn::new(Some(node), Code::NODE_HELD, message, since));
     }
-    let (node, _) = state
-        .staying_nodes_of(group)
-        .find(|(_, node)| node.hold.is_some())?;
-    let message = format!("node {node} is held; to continue: kctl node unhold {node}");
-    Some(Delay::new(Some(node), Code::NODE_HELD, message))
-}
 
-/// Says whether another node can take over.
-fn explain_missing_applier(
-    state: &ClusterState,
-    fleet: &Fleet,
-    now: Timestamp,
-    group: &GroupName,
-) -> Delay {
-    let mut nodes = state.staying_nodes_of(group);
-    if nodes.any(|(node, _)| fleet.can_write_configs(node, now)) {
-        let message = "a node is about to write the configurations".to_owned();
-        return Delay::new(None, Code::IN_PROGRESS, message);
+    if let Some(applier) = configs.applier_node()
+        && fleet.can_write_configs(applier, now)
+    {
+        let unfinished = writers(state, group, configs).find(|node| {
+            !report_of(state, fleet, configs, node).is_some_and(ConfigReport::is_done)
+        });
+        let writer = unfinished.unwrap_or(applier);
+        return Some(explain_writer(state, fleet, now, configs, writer, since));
+    }
+    if nodes().any(|node| fleet.can_write_configs(node, now)) {
+        let message = "a node is about to write the configurations";
+        return Some(WaitingOn::new(None, Code::IN_PROGRESS, message, since));
     }
     let message = format!("no node of group {group} with a running Admin API can be reached");
-    Delay::new(None, Code::ADMIN_API_UNREACHABLE, message)
-}
-
-fn find_unfinished_writer<'a>(
-    state: &'a ClusterState,
-    fleet: &Fleet,
-    group: &'a GroupName,
-    configs: &'a Configs,
-) -> Option<&'a NodeId> {
-    writers(state, group, configs)
-        .find(|node| !report_of(state, fleet, configs, node).is_some_and(ConfigReport::is_done))
+    Some(WaitingOn::new(
+        None,
+        Code::ADMIN_API_UNREACHABLE,
+        message,
+        since,
+    ))
 }
 
 fn explain_writer(
@@ -119,7 +77,8 @@ fn explain_writer(
     now: Timestamp,
     configs: &Configs,
     node: &NodeId,
-) -> Delay {
+    since: Timestamp,
+) -> WaitingOn {
     let report = report_of(state, fleet, configs, node);
     // A writer that has finished still waits for the running data planes that lack the revision.
     if let Some(report) = report
@@ -127,16 +86,13 @@ fn explain_writer(
         && let Some(plane) =
             data_planes::find_lagging(state, fleet, now, &report.late, WaitUntil::Stopped)
     {
-        return Delay::new(plane.node, data_planes::BEHIND, plane.message);
+        return WaitingOn::new(plane.node, data_planes::BEHIND, plane.message, since);
     }
     if let Some(obstacle) = report.and_then(|report| report.waiting.as_ref()) {
-        return Delay::new(Some(node), obstacle.code.clone(), obstacle.message.clone());
+        return WaitingOn::new(Some(node), obstacle.code.clone(), &obstacle.message, since);
     }
-    Delay::new(
-        Some(node),
-        Code::IN_PROGRESS,
-        describe_writing(node, report),
-    )
+    let message = describe_writing(node, report);
+    WaitingOn::new(Some(node), Code::IN_PROGRESS, message, since)
 }
 
 /// Describes the progress of a node that is writing without any obstacle.

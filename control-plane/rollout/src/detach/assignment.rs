@@ -1,10 +1,8 @@
-//! Keeps an *applier* assigned to an operation: the one node that deletes or re-creates the
-//! plugin's configurations (*entities*) through Kong's Admin API.
+//! Keeps an *applier* assigned to an operation: the one node that deletes or re-creates the plugin's
+//! configurations (`entities`) through Kong's Admin API.
 //!
 //! The applier works under a lease. If it becomes unreachable, another node takes over only after
 //! that lease has expired.
-//!
-//! `round.wait` and `round.wait_for` record a reason to wait, and return no command.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +15,7 @@ use kctl_state::state::operation::{EntityWork, StepKind};
 use crate::applier::{self, Choice, CurrentApplier};
 use crate::fleet::Liveness;
 use crate::limits;
-use crate::round::PlanningRound;
+use crate::round::{Decision, PlanningRound};
 use crate::waiting::WaitingOn;
 
 /// Whether the node belongs to the cluster and can work on Kong's Admin API now.
@@ -42,10 +40,7 @@ fn can_be_applier(round: &PlanningRound<'_>, node: &NodeId) -> bool {
 
 /// Assigns an applier if the operation has none that can work, and adds it to `appliers`, the
 /// appliers of all operations.
-pub(super) fn plan_applier(
-    round: &mut PlanningRound<'_>,
-    appliers: &mut BTreeSet<NodeId>,
-) -> Option<Command> {
+pub(super) fn decide(round: &PlanningRound<'_>, appliers: &mut BTreeSet<NodeId>) -> Decision {
     let operation = round.operation;
 
     // Only an unreachable applier may still be writing. The other reason to replace an applier is
@@ -58,7 +53,7 @@ pub(super) fn plan_applier(
     let successors = match applier::choose(round.fleet, round.now, current, candidates, |node| {
         can_be_applier(round, node)
     }) {
-        Choice::Keep => return None,
+        Choice::Keep => return Decision::default(),
         Choice::AwaitLease(node) => {
             let message =
                 format!("{node} may still work on plugin configurations until its lease expires");
@@ -70,23 +65,23 @@ pub(super) fn plan_applier(
     // Without a successor, an applier that only lacks the plugin keeps the task.
     let is_current_reachable = current.is_some_and(|applier| is_reachable(round, applier.node));
     if successors.is_empty() && is_current_reachable {
-        return None;
+        return Decision::default();
     }
     assign_one_of(round, &successors, appliers)
 }
 
 fn assign_one_of(
-    round: &mut PlanningRound<'_>,
+    round: &PlanningRound<'_>,
     successors: &[&NodeId],
     appliers: &mut BTreeSet<NodeId>,
-) -> Option<Command> {
+) -> Decision {
     let operation = round.operation;
     // The first applier begins the removal, so it waits while a person has paused the group, or
     // its maintenance window is closed. Later changes of the applier are always allowed.
     if operation.is_untouched()
         && let Some(waiting) = limits::check_group_open(round, StepKind::Detach)
     {
-        return round.wait(waiting);
+        return Decision::wait([waiting]);
     }
 
     // An older agent works on one task at a time, so a node without a task is preferred.
@@ -95,7 +90,7 @@ fn assign_one_of(
         return wait_for_admin_api(round);
     };
     appliers.insert(node.clone());
-    Some(Command::AssignApplier {
+    Decision::propose(Command::AssignApplier {
         operation: operation.id.clone(),
         node: node.clone(),
         replaces: operation.applier.as_ref().map(|applier| applier.grant),
@@ -103,7 +98,7 @@ fn assign_one_of(
 }
 
 /// Reports why no node can be the applier.
-fn wait_for_admin_api(round: &mut PlanningRound<'_>) -> Option<Command> {
+fn wait_for_admin_api(round: &PlanningRound<'_>) -> Decision {
     let operation = round.operation;
     let nodes: Vec<_> = round
         .state
@@ -113,21 +108,13 @@ fn wait_for_admin_api(round: &mut PlanningRound<'_>) -> Option<Command> {
     if nodes.is_empty() {
         let message = format!("no node of group {} has an Admin API", operation.group);
         let since = operation.last_progress_at();
-        round.waiting.push(WaitingOn {
-            node: None,
-            reason: Code::NO_ADMIN_API,
-            message,
-            since,
-        });
+        return Decision::wait([WaitingOn::new(None, Code::NO_ADMIN_API, message, since)]);
     }
-    for (node, _) in nodes {
-        let message = format!(
-            "no node of group {} with a running Admin API can be reached",
-            operation.group
-        );
-        round.wait_for(node, unreachable_code(round, node), message);
-    }
-    None
+    let group = &operation.group;
+    Decision::wait(nodes.into_iter().map(|(node, _)| {
+        let message = format!("no node of group {group} with a running Admin API can be reached");
+        round.waiting_on(node, unreachable_code(round, node), message)
+    }))
 }
 
 fn unreachable_code(round: &PlanningRound<'_>, node: &NodeId) -> Code {

@@ -1,14 +1,11 @@
-//! Plans the *detach* step of a removal, which deletes the plugin's configurations (*entities*).
+//! Plans the step `Detach` of a removal, which deletes the plugin's configurations (`entities`).
 //!
 //! 1. One node, the *applier*, scans Kong and saves the entities that it finds.
-//! 2. The leader *records* their ids in the log, which allows the applier to delete them.
-//! 3. The step passes its *barrier* after two complete scans that find nothing, once Kong's workers
-//!    have had time to notice.
+//! 2. The leader records their ids in the log, which allows the applier to delete them.
+//! 3. The step ends after two complete scans that find nothing, once Kong's workers have had time to
+//!    notice.
 //!
-//! `--step` pauses the operation before the barrier, because a barrier that was passed days ago
-//! proves nothing.
-//!
-//! `round.wait` and `round.wait_for` record a reason to wait, and return no command.
+//! `--step` pauses the operation before the step ends, because a scan from days ago proves nothing.
 
 use std::collections::BTreeMap;
 
@@ -21,12 +18,11 @@ use kctl_state::state::command::Command;
 use kctl_state::state::operation::Operation;
 
 use super::{
-    applier_report, find_operation_ahead, has_only_data_planes, wait_for_plane,
-    waiting_on_recreated_entities,
+    applier_report, check_data_planes, find_operation_ahead, has_only_data_planes,
+    wait_for_recreated_entities,
 };
-use crate::data_planes::{self, WaitUntil};
-use crate::fleet::AgentReport;
-use crate::round::PlanningRound;
+use crate::data_planes::WaitUntil;
+use crate::round::{Decision, PlanningRound};
 use crate::waiting::WaitingOn;
 use crate::{propagation, traffic};
 
@@ -35,65 +31,47 @@ const MAX_RERECORDED: u32 = 9;
 
 /// The detach step: records the entities that a scan found, has them deleted, and ends once scans
 /// find none.
-pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
+pub(crate) fn decide_step(round: &PlanningRound<'_>) -> Decision {
     let operation = round.operation;
 
     // A group of data planes has no entities to delete, and no Admin API for an applier.
     if has_only_data_planes(round) {
-        return Some(end_step_command(
-            round,
-            explain_skipped_scan(operation).into(),
-        ));
+        return end_step(round, explain_skipped_scan(operation).into());
     }
 
-    // An earlier part of the round assigns the applier. Without one, there is nothing to plan.
-    let applier = operation.applier.as_ref()?.node.clone();
+    // An earlier rule assigns the applier. Without one, there is nothing to plan.
+    let Some(applier) = operation.applier_node() else {
+        return Decision::default();
+    };
     // Wait for a scan for the applier's current task. An older scan may have missed entities.
     let Some((scan, agent_report)) = applier_report(round) else {
-        return wait_for_scan(round, &applier);
+        return wait_for_scan(round, applier);
     };
     if let Some(obstacle) = &scan.waiting {
-        return wait_for_obstacle(round, &applier, obstacle);
+        return wait_for_obstacle(round, applier, obstacle);
     }
 
     // The applier's scan covers only its own Kong.
     // Data planes and other nodes' declarative files may still have the plugin.
-    if let Some(late) = data_planes::find_lagging(
-        round.state,
-        round.fleet,
-        round.now,
-        &scan.late,
-        WaitUntil::Gone,
-    ) {
-        return wait_for_plane(round, late);
+    if let Some(waiting) = check_data_planes(round, scan, WaitUntil::Gone) {
+        return Decision::wait([waiting]);
     }
-    let declaring_nodes = find_other_declaring_nodes(round, &applier);
+    let declaring_nodes = find_other_declaring_nodes(round, applier);
     if !declaring_nodes.is_empty() {
-        for node in declaring_nodes {
+        return Decision::wait(declaring_nodes.into_iter().map(|node| {
             let message = describe_declaration(round, node);
-            round.wait_for(node, Code::DECLARED_IN_FILE, message);
-        }
-        return None;
+            round.waiting_on(node, Code::DECLARED_IN_FILE, message)
+        }));
     }
 
-    plan_deletion(round, &applier, scan, agent_report)
-}
-
-/// Records the entities of the scan, and waits until the applier has deleted them.
-fn plan_deletion(
-    round: &mut PlanningRound<'_>,
-    applier: &NodeId,
-    scan: &EntityReport,
-    agent_report: &AgentReport,
-) -> Option<Command> {
     let unrecorded = find_unrecorded_entities(round.operation, scan);
     if !unrecorded.is_empty() {
-        return plan_recording(round, applier, scan, unrecorded);
+        return decide_recording(round, applier, scan, unrecorded);
     }
 
     // All entities found are recorded. Wait until consecutive scans find none.
     match agent_report.empty_since.get(&round.operation.id) {
-        Some(empty_since) => plan_detach_barrier(round, *empty_since),
+        Some(empty_since) => decide_end(round, *empty_since),
         None => {
             let configurations = plural::count(scan.entities.len(), "plugin configuration");
             let message = format!("{applier} is deleting {configurations}");
@@ -111,7 +89,7 @@ fn explain_skipped_scan(operation: &Operation) -> &'static str {
     }
 }
 
-fn wait_for_scan(round: &mut PlanningRound<'_>, applier: &NodeId) -> Option<Command> {
+fn wait_for_scan(round: &PlanningRound<'_>, applier: &NodeId) -> Decision {
     let message = match find_operation_ahead(round) {
         Some(Operation { id, plugin, .. }) => {
             format!("{applier} first works for {plugin}: kctl operation status {id}")
@@ -121,11 +99,7 @@ fn wait_for_scan(round: &mut PlanningRound<'_>, applier: &NodeId) -> Option<Comm
     round.wait_for(applier, Code::IN_PROGRESS, message)
 }
 
-fn wait_for_obstacle(
-    round: &mut PlanningRound<'_>,
-    applier: &NodeId,
-    obstacle: &Failure,
-) -> Option<Command> {
+fn wait_for_obstacle(round: &PlanningRound<'_>, applier: &NodeId, obstacle: &Failure) -> Decision {
     // kctl deletes its own entries from a declarative file, unless the node is on hold.
     let is_in_managed_file = obstacle.code == Code::DECLARED_IN_FILE
         && round.state.has_configs_in_files(&round.operation.group);
@@ -136,8 +110,8 @@ fn wait_for_obstacle(
     round.wait_for(applier, obstacle.code.clone(), obstacle.message.clone())
 }
 
-/// Finds the nodes besides the applier whose declarative configuration still has the plugin. Only
-/// *staying* nodes count: those that are neither leaving, nor ephemeral and silent.
+/// Finds the nodes besides the applier whose declarative configuration still has the plugin. Nodes
+/// that are leaving the cluster or have probably gone do not count.
 fn find_other_declaring_nodes<'a>(round: &PlanningRound<'a>, applier: &NodeId) -> Vec<&'a NodeId> {
     let plugin = round.operation.plugin.as_str();
     round
@@ -189,22 +163,22 @@ fn find_unrecorded_entities(
 
 /// Records entities once the applier has saved them. It deletes only recorded ones, so a rollback
 /// always has their copies.
-fn plan_recording(
-    round: &mut PlanningRound<'_>,
+fn decide_recording(
+    round: &PlanningRound<'_>,
     applier: &NodeId,
     scan: &EntityReport,
     unrecorded: BTreeMap<String, String>,
-) -> Option<Command> {
+) -> Decision {
     let operation = round.operation;
     if operation.rerecorded >= MAX_RERECORDED {
-        return round.wait(waiting_on_recreated_entities(round, unrecorded.len()));
+        return wait_for_recreated_entities(round, unrecorded.len());
     }
     let Some(saved) = scan.saved else {
         let found = plural::count(unrecorded.len(), "plugin configuration");
         let message = format!("{applier} is saving {found} before it deletes any");
         return round.wait_for(applier, Code::IN_PROGRESS, message);
     };
-    Some(Command::RecordEntities {
+    Decision::propose(Command::RecordEntities {
         operation: operation.id.clone(),
         step: operation.cursor,
         entities: unrecorded,
@@ -212,18 +186,18 @@ fn plan_recording(
     })
 }
 
-/// Passes the detach barrier, or pauses before it. Scans have found no entity since `empty_since`.
-fn plan_detach_barrier(round: &mut PlanningRound<'_>, empty_since: Timestamp) -> Option<Command> {
+/// Ends the step, or pauses before that. Scans have found no entity since `empty_since`.
+fn decide_end(round: &PlanningRound<'_>, empty_since: Timestamp) -> Decision {
     let operation = round.operation;
 
     // The next step reloads Kong. Its new workers must not find the entities in a read replica.
     if let Some(waiting) = check_read_replicas(round, empty_since) {
-        return round.wait(waiting);
+        return Decision::wait([waiting]);
     }
 
     // Watch how the traffic fares without the configurations.
     if let Some(waiting) = traffic::removal::check_watch_after_detach(round, empty_since) {
-        return round.wait(waiting);
+        return Decision::wait([waiting]);
     }
 
     // Ask for approval last, so that the operation pauses only when detaching is complete.
@@ -232,12 +206,11 @@ fn plan_detach_barrier(round: &mut PlanningRound<'_>, empty_since: Timestamp) ->
         if !operation.entities.is_empty()
             && let Some(waiting) = propagation::check_group_propagation(round, empty_since)
         {
-            return round.wait(waiting);
+            return Decision::wait([waiting]);
         }
-        let failed_node = None;
-        return Some(round.pause_command(cause, failed_node));
+        return Decision::propose(round.pause_command(cause, None));
     }
-    Some(end_step_command(round, summarize_deletion(round)))
+    end_step(round, summarize_deletion(round))
 }
 
 fn summarize_deletion(round: &PlanningRound<'_>) -> String {
@@ -252,11 +225,10 @@ fn summarize_deletion(round: &PlanningRound<'_>) -> String {
     format!("{deleted}, 0 references left (checked twice)")
 }
 
-/// The command that ends the detach step.
-fn end_step_command(round: &PlanningRound<'_>, summary: String) -> Command {
+fn end_step(round: &PlanningRound<'_>, summary: String) -> Decision {
     let traffic_summary = None;
     let required_scan = None;
-    round.advance_command(summary, traffic_summary, required_scan)
+    Decision::propose(round.advance_command(summary, traffic_summary, required_scan))
 }
 
 /// Returns the wait while workers may still load deleted entities from a read replica of Kong's
@@ -272,10 +244,10 @@ fn check_read_replicas(round: &PlanningRound<'_>, empty_since: Timestamp) -> Opt
     let seconds = lag_ms.div_ceil(1000);
     let message =
         format!("up to {seconds} s until no worker uses the deleted configurations any more");
-    Some(WaitingOn {
-        node: None,
-        reason: Code::PROPAGATION,
+    Some(WaitingOn::new(
+        None,
+        Code::PROPAGATION,
         message,
-        since: empty_since,
-    })
+        empty_since,
+    ))
 }

@@ -162,6 +162,6 @@ fn find_writer<'a>(group: &'a Group, part: Part<'a>) -> Option<&'a NodeId> {
             find_applier_or_substitute(operation)
         }
         Part::Release(_) => None,
-        Part::Configs(_) => group.configs.applier.as_ref().map(|(node, _)| node),
+        Part::Configs(_) => group.configs.applier_node(),
     }
 }

@@ -91,8 +91,8 @@ pub fn list_configuring_groups<'a>(
     let cluster = hybrid_cluster(fleet, node);
     let mut groups = Vec::new();
     for (name, group) in &state.groups {
-        let applier = group.configs.applier.as_ref();
-        let configured_cluster = applier.and_then(|(applier, _)| hybrid_cluster(fleet, applier));
+        let applier = group.configs.applier_node();
+        let configured_cluster = applier.and_then(|applier| hybrid_cluster(fleet, applier));
         if Some(name) == own_group || (cluster.is_some() && configured_cluster == cluster) {
             groups.push((name, group));
         }

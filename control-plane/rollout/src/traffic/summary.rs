@@ -150,8 +150,7 @@ fn describe_rollback(round: &PlanningRound<'_>) -> Option<String> {
     for node in &changed_nodes {
         let traffic = node.traffic;
         // The last report of an excused node may be from long before its rollback.
-        let is_excused = operation.interventions.excused.contains_key(traffic.node);
-        has_gap |= is_excused || !node.has_complete_counts();
+        has_gap |= operation.is_excused(traffic.node) || !node.has_complete_counts();
         total += node.since_change();
         release_errors += traffic
             .report

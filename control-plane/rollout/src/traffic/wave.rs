@@ -2,7 +2,7 @@
 //!
 //! - [`plan_stop`] fails the nodes on which the release does harm, or a probe has failed.
 //! - [`check_watches`] delays a wave until each of its nodes was watched for long enough.
-//! - [`evaluate_gate`] stops a first wave that faults have kept from being watched.
+//! - [`decide_unseen`] stops a first wave that faults have kept from being watched.
 //!
 //! A [`Watch`] is what one agent has counted since its Kong loaded the release. The [`PartWatch`]
 //! compares the nodes' traffic before and after that.
@@ -29,7 +29,7 @@ use crate::waiting::WaitingOn;
 
 pub(crate) use self::failures::plan_stop;
 pub(super) use self::plugin_use::is_plugin_in_use;
-pub(crate) use self::unseen::{evaluate_gate, needs_evidence};
+pub(crate) use self::unseen::{decide_unseen, needs_evidence};
 
 /// Returns `None` unless `step` is a watched wave of an install or upgrade.
 pub(crate) fn watch<'a>(round: &PlanningRound<'a>, step: &Step) -> Option<PartWatch<'a>> {
@@ -54,7 +54,6 @@ fn check_batch(round: &PlanningRound<'_>) -> Option<WaitingOn> {
     batch::siblings(round.state, round.operation).find_map(|other| {
         let other_round = PlanningRound {
             operation: other,
-            waiting: Vec::new(),
             ..*round
         };
         let wave = other.current_step()?;

@@ -14,17 +14,17 @@ use kctl_state::state::operation::{PauseCause, Step};
 use super::{choose_watch_length, is_enforced, is_plugin_in_use, is_watched_wave, reported_watch};
 use crate::fleet::Liveness;
 use crate::gate;
-use crate::round::{PlanningRound, WaveGate};
+use crate::round::{Decision, PlanningRound};
 use crate::traffic::find_log_fault;
 use crate::traffic::watch::WatchLength;
 
 /// An agent reports the end of a fault within this time.
 const REPORT_DELAY_MS: u64 = 2_000;
 
-/// Decides whether a wave may pass once its watches are over.
-pub(crate) fn evaluate_gate(round: &mut PlanningRound<'_>, wave: &Step) -> WaveGate {
+/// Returns what keeps a wave from passing although its watches are over.
+pub(crate) fn decide_unseen(round: &PlanningRound<'_>, wave: &Step) -> Option<Decision> {
     if !needs_evidence(round, wave) {
-        return WaveGate::Pass;
+        return None;
     }
     let mut is_any_down = false;
     let mut first_fault = None;
@@ -35,26 +35,25 @@ pub(crate) fn evaluate_gate(round: &mut PlanningRound<'_>, wave: &Step) -> WaveG
             is_any_down |= !is_idle;
         } else if let Some(fault) = find_log_fault(round.fleet, node) {
             if watch.is_some_and(|watch| watch.probes_passed > 0) {
-                return WaveGate::Pass;
+                return None;
             }
             if !is_idle {
                 first_fault.get_or_insert((node, fault));
             }
         } else if watch.is_some() && !is_idle {
             // The agent has seen the node's requests.
-            return WaveGate::Pass;
+            return None;
         }
     }
-    if let Some((node, fault)) = first_fault {
-        let gate = pause_for_log_fault(round, node, fault);
-        if !matches!(gate, WaveGate::Pass) {
-            return gate;
-        }
+    if let Some((node, fault)) = first_fault
+        && let Some(decision) = pause_for_log_fault(round, node, fault)
+    {
+        return Some(decision);
     }
     if is_any_down {
-        return gate::check_health(round, wave);
+        return gate::decide_health(round, wave);
     }
-    WaveGate::Pass
+    None
 }
 
 pub(super) fn is_down(round: &PlanningRound<'_>, node: &NodeId) -> bool {
@@ -77,23 +76,22 @@ pub(crate) fn needs_evidence(round: &PlanningRound<'_>, wave: &Step) -> bool {
 }
 
 /// Pauses once. A person who resumes without mending the fault goes on without the check.
-fn pause_for_log_fault(round: &mut PlanningRound<'_>, node: &NodeId, fault: &str) -> WaveGate {
+fn pause_for_log_fault(round: &PlanningRound<'_>, node: &NodeId, fault: &str) -> Option<Decision> {
     // Below this level, a note would not record the cause of the pause.
     if round.state.feature_level < Level::FIVE || Mutant::BlindWavePasses.is_planted() {
-        return WaveGate::Pass;
+        return None;
     }
     let notes = &round.operation.interventions.notes;
     let mut causes = notes.iter().flat_map(|note| &note.failure);
     if !causes.any(|cause| cause.code == Code::TRAFFIC_UNSEEN) {
         let message = format!("kctl cannot check the release on {node}: {fault}");
         let cause = PauseCause::Failure(Failure::new(Code::TRAFFIC_UNSEEN, message));
-        return WaveGate::Propose(round.pause_command(cause, Some(node)));
+        return Some(Decision::propose(round.pause_command(cause, Some(node))));
     }
     let resumed_at = notes.last().map(|note| note.at).unwrap_or_default();
     if round.fleet.last_seen(node).since(resumed_at) >= REPORT_DELAY_MS {
-        return WaveGate::Pass;
+        return None;
     }
     let message = format!("{node} is about to report whether it sees its logs again");
-    round.wait_for(node, Code::IN_PROGRESS, message);
-    WaveGate::Wait
+    Some(round.wait_for(node, Code::IN_PROGRESS, message))
 }

@@ -175,6 +175,16 @@ impl Operation {
         self.interventions.promoted == Some(self.cursor)
     }
 
+    /// Whether the operation goes on without the node.
+    pub fn is_excused(&self, node: &NodeId) -> bool {
+        self.interventions.excused.contains_key(node)
+    }
+
+    /// Whether the operation has met nodes that come and go by themselves, such as pods.
+    pub fn has_ephemeral_nodes(&self) -> bool {
+        self.churn.is_some()
+    }
+
     pub fn has_next_step(&self) -> bool {
         self.cursor + 1 < self.steps.len()
     }

@@ -182,7 +182,7 @@ fn decide(round: &PlanningRound<'_>, busy_nodes: &mut BusyNodes) -> Decision {
     if let Some(command) = despite_pause {
         return Decision::propose(command);
     }
-    if let Some(pause) = &operation.interventions.hold {
+    if let Some(pause) = &operation.interventions.pause {
         // Nodes that already act may finish; nothing else is decided.
         return Decision::wait([gate::describe_pause(operation, pause)])
             .or_else(|| barrier::decide_verdicts(round, step));

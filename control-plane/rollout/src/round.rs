@@ -121,7 +121,7 @@ impl<'a> PlanningRound<'a> {
     }
 
     pub fn pause_command(&self, cause: PauseCause, failed_node: Option<&NodeId>) -> Command {
-        Command::Hold {
+        Command::Pause {
             operation: self.operation.id.clone(),
             from: self.operation.cursor,
             cause,

@@ -236,7 +236,7 @@ fn run_handler(
             step,
             failures,
         } => progress::relapse(state, at, &operation, step, failures),
-        Command::Hold {
+        Command::Pause {
             operation,
             from,
             cause,

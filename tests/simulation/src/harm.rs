@@ -319,7 +319,7 @@ impl World {
                 format!("a harmful release passed its first wave: {}", wave.summary)
             },
         )?;
-        if let Some(pause) = &operation.interventions.hold {
+        if let Some(pause) = &operation.interventions.pause {
             let is_blind = matches!(&pause.cause, PauseCause::Failure(failure) if failure.code == Code::TRAFFIC_UNSEEN);
             require(LAW, is_blind, || format!("it paused for {pause:?}"))?;
             self.resume_blind_operation(id, is_harmful);

@@ -51,7 +51,7 @@ pub(super) fn mark_reordering(state: &mut ClusterState, at: LogStamp, events: &[
     let may_reorder = events.iter().any(|event| {
         matches!(
             event,
-            Event::Held { .. } | Event::Intervened { .. } | Event::FeatureLevelRaised { .. }
+            Event::Paused { .. } | Event::Intervened { .. } | Event::FeatureLevelRaised { .. }
         )
     });
     if !may_reorder || !is_ordered(state) {

@@ -5,7 +5,7 @@
 //! cannot change between check and effect. A retry or an abort brings its new steps along, and is
 //! rejected if the operation is no longer at the step `from` for which they were planned.
 //!
-//! A pause is stored under the name `hold`. A paused operation still records its nodes' results.
+//! A paused operation still records its nodes' results.
 
 mod abort;
 mod excuse;
@@ -162,7 +162,7 @@ pub(super) fn pause_by_policy(
     operation.interventions.notes.push(note);
     // Nodes that have vanished so far must not stop the operation again after this pause.
     forget_vanished_nodes(operation);
-    Ok(vec![Event::Held {
+    Ok(vec![Event::Paused {
         operation: id.to_owned(),
         step: from,
     }])
@@ -218,7 +218,7 @@ fn rejection_with_status_hint(id: &OperationId, code: Code, message: String) -> 
 
 fn mark_paused(operation: &mut Operation, at: LogStamp, cause: PauseCause) {
     operation.phase = Phase::Paused;
-    operation.interventions.hold = Some(OperationPause {
+    operation.interventions.pause = Some(OperationPause {
         cause,
         since: at.proposed_at,
     });
@@ -227,7 +227,7 @@ fn mark_paused(operation: &mut Operation, at: LogStamp, cause: PauseCause) {
 /// Lets a paused operation continue, whatever the cause was.
 fn unpause(operation: &mut Operation) {
     operation.phase = Phase::Progressing;
-    operation.interventions.hold = None;
+    operation.interventions.pause = None;
     // The person has seen which nodes vanished. They must not stop the operation again.
     forget_vanished_nodes(operation);
 }

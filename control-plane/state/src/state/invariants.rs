@@ -159,11 +159,11 @@ fn check_leaving_nodes(
     }
 }
 
-/// The phase agrees with the recorded hold or abort, no step waits for an excused node, and no step
+/// The phase agrees with the recorded pause or abort, no step waits for an excused node, and no step
 /// has passed with more failures than the policy allows.
 fn check_interventions(operation: &Operation, fail: &mut impl FnMut(&'static str, String)) {
     let interventions = &operation.interventions;
-    if (operation.phase == Phase::Paused) != interventions.hold.is_some() {
+    if (operation.phase == Phase::Paused) != interventions.pause.is_some() {
         fail("paused-iff-held", operation.id.to_string());
     }
     if interventions.aborted && operation.phase != Phase::RollingBack {

@@ -98,7 +98,7 @@ impl Command {
             Self::AdvanceCursor {
                 checked: Some(_), ..
             }
-            | Self::Hold {
+            | Self::Pause {
                 failed_node: Some(_),
                 ..
             }
@@ -132,7 +132,7 @@ impl Command {
             | Self::MintSealingKey { .. }
             | Self::FinishOperation { .. }
             | Self::Relapse { .. }
-            | Self::Hold { .. }
+            | Self::Pause { .. }
             | Self::Intervene { .. }
             | Self::ForgetLeftover { .. }
             | Self::AdmitMember { .. }

@@ -36,7 +36,7 @@ pub fn restore_from_backup(
         .collect();
     for id in &running_operations {
         if let Some(operation) = state.operations.get_mut(id) {
-            operation.interventions.hold = None;
+            operation.interventions.pause = None;
             operation.error = Some(Failure::new(Code::RESTORED, REASON));
         }
         lifecycle::end(state, at, id, Phase::Aborted);

@@ -55,7 +55,7 @@ pub(super) fn roll_back(
     let operation = operation_mut(state, id)?;
     operation.interventions.aborted = cause == RollbackCause::Abort;
     // A rollback ends any pause.
-    operation.interventions.hold = None;
+    operation.interventions.pause = None;
     operation.error = Some(error);
     if ends_at_once {
         operation.steps[from..]

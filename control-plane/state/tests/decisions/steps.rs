@@ -129,14 +129,14 @@ fn a_hold_after_a_step_that_the_policy_does_not_name_is_rejected() {
     world.remove();
     let operation = world.operation().id.clone();
     let from = world.operation().cursor;
-    // `Hold` is the leader's command to pause an operation. This removal has no `stop_after`.
-    let hold = Command::Hold {
+    // This removal has no `stop_after`.
+    let pause = Command::Pause {
         operation,
         from,
         cause: PauseCause::Step(StepKind::Detach),
         failed_node: None,
     };
-    assert_eq!(world.try_propose(hold).unwrap_err(), "SUPERSEDED");
+    assert_eq!(world.try_propose(pause).unwrap_err(), "SUPERSEDED");
 }
 
 /// The *Admin API fence* is the scan for entities that a removal needs before nodes without an

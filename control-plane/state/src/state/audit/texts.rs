@@ -321,7 +321,7 @@ pub(super) fn describe_command(command: &Command, level: Level) -> AuditDraft {
             operation_subject(operation),
             format!("step {step}: {}", join_with_commas(failures.keys())),
         ),
-        Command::Hold {
+        Command::Pause {
             operation,
             from: step,
             ..

@@ -53,7 +53,7 @@ pub(super) fn end_dry_run(
         || batch::find_irreversible_sibling(state, operation).is_some();
 
     let operation = operation_mut(state, id)?;
-    operation.interventions.hold = None;
+    operation.interventions.pause = None;
     for step in &mut operation.steps[operation.cursor..] {
         step.phase = StepPhase::Skipped;
     }

@@ -42,7 +42,7 @@ pub(super) fn pause(
 
 pub(super) fn resume(state: &mut ClusterState, id: &OperationId) -> Result<(), Rejection> {
     let operation = state.operation(id)?;
-    let Some(pause) = operation.interventions.hold.clone() else {
+    let Some(pause) = operation.interventions.pause.clone() else {
         return Err(rejection_with_status_hint(
             id,
             Code::OPERATION_NOT_PAUSED,
@@ -109,7 +109,7 @@ fn can_promote(operation: &Operation, index: usize) -> bool {
     if !is_wave_finished(operation, wave) || has_too_many_failures(operation, wave) {
         return false;
     }
-    match &operation.interventions.hold {
+    match &operation.interventions.pause {
         Some(pause) => matches!(pause.cause, PauseCause::Wave(_)),
         None => {
             let is_about_to_pause = matches!(

@@ -219,7 +219,8 @@ pub enum Command {
         failures: BTreeMap<NodeId, Failure>,
     },
     /// The policy pauses the operation: after a wave, or because nodes failed.
-    Hold {
+    #[serde(rename = "Hold")]
+    Pause {
         operation: OperationId,
         from: usize,
         cause: PauseCause,

@@ -97,7 +97,8 @@ pub enum Event {
         nodes: Vec<NodeId>,
     },
     /// The operation's policy has paused it.
-    Held {
+    #[serde(rename = "Held")]
+    Paused {
         operation: OperationId,
         step: usize,
     },

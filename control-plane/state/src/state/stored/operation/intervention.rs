@@ -81,7 +81,8 @@ pub struct RequestKey {
 #[serde(default)]
 pub struct Interventions {
     /// Set exactly while the operation is paused.
-    pub hold: Option<OperationPause>,
+    #[serde(rename = "hold")]
+    pub pause: Option<OperationPause>,
     /// The step whose wave a person promoted, so that nothing waits for it any longer.
     pub promoted: Option<usize>,
     pub excused: BTreeMap<NodeId, Excuse>,

@@ -19,7 +19,7 @@ use super::command::{Event, LogStamp, Rejection};
 use super::lifecycle;
 use super::model::ClusterState;
 use super::operation::{Operation, OperationKind, Phase, StepKind};
-use super::rejections::outdated;
+use super::rejections::superseded;
 
 /// Most operations in a batch; one reload should not bring in more.
 pub const MAX_BATCH: usize = 32;
@@ -197,7 +197,7 @@ pub(super) fn ensure_no_sibling_rolls_back(
     let Some(other) = rolled_back_sibling(state, operation) else {
         return Ok(());
     };
-    Err(outdated(format!(
+    Err(superseded(format!(
         "operation {} has to roll back with {} of the same batch",
         operation.id, other.id
     )))

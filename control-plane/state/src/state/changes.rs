@@ -27,7 +27,7 @@ use kctl_protocol::suggestion::SuggestedCommand;
 
 use super::command::{Command, Event, LogStamp, Rejection};
 use super::model::{ClusterState, Group};
-use super::rejections::{id_reused, outdated, unknown_group};
+use super::rejections::{id_reused, superseded, unknown_group};
 pub use super::stored::changes::{Change, ChangeStep};
 pub(super) use recording::{record_earlier_changes, record_parts, record_repair};
 
@@ -125,7 +125,7 @@ pub(super) fn start(
     if let Some(undone) = change.undoes {
         let undone = find_mut(record, undone)
             .filter(|undone| undone.count_parts() == undone_parts)
-            .ok_or_else(|| outdated(format!("change {undone} has moved on")))?;
+            .ok_or_else(|| superseded(format!("change {undone} has moved on")))?;
         stop(
             undone,
             Fault::new(Code::ABORTED, format!("change {number} undoes it")),
@@ -152,7 +152,7 @@ pub(super) fn advance(
         .get_mut(group)
         .and_then(|record| find_mut(record, number))
         .filter(|change| change.next_step().is_some() && change.started == step)
-        .ok_or_else(|| outdated(format!("change {number} is not at step {step}")))?;
+        .ok_or_else(|| superseded(format!("change {number} is not at step {step}")))?;
     match failure {
         Some(failure) => stop(change, failure),
         None => change.started += 1,
@@ -194,7 +194,7 @@ pub(super) fn ensure_not_stopped(state: &ClusterState, command: &Command) -> Res
             .iter()
             .any(|step| step.request_ids.contains(request_id))
         {
-            return Err(outdated(format!("change {} has stopped", change.number)));
+            return Err(superseded(format!("change {} has stopped", change.number)));
         }
     }
     Ok(())

@@ -32,7 +32,7 @@ use kctl_protocol::time::Timestamp;
 use super::changes::Change;
 use super::command::{Event, LogStamp, Rejection};
 use super::model::ClusterState;
-use super::rejections::{outdated, unknown_group};
+use super::rejections::{superseded, unknown_group};
 pub use super::stored::configs::{
     ConfigRevision, Configs, Denials, Edit, Edits, PluginEdits, RevisionWatch, WatchOutcome,
 };
@@ -153,15 +153,15 @@ pub(super) fn assign(
         .nodes
         .get(&node)
         .is_some_and(|record| record.group == *group && record.facts.has_admin_api);
-    let superseded = || {
-        outdated(format!(
+    let rejection = || {
+        superseded(format!(
             "node {node} cannot write the configurations of group {group}"
         ))
     };
-    let record = state.groups.get_mut(group).ok_or_else(superseded)?;
+    let record = state.groups.get_mut(group).ok_or_else(rejection)?;
     let current_grant = record.configs.applier.as_ref().map(|(_, grant)| *grant);
     if !is_eligible || current_grant != replaces {
-        return Err(superseded());
+        return Err(rejection());
     }
 
     record.configs.applier = Some((node.clone(), at.grant()));
@@ -185,20 +185,20 @@ pub(super) fn conclude(
     refused: BTreeMap<String, Failure>,
     skipped_plugins: &BTreeSet<String>,
 ) -> Result<Vec<Event>, Rejection> {
-    let superseded = || outdated(format!("group {group} waits for another answer"));
-    let record = state.groups.get(group).ok_or_else(superseded)?;
+    let rejection = || superseded(format!("group {group} waits for another answer"));
+    let record = state.groups.get(group).ok_or_else(rejection)?;
     let is_current = record.configs.is_current_grant(reported_grant)
         || Mutant::ConfigAnswerUnchecked.is_planted();
     if !is_current || suspended_plugins(state, record) != *skipped_plugins {
-        return Err(superseded());
+        return Err(rejection());
     }
 
-    let configs = &mut state.groups.get_mut(group).ok_or_else(superseded)?.configs;
+    let configs = &mut state.groups.get_mut(group).ok_or_else(rejection)?.configs;
     let newest = configs
         .revisions
         .last_mut()
         .filter(|revision| revision.applied.is_none())
-        .ok_or_else(superseded)?;
+        .ok_or_else(rejection)?;
     let revision = newest.number;
     let count = refused.len();
     // `Some` marks the revision as written, and holds the configurations that Kong rejected.
@@ -239,7 +239,7 @@ pub(super) fn conclude_watch(
     outcome: WatchOutcome,
 ) -> Result<Vec<Event>, Rejection> {
     let not_watched = || {
-        outdated(format!(
+        superseded(format!(
             "revision {revision} of group {group} is not being watched"
         ))
     };
@@ -298,10 +298,10 @@ pub(super) fn record_healed(
     reported_grant: Grant,
     healed: &HealReport,
 ) -> Result<Vec<Event>, Rejection> {
-    let superseded = || outdated(format!("group {group} waits for another answer"));
-    let configs = &mut state.groups.get_mut(group).ok_or_else(superseded)?.configs;
+    let rejection = || superseded(format!("group {group} waits for another answer"));
+    let configs = &mut state.groups.get_mut(group).ok_or_else(rejection)?.configs;
     if !configs.is_current_grant(reported_grant) || configs.is_heal_recorded(&node, healed.at) {
-        return Err(superseded());
+        return Err(rejection());
     }
     configs.healed.insert(node.clone(), healed.at);
     super::changes::record_repair(state, at, group, &node, healed);

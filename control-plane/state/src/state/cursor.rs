@@ -12,10 +12,10 @@ use super::command::{LogStamp, Rejection};
 use super::entities;
 use super::model::ClusterState;
 use super::operation::{Operation, Step, StepKind, StepPhase};
-use super::rejections::outdated;
+use super::rejections::superseded;
 
-pub(super) fn superseded(id: &OperationId, why: &str) -> Rejection {
-    outdated(format!("operation {id}: {why}"))
+pub(super) fn superseded_in(id: &OperationId, why: &str) -> Rejection {
+    superseded(format!("operation {id}: {why}"))
 }
 
 /// Looks up the operation, and rejects the command if the operation has ended or has moved on from
@@ -27,11 +27,11 @@ pub(super) fn operation_at_step<'a>(
 ) -> Result<&'a Operation, Rejection> {
     let operation = state.operation(id)?;
     if operation.phase.has_ended() {
-        return Err(superseded(id, "it has ended"));
+        return Err(superseded_in(id, "it has ended"));
     }
     let has_moved = operation.cursor != step && !Mutant::GuardOnlyAtPropose.is_planted();
     if has_moved || step >= operation.steps.len() {
-        return Err(superseded(id, "its cursor has moved"));
+        return Err(superseded_in(id, "its cursor has moved"));
     }
     Ok(operation)
 }
@@ -43,7 +43,7 @@ pub(super) fn operation_mut<'a>(
     state
         .operations
         .get_mut(id)
-        .ok_or_else(|| superseded(id, "it no longer exists"))
+        .ok_or_else(|| superseded_in(id, "it no longer exists"))
 }
 
 /// Passes the barrier after step `from`; the caller has checked everything.

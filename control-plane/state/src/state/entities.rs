@@ -24,7 +24,7 @@ use super::command::{Event, LogStamp, Rejection};
 use super::cursor::{operation_at_step, operation_mut, pass_barrier};
 use super::model::{ClusterState, SealingKey};
 use super::operation::{Applier, Operation, Phase, StepKind, StepPhase};
-use super::rejections::outdated;
+use super::rejections::superseded;
 
 /// Most entities that one operation may record; more than this needs a person's attention.
 const MAX_ENTITIES: usize = 100_000;
@@ -38,7 +38,7 @@ pub(super) fn assign_applier(
     replaces: Option<Grant>,
 ) -> Result<Vec<Event>, Rejection> {
     if !can_assign_applier(state, state.operation(id)?, &node, replaces) {
-        return Err(outdated(format!(
+        return Err(superseded(format!(
             "node {node} cannot work on entities for operation {id}"
         )));
     }
@@ -146,16 +146,18 @@ pub(super) fn record(
 ) -> Result<Vec<Event>, Rejection> {
     let operation = operation_at_step(state, id, step)?;
     if operation.phase == Phase::Paused {
-        return Err(outdated(format!("operation {id} is paused")));
+        return Err(superseded(format!("operation {id} is paused")));
     }
     if operation.steps[step].kind != StepKind::Detach || operation.applier.is_none() {
-        return Err(outdated(format!("operation {id} is not at a detach step")));
+        return Err(superseded(format!(
+            "operation {id} is not at a detach step"
+        )));
     }
     let Some(saved) = saved else {
         let message = format!(
             "the entities of operation {id} were not saved, so they could not be re-created later"
         );
-        return Err(outdated(message).hint("update the agents"));
+        return Err(superseded(message).hint("update the agents"));
     };
     if operation.entities.len() + entities.len() > MAX_ENTITIES {
         return Err(Rejection::new(
@@ -197,7 +199,9 @@ pub(super) fn conclude_attach(
         && operation.applier.is_some();
     let is_recorded = |entity_id: &String| operation.entities.contains_key(entity_id);
     if !is_attaching || !refused.keys().all(is_recorded) {
-        return Err(outdated(format!("operation {id} is not at an attach step")));
+        return Err(superseded(format!(
+            "operation {id} is not at an attach step"
+        )));
     }
 
     let count = refused.len();
@@ -218,7 +222,9 @@ pub(super) fn conclude_attach(
 /// (`sealing_key`), or in a file on each member (`sealing`).
 pub(super) fn mint_key(state: &mut ClusterState, key: SealingKey) -> Result<Vec<Event>, Rejection> {
     if state.sealing_key.is_some() || state.sealing.is_some() {
-        return Err(outdated("the cluster already has a key for saved entities"));
+        return Err(superseded(
+            "the cluster already has a key for saved entities",
+        ));
     }
     state.sealing_key = Some(key);
     Ok(vec![Event::SealingKeyMinted])

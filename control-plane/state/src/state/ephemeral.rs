@@ -34,7 +34,7 @@ use super::maintenance::{self, known_since};
 use super::model::{ClusterState, Ephemeral, NodeFacts};
 use super::operation::OperationKind;
 use super::registration;
-use super::rejections::outdated;
+use super::rejections::superseded;
 use crate::desired::node_spec;
 
 pub use super::stored::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange};
@@ -120,7 +120,7 @@ fn ensure_start_is_registered(
             return Ok(());
         }
     }
-    Err(outdated(format!(
+    Err(superseded(format!(
         "this start of the agent of {node} is no longer registered"
     )))
 }
@@ -136,7 +136,7 @@ fn ensure_may_take_name(
     let current_record_since = known_since(state, node);
     if current_record_since != replaces {
         let message = format!("another agent was accepted as node {node} in the meantime");
-        return Err(outdated(message));
+        return Err(superseded(message));
     }
     registration::ensure_not_decommissioned(state, node, &agent.start.nonce)?;
 

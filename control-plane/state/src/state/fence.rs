@@ -15,7 +15,7 @@ use kctl_protocol::spec::Grant;
 use super::command::Rejection;
 use super::model::{ClusterState, has_node_with_admin_api};
 use super::operation::{Operation, StepKind};
-use super::rejections::outdated;
+use super::rejections::superseded;
 
 /// The applier's grant that a scan must answer before the barrier after step `from` is passed;
 /// `None` if it needs no scan.
@@ -59,5 +59,5 @@ pub(super) fn check(
         "operation {}: one more scan for plugin configurations is needed",
         operation.id
     );
-    Err(outdated(message))
+    Err(superseded(message))
 }

@@ -25,7 +25,7 @@ use super::operation::{
     Intervention, InterventionNote, MAX_NOTES, NodeFailure, Operation, OperationPause, PauseCause,
     Phase, RequestKey,
 };
-use super::rejections::{id_reused, outdated};
+use super::rejections::{id_reused, superseded};
 
 pub use excuse::{can_excuse, suggest_excuse};
 
@@ -153,7 +153,7 @@ pub(super) fn pause_by_policy(
     let operation = operation_at_step(state, id, from)?;
     // The leader decided on an earlier state, so check that the cause still holds.
     if !is_pause_justified(operation, from, &cause) {
-        return Err(outdated(format!("operation {id} has no reason to pause")));
+        return Err(superseded(format!("operation {id} has no reason to pause")));
     }
 
     let note = describe_pause(at, &cause, failed_node);

@@ -20,7 +20,7 @@ use kctl_protocol::spec::{EntityReport, EntityTask, Grant};
 use super::command::{Event, LogStamp, Rejection};
 use super::model::{ClusterState, Group};
 use super::operation::{Operation, Step, StepKind, Verdict};
-use super::rejections::outdated;
+use super::rejections::superseded;
 
 /// Records which nodes may still have the plugin that `operation` has just taken out of the group.
 /// `leaving_nodes` are the leaving or silent nodes, for which no step has waited.
@@ -156,7 +156,7 @@ pub(super) fn forget(
     node: &NodeId,
     reported_grant: Option<Grant>,
 ) -> Result<Vec<Event>, Rejection> {
-    let not_a_leftover = || outdated(format!("{plugin} is not a leftover on node {node}"));
+    let not_a_leftover = || superseded(format!("{plugin} is not a leftover on node {node}"));
     let group = state.groups.get_mut(group).ok_or_else(not_a_leftover)?;
     let nodes = group.leftovers.get_mut(plugin).ok_or_else(not_a_leftover)?;
     let grant = *nodes.get(node).ok_or_else(not_a_leftover)?;

@@ -15,7 +15,7 @@ use super::ephemeral::EphemeralChange;
 use super::maintenance::{GroupChange, NodeChange};
 use super::model::{ClusterState, Group, Release};
 use super::operation::{Accepted, Intervention, Operation, OperationKind};
-use super::rejections::outdated;
+use super::rejections::superseded;
 
 impl ClusterState {
     /// The state of a new cluster whose members all run this build.
@@ -222,7 +222,7 @@ pub(super) fn raise(
             "the cluster has feature level {} already",
             state.feature_level
         );
-        return Err(outdated(message));
+        return Err(superseded(message));
     }
     if state.feature_level < Level::SIX && level >= Level::SIX {
         changes::record_earlier_changes(state);

@@ -24,7 +24,7 @@ use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::spec::Failure;
 
 use super::command::{Command, Event, LogStamp, Rejection};
-use super::cursor::{operation_at_step, operation_mut, superseded};
+use super::cursor::{operation_at_step, operation_mut, superseded_in};
 use super::model::ClusterState;
 use super::operation::{NodeStep, Operation, Phase, RETRY_MS, Step, StepPhase, Verdict};
 use super::{batch, entities};
@@ -59,13 +59,13 @@ pub(super) fn ensure_step_may_run(
 ) -> Result<(), Rejection> {
     let id = &operation.id;
     if state.is_group_held(&operation.group) {
-        return Err(superseded(
+        return Err(superseded_in(
             id,
             &format!("group {} is held", operation.group),
         ));
     }
     if operation.phase == Phase::Paused {
-        return Err(superseded(id, "it is paused"));
+        return Err(superseded_in(id, "it is paused"));
     }
     batch::ensure_no_sibling_rolls_back(state, operation)?;
     barrier::ensure_earlier_barriers_passed(operation, step)
@@ -106,14 +106,14 @@ fn ensure_dispatchable(
 ) -> Result<(), Rejection> {
     let Some(entry) = step.nodes.get(node).filter(|entry| entry.verdict.is_none()) else {
         let why = format!("node {node} is not part of this step or already has a verdict");
-        return Err(superseded(id, &why));
+        return Err(superseded_in(id, &why));
     };
     if is_too_early_to_dispatch_again(step, entry, at) {
         let why = format!("node {node} was already dispatched");
-        return Err(superseded(id, &why));
+        return Err(superseded_in(id, &why));
     }
     if state.is_held(node) && !Mutant::HeldNodeDispatched.is_planted() {
-        return Err(superseded(id, &format!("node {node} is held")));
+        return Err(superseded_in(id, &format!("node {node} is held")));
     }
     Ok(())
 }
@@ -179,13 +179,13 @@ pub(super) fn settle(
         let is_acting = entry.is_some_and(|entry| entry.grant.is_some() && entry.verdict.is_none());
         if !is_acting {
             let why = format!("node {node} has no open dispatch in this step");
-            return Err(superseded(id, &why));
+            return Err(superseded_in(id, &why));
         }
     }
     // If an agent has started again, its machine may have been restored from an old copy, which
     // lacks what the agent has reported.
     if starts.is_some_and(|sum| sum != sum_agent_starts(state, verdicts.keys())) {
-        return Err(superseded(
+        return Err(superseded_in(
             id,
             "an agent has started again since it reported",
         ));
@@ -228,7 +228,7 @@ pub(super) fn relapse(
     let can_nodes_fail = !current.kind.must_succeed_everywhere();
     let are_all_verified = !failures.is_empty() && failures.keys().all(is_verified);
     if !can_nodes_fail || !are_all_verified {
-        return Err(superseded(
+        return Err(superseded_in(
             id,
             "those nodes have not been verified in this step",
         ));

@@ -19,7 +19,7 @@ use kctl_protocol::spec::KongFacts;
 use super::command::{Command, Event, LogStamp, Rejection};
 use super::model::{ClusterState, Node, NodeFacts};
 use super::operation::OperationKind;
-use super::rejections::outdated;
+use super::rejections::superseded;
 use super::step_nodes;
 
 /// The command that registers a node that connects or reports; `None` if its record is up to date.
@@ -125,7 +125,7 @@ fn validate_agent(
     // Such a node joins and returns only through the command `EphemeralChange::Arrive`.
     let is_unknown_or_silent = existing.is_none_or(|record| record.silent_since().is_some());
     if is_ephemeral && is_unknown_or_silent {
-        return Err(outdated(format!("the ephemeral node {id} has gone")));
+        return Err(superseded(format!("the ephemeral node {id} has gone")));
     }
 
     // Check the installation first: the start numbers of two installations are not comparable.
@@ -141,7 +141,7 @@ fn validate_agent(
         && !Mutant::NoIncarnationCheck.is_planted()
     {
         let message = format!("a newer start of the agent of node {id} is already registered");
-        return Err(outdated(message).hint("stop the older copy of the agent"));
+        return Err(superseded(message).hint("stop the older copy of the agent"));
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::rehearsal::RehearsalReport;
 
 use super::command::{Event, LogStamp, Rejection};
-use super::cursor::{operation_at_step, operation_mut, superseded};
+use super::cursor::{operation_at_step, operation_mut, superseded_in};
 use super::model::ClusterState;
 use super::operation::{Operation, Rehearsal, Rehearser, Step, StepKind, Verdict};
 use super::progress::{ensure_step_may_run, grant_step};
@@ -28,11 +28,14 @@ pub(super) fn assign(
     let operation = operation_at_step(state, id, step)?;
     let preflight = &operation.steps[step];
     if !unfinished_rehearsal(operation, step)?.needs_node(preflight) {
-        return Err(superseded(id, "another node rehearses it"));
+        return Err(superseded_in(id, "another node rehearses it"));
     }
     let is_on_hold = state.is_held(&node);
     if is_on_hold || !is_free_to_rehearse(preflight, &node) {
-        return Err(superseded(id, &format!("node {node} cannot rehearse it")));
+        return Err(superseded_in(
+            id,
+            &format!("node {node} cannot rehearse it"),
+        ));
     }
     ensure_step_may_run(state, operation, step)?;
 
@@ -76,7 +79,7 @@ pub(super) fn conclude(
         None => rehearsal.needs_node(&operation.steps[step]),
     };
     if !is_current {
-        return Err(superseded(id, "another node rehearses it"));
+        return Err(superseded_in(id, "another node rehearses it"));
     }
 
     operation_mut(state, id)?.rehearsal = Some(Rehearsal::Finished { rehearser, report });
@@ -94,5 +97,5 @@ fn unfinished_rehearsal(operation: &Operation, step: usize) -> Result<&Rehearsal
         .rehearsal
         .as_ref()
         .filter(|rehearsal| is_preflight && rehearsal.report().is_none())
-        .ok_or_else(|| superseded(&operation.id, "it waits for no rehearsal"))
+        .ok_or_else(|| superseded_in(&operation.id, "it waits for no rehearsal"))
 }

@@ -8,7 +8,7 @@ use kctl_protocol::operation_id::OperationId;
 use super::command::Rejection;
 
 /// The state has changed since the command was decided.
-pub(super) fn outdated(message: impl Into<String>) -> Rejection {
+pub(super) fn superseded(message: impl Into<String>) -> Rejection {
     Rejection::new(Code::SUPERSEDED, message)
 }
 

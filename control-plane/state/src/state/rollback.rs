@@ -24,7 +24,7 @@ use super::command::{Event, LogStamp, Rejection};
 use super::cursor::{operation_at_step, operation_mut, replace_remaining_steps};
 use super::model::{ClusterState, has_node_with_admin_api, has_node_without_admin_api};
 use super::operation::{Operation, OperationKind, Phase, Step, StepKind, StepPhase};
-use super::rejections::outdated;
+use super::rejections::superseded;
 use super::{batch, configs, entities, interning, lifecycle, maintenance};
 
 /// Decides whether an operation ends as aborted or as failed after its rollback. One that has
@@ -106,7 +106,7 @@ fn ensure_can_roll_back(
         operation.is_valid_rollback(steps)
     };
     if !are_steps_valid {
-        return Err(outdated(format!(
+        return Err(superseded(format!(
             "operation {id} has moved on, so these steps no longer undo it"
         )));
     }

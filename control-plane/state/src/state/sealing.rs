@@ -5,7 +5,7 @@
 
 use super::command::{Event, Rejection};
 use super::model::ClusterState;
-use super::rejections::outdated;
+use super::rejections::superseded;
 pub use super::stored::sealing::Sealing;
 
 /// Records a new key, unless the cluster's keys have changed since the leader proposed it.
@@ -20,7 +20,7 @@ pub(super) fn change(
 ) -> Result<Vec<Event>, Rejection> {
     let recorded = state.sealing.as_ref().map(|sealing| sealing.key.as_str());
     if recorded != replaces || state.sealing_key.is_some() != minted {
-        return Err(outdated(
+        return Err(superseded(
             "the cluster's sealing key has changed in the meantime",
         ));
     }

@@ -15,7 +15,7 @@ use kctl_protocol::time::Timestamp;
 use super::{AccessChange, Admission, MAX_TOKENS, TokenPurpose, TokenRecord, not_secured};
 use crate::state::command::{Event, LogStamp, Rejection};
 use crate::state::model::ClusterState;
-use crate::state::rejections::outdated;
+use crate::state::rejections::superseded;
 
 /// More tokens for an administrator's login, so that a full cluster does not lock its owners out.
 const RESERVED_FOR_LOGINS: usize = 100;
@@ -60,7 +60,7 @@ pub(in crate::state) fn change(
             required,
         } => {
             if state.access.is_secured() {
-                return Err(outdated("the cluster uses certificates already"));
+                return Err(superseded("the cluster uses certificates already"));
             }
             create_token(state, at, id, token, MAX_TOKENS)?;
             state.access.required = required;

@@ -14,7 +14,7 @@ use crate::state::interning;
 use crate::state::maintenance;
 use crate::state::model::ClusterState;
 use crate::state::operation::{NodeStep, Operation, Phase, Rehearsal, Step, StepPhase};
-use crate::state::rejections::outdated;
+use crate::state::rejections::superseded;
 
 /// Replaces the steps from the index `from` on with `steps`, which the leader has built.
 pub(super) fn retry(
@@ -67,7 +67,7 @@ fn ensure_can_retry(operation: &Operation, from: usize, steps: &[Step]) -> Resul
     }
     if !is_valid_retry(operation, from, steps) {
         return Err(
-            outdated(format!("operation {id} has moved on in the meantime")).hint("try again"),
+            superseded(format!("operation {id} has moved on in the meantime")).hint("try again"),
         );
     }
     Ok(())

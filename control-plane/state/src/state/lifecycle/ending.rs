@@ -20,7 +20,7 @@ use crate::state::churn;
 use crate::state::command::{Event, LogStamp, Rejection};
 use crate::state::model::{ClusterState, DETAILED_OPERATIONS, KEPT_OPERATIONS, Plugin};
 use crate::state::operation::{Operation, OperationKind, Phase};
-use crate::state::rejections::outdated;
+use crate::state::rejections::superseded;
 use crate::state::{catalogue, configs, cursor, history, leftovers, migrations};
 
 /// Ends an operation whose steps are all over. `unserved` are the plugin's configurations that Kong
@@ -34,12 +34,14 @@ pub(in crate::state) fn finish(
 ) -> Result<Vec<Event>, Rejection> {
     let operation = state.operation(id)?;
     if operation.phase.has_ended() {
-        return Err(outdated(format!("operation {id} has ended")));
+        return Err(superseded(format!("operation {id} has ended")));
     }
     let is_expected_phase = matches!(operation.phase, Phase::Progressing | Phase::RollingBack)
         && phase == operation.final_phase();
     if !is_expected_phase || operation.cursor < operation.steps.len() {
-        return Err(outdated(format!("operation {id} cannot end like that now")));
+        return Err(superseded(format!(
+            "operation {id} cannot end like that now"
+        )));
     }
 
     let took_effect = takes_effect(operation, phase);

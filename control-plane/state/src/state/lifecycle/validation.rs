@@ -12,7 +12,7 @@ use kctl_protocol::version;
 use crate::state::command::Rejection;
 use crate::state::model::ClusterState;
 use crate::state::operation::{Operation, OperationKind, Step, StepKind};
-use crate::state::rejections::{locked, not_installed, outdated};
+use crate::state::rejections::{locked, not_installed, superseded};
 use crate::state::target::Target;
 use crate::state::{catalogue, history, pin};
 
@@ -36,7 +36,7 @@ pub(super) fn validate(
             "the saved configurations of {} have changed in the meantime",
             operation.plugin
         );
-        return Err(outdated(message).hint("try again"));
+        return Err(superseded(message).hint("try again"));
     }
     validate_steps(state, operation)
 }

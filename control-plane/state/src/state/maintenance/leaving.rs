@@ -21,7 +21,7 @@ use crate::state::command::{LogStamp, Rejection};
 use crate::state::entities;
 use crate::state::model::{ClusterState, Decommissioning, Node, NodeTombstone};
 use crate::state::operation::{NodeStep, Operation, Phase, Verdict};
-use crate::state::rejections::outdated;
+use crate::state::rejections::superseded;
 
 /// Lets the node begin to leave. If a person has `attested` that its machine no longer exists, the
 /// node is removed at once.
@@ -160,7 +160,7 @@ pub(super) fn ensure_report_is_current(
     node: &NodeId,
     boot_and_grant: Option<(u64, Grant)>,
 ) -> Result<(), Rejection> {
-    let not_leaving = || outdated(format!("node {node} is not leaving"));
+    let not_leaving = || superseded(format!("node {node} is not leaving"));
     let record = state.nodes.get(node).ok_or_else(not_leaving)?;
     let current_grant = record.leaving_grant().ok_or_else(not_leaving)?;
     // Commands in older logs do not identify their report.
@@ -172,7 +172,7 @@ pub(super) fn ensure_report_is_current(
         let message = format!(
             "node {node} got a new grant, or its agent has started again, since it reported this"
         );
-        return Err(outdated(message));
+        return Err(superseded(message));
     }
     Ok(())
 }

@@ -20,7 +20,7 @@ use super::node_mut;
 use crate::state::command::{LogStamp, Rejection};
 use crate::state::model::ClusterState;
 use crate::state::operation::{Operation, Verdict};
-use crate::state::rejections::outdated;
+use crate::state::rejections::superseded;
 use crate::state::step_nodes;
 
 /// The log entry since which the node has its current installation; zero for an unknown node.
@@ -41,7 +41,7 @@ pub(super) fn ensure_no_agent_accepted_since(
 ) -> Result<(), Rejection> {
     if since.is_some_and(|since| since != known_since(state, node)) {
         let message = format!("another agent was accepted as node {node} in the meantime");
-        return Err(outdated(message).hint("kctl node list"));
+        return Err(superseded(message).hint("kctl node list"));
     }
     Ok(())
 }

@@ -16,7 +16,7 @@ use kctl_protocol::spec::Grant;
 use kctl_protocol::traffic_notes::TrafficNotes;
 
 use crate::state::command::{Event, LogStamp, Rejection};
-use crate::state::cursor::{operation_at_step, operation_mut, pass_barrier, superseded};
+use crate::state::cursor::{operation_at_step, operation_mut, pass_barrier, superseded_in};
 use crate::state::model::ClusterState;
 use crate::state::operation::{Operation, OperationKind, Phase, Step, StepKind, StepPhase};
 use crate::state::{batch, churn, configs, fence};
@@ -78,13 +78,13 @@ fn ensure_barrier_can_pass(
 
     ensure_step_succeeded(state, operation, step)?;
     if operation.phase == Phase::Paused || operation.required_approval(step_index).is_some() {
-        return Err(superseded(id, "it is paused"));
+        return Err(superseded_in(id, "it is paused"));
     }
     if operation
         .baking_until(step_index)
         .is_some_and(|until| at.proposed_at < until)
     {
-        return Err(superseded(id, "the wave has not baked for long enough"));
+        return Err(superseded_in(id, "the wave has not baked for long enough"));
     }
 
     ensure_batch_is_ready(state, operation)?;
@@ -93,7 +93,7 @@ fn ensure_barrier_can_pass(
     fence::check(state, operation, step_index, scan_grant)?;
     // The step that re-creates deleted configurations ends with a command of its own.
     if step.kind == StepKind::Attach {
-        return Err(superseded(
+        return Err(superseded_in(
             id,
             "this step ends only with a report of the re-created entities",
         ));
@@ -108,15 +108,18 @@ fn ensure_step_succeeded(
 ) -> Result<(), Rejection> {
     let id = &operation.id;
     if let Some((node, _)) = step.open_nodes().next() {
-        return Err(superseded(id, &format!("node {node} has no verdict yet")));
+        return Err(superseded_in(
+            id,
+            &format!("node {node} has no verdict yet"),
+        ));
     }
     if churn::has_run_out_of_nodes(state, operation) {
-        return Err(superseded(id, "all its nodes have gone"));
+        return Err(superseded_in(id, "all its nodes have gone"));
     }
     let has_failures = step.failed_nodes().next().is_some();
     let exceeds_failure_policy = operation.reaction_to_failures(step).is_some();
     if exceeds_failure_policy || (has_failures && step.kind.must_succeed_everywhere()) {
-        return Err(superseded(
+        return Err(superseded_in(
             id,
             "too many nodes failed for the barrier to be passed",
         ));
@@ -126,7 +129,7 @@ fn ensure_step_succeeded(
         && let Some(rehearsal) = &operation.rehearsal
         && !rehearsal.allows_reload()
     {
-        return Err(superseded(id, "its rehearsal has not passed"));
+        return Err(superseded_in(id, "its rehearsal has not passed"));
     }
     Ok(())
 }
@@ -138,7 +141,7 @@ fn ensure_batch_is_ready(state: &ClusterState, operation: &Operation) -> Result<
     if let Some(other) = batch::find_unready_sibling(state, operation)
         && !Mutant::BatchInHalves.is_planted()
     {
-        return Err(superseded(
+        return Err(superseded_in(
             id,
             &format!("operation {} of the same batch is not ready yet", other.id),
         ));
@@ -159,7 +162,7 @@ pub(super) fn ensure_earlier_barriers_passed(
         return Ok(());
     }
     if earlier_steps.iter().any(|step| !step.is_over()) {
-        return Err(superseded(&operation.id, "an earlier step is not over"));
+        return Err(superseded_in(&operation.id, "an earlier step is not over"));
     }
 
     if operation.kind != OperationKind::Remove {
@@ -179,7 +182,7 @@ pub(super) fn ensure_earlier_barriers_passed(
     if is_allowed {
         Ok(())
     } else {
-        Err(superseded(
+        Err(superseded_in(
             &operation.id,
             "the barrier before this step was not passed",
         ))

@@ -12,7 +12,7 @@ use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::spec::Failure;
 
 use crate::state::command::{Event, LogStamp, Rejection};
-use crate::state::cursor::{operation_at_step, replace_remaining_steps, superseded};
+use crate::state::cursor::{operation_at_step, replace_remaining_steps, superseded_in};
 use crate::state::model::ClusterState;
 use crate::state::operation::{Operation, OperationKind, Phase, Step};
 use crate::state::rollback::{self, RollbackCause};
@@ -38,7 +38,7 @@ pub(in crate::state) fn reroute(
     }
 
     if !can_continue_with(operation, phase, &steps) {
-        return Err(superseded(id, "it cannot continue with these steps"));
+        return Err(superseded_in(id, "it cannot continue with these steps"));
     }
     if phase == Phase::RollingBack {
         batch::ensure_batch_can_roll_back(state, operation)?;
@@ -57,7 +57,7 @@ pub(in crate::state) fn reroute(
     let operation = state
         .operations
         .get_mut(id)
-        .ok_or_else(|| superseded(id, "it is gone"))?;
+        .ok_or_else(|| superseded_in(id, "it is gone"))?;
     let first_new_step = replace_remaining_steps(operation, at, from, steps);
     if operation.kind == OperationKind::Remove {
         // A removal must also reach the nodes that joined after its steps were computed.

@@ -1,33 +1,28 @@
-//! Applies people's interventions in an operation: pause, resume, promote (let a wave pass), retry,
-//! excuse (go on without a node), abort and undo. Each leaves a *note* in the operation's history.
+//! Applies the commands of `kctl operation` to a running operation: pause, resume, promote, retry,
+//! excuse, abort and undo. Each leaves a note in the operation.
 //!
 //! All are one command, `Intervene`. Its guards are checked here, when it is applied, so the state
 //! cannot change between check and effect. A retry or an abort brings its new steps along, and is
 //! rejected if the operation is no longer at the step `from` for which they were planned.
-//!
-//! A paused operation still records its nodes' results.
 
 mod abort;
 mod excuse;
-mod pace;
+mod pause;
+mod resume;
 mod retry;
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::level::Level;
-use kctl_protocol::name::NodeId;
 use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::spec::Purpose;
 
 use super::command::{Event, LogStamp, Rejection};
-use super::cursor::{operation_at_step, operation_mut};
 use super::model::{ClusterState, RequestRecord};
-use super::operation::{
-    Intervention, InterventionNote, MAX_NOTES, NodeFailure, Operation, OperationPause, PauseCause,
-    Phase, RequestKey,
-};
-use super::rejections::{id_reused, superseded};
+use super::operation::{Intervention, InterventionNote, MAX_NOTES, Operation, RequestKey};
+use super::rejections::id_reused;
 
 pub use excuse::{can_excuse, suggest_excuse};
+pub(super) use pause::pause_by_policy;
 
 /// Applies a person's intervention, and notes it in the operation.
 pub(super) fn intervene(
@@ -44,7 +39,8 @@ pub(super) fn intervene(
         verb: verb.clone(),
     };
 
-    // Recognize a repeated request first: its first delivery may have ended the operation.
+    // Recognize a repeated request first: its first delivery may have ended the operation. A
+    // repeated undo must not go on to undo the previous one.
     if let Some(record) = state.requests.get(&request.id) {
         return if record.body == request.body && record.operation == *id {
             Ok(vec![event])
@@ -63,37 +59,28 @@ pub(super) fn intervene(
         reason: reason.clone(),
         failure: None,
     };
-    let is_dry_run = operation.policy.rehearsal_only;
     let mut events = vec![event];
     match intervention {
-        Intervention::Pause => pace::pause(state, at, id, reason)?,
-        Intervention::Resume => pace::resume(state, id)?,
-        Intervention::Promote { step } => pace::promote(state, id, step)?,
+        Intervention::Pause => pause::pause(state, at, id, reason)?,
+        Intervention::Resume => resume::resume(state, id)?,
+        Intervention::Promote { step } => resume::promote(state, id, step)?,
         Intervention::Retry { from, steps } => retry::retry(state, at, id, from, steps)?,
         Intervention::Excuse { node } => excuse::excuse(state, at, id, &node, reason)?,
-        // A dry run only tests the release, so there is no reload to roll back.
-        Intervention::Abort { .. } | Intervention::Undo if is_dry_run => {
-            events.extend(abort::end_dry_run(state, at, id, &reason)?)
-        }
         Intervention::Abort { from, steps } => {
-            events.extend(abort::abort(state, at, id, from, reason, steps)?)
+            events.extend(abort::abort(state, at, id, from, &reason, steps)?)
         }
-        // The operation is rolling back already; otherwise an undo arrives as `Abort`. Recording
-        // the request id below keeps a repeated request from also undoing the previous operation.
-        Intervention::Undo => {}
+        Intervention::Undo => events.extend(abort::undo(state, at, id, &reason)?),
     }
 
     // Only an accepted intervention leaves a note and uses up its request id.
     if let Some(operation) = state.operations.get_mut(id) {
         operation.interventions.notes.push(note);
     }
-    state.requests.insert(
-        request.id,
-        RequestRecord {
-            body: request.body,
-            operation: id.to_owned(),
-        },
-    );
+    let record = RequestRecord {
+        body: request.body,
+        operation: id.to_owned(),
+    };
+    state.requests.insert(request.id, record);
     Ok(events)
 }
 
@@ -105,11 +92,7 @@ fn ensure_may_intervene(
     let id = &operation.id;
     if operation.phase.has_ended() {
         let message = format!("operation {id} has ended: {}", operation.phase.as_str());
-        return Err(rejection_with_status_hint(
-            id,
-            Code::OPERATION_ENDED,
-            message,
-        ));
+        return Err(reject(id, Code::OPERATION_ENDED, message));
     }
     if !has_room_for(state, operation, intervention) {
         let message = format!("operation {id} has had {MAX_NOTES} interventions, the maximum");
@@ -141,101 +124,7 @@ pub fn has_room_for(
     }
 }
 
-/// Pauses the operation because its policy says so, if it is still at the step `from`.
-pub(super) fn pause_by_policy(
-    state: &mut ClusterState,
-    at: LogStamp,
-    id: &OperationId,
-    from: usize,
-    cause: PauseCause,
-    failed_node: Option<NodeId>,
-) -> Result<Vec<Event>, Rejection> {
-    let operation = operation_at_step(state, id, from)?;
-    // The leader decided on an earlier state, so check that the cause still holds.
-    if !is_pause_justified(operation, from, &cause) {
-        return Err(superseded(format!("operation {id} has no reason to pause")));
-    }
-
-    let note = describe_pause(at, &cause, failed_node);
-    let operation = operation_mut(state, id)?;
-    mark_paused(operation, at, cause);
-    operation.interventions.notes.push(note);
-    // Nodes that have vanished so far must not stop the operation again after this pause.
-    forget_vanished_nodes(operation);
-    Ok(vec![Event::Paused {
-        operation: id.to_owned(),
-        step: from,
-    }])
-}
-
-fn is_pause_justified(operation: &Operation, step: usize, cause: &PauseCause) -> bool {
-    if operation.phase != Phase::Progressing {
-        return false;
-    }
-    match cause {
-        PauseCause::Wave(_) | PauseCause::Step(_) => {
-            operation.required_approval(step).as_ref() == Some(cause)
-        }
-        PauseCause::Failure(_) => true,
-        // A person's pause arrives as an intervention, never from the policy.
-        PauseCause::Person { .. } => false,
-    }
-}
-
-fn describe_pause(
-    at: LogStamp,
-    cause: &PauseCause,
-    failed_node: Option<NodeId>,
-) -> InterventionNote {
-    let reason = match cause {
-        // Keep this format. Older notes have no `failure` field, so
-        // `kctl_rollout::older_releases::is_pause_for` recognizes them by this text.
-        PauseCause::Failure(failure) => format!("{} {}", failure.code, failure.message),
-        PauseCause::Wave(wave) => format!("after wave {wave}"),
-        PauseCause::Step(kind) => format!("after {}", kind.as_str()),
-        PauseCause::Person { reason } => reason.clone(),
-    };
-    let failure = match (cause, failed_node) {
-        (PauseCause::Failure(failure), Some(node)) => Some(NodeFailure {
-            node,
-            code: failure.code.clone(),
-        }),
-        _ => None,
-    };
-    InterventionNote {
-        at: at.proposed_at,
-        verb: "hold".into(),
-        node: None,
-        reason,
-        failure,
-    }
-}
-
-/// A rejection that the operation's status explains.
-fn rejection_with_status_hint(id: &OperationId, code: Code, message: String) -> Rejection {
+/// A rejection whose hint points to the operation's status.
+fn reject(id: &OperationId, code: Code, message: String) -> Rejection {
     Rejection::new(code, message).hint(format!("kctl operation status {id}"))
-}
-
-fn mark_paused(operation: &mut Operation, at: LogStamp, cause: PauseCause) {
-    operation.phase = Phase::Paused;
-    operation.interventions.pause = Some(OperationPause {
-        cause,
-        since: at.proposed_at,
-    });
-}
-
-/// Lets a paused operation continue, whatever the cause was.
-fn unpause(operation: &mut Operation) {
-    operation.phase = Phase::Progressing;
-    operation.interventions.pause = None;
-    // The person has seen which nodes vanished. They must not stop the operation again.
-    forget_vanished_nodes(operation);
-}
-
-/// Clears the list of *vanished* nodes: containers that ended unexpectedly after they were told to
-/// load the release. They count against the release, which may have killed them.
-fn forget_vanished_nodes(operation: &mut Operation) {
-    if let Some(churn) = &mut operation.churn {
-        churn.vanished.clear();
-    }
 }

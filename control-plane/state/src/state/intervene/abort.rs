@@ -1,4 +1,7 @@
-//! Applies `kctl operation abort`. A dry run ends at once, and any other operation rolls back.
+//! Applies `kctl operation abort`, and `kctl plugin undo` of a running operation.
+//!
+//! The operation rolls back. If it is `rehearsal_only`, no Kong has loaded its release, so it just
+//! ends.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::operation_id::OperationId;
@@ -16,18 +19,28 @@ pub(super) fn abort(
     at: LogStamp,
     id: &OperationId,
     from: usize,
-    reason: String,
+    reason: &str,
     steps: Vec<Step>,
 ) -> Result<Vec<Event>, Rejection> {
-    roll_back(
-        state,
-        at,
-        id,
-        from,
-        describe_abort(&reason),
-        RollbackCause::Abort,
-        steps,
-    )
+    if state.operation(id)?.policy.rehearsal_only {
+        return end_rehearsal(state, at, id, reason);
+    }
+    let error = describe_abort(reason);
+    roll_back(state, at, id, from, error, RollbackCause::Abort, steps)
+}
+
+/// An undo that has to start a rollback arrives as an abort instead.
+pub(super) fn undo(
+    state: &mut ClusterState,
+    at: LogStamp,
+    id: &OperationId,
+    reason: &str,
+) -> Result<Vec<Event>, Rejection> {
+    if state.operation(id)?.policy.rehearsal_only {
+        return end_rehearsal(state, at, id, reason);
+    }
+    // The operation is rolling back already, and goes on with that.
+    Ok(Vec::new())
 }
 
 fn describe_abort(reason: &str) -> Failure {
@@ -39,9 +52,9 @@ fn describe_abort(reason: &str) -> Failure {
     Failure::new(Code::ABORTED, message)
 }
 
-/// Ends a dry run at once, in any phase. Kong has loaded nothing, and the node deletes the files
-/// when its spec no longer names them.
-pub(super) fn end_dry_run(
+/// Ends the operation at once, in any phase. Its node deletes the files when its spec no longer
+/// names them.
+fn end_rehearsal(
     state: &mut ClusterState,
     at: LogStamp,
     id: &OperationId,

@@ -1,6 +1,6 @@
 //! Applies `kctl operation excuse`: the operation's steps no longer wait for a node.
 //!
-//! The excuse becomes the node's result (*verdict*) in every unfinished step. If a removal skips a
+//! The excuse becomes the node's verdict in every unfinished step. If a removal skips a
 //! node in this way, the plugin stays in that node's desired state as a leftover.
 
 use kctl_protocol::codes::Code;
@@ -8,7 +8,7 @@ use kctl_protocol::name::NodeId;
 use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::suggestion::SuggestedCommand;
 
-use super::rejection_with_status_hint;
+use super::reject;
 use crate::state::command::{LogStamp, Rejection};
 use crate::state::cursor::operation_mut;
 use crate::state::entities;
@@ -39,19 +39,11 @@ pub(super) fn excuse(
     let operation = state.operation(id)?;
     if !operation.nodes().contains(node) {
         let message = format!("node {node} is not part of operation {id}");
-        return Err(rejection_with_status_hint(
-            id,
-            Code::NODE_NOT_FOUND,
-            message,
-        ));
+        return Err(reject(id, Code::NODE_NOT_FOUND, message));
     }
     if !is_waited_for(operation, node) {
         let message = format!("operation {id} does not wait for {node}");
-        return Err(rejection_with_status_hint(
-            id,
-            Code::NOTHING_TO_EXCUSE,
-            message,
-        ));
+        return Err(reject(id, Code::NOTHING_TO_EXCUSE, message));
     }
     if operation.is_last_unexcused_node(node) {
         let message = format!(

@@ -1,13 +1,13 @@
 //! Applies `kctl operation retry`: a paused operation runs its interrupted step again, and the
 //! steps after it.
 //!
-//! A step has an *entry* with the progress of each of its nodes. The leader copies the remaining
+//! A step has an entry with the progress of each of its nodes. The leader copies the remaining
 //! steps, and resets the entries of the nodes to retry. Verified nodes stay verified.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::operation_id::OperationId;
 
-use super::unpause;
+use super::pause::unpause;
 use crate::state::command::{LogStamp, Rejection};
 use crate::state::cursor::{operation_at_step, operation_mut, replace_remaining_steps};
 use crate::state::interning;

@@ -20,7 +20,7 @@ pub enum Intervention {
     /// Dispatches no more nodes. Nodes that already act may finish.
     Pause,
     Resume,
-    /// Lets the next wave begin: ends the observation time (*bake*) of this step, and its pause.
+    /// Lets the next wave begin: ends the wait of `--bake` in this step, and its pause.
     Promote {
         step: usize,
     },
@@ -41,7 +41,7 @@ pub enum Intervention {
     },
     /// `kctl plugin undo` where no rollback has to start; any other undo arrives as `Abort`.
     ///
-    /// - A dry run just ends.
+    /// - A `rehearsal_only` operation just ends.
     /// - An operation that is already rolling back goes on. The request's id is recorded, so that
     ///   a retry of the request does not undo the previous operation too.
     Undo,

@@ -1,53 +1,26 @@
-//! Applies the interventions that set the pace of an operation.
+//! Lets an operation continue.
 //!
-//! - `pause` dispatches no more nodes.
 //! - `resume` ends any pause, unless failed nodes still stop the operation.
-//! - `promote` approves a finished wave. That ends its bake, and the pause that the policy asks for
-//!   after it.
+//! - `promote` approves a finished wave. That ends the wait of `--bake`, and the pause that the policy
+//!   asks for after the wave.
 //!
-//! A *wave* is a step that changes some nodes together, and its *bake* is the time for which they
-//! must then stay healthy. A *pod* here is any ephemeral node. Pods may leave a finished wave, and
-//! others then take their place.
+//! Ephemeral nodes, such as pods, may leave a finished wave, and others then take their place.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::operation_id::OperationId;
 
-use super::{mark_paused, rejection_with_status_hint, suggest_excuse, unpause};
-use crate::state::command::{LogStamp, Rejection};
+use super::pause::unpause;
+use super::{reject, suggest_excuse};
+use crate::state::command::Rejection;
 use crate::state::cursor::{operation_at_step, operation_mut};
 use crate::state::model::ClusterState;
 use crate::state::operation::{Operation, PauseCause, Phase, Step, StepKind};
-use crate::state::rollback::ensure_not_rolling_back;
-
-pub(super) fn pause(
-    state: &mut ClusterState,
-    at: LogStamp,
-    id: &OperationId,
-    reason: String,
-) -> Result<(), Rejection> {
-    let operation = state.operation(id)?;
-    ensure_not_rolling_back(operation)?;
-    if operation.phase == Phase::Paused {
-        return Err(Rejection::new(
-            Code::OPERATION_PAUSED,
-            format!("operation {id} is paused already"),
-        )
-        .hint(format!("kctl operation resume {id}")));
-    }
-    // This lookup fails if all steps are over. Then nothing is left to pause.
-    operation_at_step(state, id, operation.cursor)?;
-    mark_paused(operation_mut(state, id)?, at, PauseCause::Person { reason });
-    Ok(())
-}
 
 pub(super) fn resume(state: &mut ClusterState, id: &OperationId) -> Result<(), Rejection> {
     let operation = state.operation(id)?;
     let Some(pause) = operation.interventions.pause.clone() else {
-        return Err(rejection_with_status_hint(
-            id,
-            Code::OPERATION_NOT_PAUSED,
-            format!("operation {id} is not paused"),
-        ));
+        let message = format!("operation {id} is not paused");
+        return Err(reject(id, Code::OPERATION_NOT_PAUSED, message));
     };
     ensure_failures_are_tolerated(operation)?;
 
@@ -63,7 +36,7 @@ pub(super) fn resume(state: &mut ClusterState, id: &OperationId) -> Result<(), R
 fn ensure_failures_are_tolerated(operation: &Operation) -> Result<(), Rejection> {
     let id = &operation.id;
     if let Some(step) = operation.current_step()
-        && has_too_many_failures(operation, step)
+        && operation.reaction_to_failures(step).is_some()
         && let Some((node, failure)) = step.failed_nodes().next()
     {
         let message = format!(
@@ -78,11 +51,6 @@ fn ensure_failures_are_tolerated(operation: &Operation) -> Result<(), Rejection>
     Ok(())
 }
 
-/// Whether the policy answers the failed nodes of `step` with a pause or a rollback.
-fn has_too_many_failures(operation: &Operation, step: &Step) -> bool {
-    operation.reaction_to_failures(step).is_some()
-}
-
 pub(super) fn promote(
     state: &mut ClusterState,
     id: &OperationId,
@@ -91,11 +59,7 @@ pub(super) fn promote(
     let operation = operation_at_step(state, id, step_index)?;
     if !can_promote(operation, step_index) {
         let message = format!("operation {id} is not waiting after a wave");
-        return Err(rejection_with_status_hint(
-            id,
-            Code::NOTHING_TO_PROMOTE,
-            message,
-        ));
+        return Err(reject(id, Code::NOTHING_TO_PROMOTE, message));
     }
     let operation = operation_mut(state, id)?;
     approve_step_unless_unverified(operation);
@@ -106,7 +70,7 @@ pub(super) fn promote(
 /// Whether the wave at `index` has succeeded, and waits only for its bake or for a person.
 fn can_promote(operation: &Operation, index: usize) -> bool {
     let wave = &operation.steps[index];
-    if !is_wave_finished(operation, wave) || has_too_many_failures(operation, wave) {
+    if !is_wave_finished(operation, wave) || operation.reaction_to_failures(wave).is_some() {
         return false;
     }
     match &operation.interventions.pause {
@@ -124,7 +88,7 @@ fn can_promote(operation: &Operation, index: usize) -> bool {
 /// Whether all nodes of the wave have a result. A pod may enter a finished wave during its pause,
 /// and gets no result until the pause ends. So among pods, a paused wave counts as finished.
 fn is_wave_finished(operation: &Operation, wave: &Step) -> bool {
-    let may_have_new_pods = has_met_pods(operation) && operation.phase == Phase::Paused;
+    let may_have_new_pods = operation.has_ephemeral_nodes() && operation.phase == Phase::Paused;
     may_have_new_pods || !wave.has_open_nodes()
 }
 
@@ -141,11 +105,6 @@ fn awaits_first_verified_pod(operation: &Operation) -> bool {
     let Some(step) = operation.current_step() else {
         return false;
     };
-    let is_wave_among_pods = has_met_pods(operation) && step.kind == StepKind::Enable;
+    let is_wave_among_pods = operation.has_ephemeral_nodes() && step.kind == StepKind::Enable;
     is_wave_among_pods && !step.has_verified_nodes() && step.has_open_nodes()
-}
-
-/// `churn` records the pods that have gone. It exists, even if empty, once any pod is involved.
-fn has_met_pods(operation: &Operation) -> bool {
-    operation.churn.is_some()
 }

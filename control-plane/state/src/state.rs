@@ -9,7 +9,7 @@
 //!
 //! - The leader decides on a state that may be out of date by the time of `apply`. So a command
 //!   names what it was based on, and its handler rejects it as `SUPERSEDED` if that has changed.
-//! - A handler that may change a node's desired state sets `state.generation = at.index`.
+//! - A handler that may change a node's desired state calls `mark_specs_changed`.
 //! - `at.grant()` is the command's position in the log. It marks a permission for a node to act,
 //!   and only a report that quotes this *grant* counts as an answer.
 

@@ -216,7 +216,7 @@ pub(super) fn register_release(
             evict_excess_signatures(stored);
         }
         // The desired state of a node includes the signatures of its releases.
-        state.generation = at.index;
+        state.mark_specs_changed(at);
     }
     Ok(vec![event])
 }
@@ -267,7 +267,7 @@ fn replace_provisional_record(state: &mut ClusterState, at: LogStamp, release: &
             ..release.clone()
         };
         // The dry run may still run, and then the release is in a node's desired state.
-        state.generation = at.index;
+        state.mark_specs_changed(at);
     }
 }
 

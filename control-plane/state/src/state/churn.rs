@@ -174,8 +174,7 @@ fn move_one_waiting_node(later_steps: &mut [Step], empty_wave: &mut Step) -> boo
 /// Whether the operation is an install among ephemeral nodes, and its current step has no node but
 /// excused ones.
 fn needs_refill(operation: &Operation) -> bool {
-    let involves_ephemeral_nodes = operation.churn.is_some();
-    if !involves_ephemeral_nodes {
+    if !operation.has_ephemeral_nodes() {
         return false;
     }
     let Some(step) = operation.current_step() else {

@@ -94,7 +94,7 @@ pub(super) fn set(
 
     // A new grant keeps a report about the former revision from concluding this one.
     renew_applier_grant(configs, at);
-    state.generation = at.index;
+    state.mark_specs_changed(at);
     Ok(vec![Event::ConfigsSet {
         group: group.clone(),
         revision: number,
@@ -165,7 +165,7 @@ pub(super) fn assign(
     }
 
     record.configs.applier = Some((node.clone(), at.grant()));
-    state.generation = at.index;
+    state.mark_specs_changed(at);
     Ok(vec![Event::ConfigApplierAssigned {
         group: group.clone(),
         node,
@@ -207,7 +207,7 @@ pub(super) fn conclude(
     // The new grant revokes the task to write, so that an agent with the old grant cannot
     // overwrite later changes in Kong.
     renew_applier_grant(configs, at);
-    state.generation = at.index;
+    state.mark_specs_changed(at);
     Ok(vec![Event::ConfigsApplied {
         group: group.clone(),
         revision,

@@ -5,6 +5,8 @@
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
+use std::fmt::Display;
+
 use kctl_protocol::mutant::Mutant;
 use kctl_protocol::operation_id::OperationId;
 
@@ -14,7 +16,7 @@ use super::model::ClusterState;
 use super::operation::{Operation, Step, StepKind, StepPhase};
 use super::rejections::superseded;
 
-pub(super) fn superseded_in(id: &OperationId, why: &str) -> Rejection {
+pub(super) fn superseded_in(id: &OperationId, why: impl Display) -> Rejection {
     superseded(format!("operation {id}: {why}"))
 }
 

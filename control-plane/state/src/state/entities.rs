@@ -47,9 +47,7 @@ pub(super) fn assign_applier(
         let mut replaced = retire_applier(operation, at);
         // The new applier may be a former one, and must not wait for itself.
         replaced.remove(&node);
-        // `churn` records which ephemeral nodes have gone. It exists once the operation meets one.
-        let has_ephemeral_nodes = operation.churn.is_some();
-        if has_ephemeral_nodes {
+        if operation.has_ephemeral_nodes() {
             // An ephemeral node that has left the cluster can no longer write, so do not wait for
             // it.
             replaced.retain(|former, _| state.nodes.contains_key(former));
@@ -62,7 +60,7 @@ pub(super) fn assign_applier(
         start_detach_or_attach(operation, at);
     }
 
-    state.generation = at.index;
+    state.mark_specs_changed(at);
     Ok(vec![Event::ApplierAssigned {
         operation: id.to_owned(),
         node,
@@ -177,7 +175,7 @@ pub(super) fn record(
     operation.entities.extend(entities);
     operation.saved.push(saved);
     renew_applier_grant(operation, at);
-    state.generation = at.index;
+    state.mark_specs_changed(at);
     Ok(vec![Event::EntitiesRecorded {
         operation: id.to_owned(),
         count,
@@ -211,7 +209,7 @@ pub(super) fn conclude_attach(
     pass_barrier(operation, at, step, summary);
     // If that was the last step, agents may have to compare the managed configurations with Kong.
     super::configs::begin_finishing(state, at, id);
-    state.generation = at.index;
+    state.mark_specs_changed(at);
     Ok(vec![Event::EntitiesAttached {
         operation: id.to_owned(),
         refused: count,

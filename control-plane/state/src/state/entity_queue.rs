@@ -62,6 +62,6 @@ pub(super) fn mark_reordering(state: &mut ClusterState, at: LogStamp, events: &[
         .filter(|operation| operation.applier.is_some())
         .count();
     if queued > 1 {
-        state.generation = at.index;
+        state.mark_specs_changed(at);
     }
 }

@@ -78,8 +78,7 @@ pub(super) fn change(
         }
     }
 
-    // A new generation marks that the desired state (*spec*) of some node may have changed.
-    state.generation = at.index;
+    state.mark_specs_changed(at);
     Ok(vec![event])
 }
 

@@ -173,7 +173,7 @@ fn check_interventions(operation: &Operation, fail: &mut impl FnMut(&'static str
     for step in operation.open_steps() {
         if let Some((node, _)) = step
             .open_nodes()
-            .find(|(node, _)| interventions.excused.contains_key(*node))
+            .find(|(node, _)| operation.is_excused(node))
         {
             fail(
                 "nobody-waits-for-the-excused",
@@ -212,10 +212,9 @@ fn check_specs(
         return;
     }
 
-    let excused = &operation.interventions.excused;
     for (node, _) in state.staying_nodes_of(&operation.group) {
         // An excused node may get the plugin back later than its configurations.
-        let may_lag = is_attaching && excused.contains_key(node);
+        let may_lag = is_attaching && operation.is_excused(node);
         if may_lag || !operation.target.includes(node) {
             continue;
         }

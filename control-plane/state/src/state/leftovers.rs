@@ -35,9 +35,7 @@ pub(super) fn record(
 
     // A container (an *ephemeral* node) may have arrived with the plugin as a leftover, and failed
     // to remove it while Kong still had configurations of it. A new grant makes its agent retry.
-    // `churn` tracks such nodes, and exists only once the operation has met one.
-    let has_met_ephemeral_nodes = operation.churn.is_some();
-    if has_met_ephemeral_nodes
+    if operation.has_ephemeral_nodes()
         && let Some(earlier_leftovers) = group.leftovers.get(&operation.plugin)
     {
         nodes.extend(earlier_leftovers.keys().cloned());
@@ -168,8 +166,8 @@ pub(super) fn forget(
     if nodes.is_empty() {
         group.leftovers.remove(plugin);
     }
-    // The plugin leaves the node's spec, so the specs get a new generation.
-    state.generation = at.index;
+    // The plugin leaves the node's spec.
+    state.mark_specs_changed(at);
     Ok(vec![Event::LeftoverForgotten {
         node: node.clone(),
         plugin: plugin.to_string(),

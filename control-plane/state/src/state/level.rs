@@ -229,7 +229,7 @@ pub(super) fn raise(
     }
     if level >= Level::SEVEN {
         // The tasks on declarative files change with this level.
-        state.generation = at.index;
+        state.mark_specs_changed(at);
     }
     state.feature_level = level;
     Ok(vec![Event::FeatureLevelRaised { level }])

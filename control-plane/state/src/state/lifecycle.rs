@@ -55,7 +55,7 @@ pub(super) fn start(
     make_release_permanent(state, &operation);
     lock_plugin(state, at, &operation);
     if is_start_visible_in_specs(state, &operation) {
-        state.generation = at.index;
+        state.mark_specs_changed(at);
     }
     state.operations.insert(id.clone(), operation);
     maintenance::drop_non_staying_nodes(state, &id);

@@ -97,7 +97,6 @@ pub(super) fn change_node(
         }
     }
 
-    // Mark the node's desired state as changed.
-    state.generation = at.index;
+    state.mark_specs_changed(at);
     Ok(vec![event])
 }

@@ -61,7 +61,7 @@ pub(super) fn ensure_step_may_run(
     if state.is_group_held(&operation.group) {
         return Err(superseded_in(
             id,
-            &format!("group {} is held", operation.group),
+            format!("group {} is held", operation.group),
         ));
     }
     if operation.phase == Phase::Paused {
@@ -89,7 +89,7 @@ pub(super) fn grant_step(
         entry.started_at.get_or_insert(at.proposed_at);
         entry.dispatched_at = Some(at.proposed_at);
     });
-    state.generation = at.index;
+    state.mark_specs_changed(at);
     Ok(vec![Event::Dispatched {
         operation: id.to_owned(),
         step,
@@ -106,14 +106,14 @@ fn ensure_dispatchable(
 ) -> Result<(), Rejection> {
     let Some(entry) = step.nodes.get(node).filter(|entry| entry.verdict.is_none()) else {
         let why = format!("node {node} is not part of this step or already has a verdict");
-        return Err(superseded_in(id, &why));
+        return Err(superseded_in(id, why));
     };
     if is_too_early_to_dispatch_again(step, entry, at) {
         let why = format!("node {node} was already dispatched");
-        return Err(superseded_in(id, &why));
+        return Err(superseded_in(id, why));
     }
     if state.is_held(node) && !Mutant::HeldNodeDispatched.is_planted() {
-        return Err(superseded_in(id, &format!("node {node} is held")));
+        return Err(superseded_in(id, format!("node {node} is held")));
     }
     Ok(())
 }
@@ -179,7 +179,7 @@ pub(super) fn settle(
         let is_acting = entry.is_some_and(|entry| entry.grant.is_some() && entry.verdict.is_none());
         if !is_acting {
             let why = format!("node {node} has no open dispatch in this step");
-            return Err(superseded_in(id, &why));
+            return Err(superseded_in(id, why));
         }
     }
     // If an agent has started again, its machine may have been restored from an old copy, which
@@ -199,7 +199,7 @@ pub(super) fn settle(
     });
     // Once a wave of a removal has unloaded the plugin, Kong is scanned for configurations again.
     if entities::request_scan_if_wave_complete(operation, at, step) {
-        state.generation = at.index;
+        state.mark_specs_changed(at);
     }
     Ok(vec![Event::Settled {
         operation: id.to_owned(),

@@ -85,7 +85,7 @@ pub(super) fn register_node(
         follow_admin_api_change(state, at, &id, &group);
     }
     if joined {
-        state.generation = at.index;
+        state.mark_specs_changed(at);
         join(state, &id, &group);
     }
     Ok(vec![Event::NodeRegistered { node: id, joined }])
@@ -98,7 +98,7 @@ fn follow_admin_api_change(state: &mut ClusterState, at: LogStamp, id: &NodeId, 
     if let Some(group) = state.groups.get(group)
         && !group.leftovers.is_empty()
     {
-        state.generation = at.index;
+        state.mark_specs_changed(at);
     }
 
     // In a removal, the nodes with an Admin API unload the plugin first.
@@ -255,7 +255,7 @@ pub(super) fn approve(
     }
     let previously_approved = state.approved.insert(node.clone(), epoch);
     if previously_approved != Some(epoch) {
-        state.generation = at.index;
+        state.mark_specs_changed(at);
     }
     Ok(vec![Event::NodeApproved { node }])
 }

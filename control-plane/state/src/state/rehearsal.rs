@@ -32,10 +32,7 @@ pub(super) fn assign(
     }
     let is_on_hold = state.is_held(&node);
     if is_on_hold || !is_free_to_rehearse(preflight, &node) {
-        return Err(superseded_in(
-            id,
-            &format!("node {node} cannot rehearse it"),
-        ));
+        return Err(superseded_in(id, format!("node {node} cannot rehearse it")));
     }
     ensure_step_may_run(state, operation, step)?;
 
@@ -83,9 +80,8 @@ pub(super) fn conclude(
     }
 
     operation_mut(state, id)?.rehearsal = Some(Rehearsal::Finished { rehearser, report });
-    // A new generation says that the desired state of a node has changed: a rehearser that has
-    // dropped out of the step may have been asked to rehearse until now.
-    state.generation = at.index;
+    // A node that has dropped out of the step may have been asked to rehearse until now.
+    state.mark_specs_changed(at);
     Ok(vec![Event::RehearsalConcluded {
         operation: id.clone(),
     }])

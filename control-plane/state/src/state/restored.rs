@@ -63,7 +63,7 @@ pub fn restore_from_backup(
     }
 
     state.epoch = epoch;
-    state.generation = at.index;
+    state.mark_specs_changed(at);
     state.approved.clear();
 
     // Kong's configurations may be newer than the backup. Until a person decides, agents only

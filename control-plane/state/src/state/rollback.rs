@@ -73,8 +73,7 @@ pub(super) fn roll_back(
     // If a rollback has no steps and waits only for declarative files, the agents must compare
     // the plugin's configurations with Kong's now. This call does nothing while steps are left.
     configs::begin_finishing(state, at, id);
-    // The nodes' desired state has changed with this log entry.
-    state.generation = at.index;
+    state.mark_specs_changed(at);
     Ok(if ends_at_once {
         lifecycle::end(state, at, id, Phase::Aborted)
     } else {

@@ -27,15 +27,13 @@ pub(super) fn add_joining_node(
     nodes: &BTreeMap<NodeId, Node>,
     node: &NodeId,
 ) {
-    // `churn` records which ephemeral nodes have gone. It exists once the operation has met one.
-    let has_ephemeral_nodes = operation.churn.is_some();
     let is_target = match &operation.target {
         Target::AllNodes => true,
         // A named node is in the steps from the start. But an ephemeral one, such as a container,
         // may have left them and now return.
-        Target::Nodes(named_nodes) => has_ephemeral_nodes && named_nodes.contains(node),
+        Target::Nodes(named) => operation.has_ephemeral_nodes() && named.contains(node),
     };
-    if !is_target || operation.interventions.excused.contains_key(node) {
+    if !is_target || operation.is_excused(node) {
         return;
     }
 

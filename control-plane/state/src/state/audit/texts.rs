@@ -10,6 +10,7 @@
 //! members have agreed on.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 
 use kctl_protocol::audit::Subject;
 use kctl_protocol::codes::Code;
@@ -55,10 +56,7 @@ pub(super) fn describe_start(operation: &Operation) -> AuditDraft {
 fn describe_upload(release: &Release) -> AuditDraft {
     AuditDraft::new(
         "release.register",
-        Subject {
-            plugin: release.plugin.to_string(),
-            ..Subject::default()
-        },
+        plugin_subject(&release.plugin),
         format!("{} {}", release.version, release.digest),
     )
 }
@@ -78,10 +76,7 @@ fn describe_pruning(
 ) -> AuditDraft {
     AuditDraft::new(
         "release.prune",
-        Subject {
-            plugin: plugin.to_string(),
-            ..Subject::default()
-        },
+        plugin_subject(plugin),
         join_with_commas(
             releases
                 .iter()
@@ -135,10 +130,7 @@ pub(super) fn describe_command(command: &Command, level: Level) -> AuditDraft {
             who: Some(["node/", node.as_str()].concat()),
             ..AuditDraft::new(
                 "node.register",
-                Subject {
-                    node: node.to_string(),
-                    ..group_subject(group)
-                },
+                group_node_subject(group, node),
                 // `boot` counts the starts of the node's agent.
                 format!("start {boot}"),
             )
@@ -183,30 +175,18 @@ pub(super) fn describe_command(command: &Command, level: Level) -> AuditDraft {
             operation,
             step,
             nodes,
-        } => AuditDraft::new(
-            "operation.dispatch",
-            operation_subject(operation),
-            format!("step {step}: {}", join_with_commas(nodes)),
-        ),
+        } => describe_step("operation.dispatch", operation, *step, nodes),
         Command::Settle {
             operation,
             step,
             verdicts,
             ..
-        } => AuditDraft::new(
-            "operation.settle",
-            operation_subject(operation),
-            format!("step {step}: {}", join_with_commas(verdicts.keys())),
-        ),
+        } => describe_step("operation.settle", operation, *step, verdicts.keys()),
         Command::AssignRehearsal {
             operation,
             step,
             node,
-        } => AuditDraft::new(
-            "operation.rehearse",
-            operation_subject(operation),
-            format!("step {step}: {node}"),
-        ),
+        } => describe_step("operation.rehearse", operation, *step, [node]),
         Command::ConcludeRehearsal {
             operation, report, ..
         } => AuditDraft::new(
@@ -261,10 +241,11 @@ pub(super) fn describe_command(command: &Command, level: Level) -> AuditDraft {
             step,
             entities,
             ..
-        } => AuditDraft::new(
+        } => describe_step(
             "operation.record-entities",
-            operation_subject(operation),
-            format!("step {step}: {}", join_with_commas(entities.keys())),
+            operation,
+            *step,
+            entities.keys(),
         ),
         Command::ConcludeAttach {
             operation,
@@ -316,11 +297,7 @@ pub(super) fn describe_command(command: &Command, level: Level) -> AuditDraft {
             operation,
             step,
             failures,
-        } => AuditDraft::new(
-            "operation.relapse",
-            operation_subject(operation),
-            format!("step {step}: {}", join_with_commas(failures.keys())),
-        ),
+        } => describe_step("operation.relapse", operation, *step, failures.keys()),
         Command::Pause {
             operation,
             from: step,
@@ -355,8 +332,7 @@ pub(super) fn describe_command(command: &Command, level: Level) -> AuditDraft {
             "leftover.forget",
             Subject {
                 plugin: plugin.to_string(),
-                node: node.to_string(),
-                ..group_subject(group)
+                ..group_node_subject(group, node)
             },
             String::new(),
         ),
@@ -388,10 +364,7 @@ pub(super) fn describe_command(command: &Command, level: Level) -> AuditDraft {
         },
         Command::AssignConfigApplier { group, node, .. } => AuditDraft::new(
             "config.applier",
-            Subject {
-                node: node.to_string(),
-                ..group_subject(group)
-            },
+            group_node_subject(group, node),
             String::new(),
         ),
         Command::ConcludeConfigs { group, refused, .. } => {
@@ -428,10 +401,7 @@ pub(super) fn describe_command(command: &Command, level: Level) -> AuditDraft {
             ..
         } => AuditDraft::new(
             "config.heal",
-            Subject {
-                node: node.to_string(),
-                ..group_subject(group)
-            },
+            group_node_subject(group, node),
             healed.what.join("; "),
         ),
         Command::ChangeGroup {
@@ -475,6 +445,17 @@ fn describe_watch(outcome: &WatchOutcome) -> String {
     }
 }
 
+/// Drafts a record that lists what a step of an operation was about, such as its nodes.
+fn describe_step(
+    verb: &'static str,
+    operation: &OperationId,
+    step: usize,
+    items: impl IntoIterator<Item: Display>,
+) -> AuditDraft {
+    let detail = format!("step {step}: {}", join_with_commas(items));
+    AuditDraft::new(verb, operation_subject(operation), detail)
+}
+
 fn describe_advance(step: usize, summary: &str, level: Level) -> String {
     // Members below level 4 write no colon, and the hash covers this text.
     if level < Level::FOUR || summary.is_empty() {
@@ -494,6 +475,20 @@ fn operation_subject(operation: &OperationId) -> Subject {
 fn group_subject(group: &GroupName) -> Subject {
     Subject {
         group: group.to_string(),
+        ..Subject::default()
+    }
+}
+
+fn group_node_subject(group: &GroupName, node: &NodeId) -> Subject {
+    Subject {
+        node: node.to_string(),
+        ..group_subject(group)
+    }
+}
+
+fn plugin_subject(plugin: &PluginName) -> Subject {
+    Subject {
+        plugin: plugin.to_string(),
         ..Subject::default()
     }
 }

@@ -63,10 +63,9 @@ pub(super) fn excuse(
         step.excuse(node, at.proposed_at);
     }
     // After each wave of nodes, a removal scans Kong for new configurations of the plugin. If the
-    // wave waited only for this node, request that scan now. The request is part of a node's
-    // desired state, and `generation` records when such a state last changed.
+    // wave waited only for this node, request that scan now.
     if entities::request_scan_if_wave_complete(operation, at, operation.cursor) {
-        state.generation = at.index;
+        state.mark_specs_changed(at);
     }
     Ok(())
 }

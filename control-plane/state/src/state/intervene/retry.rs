@@ -41,8 +41,7 @@ pub(super) fn retry(
     unpause(operation);
     // The new steps may name nodes that have begun to leave since the leader built them.
     maintenance::drop_non_staying_nodes(state, id);
-    // Mark the nodes' desired state as changed.
-    state.generation = at.index;
+    state.mark_specs_changed(at);
     Ok(())
 }
 

@@ -74,7 +74,7 @@ pub(in crate::state) fn end(
         // Probes are the user's test requests, and may carry credentials.
         operation.policy.probes.iter_mut().for_each(Probe::redact);
     }
-    state.generation = at.index;
+    state.mark_specs_changed(at);
     state.ended.push(id.to_owned());
 
     if operation.policy.rehearsal_only {

@@ -152,8 +152,7 @@ fn validate_steps(state: &ClusterState, operation: &Operation) -> Result<(), Rej
     }
     // An ephemeral node, such as a container, may have gone since the leader computed the steps.
     // That is an error only if the user named the nodes.
-    let has_ephemeral_nodes = operation.churn.is_some();
-    let may_have_gone = has_ephemeral_nodes && operation.target == Target::AllNodes;
+    let may_have_gone = operation.has_ephemeral_nodes() && operation.target == Target::AllNodes;
     for node in operation.nodes() {
         let is_accepted = match state.nodes.get(&node) {
             Some(record) => record.group == *group,

@@ -47,9 +47,9 @@ pub(in crate::state) fn change_group(
     }
 
     // If kctl manages configurations in the group, the spec of the node that writes them also
-    // depends on the group's hold and settings. A changed spec needs a new generation.
+    // depends on the group's hold and settings.
     if changes_every_spec || group.configs.current().is_some() {
-        state.generation = at.index;
+        state.mark_specs_changed(at);
     }
     Ok(vec![event])
 }

@@ -81,8 +81,7 @@ pub(super) fn leave_with_plugins(
     // In the middle of an operation, the node might keep a release that is rolled back, or half a
     // removal.
     ensure_no_operation(state, node, |operation| {
-        let goes_on_without_node = operation.interventions.excused.contains_key(node);
-        operation.nodes().contains(node) && !goes_on_without_node
+        operation.nodes().contains(node) && !operation.is_excused(node)
     })?;
     begin_leaving(state, at, node, reason, LeavingPlugins::Keep);
     Ok(())

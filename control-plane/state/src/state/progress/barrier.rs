@@ -59,7 +59,7 @@ pub(in crate::state) fn advance(
     pass_barrier(operation, at, step_index, summary);
     // If that was the last step, this has the plugin's configurations compared with Kong again.
     configs::begin_finishing(state, at, id);
-    state.generation = at.index;
+    state.mark_specs_changed(at);
     Ok(vec![Event::BarrierPassed {
         operation: id.to_owned(),
         step: step_index,
@@ -108,10 +108,7 @@ fn ensure_step_succeeded(
 ) -> Result<(), Rejection> {
     let id = &operation.id;
     if let Some((node, _)) = step.open_nodes().next() {
-        return Err(superseded_in(
-            id,
-            &format!("node {node} has no verdict yet"),
-        ));
+        return Err(superseded_in(id, format!("node {node} has no verdict yet")));
     }
     if churn::has_run_out_of_nodes(state, operation) {
         return Err(superseded_in(id, "all its nodes have gone"));
@@ -143,7 +140,7 @@ fn ensure_batch_is_ready(state: &ClusterState, operation: &Operation) -> Result<
     {
         return Err(superseded_in(
             id,
-            &format!("operation {} of the same batch is not ready yet", other.id),
+            format!("operation {} of the same batch is not ready yet", other.id),
         ));
     }
     Ok(())

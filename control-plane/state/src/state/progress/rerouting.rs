@@ -6,7 +6,7 @@
 //! - The operation rolls back as if a person had aborted it; see [`find_abort_like_cause`].
 //!
 //! The leader computed the new steps while the operation was at step `from`. The command is
-//! rejected as *superseded* if they no longer fit.
+//! rejected as `SUPERSEDED` if they no longer fit.
 
 use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::spec::Failure;
@@ -72,8 +72,7 @@ pub(in crate::state) fn reroute(
 
     // Take nodes that are leaving or have gone out of the new steps.
     maintenance::drop_non_staying_nodes(state, id);
-    // Mark the nodes' desired states as changed.
-    state.generation = at.index;
+    state.mark_specs_changed(at);
     Ok(vec![Event::Rerouted {
         operation: id.to_owned(),
         step: first_new_step,
@@ -91,7 +90,7 @@ fn can_continue_with(operation: &Operation, new_phase: Phase, steps: &[Step]) ->
             operation.phase != Phase::RollingBack && !operation.is_past_point_of_no_return()
         }
         (OperationKind::Install | OperationKind::Upgrade, Phase::RollingBack) => {
-            // Once it re-creates (*attaches*) configurations, the plugin that they need must stay.
+            // Once it re-creates configurations, the plugin that they need must stay.
             operation.phase == Phase::Progressing
                 && !operation.has_begun_to_attach()
                 && operation.is_valid_rollback(steps)

@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 use super::access::Access;
 use super::audit::Audit;
 use super::changes::Change;
+use super::command::LogStamp;
 use super::configs::Configs;
 use super::history::Revision;
 use super::members::Member;
@@ -231,6 +232,11 @@ pub struct RequestRecord {
 }
 
 impl ClusterState {
+    /// Notes that the command at `at` may have changed the desired state of some node.
+    pub(crate) fn mark_specs_changed(&mut self, at: LogStamp) {
+        self.generation = at.index;
+    }
+
     pub fn plugin(&self, group: &GroupName, plugin: &PluginName) -> Option<&Plugin> {
         self.groups.get(group)?.plugins.get(plugin)
     }
@@ -339,10 +345,8 @@ impl ClusterState {
     pub fn has_to_attach(&self, operation: &Operation) -> bool {
         let nodes = || self.nodes_of(&operation.group);
         let has_datastore = nodes().any(|(_, record)| !record.facts.datastore.is_empty());
-        // `churn` tracks the ephemeral nodes of an operation. If all nodes were such, and have
-        // gone, assume that they had a datastore.
-        let had_ephemeral_nodes = operation.churn.is_some();
-        let have_all_gone = had_ephemeral_nodes && nodes().next().is_none();
+        // If all nodes were ephemeral and have gone, assume that they had a datastore.
+        let have_all_gone = operation.has_ephemeral_nodes() && nodes().next().is_none();
         !operation.entities.is_empty() && (has_datastore || have_all_gone)
     }
 

@@ -160,7 +160,7 @@ impl Operation {
             Preflight::Boot => true,
             Preflight::Parse => false,
             Preflight::Canary => {
-                let first = self.steps.iter().find(|step| step.kind == StepKind::Enable);
+                let first = self.steps_of(StepKind::Enable).next();
                 first.is_some_and(|wave| wave.nodes.contains_key(node))
             }
         }
@@ -208,10 +208,9 @@ impl Operation {
 
     /// Whether all other nodes of the operation are excused.
     pub fn is_last_unexcused_node(&self, node: &NodeId) -> bool {
-        let excused = &self.interventions.excused;
         self.nodes()
             .iter()
-            .all(|other| other == node || excused.contains_key(other))
+            .all(|other| other == node || self.is_excused(other))
     }
 
     /// The phase in which the operation ends once its steps are over.
@@ -222,7 +221,7 @@ impl Operation {
         if !self.interventions.aborted {
             return Phase::Failed;
         }
-        // An aborted removal is *compensated* if it had to bring back the plugin or its entities.
+        // An aborted removal ends as `Compensated` if it had to bring back the plugin or its entities.
         let brings_back = |step: &Step| matches!(step.kind, StepKind::Restore | StepKind::Attach);
         if self.kind == OperationKind::Remove && self.steps.iter().any(brings_back) {
             Phase::Compensated
@@ -283,9 +282,7 @@ impl Operation {
 
     /// Whether entities are being re-created. From then on, the plugin that they need must stay.
     pub fn has_begun_to_attach(&self) -> bool {
-        self.steps
-            .iter()
-            .any(|step| step.kind == StepKind::Attach && step.started_at.is_some())
+        self.has_begun(StepKind::Attach)
     }
 
     /// What the applier does with entities now; `None` if the operation needs no applier.
@@ -343,9 +340,11 @@ impl Operation {
 
     /// Whether the operation has begun to delete files, so that it can no longer be undone.
     pub fn is_past_point_of_no_return(&self) -> bool {
-        self.steps
-            .iter()
-            .any(|step| step.kind == StepKind::Purge && step.started_at.is_some())
+        self.has_begun(StepKind::Purge)
+    }
+
+    fn has_begun(&self, kind: StepKind) -> bool {
+        self.steps_of(kind).any(|step| step.started_at.is_some())
     }
 }
 

@@ -1,5 +1,5 @@
-//! Coordinates a *batch*: the operations that one command started for several plugins. They are
-//! each other's *siblings*.
+//! Coordinates a batch: the operations that one command started for several plugins. `siblings` are
+//! the other operations of a batch.
 //!
 //! They wait for each other before the preflight and before each wave, so that a node starts one
 //! scratch Kong and reloads once for all of them. They take their last step together, and roll back
@@ -125,8 +125,9 @@ fn can_wait_for(round: &PlanningRound<'_>, sibling: &Operation) -> bool {
     !may_deadlock
 }
 
-/// Whether the step is a wave. A dry run has none, and deletes its files (`Unstage`) instead. That
-/// must wait like a wave, because a sibling's preflight may need the files.
+/// Whether the step is a wave. A `rehearsal_only` operation has none, and deletes its files
+/// (`Unstage`) instead. That must wait like a wave, because a sibling's preflight may need the
+/// files.
 fn counts_as_wave(operation: &Operation, step: &Step) -> bool {
     step.kind.runs_in_waves() || (operation.policy.rehearsal_only && step.kind == StepKind::Unstage)
 }
@@ -152,7 +153,7 @@ impl Position {
             return None;
         }
         Some(if counts_as_wave(operation, current) {
-            // The `Unstage` step of a dry run has the number 0, but stands for the first wave.
+            // The `Unstage` step of a rehearsal has the number 0, but stands for the first wave.
             Self::Wave(current.wave.max(1))
         } else if current.kind == StepKind::Preflight {
             Self::Preflight
@@ -162,9 +163,9 @@ impl Position {
     }
 }
 
-/// Whether the operation may have to wait in line for its *applier*, the node that deletes its
-/// plugin's configurations. A node works on one such task at a time, and this one has a task of
-/// another operation too.
+/// Whether the operation may have to wait in line for the node that deletes its plugin's
+/// configurations. A node works on one such task at a time, and this one has a task of another
+/// operation too.
 fn is_queued_for_applier(round: &PlanningRound<'_>, operation: &Operation) -> bool {
     let Some(applier) = &operation.applier else {
         return false;

@@ -1,7 +1,7 @@
-//! Stops an operation at *clones*: two machines that run under one node id. The report of one says
-//! nothing about the other, so no barrier accepts it.
+//! Stops an operation while two machines run under one node id. The report of one says nothing
+//! about the other, so it ends no step.
 //!
-//! Clones have copies of the same agent state. The leader finds one when a second process of a
+//! Such clones have copies of the same agent state. The leader finds one when a second process of a
 //! connected agent asks for a session (`Inventory::check_clone`). It keeps that only in memory,
 //! because a new leader finds the clone again within seconds.
 

@@ -12,9 +12,6 @@
 //! counts, and a command names that grant as its `answer`. The [`Fleet`] has the agents' latest
 //! reports.
 //!
-//! A node is *staying* unless it is being decommissioned, or is ephemeral and has gone silent. A
-//! node or group is *held* while a person has paused all changes on it.
-//!
 //! After the cluster was restored from a backup, agents report differences but do not write.
 
 mod explain;
@@ -66,8 +63,7 @@ pub(crate) fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Vec<C
     commands
 }
 
-/// Plans an audit record if the node has *healed* configurations since its last record, that is,
-/// restored what others had changed.
+/// Plans an audit record if the node has again restored configurations that others had changed.
 fn plan_heal_record(
     state: &ClusterState,
     fleet: &Fleet,

@@ -2,11 +2,8 @@
 //! person's approval. [`kctl_state::state::ephemeral`] applies the decisions.
 //!
 //! - [`decide_arrival`] decides whether a connecting agent may take its node's name.
-//! - `plan_expiry` excuses a silent node from operations, and later forgets it.
+//! - `plan_expiry` lets operations go on without a silent node, and later forgets it.
 //! - `find_failure` and `check_nodes_remain` stop or delay an operation whose nodes have gone.
-//!
-//! To *excuse* a node is to let operations continue without it. A node has *vanished* if it ended
-//! unexpectedly after it was told to load a release.
 
 use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;
@@ -196,8 +193,8 @@ fn plan_node_expiry(
     } else if is_excused {
         return None;
     } else {
-        // An *absent* node has probably ended, so an operation that skips it still counts as
-        // complete. Members below feature level 4 cannot store that.
+        // If the node has probably ended, an operation that skips it still counts as complete.
+        // Members below feature level 4 cannot store that.
         EphemeralChange::Excuse {
             start: start(),
             is_absent: state.feature_level >= Level::FOUR && fleet.is_absent(node),

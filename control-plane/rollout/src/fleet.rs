@@ -4,8 +4,8 @@
 //! The [`Fleet`] is a pure view of the leader's inventory. It is not replicated, so a new leader
 //! starts with an empty one, and gives the agents a grace period to report.
 //!
-//! An agent talks to the leader over one gRPC *stream*, and counts its *starts* in `boot`. It may
-//! write plugin configurations to Kong only while it has a lease.
+//! An agent talks to the leader over one gRPC stream, and counts its starts in `boot`. It may write
+//! plugin configurations to Kong only while it has a lease.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 

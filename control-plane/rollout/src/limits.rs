@@ -1,13 +1,13 @@
 //! Enforces the limits that people set on changes: holds and maintenance windows. Also decides when
 //! a decommissioned node has finished leaving.
 //!
-//! A *hold* is a person's order not to change a node or a group. Holds and windows apply when an
-//! operation tells nodes to act, and before a removal begins to delete the plugin's configurations
-//! from Kong (the step `Detach`). A held node's deadline does not run.
+//! With `kctl node hold` or `kctl group hold`, a person forbids changes. Holds and windows apply
+//! when an operation tells nodes to act, and before a removal begins to delete the plugin's
+//! configurations from Kong (the step `Detach`). A held node's deadline does not run.
 //!
 //! A leaving node either removes kctl's plugins or keeps them. The log position of that instruction
 //! is its *grant*, which the agent quotes in its reports. Once a report shows that the node is
-//! done, the leader *forgets* the node: it deletes it from the cluster's state.
+//! done, the leader deletes the node from the cluster's state.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::name::NodeId;
@@ -26,7 +26,7 @@ use super::proof::is_foreign;
 use super::round::PlanningRound;
 use super::waiting::{WaitingOn, format_reason};
 
-/// Why no step of this `kind` may begin in the operation's group, if so. A *rescue*, such as a
+/// Why no step of this `kind` may begin in the operation's group, if so. A rescue, such as a
 /// rollback, ignores maintenance windows, but not a hold.
 pub(crate) fn check_group_open(round: &PlanningRound<'_>, kind: StepKind) -> Option<WaitingOn> {
     let name = &round.operation.group;

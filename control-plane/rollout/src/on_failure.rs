@@ -1,6 +1,5 @@
 //! Decides when failures stop an operation, and whether it then pauses or rolls back
-//! (`--on-failure`). A *verdict* is a node's result in a step. A *batch* is a set of operations
-//! (*siblings*) that succeed or roll back together.
+//! (`--on-failure`).
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::name::NodeId;

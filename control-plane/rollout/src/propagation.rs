@@ -1,4 +1,4 @@
-//! Waits until Kong's workers use a plugin configuration (an *entity*) that was written.
+//! Waits until Kong's workers use a plugin configuration that was written.
 //!
 //! No API tells when they do. So the leader waits for the longest delay that Kong's settings allow.
 //! It does so for idle nodes too, because their next request may come at any moment.
@@ -13,7 +13,7 @@ use super::fleet::Fleet;
 use super::round::PlanningRound;
 use super::waiting::WaitingOn;
 
-/// Returns the wait until all workers use the entities that were written at `written_at`. The
+/// Returns the wait until all workers use the configurations that were written at `written_at`. The
 /// `writer` node need not poll the database for them.
 pub(super) fn check_propagation(
     state: &ClusterState,
@@ -50,7 +50,7 @@ pub(super) fn wait_for_workers(written_at: Timestamp, delay_ms: u64) -> WaitingO
     WaitingOn::new(None, Code::PROPAGATION, message, written_at)
 }
 
-/// As [`check_propagation`], for entities that a node of the operation's group has written.
+/// As [`check_propagation`], for configurations that a node of the operation's group has written.
 pub(super) fn check_group_propagation(
     round: &PlanningRound<'_>,
     written_at: Timestamp,

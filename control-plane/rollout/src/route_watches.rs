@@ -1,12 +1,11 @@
-//! Derives a node's *watches*: for each change in progress, the routes whose traffic it reports.
+//! Derives the routes whose traffic a node reports, for each change in progress.
 //!
 //! Unchanged nodes report them too, because changed nodes are compared with them. This is soft
 //! state: it is no part of a spec, and agents do not store it.
 //!
-//! A *selector* tells an agent which routes a change affects: those of a plugin, or those of some
-//! *scopes*, the routes and services that configurations (*entities*) are attached to. The
-//! *applier* is the node that writes configurations for its group. In Kong's hybrid mode they also
-//! reach data planes in other groups.
+//! A [`RouteSelector`] tells an agent which routes a change affects: those of a plugin, or those
+//! that some configurations are attached to. One node, the `applier`, writes configurations for its
+//! group. In Kong's hybrid mode they also reach data planes in other groups.
 
 pub mod recent;
 

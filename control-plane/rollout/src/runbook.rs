@@ -6,10 +6,7 @@
 //! | Install, upgrade | stage, preflight, enable (in waves) | restore, unstage         |
 //! | Removal          | detach, disable (in waves), purge   | restore (waves), attach  |
 //!
-//! *Stage* puts the files on a node; *unstage* and *purge* delete them. *Detach* deletes the
-//! plugin's configurations in Kong, and *attach* re-creates them. *Preflight* tests the plugin in a
-//! temporary Kong. *Enable*, *disable* and *restore* reload Kong with the new release, without the
-//! plugin, and with the former state. A node is *dispatched* once it was told to do its step.
+//! [`StepKind`] says what each step does. Waves are steps that each reach a part of the nodes.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 

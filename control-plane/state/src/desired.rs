@@ -8,8 +8,8 @@
 //! A plugin with an empty spec is to be removed. A plugin that the spec does not name is left
 //! alone.
 //!
-//! A spec may also have a task on Kong's plugin configurations (*entities*). Usually only one node
-//! of a group, the *applier*, gets such a task.
+//! A spec may also have a task on Kong's plugin configurations (`EntityTask`). Usually only one
+//! node of a group, the *applier*, gets such a task.
 
 mod plugin;
 mod tasks;
@@ -29,8 +29,8 @@ use crate::state::{find_conflict, leftovers};
 /// The spec of `node`; empty for a node that is not registered.
 pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
     let mut spec = NodeSpec::empty(node.clone(), state.epoch, state.generation);
-    // An *epoch* identifies a cluster. If a person has approved that the node moves here, name the
-    // epoch of its former cluster, so that its agent may leave that one.
+    // If a person has approved that the node moves here, name its former cluster, so that its agent
+    // may leave that one.
     spec.supersedes = state.approved.get(node).copied();
     let Some(record) = state.nodes.get(node) else {
         return spec;
@@ -161,8 +161,8 @@ fn add_plugin(
         if let Some(task) = rehearsal_task(operation, node, plugin_spec.grant) {
             spec.rehearsals.insert(name.clone(), task);
         }
-        // Tell the test of the new release (*preflight*) that configurations may lose the values
-        // for which its schema has no field.
+        // Tell the test of the new release that configurations may lose the values for which its
+        // schema has no field.
         if operation.policy.drops_values && plugin_spec.preflight.is_some() {
             spec.may_drop_values.insert(name.clone());
         }
@@ -193,9 +193,9 @@ pub fn signature_policy<'a>(
 
 /// Keeps the former release enabled where the new one would conflict with another plugin.
 ///
-/// A *batch* changes several plugins, and its operations reach a node one after another. Suppose
-/// that two plugins bring the same Lua module, and both upgrades change it. Kong can load only one
-/// copy of the module, so the first upgrade is postponed until the second has reached the node.
+/// The operations of a batch reach a node one after another. Suppose that two plugins bring the
+/// same Lua module, and both upgrades change it. Kong can load only one copy of the module, so the
+/// first upgrade is postponed until the second has reached the node.
 fn postpone_conflicting_releases(state: &ClusterState, group: &Group, spec: &mut NodeSpec) {
     // Postponing one release may put another one in conflict, so repeat until none is left.
     while let Some((name, plugin)) = group
@@ -271,8 +271,8 @@ fn add_wave(operation: &Operation, spec: &mut NodeSpec) {
     }
 }
 
-/// The task to *rehearse* the upgrade, that is, to compare both releases on test requests. Only one
-/// node gets it, and only under one grant.
+/// The task to compare both releases on test requests. Only one node gets it, and only under one
+/// grant.
 fn rehearsal_task(operation: &Operation, node: &NodeId, grant: Grant) -> Option<RehearsalTask> {
     let rehearser = operation.rehearsal.as_ref()?.rehearser()?;
     let policy = &operation.policy;

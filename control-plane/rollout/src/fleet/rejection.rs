@@ -1,8 +1,8 @@
 //! Decides whether the leader rejects an agent that connects, and builds the command with which a
 //! person approves it anyway.
 //!
-//! An agent identifies its *installation* by a random `nonce`, and counts its *starts* in `boot`.
-//! A cluster gets a new *epoch* when it is restored from a backup.
+//! An agent identifies its installation by a random `nonce`, and counts its starts in `boot`. A
+//! cluster gets a new *epoch* when it is restored from a backup.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 

@@ -1,7 +1,7 @@
 //! An agent's latest report, as the leader keeps it in memory.
 //!
-//! An agent talks to the leader over one gRPC *stream*. An *entity task* tells it to scan, delete
-//! or re-create a plugin's configurations in Kong, which it may do only while it has a lease.
+//! An agent talks to the leader over one gRPC stream. It may scan, delete or re-create a plugin's
+//! configurations in Kong only while it has a lease.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
@@ -23,7 +23,7 @@ pub struct AgentReport {
     pub last_seen: Timestamp,
     /// When the node's latest stream ended.
     pub closed_at: Option<Timestamp>,
-    /// The end of the agent's lease for an entity task, assuming that the last renewal reached it.
+    /// The end of the agent's lease for writing to Kong, assuming that the last renewal reached it.
     pub lease_until: Timestamp,
     /// For each operation whose scans prove that its entities are gone: since when they do.
     pub empty_since: BTreeMap<OperationId, Timestamp>,

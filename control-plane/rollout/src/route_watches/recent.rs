@@ -1,10 +1,8 @@
-//! Derives the *later watches*: the routes of a change stay watched for ten minutes after its end.
+//! Keeps the routes of an operation or revision (a [`Part`] of a change) watched for ten minutes
+//! after its end.
 //!
-//! A *watch* asks an agent to report on the routes of one *part* of a change. A part is an operation
-//! on a plugin, or a revision of configurations.
-//!
-//! A problem must not vanish while its route is broken. So an agent keeps a watch in *overtime*
-//! while one of its routes is worse than before, and the leader does while the agent reports that.
+//! A problem must not vanish while its route is broken. So an agent extends a watch while one of
+//! its routes is worse than before, and the leader does while the agent reports that.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +26,7 @@ use crate::traffic::watch::choose_limit_ms;
 pub(crate) struct RecentPart<'a> {
     pub group: &'a GroupName,
     pub part: Part<'a>,
-    /// When its later watch ends, without overtime; `None` while it is in progress.
+    /// When its later watch ends, unless it is extended; `None` while it is in progress.
     pub watched_until: Option<Timestamp>,
 }
 
@@ -84,7 +82,7 @@ pub fn list_watches<'a>(
 }
 
 /// Lists the parts that are in progress or ended lately, oldest first. The watches with the
-/// `suspected` keys may be in overtime.
+/// `suspected` keys may be extended.
 pub(crate) fn list_parts<'a>(
     state: &'a ClusterState,
     fleet: &Fleet,
@@ -108,14 +106,12 @@ pub(crate) fn list_parts<'a>(
             let reaches_node = is_own_group
                 || find_writer(group, part)
                     .is_some_and(|writer| may_be_in_cluster(fleet, writer, cluster));
-            let is_in_overtime = |until: Timestamp| {
+            let is_extended = |until: Timestamp| {
                 now.since(until) < MAX_OVERTIME_MS
                     && !suspected.is_empty()
                     && suspected.contains(part_key(name, part).as_str())
             };
-            if reaches_node
-                && watched_until.is_none_or(|until| now < until || is_in_overtime(until))
-            {
+            if reaches_node && watched_until.is_none_or(|until| now < until || is_extended(until)) {
                 parts.push(RecentPart {
                     group: name,
                     part,

@@ -2,8 +2,8 @@
 //! reports it, and it makes an undo urgent.
 //!
 //! Crashes and growing memory count at any time. More 5xx and slower requests count only soon after
-//! a change, that is a reload or a revision of configurations. Nothing here rolls a change back.
-//! A `rehearsal_only` operation is a dry run, so it is no change.
+//! a change, that is a reload or a revision of configurations. Nothing here rolls a change back. A
+//! `rehearsal_only` operation is no change.
 //!
 //! This file judges whole nodes, and [`routes`] the routes of the recent changes.
 

@@ -1,6 +1,6 @@
 //! Decides which errors of plugins still occur on a node.
 //!
-//! An agent reports a *series* of errors for a minute after the last one. The leader ends the series
+//! An agent reports a series of errors for a minute after the last one. The leader ends the series
 //! sooner if a change explains the silence.
 
 use kctl_protocol::name::{GroupName, NodeId};

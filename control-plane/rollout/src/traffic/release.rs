@@ -2,6 +2,8 @@
 //!
 //! It compares a node's traffic since it loaded the release with that before, and with that of its
 //! *peers*: nodes without the release or, for the last wave, those of earlier waves.
+//!
+//! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
 use std::collections::BTreeMap;
 

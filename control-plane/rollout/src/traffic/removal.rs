@@ -3,6 +3,8 @@
 //!
 //! Other plugins may need what the removed one did. So the leader aborts the removal if they begin
 //! to throw errors, or if workers crash.
+//!
+//! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
 use kctl_protocol::mutant::Mutant;
 use kctl_protocol::time::Timestamp;

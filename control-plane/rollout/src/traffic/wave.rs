@@ -6,6 +6,8 @@
 //!
 //! A [`Watch`] is what one agent has counted since its Kong loaded the release. The [`PartWatch`]
 //! compares the nodes' traffic before and after that.
+//!
+//! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
 mod failures;
 mod plugin_use;

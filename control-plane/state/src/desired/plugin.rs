@@ -4,9 +4,7 @@
 //! Both start as the installed release. Then each step of the running operation that was dispatched
 //! to the node changes them. The *grant* is the log position of the latest such decision.
 //!
-//! An install has the steps stage, preflight and enable, and its rollback has restore and unstage.
-//! A removal has detach, disable and purge. *Detach* deletes the plugin's configurations in Kong
-//! (*entities*), and *attach* re-creates them.
+//! [`StepKind`] says what each step does.
 
 use kctl_protocol::name::NodeId;
 use kctl_protocol::spec::{Grant, PluginSpec, ReleaseRef};
@@ -68,7 +66,7 @@ fn base_spec(
     plugin: &Plugin,
     operation: Option<&Operation>,
 ) -> PluginSpec {
-    // A reinstalled agent takes over (*adopts*) the plugins that were installed before it came.
+    // A reinstalled agent takes over the plugins that were installed before it came.
     let replaces_former_agent = record.succeeds;
     let is_plugin_older_than_agent = plugin.grant < record.since;
     let mut spec = PluginSpec {
@@ -116,7 +114,7 @@ fn apply_step(
             spec.enabled = release.cloned();
             spec.adopt |= operation.adopt;
         }
-        // These change only entities.
+        // These change only the plugin's configurations in Kong.
         StepKind::Detach | StepKind::Attach => {}
         StepKind::Disable => {
             // Files stay until no node runs them, including files that a node already had when it
@@ -156,8 +154,8 @@ fn grant_after_last_wave(operation: &Operation, node: &NodeId, record: &Node) ->
         return None;
     }
     match operation.current_step() {
-        // This install undoes a removal, and is re-creating entities that need the plugin. The node
-        // shares the grant of the *applier*, the node that writes the entities, once there is one.
+        // This install undoes a removal, and is re-creating configurations that need the plugin.
+        // The node shares the grant of the node that writes them, once there is one.
         Some(step) if step.kind == StepKind::Attach => {
             let applier = operation.applier.as_ref();
             Some(applier.map_or(record.since, |applier| applier.grant))

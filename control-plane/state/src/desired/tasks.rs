@@ -1,11 +1,11 @@
-//! Derives a node's tasks on Kong's plugin configurations (*entities*), as part of its spec.
+//! Derives a node's tasks on Kong's plugin configurations, as part of its spec.
 //!
-//! - The *config task* writes the configurations that users manage with kctl.
-//! - An *entity task* serves one operation. A removal deletes a plugin's entities (*detach*), and
-//!   its rollback or undo re-creates them (*attach*).
+//! - A [`ConfigTask`] writes the configurations that users manage with kctl.
+//! - An [`EntityTask`] serves one operation. A removal deletes a plugin's configurations
+//!   (`entities`), and its rollback or undo re-creates them.
 //!
 //! Usually only one node of a group, the *applier*, gets a task. The task's *grant* is the log
-//! position of that decision. A node or group is *held* while a person forbids changes on it.
+//! position of that decision. With a `hold`, a person forbids changes on a node or group.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 

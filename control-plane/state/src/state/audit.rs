@@ -4,9 +4,9 @@
 //! the command, and passes the drafts to [`Audit::append`] if the command was accepted. So each
 //! change has a record, and a rejected or repeated command has none.
 //!
-//! The exception is *churn*: the commands that are caused only by ephemeral nodes, such as
-//! containers, joining and leaving. They get no records, because there can be so many that they
-//! would displace the records of what people did.
+//! The exceptions are the commands that are caused only by ephemeral nodes, such as containers,
+//! joining and leaving. They get no records, because there can be so many that they would displace
+//! the records of what people did.
 //!
 //! The state keeps the newest [`KEPT`] records and the head of the chain, so they survive restarts,
 //! snapshots and backups. To keep older records, archive them: `kctl audit -o jsonl` writes them,
@@ -25,7 +25,7 @@ use kctl_protocol::name::GroupName;
 use super::catalogue;
 use super::command::{Command, LogStamp};
 use super::model::ClusterState;
-use exemptions::{is_churn, is_repeated};
+use exemptions::{is_due_to_ephemeral_node, is_repeated};
 use texts::{
     describe_command, describe_prune_batch, describe_signing, describe_start, split_by_plugin,
 };
@@ -148,8 +148,8 @@ pub(super) fn draft_records(state: &ClusterState, command: &Command) -> Vec<Audi
 }
 
 /// Whether a command changes nothing outside of `group`. Authorization asks this for a caller who
-/// is limited to one group. The subjects of the command's audit records say what it changes.
-/// So a command without records, which is repeated or churn, passes for every group.
+/// is limited to one group. The subjects of the command's audit records say what it changes. So a
+/// command without records, such as a retry, passes for every group.
 pub fn affects_only_group(state: &ClusterState, command: &Command, group: &GroupName) -> bool {
     // An uploaded release affects no group until another command installs it.
     if matches!(command, Command::RegisterRelease { .. }) {
@@ -171,7 +171,7 @@ fn is_subject_in_group(state: &ClusterState, subject: &Subject, group: &GroupNam
 }
 
 /// The record of a command that makes one change, if it is accepted. `None` for a repeated command,
-/// and for churn.
+/// and for one that only follows from an ephemeral node that comes or goes.
 fn draft_record(state: &ClusterState, command: &Command) -> Option<AuditDraft> {
     // Older members take a new signature for a repeated upload.
     if let Command::RegisterRelease { release } = command
@@ -180,7 +180,7 @@ fn draft_record(state: &ClusterState, command: &Command) -> Option<AuditDraft> {
     {
         return state.releases.get(&release.digest).map(describe_signing);
     }
-    if is_repeated(state, command) || is_churn(state, command) {
+    if is_repeated(state, command) || is_due_to_ephemeral_node(state, command) {
         return None;
     }
     let mut draft = describe_command(command, state.feature_level);

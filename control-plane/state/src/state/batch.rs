@@ -3,8 +3,8 @@
 //! Each operation has its own steps. No install ends its last step before all others of the batch
 //! can end theirs. Until then, if one rolls back, all do. After that, none can roll back.
 //!
-//! The operations of one command start in one log entry, `StartBatch`. They are each other's
-//! *siblings*. A *wave* is a step that reloads Kong on some of the nodes.
+//! The operations of one command start in one log entry, `StartBatch`. [`siblings`] lists the
+//! others of a batch.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 

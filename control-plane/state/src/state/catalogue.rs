@@ -5,10 +5,8 @@
 //! plugins of a group must agree on the modules that they share, and a group may require
 //! signatures.
 //!
-//! A release is *provisional* while only dry runs have used it. Other content may then take its
-//! version. It is *retained* once an operation has installed it.
-//!
-//! Setting `state.generation` marks that the desired state of some node may have changed.
+//! While a release was only rehearsed in a dry run (`provisional`), other content may take its
+//! version. Once an operation has installed it, it is kept for an undo (`retained`).
 
 use std::collections::BTreeSet;
 

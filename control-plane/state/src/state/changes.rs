@@ -1,11 +1,11 @@
 //! Keeps the history of a group: one [`Change`] for each command.
 //!
 //! Most commands start one operation, one batch or one revision of configurations, and
-//! [`recording`] makes a change of it. An `apply` or an undo has several *steps*:
+//! [`recording`] makes a change of it. An `apply` or an undo has several steps:
 //!
 //! 1. [`start`] stores the steps, each with the request ids that it will use.
 //! 2. Once [`progress`] says that a step is due, the leader makes its requests, as a client would.
-//!    Their ids make the resulting operations and revisions *parts* of the step.
+//!    Their ids make the resulting operations and revisions parts of the step.
 //! 3. [`advance`] records that the step has started, or why the change stops.
 //!
 //! The ids also make step 2 idempotent, so a new leader just repeats it. [`effects`] says which

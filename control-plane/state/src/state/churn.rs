@@ -1,17 +1,16 @@
-//! Adjusts running operations when *ephemeral* nodes, such as pods, come and go (*churn*).
-//!
-//! An operation is a list of steps, each with an *entry* for each of its nodes. A *wave* is a step
-//! that enables the release on some nodes, and a *barrier* is the check that ends a step. An entry
-//! gets a *grant* when its node is told to act, and then a *verdict*: verified, failed, or
-//! *excused*, which lets the operation continue without the node.
+//! Adjusts running operations when *ephemeral* nodes, such as pods, come and go.
 //!
 //! The new release may be what killed a node, so a node that has gone must not count as evidence
 //! that the release works. Therefore
 //!
-//! - its entries leave the open steps,
-//! - it counts as *vanished* if it ended unexpectedly after it was told to load the release,
+//! - it leaves the steps that are not over,
+//! - it counts against the release (`vanished`) if it ended unexpectedly after it was told to load
+//!   it,
 //! - a wave that becomes empty takes a node from a later wave, and
-//! - an install passes no barrier on the reports of nodes that no longer exist.
+//! - no step of an install ends on the reports of nodes that no longer exist.
+//!
+//! A step has an entry for each of its nodes. That gets a `grant` when the node is told to act, and
+//! then a [`Verdict`].
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
@@ -214,7 +213,7 @@ fn is_verified(operation: &Operation, kind: StepKind, node: &NodeId, record: &No
 /// stopped reporting.
 ///
 /// If the Kong of such a node may still serve, the node is excused, which makes the result partial.
-/// If it has probably ended (the node is *absent*), the operation only lists the node.
+/// If it has probably ended, the operation only lists the node.
 pub(super) fn excuse_silent(state: &mut ClusterState, at: LogStamp, id: &OperationId) {
     let Some(operation) = state.operations.get_mut(id) else {
         return;

@@ -1,19 +1,18 @@
 //! Applies the commands about the plugin configurations that kctl manages in a group.
 //!
-//! 1. [`set`] adds a *revision*: a new version of the group's whole set of configurations.
+//! 1. [`set`] adds a revision: a new version of the group's whole set of configurations.
 //! 2. [`assign`] chooses the *applier*, the node that writes the revision to Kong.
 //! 3. [`conclude`] records that the applier has written it.
 //! 4. [`conclude_watch`] records whether traffic showed harm afterwards. Harm can lead to an undo.
 //!
 //! The state holds no value of any configuration. A revision names an encrypted artifact with the
-//! values. Setting `state.generation` marks the nodes' desired states as changed.
+//! values.
 //!
 //! The applier works under a *grant*, the log position of its task. Its report counts only if it
 //! quotes the present grant.
 //!
-//! A plugin is *suspended* during its first install, and from the start of its removal. Agents then
-//! leave its configurations alone. A report counts only if it skipped exactly the plugins that are
-//! suspended now.
+//! Agents leave the configurations of some plugins alone, such as one that is being removed
+//! ([`suspended_plugins`]). A report counts only if it skipped exactly those.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 

@@ -1,7 +1,7 @@
-//! Checks and moves an operation's *cursor*, the index of its current step.
+//! Checks and moves an operation's `cursor`, the index of its current step.
 //!
 //! The leader decides each command on an earlier state. If the cursor has moved since, the command
-//! is rejected as *superseded*. A *barrier* is the check that ends a step.
+//! is rejected as `SUPERSEDED`.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
@@ -48,7 +48,7 @@ pub(super) fn operation_mut<'a>(
         .ok_or_else(|| superseded_in(id, "it no longer exists"))
 }
 
-/// Passes the barrier after step `from`; the caller has checked everything.
+/// Ends step `from`; the caller has checked everything.
 pub(super) fn pass_barrier(operation: &mut Operation, at: LogStamp, from: usize, summary: String) {
     let step = &mut operation.steps[from];
     step.phase = StepPhase::Done;
@@ -67,7 +67,7 @@ pub(super) fn pass_barrier(operation: &mut Operation, at: LogStamp, from: usize,
 }
 
 /// Interrupts the operation at step `from` and continues with `steps`; returns the index of the
-/// first one. Nodes that the operation goes on without (*excused* ones) skip the new steps too.
+/// first one. Nodes that the operation goes on without skip the new steps too.
 pub(super) fn replace_remaining_steps(
     operation: &mut Operation,
     at: LogStamp,

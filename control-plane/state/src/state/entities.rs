@@ -1,16 +1,15 @@
-//! Applies the commands about a plugin's *entities*, its configurations in Kong, during a removal
-//! or its reversal: which node (the *applier*) works on them, which may be deleted, and when all
-//! are re-created.
+//! Applies the commands about a plugin's configurations in Kong (`entities`) during a removal or
+//! its reversal: which node (the *applier*) works on them, which may be deleted, and when all are
+//! re-created.
 //!
-//! A removal can be undone, so it goes in this order: the applier *scans* Kong for entities, a
+//! A removal can be undone, so it goes in this order: the applier scans Kong for entities, a
 //! majority of members stores their copies, the log records their ids, and the applier deletes
 //! them.
 //!
 //! The applier works under a *grant*, the log position of its present task. Its reports quote the
 //! grant, so a new grant makes all earlier scans void.
 //!
-//! The step that deletes entities is called *detach*, and the one that re-creates them *attach*.
-//! Setting `state.generation` marks the nodes' desired state as changed.
+//! The step that deletes entities is `Detach`, and the one that re-creates them `Attach`.
 
 use std::collections::BTreeMap;
 

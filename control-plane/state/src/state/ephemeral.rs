@@ -1,19 +1,19 @@
 //! Applies the arrival, silence and departure of *ephemeral* nodes: containers and autoscaled
 //! machines, which come and go without a person.
 //!
-//! An ephemeral node *arrives* when its agent first connects, is *silent* once the leader stops
-//! hearing from it, and is finally *forgotten*. Different machines may use one name over time, so
-//! an [`AgentStart`] names the agent's installation (`nonce`) and the number of its start (`boot`).
+//! The commands are `Arrive` when its agent first connects, `Excuse` once the leader stops hearing
+//! from it, and finally `Forget`. Different machines may use one name over time, so an
+//! [`AgentStart`] names the agent's installation (`nonce`) and the number of its start (`boot`).
 //!
 //! A node that arrives gets a new record, which replaces any earlier record of its name. If it has
-//! plugins that the group lacks, they become *leftovers*, which its agent has to remove.
+//! plugins that the group lacks, its agent has to remove them (`Group::leftovers`).
 //!
 //! A silent node's Kong may still run. So the node leaves the steps of operations, but stays in the
-//! state. Operations continue without it (they *excuse* it), and the plugins that they remove
-//! become its leftovers. To take part again, it has to arrive again.
+//! state. Operations continue without it, and it has to remove later the plugins that they remove.
+//! To take part again, it has to arrive again.
 //!
-//! A silent node is also *absent* if it has probably ended, or is still starting. An operation that
-//! misses only absent nodes is a complete success; any other silent node makes it a partial one.
+//! An operation that misses only nodes that have probably ended, or are still starting
+//! (`is_absent`), is a complete success; any other silent node makes it a partial one.
 //!
 //! A forgotten node leaves no record, not even in the audit log. Otherwise the state would grow
 //! with every pod, and pods would push the changes of people out of the audit log.
@@ -86,7 +86,7 @@ pub(super) fn change(
 fn forget(state: &mut ClusterState, at: LogStamp, node: &NodeId, cause: Departure) {
     churn::record_departure(state, at, node, cause);
 
-    // Only a decommissioned node leaves a *tombstone*, which keeps it from returning unapproved.
+    // Only a decommissioned node leaves a tombstone, which keeps it from returning unapproved.
     let is_decommissioned = state
         .nodes
         .get(node)

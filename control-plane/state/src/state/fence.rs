@@ -1,8 +1,8 @@
-//! Says which barriers of a removal need a fresh scan of Kong's plugin configurations (*entities*).
+//! Says which steps of a removal end only after a fresh scan of Kong's plugin configurations.
 //!
-//! People can create an entity through any Admin API that still has the plugin. So a scan must have
-//! found none at two points: before nodes without an Admin API drop the plugin (the *Admin API
-//! fence*), and before files are deleted (the *unload barrier*).
+//! People can create a configuration through any Admin API that still has the plugin. So a scan
+//! must have found none at two points: before nodes without an Admin API drop the plugin, and
+//! before files are deleted.
 //!
 //! One node, the *applier*, scans. It gets a new *grant* (a log position) whenever a wave has
 //! dropped the plugin, so a scan is fresh if its report quotes the present grant.
@@ -17,19 +17,18 @@ use super::model::{ClusterState, has_node_with_admin_api};
 use super::operation::{Operation, StepKind};
 use super::rejections::superseded;
 
-/// The applier's grant that a scan must answer before the barrier after step `from` is passed;
-/// `None` if it needs no scan.
+/// The applier's grant that a scan must answer before step `from` ends; `None` if it needs no scan.
 ///
-/// While a node with an Admin API still has the plugin, new entities may appear. Nodes can gain or
-/// lose an Admin API at any time, so every step whose nodes have none needs a scan before it, not
-/// only the first one.
+/// While a node with an Admin API still has the plugin, new configurations may appear. Nodes can
+/// gain or lose an Admin API at any time, so every step whose nodes have none needs a scan before
+/// it, not only the first one.
 pub fn required_scan(state: &ClusterState, operation: &Operation, from: usize) -> Option<Grant> {
     let next = operation.steps.get(from + 1)?;
     if operation.steps[from].kind != StepKind::Disable {
         return None;
     }
-    let is_unload_barrier = next.kind == StepKind::Purge;
-    if !is_unload_barrier && has_node_with_admin_api(&state.nodes, next) {
+    let deletes_files_next = next.kind == StepKind::Purge;
+    if !deletes_files_next && has_node_with_admin_api(&state.nodes, next) {
         return None;
     }
 

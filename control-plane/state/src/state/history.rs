@@ -2,8 +2,7 @@
 //! undone.
 //!
 //! An undo is an install that the leader builds from a revision. If it undoes a removal, a last
-//! step (*attach*) re-creates the plugin configurations (*entities*) that the removal saved and
-//! deleted.
+//! step re-creates the plugin configurations (`entities`) that the removal saved and deleted.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,8 @@
 //! Invariants of every reachable state. Tests, simulation and model check them; no code repairs a
 //! violation.
 //!
-//! A *live* operation has not ended. Its *cursor* is the index of its current step, and a *barrier*
-//! is the check that ends a step. A node is *open* in a step until it has a verdict: verified,
-//! failed, or *excused*, which lets the operation go on without it.
+//! An operation's `cursor` is the index of its current step. `open_nodes` are those that have no
+//! verdict in a step yet.
 
 use super::batch;
 use super::changes::{Change, ChangeStep, progress};
@@ -198,7 +197,7 @@ fn check_interventions(operation: &Operation, fail: &mut impl FnMut(&'static str
 }
 
 /// Every node's spec enables the plugin while Kong may have configurations of it: until a removal
-/// has deleted them (*detach*), and while they are being re-created (*attach*).
+/// has deleted them, and while they are being re-created.
 fn check_specs(
     state: &ClusterState,
     operation: &Operation,

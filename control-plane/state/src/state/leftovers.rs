@@ -1,5 +1,5 @@
 //! Leftovers: plugins that an operation removed from the group, but not from a node that it went on
-//! without (an *excused* node) or that is leaving the cluster.
+//! without or that is leaving the cluster.
 //!
 //! An agent touches only the plugins in its node's desired state (*spec*), and a removed plugin
 //! would drop out of that. So the group remembers these nodes until their agents prove that nothing
@@ -33,8 +33,8 @@ pub(super) fn record(
     let mut nodes = leaving_nodes;
     nodes.extend(find_uncleaned_nodes(operation));
 
-    // A container (an *ephemeral* node) may have arrived with the plugin as a leftover, and failed
-    // to remove it while Kong still had configurations of it. A new grant makes its agent retry.
+    // A container may have arrived with the plugin as a leftover, and failed to remove it while
+    // Kong still had configurations of it. A new grant makes its agent retry.
     if operation.has_ephemeral_nodes()
         && let Some(earlier_leftovers) = group.leftovers.get(&operation.plugin)
     {
@@ -62,7 +62,8 @@ fn find_uncleaned_nodes(operation: &Operation) -> Vec<NodeId> {
         }
     }
 
-    // An aborted dry run ends at once, so the node that fetched its files (`Stage`) may have them.
+    // An aborted rehearsal ends at once, so the node that fetched its files (`Stage`) may have
+    // them.
     let has_unfinished_steps = operation.current_step().is_some();
     if operation.policy.rehearsal_only && has_unfinished_steps {
         nodes.extend(operation.dispatched_nodes(&[StepKind::Stage]));

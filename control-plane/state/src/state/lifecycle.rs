@@ -3,9 +3,8 @@
 //! [`start`] validates an operation, fits its steps to the group's present nodes, and locks its
 //! plugin. [`ending`] records the result. Everything in between is in [`super::progress`].
 //!
-//! A node is *staying* unless it is being decommissioned, or is ephemeral and has stopped
-//! reporting. Steps include only staying nodes. A *spec* is the desired state of a node, and a
-//! change that may affect one must raise `state.generation`.
+//! Steps leave out nodes that are being decommissioned, and containers that have stopped reporting.
+//! A *spec* is the desired state of a node.
 
 mod ending;
 mod validation;
@@ -91,8 +90,8 @@ fn remember_request(state: &mut ClusterState, operation: &Operation) {
     state.requests.insert(operation.request_id.clone(), record);
 }
 
-/// A release that only dry runs have used is *provisional*, and may be replaced. A client of the
-/// API may install it without a new upload, so any operation but a dry run makes it permanent.
+/// A release that was only rehearsed may be replaced. A client of the API may install it without a
+/// new upload, so any other operation makes it permanent.
 fn make_release_permanent(state: &mut ClusterState, operation: &Operation) {
     if !operation.policy.rehearsal_only
         && let Some(release) = state.releases.get_mut(&operation.release)

@@ -1,7 +1,7 @@
 //! Applies the changes that people make to nodes.
 //!
-//! A *hold* keeps kctl from changing a node. `leaving` takes a node out of the cluster,
-//! `readmission` accepts a rejected agent, and `group` changes the settings of a whole group.
+//! A hold keeps kctl from changing a node. `leaving` takes a node out of the cluster, `readmission`
+//! accepts a rejected agent, and `group` changes the settings of a whole group.
 
 mod group;
 mod leaving;

@@ -7,8 +7,8 @@
 //! admit -> Joining -(Raft promotes it)-> Voter -(dismiss)-> Leaving -(Raft drops it)-> Removed
 //! ```
 //!
-//! A member is *wanted* while it is `Joining` or a `Voter`. A used id is never accepted again: a
-//! member that returned under its old id with an empty store could vote twice in the same term.
+//! A used id is never accepted again: a member that returned under its old id with an empty store
+//! could vote twice in the same term.
 
 use std::collections::{BTreeMap, BTreeSet};
 

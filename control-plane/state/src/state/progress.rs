@@ -1,15 +1,10 @@
-//! Moves an operation through its current step: dispatches nodes, and records their verdicts.
+//! Moves an operation through its current step: lets nodes act, and records their verdicts.
 //! `barrier.rs` has the check that ends a step, and `rerouting.rs` changes to other steps.
 //!
-//! The operation's *cursor* is its current step. To *dispatch* a node is to give it a *grant*, the
-//! log position that allows it to act. To *settle* it is to record its verdict. A person can *hold*
-//! a node or group, which forbids changes to it.
+//! A node that may act gets a *grant*: the log position of that decision, which its reports quote.
 //!
 //! The leader has decided each command on an earlier state. So every handler checks the decision
 //! again, and rejects it as `SUPERSEDED` if it no longer holds.
-//!
-//! Setting `state.generation` marks that the desired state of some node has changed. Operations
-//! that must succeed or roll back together form a *batch*, and are each other's *siblings*.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 

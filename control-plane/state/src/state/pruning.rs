@@ -1,4 +1,4 @@
-//! Deletes (*prunes*) releases from the catalogue, and says which ones must stay.
+//! Deletes releases from the catalogue, and says which ones must stay.
 //!
 //! Members then delete the files by themselves. Histories and the audit log keep their records.
 

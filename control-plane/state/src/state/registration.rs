@@ -1,11 +1,10 @@
 //! Registers nodes, when their agents connect, restart, or report other facts about their Kong.
 //!
-//! An agent names its *installation* by a random `nonce`, and numbers its *starts* in `boot`. A
-//! node keeps its installation and its group, and an older start never replaces a newer one. A node
-//! that joins takes part in its group's running operations.
+//! An agent names its installation by a random `nonce`, and numbers its starts in `boot`. A node
+//! keeps its installation and its group, and an older start never replaces a newer one. A node that
+//! joins takes part in its group's running operations.
 //!
-//! A decommissioned node leaves a *tombstone* in `state.gone`. Setting `state.generation` marks
-//! that the desired state (*spec*) of some node may have changed.
+//! A decommissioned node leaves a tombstone in `state.gone`.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 

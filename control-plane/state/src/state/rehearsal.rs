@@ -1,9 +1,8 @@
 //! Records which node rehearses an upgrade, and what it found.
 //!
-//! A *rehearsal* compares the former and the new release in temporary Kongs. One node, the
-//! *rehearser*, runs it in the step `Preflight`. A *grant* allows a node to act in a step, and a
-//! *verdict* is its result. A command is *superseded* if the state has changed since the leader
-//! planned it.
+//! A rehearsal compares the former and the new release in temporary Kongs. One node runs it in the
+//! step `Preflight`. A command is rejected as `SUPERSEDED` if the state has changed since the
+//! leader planned it.
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
 //! Turns the state of a backup into the first state of a new cluster.
 //!
 //! The new cluster has another *epoch*, so agents follow it only after a person's approval. If a
-//! node differs from the restored state, its agent leaves the plugins unchanged (*held*) until
-//! there is a new decision. `node approve` reaches the agent in its spec (`supersedes`).
+//! node differs from the restored state, its agent leaves the plugins unchanged until there is a
+//! new decision. `node approve` reaches the agent in its spec (`supersedes`).
 
 use std::collections::BTreeMap;
 

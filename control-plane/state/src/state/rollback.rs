@@ -2,9 +2,9 @@
 //!
 //! An install or upgrade rolls back. For a removal, it depends on how far it has got:
 //!
-//! - If it has recorded none of the plugin's configurations (*entities*) for deletion and has
+//! - If it has recorded none of the plugin's configurations (`entities`) for deletion and has
 //!   disabled no node, it just ends.
-//! - Later, the nodes get the plugin back, those with an Admin API last. Then the step *attach*
+//! - Later, the nodes get the plugin back, those with an Admin API last. Then the step `Attach`
 //!   re-creates the recorded entities. Before that, the node that deletes them (the *applier*) must
 //!   confirm that it has stopped. It gets a new *grant*, a number that its next report has to
 //!   quote.

@@ -1,8 +1,8 @@
 //! Keeps each node in the right step when a group changes under an operation: a node joins, or
 //! gains or loses its Admin API.
 //!
-//! A step is *open* while it is pending or running. A *wave* is a step that reloads Kong on some
-//! nodes: `Enable` in an install, `Disable` in a removal, and `Restore` in a rollback.
+//! Only steps that are pending or running change. These steps reload Kong in waves: `Enable` in an
+//! install, `Disable` in a removal, and `Restore` in a rollback.
 //!
 //! An Admin API must not accept a configuration that some node cannot run. So in a removal, the
 //! nodes with an Admin API drop the plugin first, and after an abort they get it back last. The

@@ -1,8 +1,8 @@
-//! Decides which recent change is to blame for a turn on a route, if any.
+//! Decides which recent change is to blame for a [`Turn`], the moment at which a route's responses
+//! got worse.
 //!
-//! A *turn* is the moment at which the route's responses (*answers*) got worse. A *part* of a change
-//! is an operation or a revision of configurations. Its *effects* are what it did to each plugin.
-//! Agents name a part by the key of its *watch*.
+//! The candidates are operations and revisions of configurations ([`Part`]). Agents name each by
+//! the key of its watch.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,8 @@
 //! Finds harm that began on the routes of a change within ten minutes after it.
 //!
-//! Agents report a *trail*, many minutes of responses (*answers*), for each route on which they
-//! *suspect* harm. A *pool*, the sum of routes that share a configuration, counts like a route. A
-//! *turn* is the moment at which the answers got worse. It is harm if a change is to blame for it.
+//! Agents report many minutes of responses (a [`RouteTrail`]) for each route on which they suspect
+//! harm, and for each pool of routes that share a configuration. A moment at which the responses
+//! got worse (a [`Turn`]) is harm if a change is to blame for it.
 //!
 //! A rare route has too few answers on any one node, so a group's nodes are judged together. That
 //! reads all their reports: ask once for a group, not for each node.

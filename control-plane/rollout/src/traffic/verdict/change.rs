@@ -44,8 +44,8 @@ impl<'a> Change<'a> {
 /// Sums up the minute before `at`, from its first request on.
 ///
 /// The loop adds the timeline's slices from the newest to the oldest. Once it has enough requests,
-/// it stops early at a reload, or at a period of errors (*trouble*) from which the node had
-/// recovered. Such errors would raise the baseline, and so hide a change that causes as many.
+/// it stops early at a reload, or at a period of errors from which the node had recovered. Such
+/// errors would raise the baseline, and so hide a change that causes as many.
 pub fn measure_baseline(node: History<'_>, at: Timestamp) -> Counts {
     let mut newer_slices = Counts::default();
     let mut baseline = Counts::default();

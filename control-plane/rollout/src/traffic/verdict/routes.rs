@@ -4,14 +4,13 @@
 //!
 //! - Together, they get the verdict of a whole node, [`super::shares`]. It finds small rises, but
 //!   needs several requests a second.
-//! - Each route, each pool of routes and their sum is tested for a *drastic* rise; see [`rise`].
-//!   That needs only a handful of requests, however rarely they come.
+//! - Each route, each pool of routes and their sum is tested for a rise by [`DRASTIC`] or more; see
+//!   [`rise`]. That needs only a handful of requests, however rarely they come.
 //!
 //! Times in a [`RouteChange`] are on the leader's clock, and those in a [`Series`] on its node's.
 //!
-//! A *span* is a run of a route's answers that the agent has summed up, with the times of the first
-//! and the last. A series is a list of spans. *Peers* are nodes that did not get the change. A
-//! change is *reverted* if it was rolled back or undone.
+//! A `Span` sums a run of answers from the time `first` to `last`. *Peers* are nodes that did not
+//! get the change.
 
 mod fisher;
 mod past;
@@ -120,7 +119,7 @@ impl<'a> NodeRoutes<'a> {
     ) -> RouteCounts {
         let whole_past = past::collect(self, subject, at, reverted);
         let mut past = whole_past.as_slice();
-        // Keep only the time since the share of errors last rose or fell (*turned*).
+        // Keep only the time since the share of errors last rose or fell.
         for symptom in [Symptom::ServerErrors, Symptom::Rejections] {
             let since_turn = past::cut_at_last_turn(past, symptom);
             // One or two failed answers are too few to replace the longer past.

@@ -8,13 +8,13 @@
 //!
 //! 1. **Baseline.** Choose the share to compare with, normally the node's own before the change.
 //! 2. **Significance.** Without at least weak evidence of a rise, there is no finding.
-//! 3. **Peers.** If the share rose on unchanged nodes too, the rise is *explained*.
-//! 4. **Duration.** A rise that is conclusive, stands out from the peers and lasts is *clear*. Any
-//!    other is *suspected*.
+//! 3. **Peers.** If the share rose on unchanged nodes too, the rise is `Explained`.
+//! 4. **Duration.** A rise that is conclusive, stands out from the peers and lasts is `Clear`. Any
+//!    other is `Suspected`.
 //! 5. **Wording.** Put the figures into a sentence.
 //!
 //! Only a clear rise stops a change; a suspected one makes the leader watch for as long as its
-//! [`Patience`] allows. The counts come in *slices* of time, and older slices are longer. A
+//! [`Patience`] allows. The counts come in slices of time, and older slices are longer. A
 //! [`Significance`] says how surely chance must be ruled out: `Weak`, `Strong` or `Conclusive`.
 
 mod evidence;

@@ -2,13 +2,13 @@
 //!
 //! [`find_slowness`] takes these steps:
 //!
-//! 1. [`baseline`] measures the node's latency before the change, and defines what is *slow*.
-//! 2. [`windows`] checks whether the node is slow now, and whether that is *lasting*: two windows
-//!    of time in a row are slow, after caches had time to fill.
+//! 1. [`baseline`] measures the node's latency before the change, and sets the limit.
+//! 2. [`windows`] checks whether the node is slow now, and whether two windows of time in a row are
+//!    slow after caches had time to fill.
 //! 3. [`peers`] checks whether the nodes that did not get the change have slowed down too.
 //!
-//! Slowness that peers share is *explained*. Otherwise, lasting slowness is *clear* and stops the
-//! change, while brief slowness is *suspected* and only prolongs the watch.
+//! Slowness that peers share is `Explained`. Otherwise, lasting slowness is `Clear` and stops the
+//! change, while brief slowness is `Suspected` and only prolongs the watch.
 //!
 //! [`estimate`] derives the latency from the requests in flight, so this needs no access log. Times
 //! from that log are judged in [`super::routes`].
@@ -65,8 +65,8 @@ pub(super) fn find_slowness(change: Change<'_>) -> Option<Finding> {
     } else {
         Certainty::Suspected
     };
-    // A window is *warm* once caches had time to fill. Until there is one, shared slowness may be
-    // only cold caches on both nodes, which is not worth reporting.
+    // Until caches had time to fill, shared slowness may be only cold caches on both nodes, which
+    // is not worth reporting.
     if certainty == Certainty::Explained && !has_warm_window(change) {
         return None;
     }

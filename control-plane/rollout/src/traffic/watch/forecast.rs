@@ -1,8 +1,6 @@
-//! Predicts the requests of a route. Its past *promises* some if they came steadily up to the
-//! change.
+//! Predicts the requests of a route. Some are expected if they came steadily up to the change.
 //!
-//! A *span* is a run of a route's answers that the agent has summed up, with the times of the first
-//! and the last. A series is a list of spans.
+//! A [`Span`] sums a run of the route's answers, and has the times of the first and the last.
 
 use kctl_protocol::routes::{ROUTE_WATCH_MS, Series, Span};
 use kctl_protocol::time::Timestamp;
@@ -10,15 +8,15 @@ use kctl_protocol::traffic::{BURST_MS, REGULAR_BURSTS};
 
 use crate::traffic::verdict::routes::NodeRoutes;
 
-/// Older requests promise nothing.
-const PROMISING_MS: u64 = 120_000;
+/// Older requests predict nothing.
+const MAX_AGE_MS: u64 = 120_000;
 /// Requests have stopped after this much silence, and after this multiple of their longest pause.
 const MIN_SILENCE_MS: u64 = 1_500;
 const OVERDUE_FACTOR: u64 = 3;
 /// The longest pause is taken from the spans of this many latest requests.
 const PAUSE_REQUESTS: u64 = 30;
 
-/// How many requests a series of `node` promises for the `ms` after a change.
+/// How many requests to expect on a series of `node` in the `ms` after a change.
 pub fn predict_requests(
     node: NodeRoutes<'_>,
     series: &Series,
@@ -27,11 +25,11 @@ pub fn predict_requests(
 ) -> u64 {
     let (past, _) = series.split_at(node.node_time(changed_at));
     // The past ends at the node's last answer, because it may have been drained for the change.
-    count_promised(past, node.last_answer_before(changed_at), ms)
+    count_expected(past, node.last_answer_before(changed_at), ms)
 }
 
-/// How many requests the `past` up to `end` promises for the next `ms`.
-pub(super) fn count_promised(past: &[Span], end: Timestamp, ms: u64) -> u64 {
+/// How many requests to expect after the `past` up to `end`, in the next `ms`.
+pub(super) fn count_expected(past: &[Span], end: Timestamp, ms: u64) -> u64 {
     let Some(last_request_at) = past.last().map(|span| span.last) else {
         return 0;
     };
@@ -70,7 +68,7 @@ impl Rhythm {
         let mut later_burst_at = last_request_at.plus_ms(BURST_MS);
         for span in past.iter().rev() {
             let has_enough = rhythm.requests >= PAUSE_REQUESTS && rhythm.bursts >= REGULAR_BURSTS;
-            if has_enough || end.since(span.last) >= PROMISING_MS {
+            if has_enough || end.since(span.last) >= MAX_AGE_MS {
                 break;
             }
             rhythm.add_earlier_span(span);

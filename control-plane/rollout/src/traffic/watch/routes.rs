@@ -1,5 +1,5 @@
-//! Decides whether more requests on the routes of a change could still alter the verdict, and are
-//! due soon enough to wait for. A watch goes on while one of these holds:
+//! Decides whether more requests on the routes of a change could still alter the verdict, and come
+//! soon enough to wait for. A watch goes on while one of these holds:
 //!
 //! 1. The answers are unusual, or the verdict suspects harm.
 //! 2. A *pool*, the routes that run the same code, has yet to show a success, or a denial (401 or
@@ -25,12 +25,12 @@ use crate::traffic::verdict::routes::{MIN_ROUTE_ANSWERS, Subject, list_likely_ha
 const SAMPLE_MS: u64 = 2_500;
 /// The same where a success refutes nothing, because it may be another consumer's or route's.
 const UNCERTAIN_SAMPLE_MS: u64 = 6_000;
-/// Requests are *due* if they come at least this often. That includes one request a second, spread
-/// over three nodes.
-const DUE_MS: u64 = 3_500;
+/// The watch waits for requests that come at least this often. That includes one request a second,
+/// spread over three nodes.
+const MAX_PAUSE_MS: u64 = 3_500;
 /// After an unusual answer, the watch also waits for requests that come only this often. Three of
 /// them can still prove harm.
-const UNUSUAL_DUE_MS: u64 = 10_000;
+const UNUSUAL_PAUSE_MS: u64 = 10_000;
 /// The watch gives up on routes that have been silent for this long.
 const MAX_SILENCE_MS: u64 = 8_000;
 
@@ -152,18 +152,18 @@ impl RouteWatch<'_> {
     fn lacks_sample(&self, sample: &Sample, size: u64) -> bool {
         sample.served_ms < SAMPLE_MS
             && sample.served.answers() < size
-            && self.is_coming(sample, DUE_MS)
+            && self.is_coming(sample, MAX_PAUSE_MS)
     }
 
     fn lacks_uncertain_sample(&self, sample: &Sample) -> bool {
         sample.served_ms < UNCERTAIN_SAMPLE_MS
             && sample.served.answers() < WATCH_REQUESTS
-            && self.is_coming(sample, DUE_MS)
+            && self.is_coming(sample, MAX_PAUSE_MS)
     }
 
     fn lacks_success(&self, sample: &Sample) -> bool {
         let served = sample.served;
-        if served.successes > 0 || !self.is_coming(sample, DUE_MS) {
+        if served.successes > 0 || !self.is_coming(sample, MAX_PAUSE_MS) {
             return false;
         }
         if served.answers() == 0 {
@@ -177,14 +177,14 @@ impl RouteWatch<'_> {
         } else {
             Harm::Rejections
         };
-        sample.is_kind_frequent(sample.before.successes) && self.is_undecided(harm)
+        sample.is_worth_awaiting(sample.before.successes) && self.is_undecided(harm)
     }
 
     fn lacks_denial(&self, sample: &Sample) -> bool {
         sample.served.denials == 0
             && u64::from(sample.before.denials) >= MIN_ROUTE_ANSWERS
-            && sample.is_kind_frequent(sample.before.denials)
-            && self.is_coming(sample, DUE_MS)
+            && sample.is_worth_awaiting(sample.before.denials)
+            && self.is_coming(sample, MAX_PAUSE_MS)
             && self.is_undecided(Harm::Admissions)
     }
 
@@ -195,16 +195,16 @@ impl RouteWatch<'_> {
             .any(|harm| {
                 // After a change, the first request of a rare route is often slow: caches are cold.
                 let pause_ms = if harm == Harm::Slowness {
-                    DUE_MS
+                    MAX_PAUSE_MS
                 } else {
-                    UNUSUAL_DUE_MS
+                    UNUSUAL_PAUSE_MS
                 };
                 self.is_undecided(harm) && self.is_coming(sample, pause_ms)
             })
     }
 
     fn is_coming(&self, sample: &Sample, pause_ms: u64) -> bool {
-        sample.is_due_within(pause_ms) && sample.silent_ms.min(self.watched_ms) < MAX_SILENCE_MS
+        sample.comes_every(pause_ms) && sample.silent_ms.min(self.watched_ms) < MAX_SILENCE_MS
     }
 
     /// Whether more requests could lead to a verdict on this harm that matters.

@@ -7,16 +7,16 @@ use kctl_protocol::routes::{ROUTE_WATCH_MS, RouteCounts};
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::traffic::WATCH_MS;
 
-use super::forecast::{count_promised, predict_requests};
+use super::forecast::{count_expected, predict_requests};
 use crate::traffic::verdict::routes::{NodeRoutes, Subject};
 
 /// The pasts of more nodes cost time, and add nothing to a forecast.
 const MAX_PASTS: usize = 16;
 const MINUTE_MS: u64 = 60_000;
-/// A kind of answers is *frequent* if it has this share, or comes this often. The loss of a rarer
-/// kind could not be proved within a watch.
-const FREQUENT_SHARE: f64 = 0.4;
-const FREQUENT_PAUSE_MS: u64 = 4_500;
+/// The watch waits for a kind of answers if it has this share, or comes this often. The loss of a
+/// rarer kind could not be proved within a watch.
+const MIN_AWAITED_SHARE: f64 = 0.4;
+const MAX_AWAITED_PAUSE_MS: u64 = 4_500;
 
 /// A node that has the change. Times are on the leader's clock.
 #[derive(Clone, Debug)]
@@ -44,7 +44,7 @@ impl WatchedNode<'_> {
             .last()
             .is_some_and(|span| span.last > cutoff);
         has_recent_answer
-            && count_promised(&routes.all.spans, routes.node_time(now), ROUTE_WATCH_MS) > 0
+            && count_expected(&routes.all.spans, routes.node_time(now), ROUTE_WATCH_MS) > 0
     }
 
     pub(super) fn sum_since(&self, subject: Subject, time: Timestamp) -> RouteCounts {
@@ -82,7 +82,7 @@ pub(super) struct Sample {
     pub served_ms: u64,
     /// The time since the latest answer, or since a node began to serve the change if that is later.
     pub silent_ms: u64,
-    promised_per_minute: u64,
+    expected_per_minute: u64,
 }
 
 impl Sample {
@@ -123,7 +123,7 @@ impl Sample {
                 sample.before += node
                     .routes
                     .measure_past(subject, node.changed_at, &node.reverted);
-                sample.promised_per_minute +=
+                sample.expected_per_minute +=
                     predict_requests(node.routes, series, node.changed_at, MINUTE_MS);
             }
         }
@@ -131,17 +131,17 @@ impl Sample {
     }
 
     /// Whether requests come at least once in `pause_ms`.
-    pub fn is_due_within(&self, pause_ms: u64) -> bool {
-        self.count_promised(pause_ms) >= 1.0
+    pub fn comes_every(&self, pause_ms: u64) -> bool {
+        self.count_expected(pause_ms) >= 1.0
     }
 
     /// Whether a kind of answers, of which the past has `count_before`, is worth waiting for.
-    pub fn is_kind_frequent(&self, count_before: u32) -> bool {
+    pub fn is_worth_awaiting(&self, count_before: u32) -> bool {
         let share = f64::from(count_before) / self.before.answers().max(1) as f64;
-        share >= FREQUENT_SHARE || share * self.count_promised(FREQUENT_PAUSE_MS) >= 1.0
+        share >= MIN_AWAITED_SHARE || share * self.count_expected(MAX_AWAITED_PAUSE_MS) >= 1.0
     }
 
-    fn count_promised(&self, ms: u64) -> f64 {
-        self.promised_per_minute as f64 * ms as f64 / MINUTE_MS as f64
+    fn count_expected(&self, ms: u64) -> f64 {
+        self.expected_per_minute as f64 * ms as f64 / MINUTE_MS as f64
     }
 }

@@ -2,8 +2,8 @@
 //! certificate authorities.
 //!
 //! `Secure` turns certificates on, and `Require` then rejects callers without credentials. A new
-//! machine *redeems* a join token for its certificate. In that command, `id` and `hash` identify
-//! the token. A token has *ended* once it is revoked or expired.
+//! machine trades a join token for its certificate. In that command, `id` and `hash` identify the
+//! token.
 
 use kctl_protocol::certificate::Subject;
 use kctl_protocol::codes::Code;

@@ -1,7 +1,7 @@
 //! Decides whether the holder of a valid certificate still belongs to the cluster. The records of
 //! members and nodes take the place of a revocation list.
 //!
-//! Each *installation* of an agent has a random nonce. A node's certificate has the hash of that
+//! Each installation of an agent has a random nonce. A node's certificate has the hash of that
 //! nonce, and is accepted while the node is registered with that installation. An expired
 //! certificate is verified as of its last valid moment, and allows only the call `Renew`.
 

@@ -1,8 +1,8 @@
 //! Decides which commands get no record in the audit log, from the state before the command.
 //!
-//! - *Churn* is caused only by ephemeral nodes, such as containers, joining and leaving. There can
-//!   be so much of it that its records would displace those of what people did.
-//! - A *repeated* command is a retry whose effect is already in the state.
+//! - Commands that only follow from containers joining and leaving. There can be so many that their
+//!   records would displace those of what people did.
+//! - A retry whose effect is already in the state.
 
 use kctl_protocol::name::NodeId;
 use kctl_protocol::operation_id::OperationId;
@@ -15,11 +15,11 @@ use crate::state::operation::Verdict;
 use crate::state::{access, maintenance, pruning};
 
 /// Whether the command only follows from an ephemeral node that comes or goes.
-pub(super) fn is_churn(state: &ClusterState, command: &Command) -> bool {
+pub(super) fn is_due_to_ephemeral_node(state: &ClusterState, command: &Command) -> bool {
     match command {
         Command::ChangeEphemeral { .. } => true,
-        // The node registers, is chosen to write Kong's plugin configurations (as the *applier*),
-        // or has caught up with a removal that it missed.
+        // The node registers, is chosen to write Kong's plugin configurations, or has caught up
+        // with a removal that it missed.
         Command::RegisterNode { node, .. }
         | Command::AssignApplier { node, .. }
         | Command::AssignConfigApplier { node, .. }

@@ -5,8 +5,8 @@
 //! operation.dispatch   the operation's id  step 2: kong-1, kong-2
 //! ```
 //!
-//! Every member of the control plane hashes these texts itself, so all must write the same ones.
-//! A text may therefore change only with a new *feature level*, the version of behaviour that all
+//! Every member of the control plane hashes these texts itself, so all must write the same ones. A
+//! text may therefore change only with a new feature level, the version of behaviour that all
 //! members have agreed on.
 
 use std::collections::BTreeMap;

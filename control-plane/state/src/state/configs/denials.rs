@@ -1,8 +1,8 @@
 //! Says which [`Denials`] are still a problem, and lets a person accept them.
 //!
-//! A *suspect* is an edit of the denying revision that may cover the denied routes. Denials are
-//! *open* until they are accepted, or no suspect is in effect any more. This is derived from the
-//! history, so they are open again if the change that ended them is undone.
+//! They are a problem until they are accepted, or until no edit of their revision that may cover
+//! the denied routes is in effect any more. This is derived from the history, so they return if the
+//! change that ended them is undone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ pub struct OpenDenials<'a> {
     pub change: u32,
     pub revision: u32,
     pub figures: &'a str,
-    /// The suspects that are in effect, by plugin.
+    /// The edits that may cause them and are in effect, by plugin.
     pub suspects: BTreeMap<&'a str, Vec<&'a Edit>>,
     /// Later changes have edited its configurations, which may have ended the denials.
     pub may_have_ended: bool,

@@ -4,12 +4,12 @@
 //! writes to Kong. `Group::history` has the successful installs, upgrades and removals of each
 //! plugin.
 //!
-//! - A plugin's configurations are *suspended* while nodes may lack the plugin: from the start of a
-//!   removal, and during a first install. Agents then leave them alone.
-//! - They are *outdated* if the plugin was removed and installed again since their revision. Only
-//!   an undo of a removal brings configurations back; a new install does not.
-//! - An operation is *finishing* after its last step, while agents write its configurations back,
-//!   or fit them to the schema of the release that now runs.
+//! - [`is_suspended`]: agents leave a plugin's configurations alone while nodes may lack the
+//!   plugin, that is from the start of a removal, and during a first install.
+//! - [`is_outdated`]: they no longer apply if the plugin was removed and installed again since
+//!   their revision. Only an undo of a removal brings configurations back; a new install does not.
+//! - [`begin_finishing`]: after an operation's last step, agents write its configurations back, or
+//!   fit them to the schema of the release that now runs.
 
 use std::collections::BTreeSet;
 

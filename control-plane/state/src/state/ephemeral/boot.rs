@@ -1,8 +1,8 @@
 //! Computes the desired state (*spec*) with which the Kong of an ephemeral node, such as a
 //! container, starts.
 //!
-//! Such a node *arrives* when it registers and joins its group's running operations. If it has not
-//! arrived yet, that is simulated on a partial copy of the state, to see which plugins it will get.
+//! Such a node joins its group's running operations when it registers. If it has not registered
+//! yet, that is simulated on a partial copy of the state, to see which plugins it will get.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,8 @@
 //! Ends an operation: records its result in the group, releases the lock on its plugin, and trims
 //! what the state keeps of old operations.
 //!
-//! If the group loses the plugin, the nodes that the operation skipped may still have it. It is
-//! recorded as a *leftover* on them. An operation with `rehearsal_only` is a dry run. Setting
-//! `state.generation` marks that the desired state of some node may have changed.
+//! If the group loses the plugin, the nodes that the operation skipped may still have it.
+//! [`leftovers`] records them. A `rehearsal_only` operation changes nothing in the group.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
@@ -78,7 +77,7 @@ pub(in crate::state) fn end(
     state.ended.push(id.to_owned());
 
     if operation.policy.rehearsal_only {
-        // The release of a dry run stays only if something else uses it.
+        // A release that was only rehearsed stays only if something else uses it.
         catalogue::drop_if_replaceable(state, &operation.release);
     } else {
         catalogue::drop_unused_releases(state, &operation.plugin);
@@ -91,7 +90,7 @@ pub(in crate::state) fn end(
     }]
 }
 
-/// Whether ending in `phase` changes the group. A dry run does not, even if it succeeds.
+/// Whether ending in `phase` changes the group. A rehearsal does not, even if it succeeds.
 fn takes_effect(operation: &Operation, phase: Phase) -> bool {
     phase == Phase::Succeeded && !operation.policy.rehearsal_only
 }
@@ -147,7 +146,7 @@ fn find_skipped_nodes(state: &ClusterState, operation: &Operation) -> Vec<NodeId
 fn unlock_plugin(plugin: &mut Plugin, at: LogStamp, operation: &Operation) {
     plugin.operation = None;
     // A new grant (log position) makes nodes retry what has failed. That may reload their Kongs,
-    // which a dry run must not cause.
+    // which a rehearsal must not cause.
     if !operation.policy.rehearsal_only {
         plugin.grant = at.grant();
     }

@@ -114,7 +114,7 @@ fn ensure_version_allowed(state: &ClusterState, operation: &Operation) -> Result
     Ok(())
 }
 
-/// Checks the *attach* step, with which the undo of a removal re-creates plugin configurations. If
+/// Checks the step `Attach`, with which the undo of a removal re-creates plugin configurations. If
 /// there is one, it must be the last step of an install or upgrade on the whole group. It must
 /// re-create exactly the configurations that were last saved by a removal of the plugin.
 fn is_attach_valid(state: &ClusterState, operation: &Operation) -> bool {

@@ -1,7 +1,7 @@
 //! Applies a person's change to a group's settings, such as its maintenance windows, the keys that
-//! must sign its plugins, or a *hold*, which keeps kctl from changing the group's nodes.
+//! must sign its plugins, or a hold, which keeps kctl from changing the group's nodes.
 //!
-//! A *spec* is the desired state of a node. Setting `state.generation` marks the specs as changed.
+//! A *spec* is the desired state of a node.
 
 use std::collections::{BTreeMap, BTreeSet};
 

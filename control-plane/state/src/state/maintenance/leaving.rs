@@ -5,11 +5,10 @@
 //!    meanwhile. If the node keeps its plugins, the spec names none.
 //! 3. Its agent reports that it has followed this spec, or that Kong is down.
 //! 4. The leader proposes `Forget`, which deletes the node unless the agent has restarted since. A
-//!    *tombstone* remains, so that the node cannot return without approval.
+//!    [`NodeTombstone`] remains, so that the node cannot return without approval.
 //!
 //! A *grant* is the log position that allows a node to act, and that its report quotes. Each step
-//! of an operation has an *entry* with the progress of each of its nodes. A node is *staying*
-//! unless it is leaving, or is a container that has stopped reporting.
+//! of an operation has an entry with the progress of each of its nodes.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::name::{GroupName, NodeId};
@@ -152,8 +151,8 @@ fn ensure_no_operation(
     )))
 }
 
-/// Checks the report on which the leader forgets a leaving node. It is identified by its *boot*,
-/// the number of the agent start that sent it, and by the grant that it quoted.
+/// Checks the report on which the leader forgets a leaving node. It is identified by the number of
+/// the agent start that sent it, and by the grant that it quoted.
 pub(super) fn ensure_report_is_current(
     state: &ClusterState,
     node: &NodeId,
@@ -198,7 +197,7 @@ pub(in crate::state) fn remove_with_tombstone(
     );
 }
 
-/// Deletes the node's record, and forgets its *leftovers*: plugins that it has yet to remove.
+/// Deletes the node's record, and forgets the plugins that it has yet to remove.
 pub(in crate::state) fn erase_record(state: &mut ClusterState, node: &NodeId) -> Option<Node> {
     let record = state.nodes.remove(node)?;
     for group in state.groups.values_mut() {
@@ -248,8 +247,8 @@ pub(in crate::state) fn remove_from_open_steps(
         }
     }
     if was_in_current_step {
-        // This node may have been the last one that a step (*wave*) of a removal waited for. Kong
-        // is then scanned again, because people may have configured the plugin meanwhile.
+        // This node may have been the last one that a wave of a removal waited for. Kong is then
+        // scanned again, because people may have configured the plugin meanwhile.
         entities::request_scan_if_wave_complete(operation, at, operation.cursor);
     }
 }

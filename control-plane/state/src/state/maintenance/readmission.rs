@@ -1,12 +1,11 @@
 //! Accepts an agent that the leader has rejected, once a person approves it.
 //!
-//! An agent names its *installation* by a random `nonce`, and numbers its starts in `boot`. The
+//! An agent names its installation by a random `nonce`, and numbers its starts in `boot`. The
 //! leader rejects an agent of another installation, of a decommissioned node, or whose state was
 //! restored from an old copy.
 //!
-//! An operation *grants* each of its steps to a node, whose agent then *proves* that it has done
-//! the step. A [`Grant`] is a position in the Raft log. So is `Node::since`, at which the node's
-//! agent was accepted. Proofs from before that no longer count.
+//! A [`Grant`] is the position in the Raft log at which a node was told to do a step. `Node::since`
+//! is the position at which its agent was accepted. Steps from before that no longer count.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 

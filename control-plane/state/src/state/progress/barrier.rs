@@ -1,12 +1,8 @@
-//! Passes the *barrier*, the check that ends a step of an operation, and moves the operation's
-//! *cursor* to the next step.
+//! Passes the *barrier*, the check that ends a step of an operation, and moves on to the next step.
 //!
-//! All nodes of the step must have a verdict, and must have stayed healthy for a set time, the
-//! *bake*. The leader decided on an earlier state, so this checks everything again, and rejects
-//! the command as *superseded* if the decision no longer holds.
-//!
-//! A *grant* is the log position that gave a node its task. Setting `state.generation` marks that
-//! the desired state of some node has changed.
+//! All nodes of the step must have a verdict, and must have stayed healthy for the time of
+//! `--bake`. The leader decided on an earlier state, so this checks everything again, and rejects
+//! the command as `SUPERSEDED` if the decision no longer holds.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
@@ -131,7 +127,7 @@ fn ensure_step_succeeded(
     Ok(())
 }
 
-/// Checks the *siblings*: the operations that must succeed or roll back together with this one.
+/// Checks the operations that must succeed or roll back together with this one.
 fn ensure_batch_is_ready(state: &ClusterState, operation: &Operation) -> Result<(), Rejection> {
     let id = &operation.id;
     batch::ensure_no_sibling_rolls_back(state, operation)?;

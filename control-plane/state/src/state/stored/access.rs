@@ -1,5 +1,5 @@
 //! Tokens, certificate authorities and the joins of nodes. Of a token only the hash is stored, and
-//! the key of an authority is encrypted (*sealed*).
+//! the key of an authority is encrypted.
 //!
 //! [`crate::state::access`] has the rules that change this data.
 

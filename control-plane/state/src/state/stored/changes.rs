@@ -1,6 +1,6 @@
-//! A *change*: the operations and revisions of configurations that one command made in a group.
+//! A change: the operations and revisions of configurations that one command made in a group.
 //!
-//! A change only refers to these *parts*. Their progress and results stay in their own records.
+//! A change only refers to these parts. Their progress and results stay in their own records.
 //! [`crate::state::changes`] has the rules that change this data.
 
 use std::collections::BTreeSet;

@@ -3,13 +3,12 @@
 //! In a command, `step` and `from` are the index of the step that the leader saw as the current
 //! one. `apply` rejects the command if the operation has moved on since.
 //!
-//! An *entity* is a plugin configuration in Kong, and the *applier* is the node that changes
-//! entities. A *barrier* is the check that ends a step. *Sealed* means encrypted.
+//! `entities` are plugin configurations in Kong, and the *applier* is the node that changes them.
 //!
 //! A [`Grant`] is the log position of the command that allowed a node to act. The node quotes it in
 //! its report, and a field `answer` holds that quoted grant.
 //!
-//! The *feature level* is the version of behaviour that all members support.
+//! A feature [`Level`] is a version of behaviour that all members support.
 
 mod event;
 
@@ -144,7 +143,7 @@ pub enum Command {
         #[serde(default)]
         starts: Option<u64>,
     },
-    /// Passes the barrier after step `from`.
+    /// Ends step `from`.
     AdvanceCursor {
         operation: OperationId,
         from: usize,
@@ -178,7 +177,7 @@ pub enum Command {
         replaces: Option<Grant>,
     },
     /// Allows deleting these entities. The map says for each id what the entity is attached to. A
-    /// majority of members holds sealed copies of them, in the file with the digest `saved`.
+    /// majority of members holds encrypted copies of them, in the file with the digest `saved`.
     RecordEntities {
         operation: OperationId,
         step: usize,

@@ -1,9 +1,8 @@
 //! The revisions of the plugin configurations that kctl manages in a group.
 //!
-//! A revision is first *set* by a person, then *applied* once Kong has it, then *watched* on
-//! traffic: the leader undoes it if it harms clients. It holds no values, but the digest of a
-//! *sealed* (encrypted) file with the whole set of configurations. A *grant* is the log position of
-//! the decision that gave a node its task.
+//! A person makes a revision, a node writes it to Kong, and the leader undoes it if it harms
+//! clients. It holds no values, but the digest of an encrypted file with the whole set of
+//! configurations. A *grant* is the log position of the decision that gave a node its task.
 //!
 //! [`crate::state::configs`] has the rules that change this data.
 
@@ -58,7 +57,7 @@ pub struct Configs {
 pub struct ConfigRevision {
     /// From 1, never used again.
     pub number: u32,
-    /// The sealed set of configurations.
+    /// The encrypted set of configurations.
     pub set: Digest,
     /// How many configurations the set has.
     pub count: u32,
@@ -94,7 +93,7 @@ pub struct ConfigRevision {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Edits {
     pub by_plugin: BTreeMap<String, PluginEdits>,
-    /// The sealed file with all edits and their values. Secrets are masked in it.
+    /// The encrypted file with all edits and their values. Secrets are masked in it.
     pub values: Digest,
     /// The fields that had values from `DECK_` variables, in this revision or an earlier one.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

@@ -3,9 +3,9 @@
 //! It holds only decisions. Heartbeats and the agents' reports stay in the leader's memory. A
 //! [`Grant`] is the log position of a decision that lets a node act.
 //!
-//! An *entity* is a plugin configuration in Kong. A removal *saves* the entities that it deletes,
-//! so that an undo can re-create them. They are stored *sealed* (encrypted) in an *artifact*, a
-//! file outside of this state that is named by its digest.
+//! A removal saves the plugin configurations (`entities`) that it deletes, so that an undo can
+//! re-create them. They are encrypted with the [`SealingKey`], in an artifact: a file outside of
+//! this state that is named by its digest.
 
 mod node;
 mod release;
@@ -259,8 +259,8 @@ impl ClusterState {
             .filter(move |(_, record)| &record.group == group)
     }
 
-    /// Whether the node is registered and *stays*: it is neither being decommissioned, nor a
-    /// container that has stopped reporting. Operations include only such nodes.
+    /// Whether the node is registered, and is neither being decommissioned, nor a container that
+    /// has stopped reporting. Operations include only such nodes.
     pub fn is_staying(&self, node: &NodeId) -> bool {
         self.nodes.get(node).is_some_and(Node::is_staying)
     }
@@ -360,7 +360,7 @@ impl ClusterState {
         self.operations.get(plugin.operation.as_ref()?)
     }
 
-    /// Like [`Self::running_operation`], but `None` if that operation is a dry run.
+    /// Like [`Self::running_operation`], but `None` if that operation is `rehearsal_only`.
     pub fn running_change(&self, plugin: &Plugin) -> Option<&Operation> {
         self.running_operation(plugin)
             .filter(|operation| !operation.policy.rehearsal_only)

@@ -1,8 +1,7 @@
 //! An operation: a requested change, its ordered steps, and its progress.
 //!
-//! A node is *dispatched* in a step once it has a *grant*, the log position that allows it to act.
-//! It is *excused* if the operation goes on without it. An *entity* is one of the plugin's
-//! configurations in Kong. One node, the *applier*, deletes or re-creates the entities.
+//! A node may act in a step once it has a *grant*, the log position of that decision. `entities`
+//! are the plugin's configurations in Kong. One node, the *applier*, deletes or re-creates them.
 //!
 //! | Operation | Steps | Undone by |
 //! |---|---|---|

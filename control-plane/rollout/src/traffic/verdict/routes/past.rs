@@ -3,10 +3,9 @@
 //! A small route needs a long past, and much may have happened in it: a release that was rolled
 //! back, a new configuration, the start or the end of an outage.
 //!
-//! A *span* is a run of a route's answers that the agent has summed up, with the times of the first
-//! and the last. A *symptom* is a kind of bad answer, such as 5xx, and a *hit* is an answer that
-//! has it. A *reverted* period is the time of a change that was rolled back or undone. The *G
-//! statistic* measures how unlikely it is that two shares differ only by chance.
+//! A `Span` sums a run of answers from the time `first` to `last`. `hits` are the answers with the
+//! symptom in question, such as 5xx. `reverted` has the times of changes that were rolled back or
+//! undone. The G statistic measures how unlikely it is that two shares differ only by chance.
 
 use std::ops::Range;
 
@@ -20,8 +19,8 @@ use crate::traffic::verdict::change::BASELINE_MS;
 
 /// A past with fewer answers than this reaches back further than [`BASELINE_MS`].
 const SUFFICIENT_ANSWERS: u64 = 100;
-/// A share has *turned* where its two sides differ by this much, and by this G statistic. One error
-/// after 60 successes is enough, because it may be the start of an outage.
+/// A share has risen or fallen where its two sides differ by this much, and by this G statistic.
+/// One error after 60 successes is enough, because it may be the start of an outage.
 const MIN_TURN: f64 = 0.1;
 const MIN_TURN_G: f64 = 10.0;
 /// A reverted period includes the reloads around it, so it may reach a little into a good span. An

@@ -4,14 +4,14 @@
 //!
 //! 1. **Size.** The share must have risen drastically over the route's own [`past`].
 //! 2. **Chance.** The more routes are compared, the less likely the rise must be by chance.
-//! 3. **Other causes.** It is *explained* if peers have it too, or if it is a *fix*: the new
-//!    release admits clients that the former one denied by mistake.
+//! 3. **Other causes.** It is `Explained` if peers have it too, or if the new release admits
+//!    clients that the former one denied by mistake.
 //! 4. **Clients.** The same clients must get other answers. A bot that comes or goes is no harm.
-//! 5. **Peers and duration.** A rise that stands out from the peers and lasts is *clear*.
+//! 5. **Peers and duration.** A rise that stands out from the peers and lasts is `Clear`.
 //!
-//! A *symptom* is a kind of bad answer, such as 5xx, and a *hit* is an answer that has it. A
-//! *denial* is a 401 or 403. A *span* is a run of a route's answers that the agent has summed up,
-//! with the times of the first and the last. *Peers* are nodes that did not get the change.
+//! `hits` are the answers with the symptom in question, such as 5xx. `denials` are 401 and 403. A
+//! `Span` sums a run of answers from the time `first` to `last`. *Peers* are nodes that did not get
+//! the change.
 
 mod clients;
 mod duration;
@@ -88,7 +88,7 @@ fn list_symptoms(subject: Subject, since: RouteCounts, past: &[Stretch]) -> Vec<
     if subject != Subject::Node {
         symptoms.extend([Symptom::ServerErrors, Symptom::Rejections]);
     }
-    // *Admissions* are requests that pass although they used to be denied. Do not test the total:
+    // `Admissions` are requests that pass although they used to be denied. Do not test the total:
     // there, a fix for one configuration would look like denials that vanish.
     if matches!(subject, Subject::Route(_) | Subject::Pool(_)) && before.denials > 0 {
         symptoms.push(Symptom::Admissions);
@@ -99,9 +99,9 @@ fn list_symptoms(subject: Subject, since: RouteCounts, past: &[Stretch]) -> Vec<
 
 /// Selects the node's answers from before the change that the new ones are compared with.
 ///
-/// Normally these begin where the symptom's share last rose or fell (*turned*), so that an outage
-/// from before the change is not blamed on it. But one or two *stray* errors may be no outage. If
-/// peers serve the route, they would reveal a real one, so the whole past is used then.
+/// Normally these begin where the symptom's share last rose or fell, so that an outage from before
+/// the change is not blamed on it. But one or two stray errors may be no outage. If peers serve the
+/// route, they would reveal a real one, so the whole past is used then.
 fn select_own_past<'a>(
     change: RouteChange<'_>,
     subject: Subject,

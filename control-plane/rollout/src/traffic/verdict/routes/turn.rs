@@ -1,10 +1,11 @@
-//! Finds a lasting *turn* for the worse in the responses (*answers*) of all nodes on one route.
+//! Finds a lasting *turn* for the worse in the answers of all nodes on one route.
 //!
 //! The turn is the moment that best splits the answers into usual and harmed ones. It need not be
 //! the moment of a change. The test is repeated for minutes on many routes, so it is stricter than
 //! the check during a change.
 //!
-//! A *hit* is an answer with the symptom in question. A *pause* is the mean time between answers.
+//! `hits` are the answers with the symptom in question, such as 5xx. `pause_ms` is the mean time
+//! between answers.
 
 mod rates;
 mod split;
@@ -25,7 +26,7 @@ const MIN_PAST_ANSWERS: u64 = 3;
 const MIN_HARMED_ANSWERS: u64 = 5;
 /// A shorter burst is no problem.
 const MIN_DURATION_MS: u64 = 10_000;
-/// A rare route's past alone proves nothing. So it *borrows* this many answers from other routes.
+/// A rare route's past alone proves nothing. So this many answers of other routes are added to it.
 const BORROWED_ANSWERS: u64 = 40;
 /// The clients and times of other routes say little about this one, so they lend at most this share.
 const MAX_BORROWED_SHARE: f64 = 0.1;

@@ -1,7 +1,7 @@
 //! Decides how certain it is that a change has caused a rise in a node's share of errors.
 //!
-//! The rise is *explained* if the *peers*, which did not get the change, have it too. It is *clear*
-//! if it is beyond chance, stands out from the peers, and lasts. Otherwise it is *suspected*.
+//! The rise is `Explained` if the *peers*, which did not get the change, have it too. It is `Clear`
+//! if it is beyond chance, stands out from the peers, and lasts. Otherwise it is `Suspected`.
 //!
 //! A [`Share`] is a number of errors (`hits`) among a `total` of answers, and a *baseline* is the
 //! usual share. A [`Significance`] says how surely chance must be ruled out: `Waived` (not at all),

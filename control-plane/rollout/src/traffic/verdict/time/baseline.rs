@@ -1,13 +1,13 @@
 //! Decides whether one window of time is slow, compared with the node's traffic before a change.
 //!
-//! A window is slow if its latency is several times the earlier one, or if Kong *hangs*: it answers
-//! neither clients nor the agent.
+//! A window is slow if its latency is several times the earlier one, or if Kong answers neither
+//! clients nor the agent.
 //!
-//! The agent regularly asks Kong how many requests are in flight; each answer is a *reading*. The
-//! latency that is estimated from the readings has two parts:
+//! The agent regularly asks Kong how many requests are in flight (`readings`). The latency that is
+//! estimated from the readings has two parts:
 //!
-//! - The *service time* is the requests in flight divided by the throughput (Little's law).
-//! - The *worker wait* is how long the agent had to wait for a reading.
+//! - The requests in flight divided by the throughput (Little's law).
+//! - How long the agent had to wait for a worker to answer.
 
 use kctl_protocol::timeline::Counts;
 

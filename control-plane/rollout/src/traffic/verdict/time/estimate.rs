@@ -1,6 +1,6 @@
 //! Estimates the mean latency of requests, which Kong's default logs do not have.
 //!
-//! The agent keeps asking Kong how many requests are in flight; each answer is a *reading*.
+//! The agent keeps asking Kong how many requests are in flight (`readings`).
 //!
 //! ```text
 //! latency      = service time + wait for a worker
@@ -10,9 +10,8 @@
 //! For example, 4 requests in flight at 200 requests a second take 20 ms each. The wait for a
 //! worker is the time that a reading took, because the agent's request waits as long as a client's.
 //!
-//! Websockets and long polls are in flight too, and would make all requests seem slow. These
-//! *long-lived connections* show as a level below which the readings never fall, and are
-//! subtracted.
+//! Websockets and long polls are in flight too, and would make all requests seem slow. They show as
+//! a level below which the readings never fall, and are subtracted.
 
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::{Counts, History, JUST_BEFORE_MS};

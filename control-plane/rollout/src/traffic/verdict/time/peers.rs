@@ -1,8 +1,8 @@
 //! Compares a node that is slow since a change with its *peers*, which did not get the change.
 //!
-//! If a peer has slowed down too, that *explains* the slowness, and the change is not blamed.
-//! A *baseline* is a node's traffic before the time `at` of the change. A *reading* is Kong's
-//! answer when the agent asks how many requests are in flight.
+//! If a peer has slowed down too, the change is not blamed. A *baseline* is a node's traffic before
+//! the time `at` of the change. `readings` are Kong's answers when the agent asks how many requests
+//! are in flight.
 
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::History;

@@ -1,8 +1,8 @@
 //! The events that result from applying a command of the Raft log.
 //!
-//! `step` is the index of a step in its operation. An *entity* is a plugin configuration in Kong,
-//! and an *applier* is the node that changes entities. `refused` counts the entities that Kong
-//! rejected. `verb` names the action that was taken, such as "pause".
+//! `step` is the index of a step in its operation. Entities are plugin configurations in Kong, and
+//! an *applier* is the node that changes them. `refused` counts the entities that Kong rejected.
+//! `verb` names the action that was taken, such as "pause".
 
 use kctl_protocol::level::Level;
 use kctl_protocol::name::{GroupName, NodeId};

@@ -1,7 +1,7 @@
 //! What the replicated state holds about a node: a machine with a Kong and kctl's agent.
 //!
 //! A [`Grant`] is the log position of a decision that lets the node act. An agent tries a failed
-//! change again when it gets a newer grant. An *entity* is a plugin configuration in Kong.
+//! change again when it gets a newer grant.
 
 use std::collections::BTreeMap;
 

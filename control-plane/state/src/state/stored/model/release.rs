@@ -1,6 +1,4 @@
 //! A release in the cluster's catalogue: one version of a plugin, with the list of its files.
-//!
-//! A *feature level* is the version of behaviour that all members of the control plane support.
 
 use std::collections::BTreeSet;
 

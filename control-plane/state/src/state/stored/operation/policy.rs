@@ -1,8 +1,7 @@
 //! The policy of an operation: how it proceeds from wave to wave, and what happens when nodes fail.
 //!
-//! A *wave* is a step that changes one batch of nodes. The leader *dispatches* a node, which lets
-//! it act, and later records its *verdict*: verified, failed, or *excused* (left out). A *barrier*
-//! is the check that ends a step. A person *promotes* a wave to let the next step begin at once.
+//! A wave is a step that changes a part of the nodes. The leader lets each node act, and later
+//! records its [`Verdict`]. `kctl operation promote` lets the next step begin at once.
 
 use std::collections::BTreeSet;
 
@@ -168,7 +167,7 @@ impl Operation {
         }
     }
 
-    /// What the failures of `step` lead to; `None` if the barrier may be passed in spite of them.
+    /// What the failures of `step` lead to; `None` if the step may end in spite of them.
     pub fn reaction_to_failures(&self, step: &Step) -> Option<OnFailure> {
         let failures = step.failed_nodes().count();
         if failures == 0 {
@@ -248,8 +247,7 @@ impl Operation {
         Some(step.last_verdict_at()?.plus_ms(self.policy.bake_ms))
     }
 
-    /// Why the barrier of step `index` needs a person's approval; `None` if it needs none or has
-    /// it.
+    /// Why the end of step `index` needs a person's approval; `None` if it needs none or has it.
     pub fn required_approval(&self, index: usize) -> Option<PauseCause> {
         let step = self.steps.get(index)?;
         // A person approves a step by promoting it.

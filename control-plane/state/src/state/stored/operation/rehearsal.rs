@@ -1,4 +1,4 @@
-//! How far the rehearsal of an upgrade is. One node, the *rehearser*, runs it in its preflight.
+//! How far the rehearsal of an upgrade is. One node runs it in its preflight.
 
 use kctl_protocol::name::NodeId;
 use kctl_protocol::rehearsal::RehearsalReport;

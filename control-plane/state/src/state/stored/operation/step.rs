@@ -1,9 +1,8 @@
 //! One step of an operation, and the progress of each node in it.
 //!
-//! A [`Step`] has an *entry* ([`NodeStep`]) for each of its nodes. A node is *dispatched* once its
-//! entry has a [`Grant`], the log position that allows it to act. It is *open* until it has a
-//! [`Verdict`]. When no node is open, the check that ends the step (its *barrier*) can pass. Steps
-//! that reload Kong come in *waves*, each with a part of the nodes.
+//! A [`Step`] has an entry ([`NodeStep`]) for each of its nodes. That first gets a [`Grant`], the
+//! log position that allows the node to act, and then a [`Verdict`]. The step can end once all
+//! nodes have one. Steps that reload Kong come in waves, each with a part of the nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -55,8 +54,8 @@ pub struct NodeStep {
 pub enum Verdict {
     Verified,
     Failed(Failure),
-    /// The barrier passes without this node: a person decided so, or the change waits for its
-    /// Kong's next start.
+    /// The step ends without this node: a person decided so, or the change waits for its Kong's
+    /// next start.
     Excused,
 }
 
@@ -87,7 +86,7 @@ impl Step {
         )
     }
 
-    /// Excuses a node that is not verified, so that the barrier no longer waits for it.
+    /// Excuses a node that is not verified, so that the step no longer waits for it.
     pub fn excuse(&mut self, node: &NodeId, at: Timestamp) {
         if let Some(entry) = self
             .nodes

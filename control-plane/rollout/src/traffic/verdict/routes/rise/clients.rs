@@ -2,12 +2,12 @@
 //! move after a fix, and when a bot comes or goes.
 //!
 //! The [`Evidence`] has a route's answers `before` and `since` the change, on this node and on its
-//! *peers*, which did not get the change. A *denial* is a 401 or 403. The symptom `Rejections`
-//! means more 4xx, and `Admissions` means that denials have vanished.
+//! *peers*, which did not get the change. `denials` are 401 and 403. The symptom `Rejections` means
+//! more 4xx, and `Admissions` means that denials have vanished.
 //!
 //! `whole_past` lists the route's counts before the change, newest first. `past` is its newest
-//! part, back to the last *turn*, where the symptom's share rose or fell; `before` is the sum of
-//! `past`. [`DRASTIC`] is a quarter.
+//! part, back to where the symptom's share last rose or fell; `before` is the sum of `past`.
+//! [`DRASTIC`] is a quarter.
 
 use kctl_protocol::routes::RouteCounts;
 use kctl_protocol::statistics::{Share, Significance};
@@ -92,8 +92,8 @@ impl Evidence<'_> {
         peers_since.hits > 0 && were_alike && !deny_more_now
     }
 
-    /// Whether the denials vanish because the change repairs a *broken* route, on which the former
-    /// release denied valid clients. The opposite is a *closed* route, which denies on purpose.
+    /// Whether the denials vanish because the change repairs a route on which the former release
+    /// denied valid clients, rather than opening one that denies on purpose.
     pub(super) fn is_fix(&self) -> bool {
         if self.symptom != Symptom::Admissions {
             return false;

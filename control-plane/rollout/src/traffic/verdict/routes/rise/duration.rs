@@ -1,9 +1,8 @@
 //! Decides whether a rise of bad answers on a route lasts, unlike a hiccup or a cold cache.
 //!
-//! A *symptom* is a kind of bad answer, such as 5xx, and a *hit* is an answer that has it. A *span*
-//! is a run of answers that the agent has summed up, with the times of the `first` and the `last`.
-//! *Peers* are nodes that did not get the change. The *watch* is the time for which a change waits
-//! for traffic. The [`Evidence`] has a route's answers `before` and `since` the change.
+//! `hits` are the answers with the symptom in question, such as 5xx. A `Span` sums a run of answers
+//! from the time `first` to `last`. *Peers* are nodes that did not get the change. The [`Evidence`]
+//! has a route's answers `before` and `since` the change.
 
 use kctl_protocol::routes::{RouteCounts, Span};
 use kctl_protocol::time::Timestamp;

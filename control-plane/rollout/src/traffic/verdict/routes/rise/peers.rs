@@ -1,13 +1,11 @@
 //! Compares a rise on a route with the same route on the *peers*, which did not get the change.
 //!
-//! A *symptom* is a kind of bad answer, such as 5xx, and a *hit* is an answer that has it. A *span*
-//! is a run of a route's answers that the agent has summed up, with the times of the first and the
-//! last. An agent with many routes *omits* the small ones from its report, unless their answers
-//! have changed.
+//! `hits` are the answers with the symptom in question, such as 5xx. A `Span` sums a run of answers
+//! from the time `first` to `last`. An agent with many routes omits the small ones from its report,
+//! unless their answers have changed.
 //!
-//! Peers are other nodes. The [`Subject`] selects the requests, usually those of one route. The
-//! [`Evidence`] counts their answers `before` and `since` the change, on the node and on its peers.
-//! A *share* is the hits among some answers, and a *rise* is a share that has grown.
+//! The [`Subject`] selects the requests, usually those of one route. The [`Evidence`] counts their
+//! answers `before` and `since` the change, on the node and on its peers.
 //!
 //! "Before" ends at `change.at`, when the change was made. "Since" begins at `change.from`, which
 //! may be later, such as when all of Kong's workers have the change.

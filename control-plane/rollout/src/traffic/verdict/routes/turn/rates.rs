@@ -1,7 +1,7 @@
 //! Tells a change of a route's responses from a change of its clients.
 //!
 //! The share of 4xx also moves when a bot comes or a client leaves. So this compares the numbers of
-//! responses with the numbers that the route's past predicts. A *denial* is a 401 or 403.
+//! responses with the numbers that the route's past predicts. `denials` are 401 and 403.
 
 use kctl_protocol::routes::RouteCounts;
 

@@ -1,4 +1,4 @@
-//! Divides a route's responses (*answers*) at a moment.
+//! Divides a route's answers at a moment.
 
 use std::collections::BTreeSet;
 

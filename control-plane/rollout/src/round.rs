@@ -131,7 +131,7 @@ impl<'a> PlanningRound<'a> {
 
     /// The command that fails nodes which were already verified in the current step.
     pub fn fail_verified_nodes_command(&self, failures: BTreeMap<NodeId, Failure>) -> Command {
-        Command::Relapse {
+        Command::FailVerifiedNodes {
             operation: self.operation.id.clone(),
             step: self.operation.cursor,
             failures,

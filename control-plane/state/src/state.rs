@@ -231,11 +231,11 @@ fn run_handler(
             phase,
             unserved,
         } => lifecycle::finish(state, at, &operation, phase, unserved),
-        Command::Relapse {
+        Command::FailVerifiedNodes {
             operation,
             step,
             failures,
-        } => progress::relapse(state, at, &operation, step, failures),
+        } => progress::fail_verified_nodes(state, at, &operation, step, failures),
         Command::Pause {
             operation,
             from,

@@ -73,7 +73,7 @@ pub fn find_reject_reason(
         && tombstone.nonce == nonce
     {
         // A decommissioned installation may return once a person has approved one of its starts.
-        return match tombstone.let_in {
+        return match tombstone.approved_boot {
             None => Some(RejectReason::Decommissioned),
             Some(approved_boot) if boot < approved_boot => Some(RejectReason::RolledBack),
             Some(_) => None,

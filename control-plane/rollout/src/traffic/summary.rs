@@ -9,7 +9,7 @@ mod findings;
 mod measurements;
 mod protocols;
 mod routes;
-mod watches;
+mod waves;
 
 use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;
@@ -65,7 +65,7 @@ pub fn of_step(step: &Step) -> Option<&str> {
 /// Words the sentence for `step`, if its kind has one.
 pub(crate) fn describe_step(round: &PlanningRound<'_>, step: &Step) -> Option<TrafficSummary> {
     match step.kind {
-        StepKind::Enable => Some(watches::describe_release(round, step)),
+        StepKind::Enable => Some(waves::describe_release(round, step)),
         StepKind::Disable => Some(describe_removal(round)),
         // The rollback of a removal has no new release whose harm could be described.
         StepKind::Restore if round.operation.kind != OperationKind::Remove => {

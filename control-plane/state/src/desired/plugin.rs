@@ -67,11 +67,10 @@ fn base_spec(
     operation: Option<&Operation>,
 ) -> PluginSpec {
     // A reinstalled agent takes over the plugins that were installed before it came.
-    let replaces_former_agent = record.succeeds;
     let is_plugin_older_than_agent = plugin.grant < record.since;
     let mut spec = PluginSpec {
         grant: record.latest_grant(plugin.grant),
-        adopt: replaces_former_agent && is_plugin_older_than_agent,
+        adopt: record.replaces_former_agent && is_plugin_older_than_agent,
         ..PluginSpec::default()
     };
     if let Some(operation) = operation

@@ -131,7 +131,7 @@ impl Command {
             | Self::Pin { .. }
             | Self::MintSealingKey { .. }
             | Self::FinishOperation { .. }
-            | Self::Relapse { .. }
+            | Self::FailVerifiedNodes { .. }
             | Self::Pause { .. }
             | Self::Intervene { .. }
             | Self::ForgetLeftover { .. }

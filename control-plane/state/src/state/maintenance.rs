@@ -77,9 +77,8 @@ pub(super) fn change_node(
             });
         }
         NodeChange::Unhold => node_mut(state, &node)?.hold = None,
-        // `anew` is the log position of the latest request to retry. A new value lets the agent
-        // repeat the changes that have failed.
-        NodeChange::Reconcile => node_mut(state, &node)?.anew = Some(at.grant()),
+        // A new grant lets the agent repeat the changes that have failed.
+        NodeChange::Reconcile => node_mut(state, &node)?.retry_grant = Some(at.grant()),
         NodeChange::Decommission { attested } => {
             leaving::decommission(state, at, &node, attested, reason)?;
         }

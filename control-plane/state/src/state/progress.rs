@@ -204,7 +204,7 @@ pub(super) fn settle(
 }
 
 /// Fails nodes that were verified in the current wave, but have become unhealthy since.
-pub(super) fn relapse(
+pub(super) fn fail_verified_nodes(
     state: &mut ClusterState,
     at: LogStamp,
     id: &OperationId,
@@ -235,7 +235,7 @@ pub(super) fn relapse(
         entry.verdict = Some(Verdict::Failed(failure));
         entry.finished_at = Some(at.proposed_at);
     });
-    Ok(vec![Event::Relapsed {
+    Ok(vec![Event::VerifiedNodesFailed {
         operation: id.to_owned(),
         step,
         nodes,

@@ -151,8 +151,7 @@ fn find_lowest_allowed_boot(state: &ClusterState, id: &NodeId, nonce: &str) -> O
         return Some(record.boot);
     }
     match state.gone.get(id) {
-        // For a decommissioned node, `let_in` is the start that a user has approved again.
-        Some(tombstone) if tombstone.nonce == nonce => tombstone.let_in,
+        Some(tombstone) if tombstone.nonce == nonce => tombstone.approved_boot,
         _ => None,
     }
 }
@@ -166,7 +165,7 @@ pub(super) fn ensure_not_decommissioned(
     if state
         .gone
         .get(id)
-        .is_some_and(|tombstone| tombstone.nonce == nonce && tombstone.let_in.is_none())
+        .is_some_and(|tombstone| tombstone.nonce == nonce && tombstone.approved_boot.is_none())
     {
         return Err(Rejection::new(
             Code::NODE_DECOMMISSIONED,

@@ -293,7 +293,7 @@ pub(super) fn describe_command(command: &Command, level: Level) -> AuditDraft {
             operation_subject(operation),
             phase.to_string(),
         ),
-        Command::Relapse {
+        Command::FailVerifiedNodes {
             operation,
             step,
             failures,

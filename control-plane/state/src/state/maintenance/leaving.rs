@@ -124,7 +124,7 @@ pub(super) fn cancel_decommissioning(
     let record = node_mut(state, node)?;
     record.leaving = None;
     // A new grant lets the agent repeat changes that have failed.
-    record.anew = Some(at.grant());
+    record.retry_grant = Some(at.grant());
     Ok(())
 }
 
@@ -191,8 +191,7 @@ pub(in crate::state) fn remove_with_tombstone(
         NodeTombstone {
             nonce: record.nonce,
             at: at.proposed_at,
-            // No person has approved its return yet.
-            let_in: None,
+            approved_boot: None,
         },
     );
 }

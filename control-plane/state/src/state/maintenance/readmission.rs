@@ -59,14 +59,14 @@ pub(super) fn readmit(
     if let Some(tombstone) = state.gone.get_mut(node)
         && tombstone.nonce == nonce
     {
-        tombstone.let_in = Some(boot);
+        tombstone.approved_boot = Some(boot);
         return Ok(());
     }
 
     let record = node_mut(state, node)?;
     if record.nonce != nonce {
         // The new installation is a successor: it takes over the plugins of the former one.
-        record.succeeds = true;
+        record.replaces_former_agent = true;
     }
     record.nonce = nonce;
     record.boot = boot;

@@ -212,7 +212,8 @@ pub enum Command {
     },
     /// Marks verified nodes of the current wave as failed, because they became unhealthy before the
     /// barrier was passed.
-    Relapse {
+    #[serde(rename = "Relapse")]
+    FailVerifiedNodes {
         operation: OperationId,
         step: usize,
         failures: BTreeMap<NodeId, Failure>,

@@ -91,7 +91,8 @@ pub enum Event {
         phase: Phase,
     },
     /// The nodes had succeeded, but have become unhealthy.
-    Relapsed {
+    #[serde(rename = "Relapsed")]
+    VerifiedNodesFailed {
         operation: OperationId,
         step: usize,
         nodes: Vec<NodeId>,

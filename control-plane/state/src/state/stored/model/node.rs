@@ -30,16 +30,16 @@ pub struct Node {
     #[serde(default)]
     pub leaving: Option<Decommissioning>,
     /// The grant of the latest request to retry. It lets the agent repeat changes that have failed.
-    #[serde(default)]
-    pub anew: Option<Grant>,
+    #[serde(default, rename = "anew")]
+    pub retry_grant: Option<Grant>,
     /// The log entry since which the node has its current installation. What an agent verified
     /// before that entry no longer counts.
     #[serde(default)]
     pub since: Grant,
     /// A person approved this installation in place of another one. Plugins placed by the former
     /// one still belong to kctl.
-    #[serde(default)]
-    pub succeeds: bool,
+    #[serde(default, rename = "succeeds")]
+    pub replaces_former_agent: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ephemeral: Option<Ephemeral>,
 }
@@ -76,8 +76,8 @@ pub struct NodeTombstone {
     pub at: Timestamp,
     /// Set if a person has approved the installation again, and it has not connected since. Holds
     /// the lowest [`Node::boot`] with which it may return.
-    #[serde(default)]
-    pub let_in: Option<u64>,
+    #[serde(default, rename = "let_in")]
+    pub approved_boot: Option<u64>,
 }
 
 impl Node {
@@ -96,9 +96,9 @@ impl Node {
             facts,
             hold: None,
             leaving: None,
-            anew: None,
+            retry_grant: None,
             since: Grant::default(),
-            succeeds: false,
+            replaces_former_agent: false,
             ephemeral: None,
         }
     }
@@ -136,7 +136,7 @@ impl Node {
 
     /// `grant`, or a later one under which a person made the node try again.
     pub fn latest_grant(&self, grant: Grant) -> Grant {
-        grant.max(self.anew.unwrap_or_default())
+        grant.max(self.retry_grant.unwrap_or_default())
     }
 }
 

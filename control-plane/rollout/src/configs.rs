@@ -110,11 +110,10 @@ fn plan_writing(
         Choice::AwaitLease(_) => None,
         Choice::Among(successors) => {
             let node = *successors.first()?;
-            let replaces = configs.applier.as_ref().map(|(_, grant)| *grant);
             Some(Command::AssignConfigApplier {
                 group: group.clone(),
                 node: node.clone(),
-                replaces,
+                replaces: configs.applier_grant(),
             })
         }
     }
@@ -211,13 +210,13 @@ pub(super) fn report_of<'a>(
     configs: &Configs,
     node: &NodeId,
 ) -> Option<&'a ConfigReport> {
-    let (_, grant) = configs.applier.as_ref()?;
+    let grant = configs.applier_grant()?;
     let report = fleet::current_report(state.nodes.get(node), fleet.reports.get(node))?;
     report
         .status
         .configs
         .as_ref()
-        .filter(|report| report.grant == *grant)
+        .filter(|report| report.grant == grant)
 }
 
 /// Whether a node has not compared the configurations yet, or is writing differences.

@@ -10,6 +10,7 @@
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use kctl_protocol::fault::Fault;
@@ -52,7 +53,8 @@ pub fn install_after(
     if !first.is_empty() {
         enable_steps.push(Step::new(StepKind::Enable, 1, first.iter().cloned()));
     }
-    let order = sort_by_admin_api(state, others, AdminNodes::Last);
+    let mut order = others.to_vec();
+    order.sort_by_key(|node| has_admin_api(&state.nodes, node));
     enable_steps.extend(build_waves(state, StepKind::Enable, &order, waves)?);
 
     let all_nodes = first.iter().chain(others).cloned();
@@ -86,12 +88,11 @@ pub fn remove(
 ) -> Result<Vec<Step>, Fault> {
     // This step lists no nodes, because one node does it for the whole group.
     let mut steps = vec![Step::new(StepKind::Detach, NO_WAVE, [])];
-    let admin_nodes = if Mutant::DisableOrderReversed.is_planted() {
-        AdminNodes::Last
-    } else {
-        AdminNodes::First
-    };
-    let order = sort_by_admin_api(state, nodes, admin_nodes);
+    let mut order = nodes.to_vec();
+    order.sort_by_key(|node| Reverse(has_admin_api(&state.nodes, node)));
+    if Mutant::DisableOrderReversed.is_planted() {
+        order.sort_by_key(|node| has_admin_api(&state.nodes, node));
+    }
     steps.extend(build_waves(state, StepKind::Disable, &order, waves)?);
     steps.push(Step::new(StepKind::Purge, NO_WAVE, nodes.iter().cloned()));
     Ok(steps)
@@ -131,10 +132,7 @@ fn list_restore_waves(state: &ClusterState, removal: &Operation) -> Vec<Vec<Node
     let mut seen_nodes = BTreeSet::new();
     let mut waves = Vec::new();
     let mut admin_waves = Vec::new();
-    for step in removal.steps.iter().rev() {
-        if step.kind != StepKind::Disable {
-            continue;
-        }
+    for step in removal.steps_of(StepKind::Disable).rev() {
         let mut admin_nodes = Vec::new();
         let mut other_nodes = Vec::new();
         for (node, entry) in step.entries() {
@@ -217,28 +215,6 @@ pub fn detach_again(state: &ClusterState, operation: &Operation) -> Vec<Step> {
             Step::new(StepKind::Purge, NO_WAVE, nodes.iter().cloned()),
         ]
     })
-}
-
-/// Where the nodes with an Admin API go in an order.
-#[derive(Clone, Copy)]
-enum AdminNodes {
-    First,
-    Last,
-}
-
-fn sort_by_admin_api(
-    state: &ClusterState,
-    nodes: &[NodeId],
-    admin_nodes: AdminNodes,
-) -> Vec<NodeId> {
-    let (with_api, without_api): (Vec<_>, Vec<_>) = nodes
-        .iter()
-        .cloned()
-        .partition(|node| has_admin_api(&state.nodes, node));
-    match admin_nodes {
-        AdminNodes::First => with_api.into_iter().chain(without_api).collect(),
-        AdminNodes::Last => without_api.into_iter().chain(with_api).collect(),
-    }
 }
 
 /// Splits `nodes` into steps of the sizes in `waves`. A wave that would have nodes both with and

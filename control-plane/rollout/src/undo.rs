@@ -163,7 +163,8 @@ impl<'a> UndoPlanner<'a> {
             let reaches_back = targets.any(|target| *target < revision.number);
             let edits = later.edits_of(plugin);
             let is_own = effect.change.revisions().any(|own| own == later.number);
-            let met_drift = (later.edits.iter()).any(|edits| edits.meets_drift.contains(plugin));
+            let all_edits = later.edits.as_ref();
+            let met_drift = all_edits.is_some_and(|all| all.meets_drift.contains(plugin));
             !is_own && (met_drift || (reaches_back && edits.is_some() && overlaps(edits)))
         })
     }

@@ -25,7 +25,7 @@ use kctl_protocol::time::Timestamp;
 use kctl_state::state::batch;
 use kctl_state::state::changes::effects::Part;
 use kctl_state::state::model::ClusterState;
-use kctl_state::state::operation::{Accepted, OperationKind};
+use kctl_state::state::operation::OperationKind;
 
 use super::changed_node::ChangedNode;
 use super::verdict::finding::{Finding, Harm};
@@ -87,7 +87,7 @@ impl<'a> PartWatch<'a> {
                 matches!(harm, Harm::Crashes | Harm::Throws)
             }
             // An undo restores a release that ran before, so it implies every value of `--accept`.
-            Part::Release(operation) => accept_option_for(harm).is_none_or(|option| {
+            Part::Release(operation) => harm.accept_option().is_none_or(|option| {
                 operation.undo_to.is_none() && !operation.policy.accept.contains(&option)
             }),
         }
@@ -133,7 +133,9 @@ impl<'a> PartWatch<'a> {
             }
             Part::Release(operation) => {
                 let log = node.quote_log(|line| line.release == Some(operation.release));
-                let hint = accept_option_for(finding.harm)
+                let hint = finding
+                    .harm
+                    .accept_option()
                     .map(|option| {
                         format!("; if that is intended, add --accept {}", option.as_str())
                     })
@@ -211,15 +213,5 @@ impl<'a> PartWatch<'a> {
             })
         });
         watched.collect()
-    }
-}
-
-/// The value of `--accept` that allows this harm, if there is one.
-fn accept_option_for(harm: Harm) -> Option<Accepted> {
-    match harm {
-        Harm::Rejections => Some(Accepted::Rejections),
-        Harm::Admissions => Some(Accepted::Open),
-        Harm::Slowness => Some(Accepted::Slower),
-        Harm::Crashes | Harm::Throws | Harm::ServerErrors | Harm::UpstreamErrors => None,
     }
 }

@@ -20,31 +20,34 @@ impl<'a> UndoPlanner<'a> {
     pub(super) fn judge_release(&self, effect: &Effect<'_>, operation: &Operation) -> Verdict<'a> {
         let record = self.group.plugins.get(&operation.plugin);
         let has_ended = operation.phase.has_ended();
+        let is_removal = operation.kind == OperationKind::Remove;
         let installed = record.and_then(Plugin::installed);
-        let later = self
-            .list_later(effect, operation)
-            .find(|later| matches!(later.part, Part::Release(_)));
-        let is_as_left = match operation.kind {
-            _ if !has_ended => true,
-            // A later removal has replaced the configurations that this one saved.
-            OperationKind::Remove => installed.is_none() && later.is_none(),
-            _ if installed == operation.former_release() => return Verdict::Nothing,
-            _ => installed == Some(operation.subject_release()),
-        };
+        if has_ended && !is_removal && installed == operation.former_release() {
+            return Verdict::Nothing;
+        }
 
         let is_first_install = operation.former_release().is_none();
         let former = self.find_former_revision(operation);
-        let obstacle = match (is_first_install, former) {
-            (true, _) if operation.adopt && has_ended => Some(Obstacle::Adopted),
-            (false, None) => Some(Obstacle::Forgotten),
-            _ if !is_as_left => Some(Obstacle::Replaced(later.map(|later| later.change))),
-            (true, _) => self
-                .find_later_configuration(effect, operation)
-                .map(Obstacle::Configured),
-            (false, Some(_)) => None,
+        if is_first_install && operation.adopt && has_ended {
+            return Verdict::Refused(Obstacle::Adopted);
+        }
+        if !is_first_install && former.is_none() {
+            return Verdict::Refused(Obstacle::Forgotten);
+        }
+        let later = self
+            .list_later(effect, operation)
+            .find(|later| matches!(later.part, Part::Release(_)));
+        let is_replaced = if is_removal {
+            // A later removal has replaced the configurations that this one saved.
+            installed.is_some() || later.is_some()
+        } else {
+            installed != Some(operation.subject_release())
         };
-        if let Some(obstacle) = obstacle {
-            return Verdict::Refused(obstacle);
+        if has_ended && is_replaced {
+            return Verdict::Refused(Obstacle::Replaced(later.map(|later| later.change)));
+        }
+        if is_first_install && let Some(change) = self.find_later_configuration(effect, operation) {
+            return Verdict::Refused(Obstacle::Configured(change));
         }
 
         let running = record.and_then(|record| self.state.running_change(record));

@@ -147,8 +147,7 @@ pub(super) fn installed_release(
 
 /// The grant under which a node enables the release if it joins too late for any wave.
 fn grant_after_last_wave(operation: &Operation, node: &NodeId, record: &Node) -> Option<Grant> {
-    let is_dry_run = operation.policy.rehearsal_only;
-    let installs = operation.kind != OperationKind::Remove && !is_dry_run;
+    let installs = operation.kind != OperationKind::Remove && !operation.policy.rehearsal_only;
     if !installs || !operation.target.includes(node) {
         return None;
     }

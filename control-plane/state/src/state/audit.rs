@@ -132,18 +132,24 @@ impl Audit {
 /// command. A batch or a revision of configurations gets one record for each plugin, and any other
 /// command at most one.
 pub(super) fn draft_records(state: &ClusterState, command: &Command) -> Vec<AuditDraft> {
-    if let Command::StartBatch { operations } = command {
-        let new_operations = operations
+    match command {
+        Command::StartBatch { operations } => operations
             .iter()
-            .filter(|operation| !state.requests.contains_key(&operation.request_id));
-        return new_operations.map(describe_start).collect();
-    }
-    match (draft_record(state, command), command) {
-        (Some(draft), Command::SetConfigs { revision, .. }) => split_by_plugin(draft, revision),
-        (Some(_), Command::PruneBatch { record, reason, .. }) => {
-            describe_prune_batch(record, reason)
+            .filter(|operation| !state.requests.contains_key(&operation.request_id))
+            .map(describe_start)
+            .collect(),
+        // Older members take a new signature for a repeated upload.
+        Command::RegisterRelease { release }
+            if state.feature_level >= Level::SIX && catalogue::adds_signature(state, release) =>
+        {
+            Vec::from_iter(state.releases.get(&release.digest).map(describe_signing))
         }
-        (draft, _) => draft.into_iter().collect(),
+        _ if is_repeated(state, command) || is_due_to_ephemeral_node(state, command) => Vec::new(),
+        Command::PruneBatch { record, reason, .. } => describe_prune_batch(record, reason),
+        Command::SetConfigs { revision, .. } => {
+            split_by_plugin(draft_record(state, command), revision)
+        }
+        _ => vec![draft_record(state, command)],
     }
 }
 
@@ -170,19 +176,7 @@ fn is_subject_in_group(state: &ClusterState, subject: &Subject, group: &GroupNam
     subject.group == group.as_str()
 }
 
-/// The record of a command that makes one change, if it is accepted. `None` for a repeated command,
-/// and for one that only follows from an ephemeral node that comes or goes.
-fn draft_record(state: &ClusterState, command: &Command) -> Option<AuditDraft> {
-    // Older members take a new signature for a repeated upload.
-    if let Command::RegisterRelease { release } = command
-        && state.feature_level >= Level::SIX
-        && catalogue::adds_signature(state, release)
-    {
-        return state.releases.get(&release.digest).map(describe_signing);
-    }
-    if is_repeated(state, command) || is_due_to_ephemeral_node(state, command) {
-        return None;
-    }
+fn draft_record(state: &ClusterState, command: &Command) -> AuditDraft {
     let mut draft = describe_command(command, state.feature_level);
 
     // Most commands name only their operation, so add its plugin and group.
@@ -193,5 +187,5 @@ fn draft_record(state: &ClusterState, command: &Command) -> Option<AuditDraft> {
         draft.subject.plugin = operation.plugin.to_string();
         draft.subject.group = operation.group.to_string();
     }
-    Some(draft)
+    draft
 }

@@ -158,7 +158,7 @@ pub(super) fn assign(
         ))
     };
     let record = state.groups.get_mut(group).ok_or_else(rejection)?;
-    let current_grant = record.configs.applier.as_ref().map(|(_, grant)| *grant);
+    let current_grant = record.configs.applier_grant();
     if !is_eligible || current_grant != replaces {
         return Err(rejection());
     }
@@ -186,7 +186,7 @@ pub(super) fn conclude(
 ) -> Result<Vec<Event>, Rejection> {
     let rejection = || superseded(format!("group {group} waits for another answer"));
     let record = state.groups.get(group).ok_or_else(rejection)?;
-    let is_current = record.configs.is_current_grant(reported_grant)
+    let is_current = record.configs.applier_grant() == Some(reported_grant)
         || Mutant::ConfigAnswerUnchecked.is_planted();
     if !is_current || suspended_plugins(state, record) != *skipped_plugins {
         return Err(rejection());
@@ -299,7 +299,8 @@ pub(super) fn record_healed(
 ) -> Result<Vec<Event>, Rejection> {
     let rejection = || superseded(format!("group {group} waits for another answer"));
     let configs = &mut state.groups.get_mut(group).ok_or_else(rejection)?.configs;
-    if !configs.is_current_grant(reported_grant) || configs.is_heal_recorded(&node, healed.at) {
+    let is_current = configs.applier_grant() == Some(reported_grant);
+    if !is_current || configs.is_heal_recorded(&node, healed.at) {
         return Err(rejection());
     }
     configs.healed.insert(node.clone(), healed.at);

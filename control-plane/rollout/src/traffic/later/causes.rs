@@ -11,7 +11,7 @@ use kctl_protocol::spec::Purpose;
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::changes::effects::{self, Effect, Part};
 use kctl_state::state::model::{ClusterState, Group};
-use kctl_state::state::operation::{Accepted, OperationKind, StepKind};
+use kctl_state::state::operation::{OperationKind, StepKind};
 
 use crate::route_watches::part_key;
 use crate::route_watches::recent::RecentPart;
@@ -195,11 +195,8 @@ impl Cause<'_> {
 
     /// Whether a person may have made the change for this very effect.
     fn may_intend(&self, harm: Harm) -> bool {
-        let option = match harm {
-            Harm::Rejections => Accepted::Rejections,
-            Harm::Admissions => Accepted::Open,
-            Harm::Slowness => Accepted::Slower,
-            _ => return false,
+        let Some(option) = harm.accept_option() else {
+            return false;
         };
         match self.recent.part {
             _ if self.fate != Fate::Lasts => true,

@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::routes::RouteKey;
+use kctl_state::state::operation::Accepted;
 
 /// The kinds of harm, gravest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,6 +37,16 @@ impl Harm {
         Self::Admissions,
         Self::Slowness,
     ];
+
+    /// The value of `--accept` that allows this harm, if there is one.
+    pub fn accept_option(self) -> Option<Accepted> {
+        match self {
+            Self::Rejections => Some(Accepted::Rejections),
+            Self::Admissions => Some(Accepted::Open),
+            Self::Slowness => Some(Accepted::Slower),
+            Self::Crashes | Self::Throws | Self::ServerErrors | Self::UpstreamErrors => None,
+        }
+    }
 
     pub fn code(self) -> Code {
         match self {

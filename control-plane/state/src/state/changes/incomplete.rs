@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kctl_protocol::change::{ChangeKind, ChangeStepKind, ChangeStepState};
+use kctl_protocol::change::{ChangeKind, ChangeStepState};
 
 use super::effects::{self, Effect, Part};
 use super::{Change, ChangeStep, progress};
@@ -86,11 +86,7 @@ fn list_missing_steps<'a>(
 
 /// Whether later changes have decided on the release of each plugin of the step.
 fn is_made_up_for(step: &ChangeStep, change: &Change, effects: &[Effect<'_>]) -> bool {
-    let writes_configs = matches!(
-        step.kind,
-        ChangeStepKind::Configure | ChangeStepKind::Revert
-    );
-    !writes_configs
+    !step.writes_configs()
         && step.plugins.iter().all(|plugin| {
             effects.iter().any(|effect| {
                 matches!(effect.part, Part::Release(_))

@@ -137,7 +137,7 @@ pub(super) fn reconstruct(state: &ClusterState, name: &GroupName, group: &Group)
 }
 
 fn add_operation(changes: &mut Vec<Change>, operation: &Operation, author: &str) {
-    // A dry run changes nothing.
+    // A rehearsal changes nothing.
     if operation.policy.rehearsal_only {
         return;
     }
@@ -225,20 +225,12 @@ fn push_with_one_step(changes: &mut Vec<Change>, change: Change, kind: ChangeSte
 
 /// A client may give an operation and a revision the same request id, so the kind counts too.
 fn find_step<'a>(changes: &'a mut [Change], part: Part<'_>) -> Option<&'a mut ChangeStep> {
-    steps_mut(changes).find(|step| {
-        let writes_configs = matches!(
-            step.kind,
-            ChangeStepKind::Configure | ChangeStepKind::Revert
-        );
-        match part {
-            Part::Release(operation) => {
-                !writes_configs && step.request_ids.contains(operation.command_id())
-            }
-            Part::Configs(revision) => {
-                writes_configs && step.request_ids.contains(&revision.request.id)
-            }
-        }
-    })
+    let (request_id, is_revision) = match part {
+        Part::Release(operation) => (operation.command_id(), false),
+        Part::Configs(revision) => (revision.request.id.as_str(), true),
+    };
+    steps_mut(changes)
+        .find(|step| step.writes_configs() == is_revision && step.request_ids.contains(request_id))
 }
 
 /// The steps of all changes, those of the newest first.

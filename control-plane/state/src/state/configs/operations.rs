@@ -18,7 +18,7 @@ use kctl_protocol::level::Level;
 use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::time::Timestamp;
 
-use super::Configs;
+use super::{Configs, renew_applier_grant};
 use crate::state::command::LogStamp;
 use crate::state::history::Revision as HistoryEntry;
 use crate::state::model::{ClusterState, Group};
@@ -133,15 +133,12 @@ pub(in crate::state) fn begin_finishing(state: &mut ClusterState, at: LogStamp, 
         .insert(operation.plugin.to_string(), former);
     // The applier, the node that writes the configurations, quotes its grant (a log position) in
     // each report. With a new grant, only a comparison that begins from now on counts.
-    if let Some((_, grant)) = &mut group.configs.applier {
-        *grant = at.grant();
-    }
+    renew_applier_grant(&mut group.configs, at);
 }
 
 /// Whether the configurations come back with this operation, or may have to follow another schema.
 fn can_affect_configs(group: &Group, operation: &Operation) -> bool {
-    let is_dry_run = operation.policy.rehearsal_only;
-    if is_dry_run {
+    if operation.policy.rehearsal_only {
         return false;
     }
     let is_rolling_back = operation.phase == Phase::RollingBack;

@@ -52,7 +52,8 @@ pub(super) fn decommission(
         remove_with_tombstone(state, at, node);
         return Ok(());
     }
-    begin_leaving(state, at, node, reason, LeavingPlugins::Remove);
+    let keeps_plugins = false;
+    begin_leaving(state, at, node, reason, keeps_plugins);
     Ok(())
 }
 
@@ -82,15 +83,9 @@ pub(super) fn leave_with_plugins(
     ensure_no_operation(state, node, |operation| {
         operation.nodes().contains(node) && !operation.is_excused(node)
     })?;
-    begin_leaving(state, at, node, reason, LeavingPlugins::Keep);
+    let keeps_plugins = true;
+    begin_leaving(state, at, node, reason, keeps_plugins);
     Ok(())
-}
-
-/// What happens to the plugins of a node that leaves.
-#[derive(PartialEq, Eq)]
-enum LeavingPlugins {
-    Keep,
-    Remove,
 }
 
 fn begin_leaving(
@@ -98,7 +93,7 @@ fn begin_leaving(
     at: LogStamp,
     node: &NodeId,
     reason: String,
-    plugins: LeavingPlugins,
+    keeps_plugins: bool,
 ) {
     if let Some(record) = state.nodes.get_mut(node) {
         // A hold forbids all changes on the node. With it, the node could neither remove its
@@ -108,7 +103,7 @@ fn begin_leaving(
             grant: at.grant(),
             since: at.proposed_at,
             reason,
-            keeps_plugins: plugins == LeavingPlugins::Keep,
+            keeps_plugins,
         });
     }
     remove_from_operations(state, at, node);

@@ -129,6 +129,13 @@ impl Change {
 }
 
 impl ChangeStep {
+    pub(in crate::state) fn writes_configs(&self) -> bool {
+        matches!(
+            self.kind,
+            ChangeStepKind::Configure | ChangeStepKind::Revert
+        )
+    }
+
     pub fn new(kind: ChangeStepKind) -> Self {
         Self {
             kind,

@@ -320,6 +320,10 @@ impl Configs {
         self.applier.as_ref().map(|(node, _)| node)
     }
 
+    pub fn applier_grant(&self) -> Option<Grant> {
+        self.applier.as_ref().map(|(_, grant)| *grant)
+    }
+
     pub fn revision_before(&self, revision: &ConfigRevision) -> Option<&ConfigRevision> {
         self.revision(revision.number.checked_sub(1)?)
     }
@@ -377,12 +381,5 @@ impl Configs {
         self.healed
             .get(node)
             .is_some_and(|recorded| *recorded >= at)
-    }
-
-    /// Whether an answer to `grant` is about the present task.
-    pub(in crate::state) fn is_current_grant(&self, grant: Grant) -> bool {
-        self.applier
-            .as_ref()
-            .is_some_and(|(_, present)| *present == grant)
     }
 }

@@ -192,7 +192,7 @@ impl Operation {
         self.applier.as_ref().map(|applier| &applier.node)
     }
 
-    pub fn steps_of(&self, kind: StepKind) -> impl Iterator<Item = &Step> {
+    pub fn steps_of(&self, kind: StepKind) -> impl DoubleEndedIterator<Item = &Step> {
         self.steps.iter().filter(move |step| step.kind == kind)
     }
 

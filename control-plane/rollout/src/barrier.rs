@@ -192,12 +192,10 @@ pub(crate) fn find_nodes_to_retry(round: &PlanningRound<'_>, step: &Step) -> Vec
 }
 
 fn is_retry_due(round: &PlanningRound<'_>, node: &NodeId, entry: &NodeStep) -> bool {
-    let Some(grant) = entry.grant else {
+    let (Some(grant), Some(dispatched_at)) = (entry.grant, entry.dispatched_at) else {
         return false;
     };
-    entry
-        .dispatched_at
-        .is_some_and(|at| round.now.since(at) > RETRY_MS)
+    round.now.since(dispatched_at) > RETRY_MS
         && round
             .answer(node, grant)
             .is_some_and(|answer| answer.failure.is_some())

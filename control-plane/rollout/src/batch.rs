@@ -167,16 +167,13 @@ impl Position {
 /// configurations. A node works on one such task at a time, and this one has a task of another
 /// operation too.
 fn is_queued_for_applier(round: &PlanningRound<'_>, operation: &Operation) -> bool {
-    let Some(applier) = &operation.applier else {
+    let Some(applier) = operation.applier_node() else {
         return false;
     };
     let is_detaching = operation
         .current_step()
         .is_some_and(|step| step.kind == StepKind::Detach);
-    let mut other_appliers = round
-        .state
-        .live_operations()
-        .filter(|other| other.id != operation.id)
-        .filter_map(|other| other.applier.as_ref());
-    is_detaching && other_appliers.any(|other| other.node == applier.node)
+    let mut others = round.state.live_operations();
+    is_detaching
+        && others.any(|other| other.id != operation.id && other.applier_node() == Some(applier))
 }

@@ -42,7 +42,10 @@ pub(crate) fn find_lagging<'a>(
         let node = find_node(state, fleet, plane);
         let name = node.map_or_else(|| plane.name.clone(), ToString::to_string);
         if plane.connected {
-            let message = describe_outdated(&name);
+            let message = format!(
+                "data plane {name} still runs the former configuration; if this lasts, see its \
+                 error log"
+            );
             return Some(LaggingPlane { node, message });
         }
         let must_wait = match (node, until) {
@@ -52,7 +55,10 @@ pub(crate) fn find_lagging<'a>(
             (Some(_), WaitUntil::Gone) => true,
         };
         if must_wait {
-            let message = describe_disconnected(&name);
+            let message = format!(
+                "data plane {name} has lost its control plane and keeps the former configuration \
+                 until it is connected again"
+            );
             return Some(LaggingPlane { node, message });
         }
     }
@@ -70,17 +76,4 @@ fn find_node<'a>(state: &'a ClusterState, fleet: &Fleet, plane: &LatePlane) -> O
             .status(node)
             .is_some_and(|status| status.kong.plane == plane.id)
     })
-}
-
-fn describe_outdated(name: &str) -> String {
-    format!(
-        "data plane {name} still runs the former configuration; if this lasts, see its error log"
-    )
-}
-
-fn describe_disconnected(name: &str) -> String {
-    format!(
-        "data plane {name} has lost its control plane and keeps the former configuration until \
-         it is connected again"
-    )
 }

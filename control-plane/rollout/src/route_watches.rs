@@ -73,7 +73,15 @@ pub struct WatchVersion {
     has_ended: bool,
 }
 
-impl WatchedChange<'_> {
+impl<'a> WatchedChange<'a> {
+    fn in_progress(key: String, subject: Subject<'a>) -> Self {
+        Self {
+            key,
+            subject,
+            later_ms: None,
+        }
+    }
+
     pub fn version(&self) -> WatchVersion {
         WatchVersion {
             key: self.key.clone(),
@@ -86,30 +94,20 @@ impl WatchedChange<'_> {
     }
 
     pub fn build_selector(&self) -> RouteSelector {
-        match self.subject {
-            Subject::Release(operation) => RouteSelector {
-                later_ms: self.later_ms,
-                plugin: Some(operation.plugin.to_string()),
-                scopes: BTreeSet::new(),
-            },
-            // Once the entities are deleted, Kong no longer knows the plugin's routes.
-            Subject::Removal(operation) => RouteSelector {
-                later_ms: self.later_ms,
-                plugin: Some(operation.plugin.to_string()),
-                scopes: collect_scopes(
-                    operation.entities.values().map(|place| decode_scope(place)),
-                ),
-            },
-            Subject::Revision(scopes) => RouteSelector {
-                later_ms: self.later_ms,
-                plugin: None,
-                scopes: scopes.clone(),
-            },
-            Subject::Scope(scope) => RouteSelector {
-                later_ms: self.later_ms,
-                plugin: None,
-                scopes: BTreeSet::from([scope.clone()]),
-            },
+        let (plugin, scopes) = match self.subject {
+            Subject::Release(operation) => (Some(&operation.plugin), BTreeSet::new()),
+            // Once the configurations are deleted, Kong no longer knows the plugin's routes.
+            Subject::Removal(operation) => {
+                let scopes = operation.entities.values().map(|place| decode_scope(place));
+                (Some(&operation.plugin), collect_scopes(scopes))
+            }
+            Subject::Revision(scopes) => (None, scopes.clone()),
+            Subject::Scope(scope) => (None, BTreeSet::from([scope.clone()])),
+        };
+        RouteSelector {
+            plugin: plugin.map(ToString::to_string),
+            scopes,
+            later_ms: self.later_ms,
         }
     }
 }
@@ -149,11 +147,7 @@ pub fn list_changes<'a>(
             };
             if affects_node {
                 let key = operation_key(operation);
-                changes.push(WatchedChange {
-                    key,
-                    subject,
-                    later_ms: None,
-                });
+                changes.push(WatchedChange::in_progress(key, subject));
             }
         }
 
@@ -189,10 +183,8 @@ fn awaits_first_step(operation: &Operation, node: &NodeId) -> bool {
 /// A node that tells which hybrid cluster the operation writes to. That is its applier or, at its
 /// very start and end when it has none, any node of its last step.
 fn find_applier_or_substitute(operation: &Operation) -> Option<&NodeId> {
-    match &operation.applier {
-        Some(applier) => Some(&applier.node),
-        None => operation.steps.last()?.nodes.keys().next(),
-    }
+    let substitute = || operation.steps.last()?.nodes.keys().next();
+    operation.applier_node().or_else(substitute)
 }
 
 fn list_watched_operations<'a>(
@@ -215,17 +207,11 @@ fn list_watches_of_revision<'a>(
         _ => return Vec::new(),
     };
     let key = revision_key(group, revision);
-    let mut changes = vec![WatchedChange {
-        key: key.clone(),
-        subject: Subject::Revision(&watch.scopes),
-        later_ms: None,
-    }];
+    let subject = Subject::Revision(&watch.scopes);
+    let mut changes = vec![WatchedChange::in_progress(key.clone(), subject)];
     for (index, scope) in watch.separate_scopes.values().enumerate() {
-        changes.push(WatchedChange {
-            key: scope_key(&key, index),
-            subject: Subject::Scope(scope),
-            later_ms: None,
-        });
+        let key = scope_key(&key, index);
+        changes.push(WatchedChange::in_progress(key, Subject::Scope(scope)));
     }
     changes
 }

@@ -12,20 +12,20 @@ pub mod routes;
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::evidence::format_latency;
-use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::name::NodeId;
 use kctl_protocol::plural;
 use kctl_protocol::spec::Failure;
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::{Counts, History, MemoryGrowth};
 use kctl_state::state::configs::ConfigRevision;
 use kctl_state::state::model::{ClusterState, Group};
-use kctl_state::state::operation::{Accepted, Phase};
+use kctl_state::state::operation::Accepted;
 
 use super::node_traffic::NodeTraffic;
 use super::ongoing::{find_served_at, list_configuring_groups};
 use super::verdict::change::{Change, measure_baseline};
 use super::verdict::finding::Harm;
-use super::{onset, verdict};
+use super::{onset, reverts, verdict};
 use crate::fleet::Fleet;
 
 /// For this long after a change, a node is compared with the time before it.
@@ -53,10 +53,10 @@ pub fn find_harm(
     let Some(traffic) = NodeTraffic::of(fleet, node) else {
         return Vec::new();
     };
-    let Some((group_name, group)) = state
+    let Some(group) = state
         .nodes
         .get(node)
-        .and_then(|record| state.groups.get_key_value(&record.group))
+        .and_then(|record| state.groups.get(&record.group))
     else {
         return Vec::new();
     };
@@ -68,12 +68,7 @@ pub fn find_harm(
         .iter()
         .flat_map(|(_, group)| group.configs.revisions.iter().rev())
         .collect();
-    let last_revert = find_last_revert(
-        state,
-        group_name,
-        &revisions,
-        traffic.report.config_delay_ms,
-    );
+    let last_revert = find_last_revert(state, node, &revisions, traffic.report.config_delay_ms);
     let relevant_from = last_reload.max(last_revert).unwrap_or_default();
 
     let mut harms = Vec::from_iter(find_crashes(&traffic, relevant_from, now));
@@ -100,7 +95,7 @@ pub fn find_harm(
 /// workers need `config_delay_ms` to get a configuration.
 fn find_last_revert(
     state: &ClusterState,
-    group: &GroupName,
+    node: &NodeId,
     revisions: &[&ConfigRevision],
     config_delay_ms: u64,
 ) -> Option<Timestamp> {
@@ -110,11 +105,7 @@ fn find_last_revert(
         .filter_map(|revision| find_served_at(revision, config_delay_ms))
         .max();
     // An operation that has finished without success was rolled back.
-    let rolled_back_at = state
-        .operations
-        .values()
-        .filter(|operation| operation.group == *group && operation.phase != Phase::Succeeded)
-        .filter(|operation| !operation.policy.rehearsal_only)
+    let rolled_back_at = reverts::list_operations(state, node)
         .filter_map(|operation| operation.finished_at)
         .max();
     rolled_back_at.max(configs_undone_at)

@@ -61,10 +61,10 @@ pub(crate) fn evaluate_watch(
         .as_ref()
         .filter(|watch| watch.outcome.is_none())?;
     let written_at = record.written_at?;
-    let changed_at = revision.at.max(written_at.minus_ms(MAX_WRITING_MS));
     let group_record = state.groups.get(group)?;
     let configs = &group_record.configs;
     let writer = configs.applier_node();
+    let changed_at = revision.at.max(written_at.minus_ms(MAX_WRITING_MS));
     let superseded_at = configs.revision(revision.number + 1).map(|next| next.at);
 
     let mut nodes = Vec::new();
@@ -88,6 +88,7 @@ pub(crate) fn evaluate_watch(
         nodes,
     };
 
+    // Harm ends the watch without any wait.
     let can_undo = watch.is_enforced && superseded_at.is_none();
     if can_undo && let Some(harm) = watch.find_first_failure() {
         return Some(Progress::Over(WatchOutcome {
@@ -112,6 +113,7 @@ pub(crate) fn evaluate_watch(
         }
     }
 
+    // Wait until Kong serves the revision, and then for traffic.
     let mut waiting = waits::check_served(&watch, written_at)
         // Idle nodes, too, need time to learn what one node has written to their database.
         .or_else(|| check_propagation(state, fleet, now, group, writer, written_at))

@@ -133,13 +133,10 @@ impl<'a> PartWatch<'a> {
             }
             Part::Release(operation) => {
                 let log = node.quote_log(|line| line.release == Some(operation.release));
-                let hint = finding
-                    .harm
-                    .accept_option()
-                    .map(|option| {
-                        format!("; if that is intended, add --accept {}", option.as_str())
-                    })
-                    .unwrap_or_default();
+                let hint = match finding.harm.accept_option() {
+                    Some(option) => format!("; if that is intended, add --accept {option}"),
+                    None => String::new(),
+                };
                 let plugin = &operation.plugin;
                 format!("with {plugin} {}, {figures}{log}{hint}", operation.version)
             }

@@ -115,7 +115,7 @@ fn entity_task(operation: &Operation, node: &NodeId) -> Option<EntityTask> {
     match work {
         EntityWork::Detach => task.delete = recorded_ids.collect(),
         EntityWork::Attach => task.attach = recorded_ids.collect(),
-        EntityWork::Watch => task.scan_only = true,
+        EntityWork::Scan => task.scan_only = true,
     }
     Some(task)
 }

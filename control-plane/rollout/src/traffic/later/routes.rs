@@ -21,6 +21,7 @@ use super::causes::{self, Cause};
 use crate::fleet::Fleet;
 use crate::route_watches::recent;
 use crate::traffic::node_traffic::NodeTraffic;
+use crate::traffic::traffic_report;
 use crate::traffic::verdict::finding::Harm;
 use crate::traffic::verdict::routes::turn::{Gap, Turn, find_turns};
 
@@ -57,14 +58,7 @@ impl RouteHarm<'_> {
 type Listings<'a> = Vec<(NodeTraffic<'a>, &'a RouteTrail)>;
 
 pub fn find_report<'a>(fleet: &'a Fleet, node: &NodeId) -> Option<&'a LaterReport> {
-    fleet
-        .status(node)?
-        .traffic
-        .as_ref()?
-        .routes
-        .as_ref()?
-        .later
-        .as_ref()
+    traffic_report(fleet, node)?.routes.as_ref()?.later.as_ref()
 }
 
 /// Whether the node has a hint of harm on a route. That is cheap to tell, and no verdict.
@@ -186,13 +180,11 @@ pub fn find_denials(
     let mut denials = BTreeMap::new();
     for harm in find_caused_by(state, fleet, group, now) {
         if let Some(revision) = harm.denying_revision() {
-            denials.insert(
-                revision,
-                Denials {
-                    figures: harm.turn.figures,
-                    ..Denials::default()
-                },
-            );
+            let found = Denials {
+                figures: harm.turn.figures,
+                ..Denials::default()
+            };
+            denials.insert(revision, found);
         }
     }
     denials

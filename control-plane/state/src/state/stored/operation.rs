@@ -142,7 +142,7 @@ pub enum EntityWork {
     /// Delete the recorded entities.
     Detach,
     /// Only scan, and delete nothing any more.
-    Watch,
+    Scan,
     /// Re-create the recorded entities.
     Attach,
 }
@@ -287,7 +287,7 @@ impl Operation {
     /// What the applier does with entities now; `None` if the operation needs no applier.
     ///
     /// A removal keeps searching for entities until it deletes files, because a user may create a
-    /// new one. After an abort, the applier first only watches. Its report on that task proves that
+    /// new one. After an abort, the applier first only scans. Its report on that task proves that
     /// it has stopped deleting, before anything is re-created.
     pub fn entity_work(&self) -> Option<EntityWork> {
         let step = self.current_step()?;
@@ -299,7 +299,7 @@ impl Operation {
             .iter()
             .any(|step| step.kind == StepKind::Attach);
         if will_attach && self.phase == Phase::RollingBack {
-            return Some(EntityWork::Watch);
+            return Some(EntityWork::Scan);
         }
 
         if self.kind != OperationKind::Remove || self.is_past_point_of_no_return() {

@@ -1,6 +1,6 @@
 //! Plans the step `Attach`, which re-creates the plugin configurations (`entities`) that a removal
-//! deleted. It ends an aborted removal, or the undo of a finished one. One node, the *applier*, does
-//! the work.
+//! deleted. It ends an aborted removal, or the undo of a finished one. One node, the *applier*,
+//! does the work.
 //!
 //! The step ends when two complete scans of Kong show all that the removal recorded. Configurations
 //! that Kong rejects do not block it.

@@ -30,7 +30,8 @@ use super::{clones, database, limits, next_start, preflight, rescue};
 
 pub(crate) use self::removal::check_removal_barrier;
 
-/// Records the verdicts that the agents' reports allow now, and waits for the other dispatched nodes.
+/// Records the verdicts that the agents' reports allow now, and waits for the other dispatched
+/// nodes.
 pub(crate) fn decide_verdicts(round: &PlanningRound<'_>, step: &Step) -> Decision {
     let proof = RequiredProof::of(round, step);
     let mut verdicts = Vec::new();

@@ -1,8 +1,8 @@
 //! Makes an operation wait while Kong cannot reach its database.
 //!
-//! Such a Kong is not ready, cannot reload, and fails requests with any release. So its wave neither
-//! passes nor fails at first. It passes if the database comes back. A node fails if its outage
-//! outlasts the policy's `node_deadline_ms`.
+//! Such a Kong is not ready, cannot reload, and fails requests with any release. So its wave
+//! neither passes nor fails at first. It passes if the database comes back. A node fails if its
+//! outage outlasts the policy's `node_deadline_ms`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,9 +3,9 @@
 //! One node, the *applier*, scans Kong for them and deletes them in the step `Detach`. The module
 //! `assignment` chooses that node, and `step` plans that step.
 //!
-//! The applier goes on scanning in later steps. If a configuration appears again, the removal starts
-//! over. Whenever its task changes, the applier gets a new *grant*, a log position that its reports
-//! quote. Scans under an older grant do not count.
+//! The applier goes on scanning in later steps. If a configuration appears again, the removal
+//! starts over. Whenever its task changes, the applier gets a new *grant*, a log position that its
+//! reports quote. Scans under an older grant do not count.
 
 mod assignment;
 mod step;

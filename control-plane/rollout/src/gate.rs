@@ -48,8 +48,8 @@ pub(crate) fn decide(round: &PlanningRound<'_>, step: &Step) -> Option<Decision>
     Some(Decision::propose(round.pause_command(cause, None)))
 }
 
-/// Waits for the wave's unhealthy nodes and for its bake. Fails the nodes that do not recover. Skips
-/// nodes that are leaving the cluster or have probably gone.
+/// Waits for the wave's unhealthy nodes and for its bake. Fails the nodes that do not recover.
+/// Skips nodes that are leaving the cluster or have probably gone.
 pub(crate) fn decide_health(round: &PlanningRound<'_>, wave: &Step) -> Option<Decision> {
     let proof = RequiredProof::of(round, wave);
     let mut failures = BTreeMap::new();

@@ -207,8 +207,8 @@ fn decide_node_step(
     step: &Step,
     busy_nodes: &mut BusyNodes,
 ) -> Decision {
-    // Failures come before progress, so that a failing operation ends no step and dispatches no more
-    // nodes.
+    // Failures come before progress, so that a failing operation ends no step and dispatches no
+    // more nodes.
     if let Some(stop) = on_failure::plan_stop(round, step) {
         return Decision::propose(stop);
     }
@@ -261,9 +261,9 @@ fn end_step_command(round: &PlanningRound<'_>, step: &Step) -> Command {
     let operation = round.operation;
     let summary = rehearsal::extend_summary(operation, step, barrier::summarize(round, step));
     let traffic_summary = traffic::summary::describe_step(round, step);
-    // Some steps of a removal end only after a scan of Kong's configurations. The command names that
-    // scan's grant, so that members reject the command if the scan is out of date. If no scan is
-    // needed, it names the zero grant, because `None` would turn that check off.
+    // Some steps of a removal end only after a scan of Kong's configurations. The command names
+    // that scan's grant, so that members reject the command if the scan is out of date. If no scan
+    // is needed, it names the zero grant, because `None` would turn that check off.
     let scan_grant = fence::required_scan(round.state, operation, operation.cursor);
     round.advance_command(
         summary,

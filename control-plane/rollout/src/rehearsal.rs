@@ -1,4 +1,5 @@
-//! Assigns the rehearsal of an upgrade to a node, and keeps the step `Preflight` open for its report.
+//! Assigns the rehearsal of an upgrade to a node, and keeps the step `Preflight` open for its
+//! report.
 //!
 //! A rehearsal sends the same requests through the former and the new release, in temporary Kongs,
 //! before any node loads the new one. A `rehearsal_only` operation stops after that.
@@ -60,7 +61,8 @@ pub(super) fn plan_storing_report(round: &PlanningRound<'_>, step: &Step) -> Opt
     Some(conclude_command(round, Some(rehearser), report))
 }
 
-/// Rolls back if the rehearsal has failed, or if a `rehearsal_only` operation has lost its only node.
+/// Rolls back if the rehearsal has failed, or if a `rehearsal_only` operation has lost its only
+/// node.
 ///
 /// Usually a failed rehearsal fails its node, which stops the operation before this rule runs. This
 /// rule covers a node that has been skipped or has left since.

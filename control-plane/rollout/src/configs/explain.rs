@@ -1,7 +1,7 @@
 //! Tells users what the newest revision of a group's plugin configurations waits for.
 //!
-//! One node, the `applier`, writes the revision to Kong's database. In a group with declarative files
-//! (`in_files`), every node writes its own. Afterwards the leader watches the traffic.
+//! One node, the `applier`, writes the revision to Kong's database. In a group with declarative
+//! files (`in_files`), every node writes its own. Afterwards the leader watches the traffic.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::configs::ConfigReport;

@@ -1,5 +1,5 @@
-//! Keeps an *applier* assigned to an operation: the one node that deletes or re-creates the plugin's
-//! configurations (`entities`) through Kong's Admin API.
+//! Keeps an *applier* assigned to an operation: the one node that deletes or re-creates the
+//! plugin's configurations (`entities`) through Kong's Admin API.
 //!
 //! The applier works under a lease. If it becomes unreachable, another node takes over only after
 //! that lease has expired.

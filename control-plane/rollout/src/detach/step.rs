@@ -2,8 +2,8 @@
 //!
 //! 1. One node, the *applier*, scans Kong and saves the entities that it finds.
 //! 2. The leader records their ids in the log, which allows the applier to delete them.
-//! 3. The step ends after two complete scans that find nothing, once Kong's workers have had time to
-//!    notice.
+//! 3. The step ends after two complete scans that find nothing, once Kong's workers have had time
+//!    to notice.
 //!
 //! `--step` pauses the operation before the step ends, because a scan from days ago proves nothing.
 

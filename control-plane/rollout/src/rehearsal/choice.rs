@@ -1,8 +1,8 @@
-//! Chooses the node that rehearses an upgrade: it sends the same requests through the former and the
-//! new release, in temporary Kongs.
+//! Chooses the node that rehearses an upgrade: it sends the same requests through the former and
+//! the new release, in temporary Kongs.
 //!
-//! A command that changes several plugins starts a batch of operations. `siblings` are the others of
-//! that batch. They should all rehearse on one node.
+//! A command that changes several plugins starts a batch of operations. `siblings` are the others
+//! of that batch. They should all rehearse on one node.
 
 use kctl_protocol::digest::Digest;
 use kctl_protocol::level::Level;

@@ -118,9 +118,9 @@ impl<'a> ChangedNode<'a> {
         self.traffic.list_reverted_effects(state, self.changed_at)
     }
 
-    /// Quotes the most frequent relevant line that plugins have logged since the change, as a clause
-    /// to append to a message; empty if there is none. The quote has only the words that all such
-    /// log entries share, so it reveals nothing of a single request.
+    /// Quotes the most frequent relevant line that plugins have logged since the change, as a
+    /// clause to append to a message; empty if there is none. The quote has only the words that all
+    /// such log entries share, so it reveals nothing of a single request.
     pub(super) fn quote_log(&self, is_relevant: impl Fn(&LuaError) -> bool) -> String {
         let lines = self.traffic.report.logged.iter();
         let most_frequent = lines

@@ -83,7 +83,8 @@ impl<'a> NodeTraffic<'a> {
             .collect()
     }
 
-    /// Selects up to [`MAX_PEERS`] of `nodes` that have traffic now, to compare a changed node with.
+    /// Selects up to [`MAX_PEERS`] of `nodes` that have traffic now, to compare a changed node
+    /// with.
     pub(super) fn select_peers(nodes: impl Iterator<Item = Self>, now: Timestamp) -> Vec<Self> {
         nodes
             .filter(|peer| peer.is_fresh(now) && peer.history.last(MAX_PEER_IDLE_MS).requests > 0)

@@ -5,9 +5,10 @@
 //!     [ a node writes ][ workers pick the revision up ][ enough requests or time ]
 //! ```
 //!
-//! Clear harm ends the watch at once, and the leader then undoes the revision. 4xx in place of a
-//! route's successes end the watch too, which records them as `Denials`; the group's setting says
-//! whether the leader undoes those. Only the newest revision is ever undone.
+//! Harm that the revision has surely caused ends the watch at once, and the leader then undoes the
+//! revision. 4xx in place of a route's successes end the watch too, which records them as
+//! `Denials`; the group's setting says whether the leader undoes those. Only the newest revision is
+//! ever undone.
 
 mod denials;
 mod unseen;

@@ -1,7 +1,8 @@
 //! Words the sentence that tells the user what was checked on traffic, and what could not be.
 //!
 //! The sentence is a list of clauses, such as "250 requests, no Lua errors; 2 probes passed". When
-//! a wave is over, the leader appends the sentence to the wave's summary. It covers all waves so far.
+//! a wave is over, the leader appends the sentence to the wave's summary. It covers all waves so
+//! far.
 
 mod chart;
 mod clauses;

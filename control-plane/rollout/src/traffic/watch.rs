@@ -71,7 +71,8 @@ impl<'a> PartWatch<'a> {
         self.nodes.iter().flat_map(|node| &node.findings)
     }
 
-    /// How long the slowest busy node takes to use configurations that were written at `written_at`.
+    /// How long the slowest busy node takes to use configurations that were written at
+    /// `written_at`.
     pub(super) fn measure_delay_ms(&self, written_at: Timestamp) -> u64 {
         let delays = self
             .busy_nodes()
@@ -79,7 +80,7 @@ impl<'a> PartWatch<'a> {
         delays.max().unwrap_or_default()
     }
 
-    /// Whether this harm stops the part, once it is clear.
+    /// Whether this harm stops the part, once it is certain that the part has caused it.
     pub(super) fn stops_for(&self, harm: Harm) -> bool {
         match self.part {
             Part::Configs(_) => matches!(harm, Harm::Crashes | Harm::Throws | Harm::ServerErrors),
@@ -87,8 +88,8 @@ impl<'a> PartWatch<'a> {
                 matches!(harm, Harm::Crashes | Harm::Throws)
             }
             // An undo restores a release that ran before, so it implies every value of `--accept`.
-            Part::Release(operation) => harm.accept_option().is_none_or(|option| {
-                operation.undo_to.is_none() && !operation.policy.accept.contains(&option)
+            Part::Release(operation) => !harm.accept_option().is_some_and(|option| {
+                operation.undo_to.is_some() || operation.policy.accept.contains(&option)
             }),
         }
     }
@@ -102,7 +103,7 @@ impl<'a> PartWatch<'a> {
         }
     }
 
-    /// The clear harm on the node that stops the part, gravest first.
+    /// The reasons on this node to stop the part, gravest first.
     pub(super) fn list_failures(&self, node: &ChangedNode<'_>) -> impl Iterator<Item = Failure> {
         node.findings
             .iter()

@@ -94,9 +94,9 @@ fn check_wave(round: &PlanningRound<'_>, watch: &PartWatch<'_>, wave: &Step) -> 
 
     let (started_at, last_node) = last_start?;
     let time = measure_time(watch, last_node, started_at);
-    let mut earlier = Vec::from_iter(&watch.nodes);
-    earlier.retain(|node| !wave.nodes.contains_key(node.traffic.node));
-    if let Some(need) = watch.find_need_on_routes(&nodes, &earlier, length, time) {
+    let mut of_earlier_waves = Vec::from_iter(&watch.nodes);
+    of_earlier_waves.retain(|node| !wave.nodes.contains_key(node.traffic.node));
+    if let Some(need) = watch.find_need_on_routes(&nodes, &of_earlier_waves, length, time) {
         waits.push((need, last_node, time));
     }
     let (need, node, time) = waits.iter().max_by_key(|(need, ..)| need)?;

@@ -158,8 +158,8 @@ fn check_leaving_nodes(
     }
 }
 
-/// The phase agrees with the recorded pause or abort, no step waits for an excused node, and no step
-/// has passed with more failures than the policy allows.
+/// The phase agrees with the recorded pause or abort, no step waits for an excused node, and no
+/// step has passed with more failures than the policy allows.
 fn check_interventions(operation: &Operation, fail: &mut impl FnMut(&'static str, String)) {
     let interventions = &operation.interventions;
     if (operation.phase == Phase::Paused) != interventions.pause.is_some() {

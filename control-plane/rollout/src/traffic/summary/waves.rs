@@ -1,8 +1,8 @@
-//! Words the traffic summary of an install or upgrade, such as "120 requests, no Lua errors; 2 probes
-//! passed".
+//! Words the traffic summary of an install or upgrade, such as "120 requests, no Lua errors; 2
+//! probes passed".
 //!
-//! Each verified node reports a [`Watch`]: the requests, errors and probes that its agent has counted
-//! since it loaded the release. The [`PartWatch`] adds the comparison with the time before.
+//! Each verified node reports a [`Watch`]: the requests, errors and probes that its agent has
+//! counted since it loaded the release. The [`PartWatch`] adds the comparison with the time before.
 
 use kctl_protocol::level::Level;
 use kctl_protocol::name::NodeId;

@@ -10,13 +10,13 @@ use kctl_state::state::model::Group;
 use super::BRIEF_WATCH_MS;
 use crate::waiting::WaitingOn;
 
-/// Ordered by how much they tell the user.
+/// What a watch still waits for, ordered by how much that tells the user.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Need {
     Requests,
     /// Each place is a route or a pool, such as "service shop".
     RequestsOn(Vec<String>),
-    /// Some answers were unusual, or slow.
+    /// More requests, because some answers were unusual or slow.
     Proof,
 }
 

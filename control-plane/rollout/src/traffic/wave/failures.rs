@@ -45,8 +45,8 @@ pub(crate) fn plan_stop(
     Some(round.fail_verified_nodes_command(failures))
 }
 
-/// Fails the operation as a whole if a passed wave now has more failures than the policy allows. Its
-/// nodes cannot fail one by one, because the results of a passed wave are final.
+/// Fails the operation as a whole if a passed wave now has more failures than the policy allows.
+/// Its nodes cannot fail one by one, because the results of a passed wave are final.
 fn fail_for_earlier_wave(round: &PlanningRound<'_>, watch: &PartWatch<'_>) -> Option<Command> {
     let policy = &round.operation.policy;
     let (node, failure) = passed_waves(round.operation).find_map(|wave| {

@@ -1,8 +1,8 @@
 //! Stops the first wave with traffic if faults have kept all its nodes from being watched.
 //!
-//! While a node's agent or Kong does not run, the wave waits as it does for any unhealthy node, even
-//! if no step follows. A fault that hides a node's logs lasts until a person acts, so the operation
-//! pauses, unless a probe has passed.
+//! While a node's agent or Kong does not run, the wave waits as it does for any unhealthy node,
+//! even if no step follows. A fault that hides a node's logs lasts until a person acts, so the
+//! operation pauses, unless a probe has passed.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::level::Level;

@@ -22,33 +22,37 @@ pub fn is_incomplete(
     if missing.peek().is_none() || progress::is_running(state, group, change) {
         return false;
     }
-    let is_in_effect = |number| {
-        let mut own = effects
-            .iter()
-            .filter(|effect| effect.change.number == number);
-        own.any(|effect| effect.undone_by.is_none())
-    };
-    let has_goal = change.kind != ChangeKind::Undo || change.undoes.is_none_or(is_in_effect);
-    let later = || {
-        group
-            .changes
-            .iter()
-            .filter(|later| later.number > change.number)
-    };
-    // If that has stopped too, it is the incomplete one.
-    let is_repeated = later().any(|later| {
-        later.intent.is_some() && later.intent == change.intent && is_in_effect(later.number)
+    if !is_in_effect(effects, change.number) || is_taken_over(group, change, effects) {
+        return false;
+    }
+    // An undo has nothing left to do once its target is no longer in effect.
+    if change.kind == ChangeKind::Undo
+        && let Some(undone) = change.undoes
+        && !is_in_effect(effects, undone)
+    {
+        return false;
+    }
+    missing.any(|step| !is_made_up_for(step, change, effects))
+}
+
+fn is_in_effect(effects: &[Effect<'_>], change: u32) -> bool {
+    let mut effects = effects.iter();
+    effects.any(|effect| effect.change.number == change && effect.undone_by.is_none())
+}
+
+/// Whether a later change has repeated this one, or has replaced its missing steps. If that has
+/// stopped too, it is the incomplete one.
+fn is_taken_over(group: &Group, change: &Change, effects: &[Effect<'_>]) -> bool {
+    let is_repeated = group.changes.iter().any(|later| {
+        let has_same_intent = later.intent.is_some() && later.intent == change.intent;
+        later.number > change.number && has_same_intent && is_in_effect(effects, later.number)
     });
     let is_replaced = group.configs.revisions.iter().any(|revision| {
         let edits = revision.edits.as_ref();
         revision.harm().is_none()
             && edits.is_some_and(|edits| edits.completes.contains(&change.number))
     });
-    is_in_effect(change.number)
-        && has_goal
-        && !is_repeated
-        && !is_replaced
-        && missing.any(|step| !is_made_up_for(step, change, effects))
+    is_repeated || is_replaced
 }
 
 /// The incomplete changes that an `apply` with this intent replaces. It configures `plugins`.

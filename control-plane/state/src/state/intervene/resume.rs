@@ -1,8 +1,8 @@
 //! Lets an operation continue.
 //!
 //! - `resume` ends any pause, unless failed nodes still stop the operation.
-//! - `promote` approves a finished wave. That ends the wait of `--bake`, and the pause that the policy
-//!   asks for after the wave.
+//! - `promote` approves a finished wave. That ends the wait of `--bake`, and the pause that the
+//!   policy asks for after the wave.
 //!
 //! Ephemeral nodes, such as pods, may leave a finished wave, and others then take their place.
 

@@ -220,7 +220,8 @@ impl Operation {
         if !self.interventions.aborted {
             return Phase::Failed;
         }
-        // An aborted removal ends as `Compensated` if it had to bring back the plugin or its entities.
+        // An aborted removal ends as `Compensated` if it had to bring back the plugin or its
+        // entities.
         let brings_back = |step: &Step| matches!(step.kind, StepKind::Restore | StepKind::Attach);
         if self.kind == OperationKind::Remove && self.steps.iter().any(brings_back) {
             Phase::Compensated
